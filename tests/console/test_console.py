@@ -388,12 +388,13 @@ def test_the_log_is_held_still_and_read_by_keyboard(
     page.focus("#log")
     page.keyboard.press("ArrowDown")
     console.says("#entry", f"Entry {last}, ")
-    page.keyboard.press("PageDown")
-    console.says("#bar", "Paused at")
-    held = page.inner_text("#bar span")
+    console.says("#bar", f"^Paused at entry {last}\\s+Follow")
     stories.append(cluster, "comes meanwhile", w="all")
-    console.says("#bar", "newer above")
-    assert page.inner_text("#bar span").partition(",")[0] == held.partition(",")[0]
+    console.says("#bar", f"^Paused at entry {last}, 1 newer above")
+    # How far a page goes depends on the log's height, which changes when the topics appear.
+    page.keyboard.press("PageDown")
+    console.says("#entry", r"^Entry (?s:.)*line [12]\d\b")
+    console.says("#bar", r"^Paused at entry \d+, ([2-9]|\d\d) newer above")
     page.keyboard.press("End")
     console.says("#log", "comes meanwhile")
     assert page.is_hidden("#entry")
@@ -477,7 +478,7 @@ def test_the_page_is_calm_under_load_and_asks_nothing_while_it_is_hidden(
     page = console.page
     console.says("#verdict", "All is well")
     session = page.context.new_cdp_session(page)
-    session.send("Performance.enable")
+    session.send("Performance.enable", {"timeDomain": "threadTicks"})  # not the time of others
 
     def script_s() -> float:
         metrics = session.send("Performance.getMetrics")["metrics"]
@@ -800,7 +801,8 @@ def test_a_search_goes_on_to_the_first_hit_and_can_be_stopped(
         page.fill("#find", "nowhere")
         page.press("#find", "Enter")
         page.click("text=Stop")
-        wait_until(lambda: bool(asked), "the search has begun")
+        # Playwright calls the handler of a route only within a call of its own.
+        wait_until(lambda: page.evaluate("true") and bool(asked), "the search has begun")
         asked[0].continue_()
         console.says("#bar", "^Nothing in the last 100 entries; scroll on")
         console.close()
