@@ -109,6 +109,9 @@ class PowerDisk:
         """Mount again what was cut, when no process has a file of it open."""
         _unmount(self.directory)
         _unmount(self._cells)
+        # A mount namespace that is made meanwhile, as that of a container, keeps the filesystem
+        # for a moment. A mount at that time would get the one that is shut down.
+        wait_until(lambda: not _run("losetup", "-j", self._platter), "the loop device is free")
         _mount("loop", self._platter, self._cells)
         _mount(MOUNTING, self._device, self.directory)
 
@@ -157,9 +160,10 @@ def _states(pid: int) -> set[str]:
 # --- the kernel ------------------------------------------------------------------------------
 
 
-def _run(*command: str | Path) -> None:
+def _run(*command: str | Path) -> str:
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert done.returncode == 0, f"{command}: {done.stderr}"
+    return done.stdout
 
 
 def _mount(options: str, source: Path, target: Path) -> None:
