@@ -80,6 +80,14 @@ def test_after_streams_that_end_it_goes_on_and_says_so_once_for_each_loss(node):
     assert result.stderr == f"{lost} 2\n{lost} 3\n"
 
 
+def test_a_node_that_has_just_started_is_waited_for_and_the_reason_is_said(node):
+    node.health = [Answer(b'{"role":"secondary","status":"ok"}'), *node.health]
+    node.answers = [stream(1)]
+    result = node.run("tail", "--from", "1", "--limit", "1")
+    assert (result.exit_code, result.stdout) == (0, "1\tm1\n")
+    assert result.stderr == f"… {node.url} holds no log yet; trying again\n"
+
+
 def test_a_node_that_was_never_there_is_not_waited_for():
     gone = gone_node()
     result = gone.run("tail", "--from", "1")

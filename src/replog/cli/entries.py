@@ -237,34 +237,13 @@ def tail(
         fail(f'--from: got "{place}", expected {expected}', ExitCode.USAGE)
     topic = parse_topic(topic, may_be_all=True)
 
-    def print_from(node: AskedNode) -> None:
-        from replog.client.clients import lists_of
-
-        def say_lost(_: replog.ClientError) -> None:
-            where = f", and going on behind entry {printer.last_id}" if printer.written else ""
-            note_open(f"the connection to {node.url} ended; reconnecting{where}")
-
-        node.on_retry = say_lost
-        following = node.client.calls.follow(
-            _first(node, place, topic), topic=topic, details=printer.has_details
-        )
-        with closing(lists_of(following)) as lists:
-            for some in lists:
-                printer.write(some)
-                if printer.is_full:
-                    break
-                if some:
-                    node.on_retry = say_lost
-                else:  # a sign of life: nothing was printed that would tell it
-                    require_reader()
-
     def print_what_it_has(node: AskedNode) -> None:
         try:
-            print_from(node)
+            _follow(node, printer, place=place, topic=topic)
         except replog.ClientError as error:
             if not printer.goes_without_details(error):
                 raise
-            print_from(node)
+            _follow(node, printer, place=place, topic=topic)
 
     form, has_times = chosen(output, as_json=as_json), has_times or sys.stdout.isatty()
     with Printer(form, limit=limit, has_topics=topic == "*", has_times=has_times) as printer:
@@ -274,6 +253,32 @@ def tail(
             if printer.written and sys.stderr.isatty():
                 where = f"{printer.place}{of_topic(topic)}{at_url(url)}"
                 note(f"go on with `{own_command()} tail --from {where}`")
+
+
+def _follow(node: AskedNode, printer: Printer, *, place: str, topic: str | None) -> None:
+    """Print what comes from `place` on, until the printer is full."""
+    from replog.client.clients import lists_of
+
+    def say_lost(error: replog.ClientError) -> None:
+        if printer.written:
+            lost = f"the connection to {node.url} ended"
+            note_open(f"{lost}; reconnecting, and going on behind entry {printer.last_id}")
+        else:
+            note_open(f"{error}; trying again")
+
+    node.on_retry = say_lost
+    following = node.client.calls.follow(
+        _first(node, place, topic), topic=topic, details=printer.has_details
+    )
+    with closing(lists_of(following)) as lists:
+        for some in lists:
+            printer.write(some)
+            if printer.is_full:
+                break
+            if some:
+                node.on_retry = say_lost
+            else:  # a sign of life: nothing was printed that would tell it
+                require_reader()
 
 
 def _first(node: AskedNode, place: str, topic: str | None) -> str | int | None:
