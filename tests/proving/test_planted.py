@@ -37,7 +37,7 @@ SEALED = bits.SETTINGS.index(bits.Setting(Role.MASTER, is_last=False))
 
 def test_a_node_that_syncs_again_after_a_disk_failed_is_caught(tmp_path: Path) -> None:
     need(LOOP_MOUNTS, STRACE)
-    with pytest.raises(Violation, match=r"fdatasync\(.*EIO, and then .*fdatasync\("):
+    with pytest.raises(Violation, match=r"fdatasync\(.*(EIO|ENOSPC), and then .*fdatasync\("):
         full_loop.run_case(0, tmp_path, "syncs_again")
 
 

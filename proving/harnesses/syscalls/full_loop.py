@@ -1,7 +1,8 @@
 """Row 4 with a disk that really fails: ext4 on a loop device whose file finds no more room.
 
 SHELL. The file is a sparse one on a small tmpfs. Once that is full the device cannot write, and the
-kernel answers an fdatasync with EIO. What was dirty then is gone: the next mount shows the rest.
+kernel answers an fdatasync with EIO, or now and then with the device's ENOSPC. What was dirty then
+is gone: the next mount shows the rest.
 Where a sync of somebody else fails first, ext4 turns read-only, and the node meets that by a write.
 """
 
@@ -52,7 +53,7 @@ CALLS = (
 SHOWN_S = (0.01, 0.03, 0.1, 0.3, 1.0)
 """How long the node lived on is counted as within one of these."""
 
-_NAMES_THE_FAULT = re.compile(r"Input/output error|Read-only file system")
+_NAMES_THE_FAULT = re.compile(r"Input/output error|Read-only file system|sync failed .*No space")
 
 
 class LoopDisk:
