@@ -480,16 +480,17 @@ def test_the_page_is_calm_under_load_and_asks_nothing_while_it_is_hidden(
     session = page.context.new_cdp_session(page)
     session.send("Performance.enable", {"timeDomain": "threadTicks"})  # not the time of others
 
-    def script_s() -> float:
+    def busy_s() -> float:
+        """Count all tasks: the page draws behind an `await`, which ScriptDuration leaves out."""
         metrics = session.send("Performance.getMetrics")["metrics"]
-        return next(one["value"] for one in metrics if one["name"] == "ScriptDuration")
+        return next(one["value"] for one in metrics if one["name"] == "TaskDuration")
 
     def assert_calm() -> None:
-        began, before, asked = time.monotonic(), script_s(), len(console.requests)
+        began, before, asked = time.monotonic(), busy_s(), len(console.requests)
         batch = json.dumps([{"message": "x", "topic": "busy"}] * 200)
         while (elapsed_s := time.monotonic() - began) < 3:
             assert call("POST", f"{url}/logs?w=1", body=batch).is_success
-        assert script_s() - before < 0.05 * elapsed_s
+        assert busy_s() - before < 0.12 * elapsed_s  # three times what it takes
         assert len(console.requests) - asked <= 4 * elapsed_s + 1
 
     assert_calm()
