@@ -67,7 +67,10 @@ def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
 
 
 hypothesis.settings.register_profile(
-    "patient", deadline=None, suppress_health_check=[hypothesis.HealthCheck.too_slow]
+    "patient",
+    deadline=None,
+    suppress_health_check=[hypothesis.HealthCheck.too_slow],
+    derandomize=True,  # seeded: the same change gets the same examples
 )
 hypothesis.settings.load_profile("patient")  # a busy machine is slow, and nothing is wrong
 

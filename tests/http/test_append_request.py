@@ -4,7 +4,7 @@ import json
 import tracemalloc
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from replog.core.errors import ConfigurationError
@@ -51,6 +51,7 @@ _PAIRS = st.lists(st.tuples(st.sampled_from([*FIELDS, "other"]), _VALUES), max_s
 
 
 @given(_PAIRS, st.sampled_from([b"", b"w=2", b"timeout=1", b"w=2&timeout=3", b"x=1"]))
+@example([("message", "x"), ("w", None)], b"w=2")
 def test_any_body_is_taken_or_refused_by_a_problem_and_each_key_counts(pairs, query):
     body = "{" + ",".join(f"{json.dumps(k)}:{json.dumps(v)}" for k, v in pairs) + "}"
     keys = [key for key, _ in pairs]
@@ -67,7 +68,8 @@ def test_any_body_is_taken_or_refused_by_a_problem_and_each_key_counts(pairs, qu
     fields = dict(pairs)
     text = json.loads(request.messages[0])
     assert (text if isinstance(fields["message"], str) else json.loads(text)) == fields["message"]
-    concerns = [fields[key] for key in ("w", "write_concern", "writeConcern") if key in fields]
+    given_keys = [key for key in fields if fields[key] is not None]  # null is as if missing
+    concerns = [fields[key] for key in ("w", "write_concern", "writeConcern") if key in given_keys]
     assert len(concerns) <= 1
     if concerns:
         assert request.concern == concerns[0]
