@@ -44,6 +44,13 @@ def test_null_is_as_if_an_optional_field_were_missing(name):
         assert parse(body.encode()) == parse(f'{{"message":{message}}}'.encode())
 
 
+def test_an_unknown_field_is_refused_though_it_is_null():
+    entry = b'{"message":"x","topik":null,"key":"k"}'
+    for body in (entry, LONG + entry, b"[%b]" % entry):
+        with pytest.raises(ProblemError, match='"topik" is unknown'):
+            parse(body)
+
+
 _VALUES = st.one_of(
     st.none(), st.booleans(), st.integers(), st.floats(), st.text(max_size=5), st.just([1])
 )

@@ -322,8 +322,8 @@ def read_object(body: bytes, kind: type[_Struct], example: str) -> _Struct:
         if name not in fields:
             text = f"The field {quoted(name)} is unknown: send {example}."
             raise refusal("bad-field", text, field=quoted(name)[1:-1])
-    required = [name for name, is_required in fields.items() if is_required]
-    given = dict(without_nulls(given, but=required))
+    optional = [name for name, is_required in fields.items() if not is_required]
+    given = dict(without_nulls(given, of=optional))
     for name, is_required in fields.items():
         if is_required and name not in given:
             text = f'The field "{name}" is missing. Send it as in {example}.'

@@ -159,15 +159,15 @@ def decode_object(body: bytes, *, known: Collection[str], example: str) -> dict[
     return value
 
 
-def without_nulls(given: Mapping[str, object], *, but: Collection[str]) -> Mapping[str, object]:
+def without_nulls(given: Mapping[str, object], *, of: Collection[str]) -> Mapping[str, object]:
     """Return the members of an object that say something: `null` is as if one were missing.
 
     Args:
-        but: names of members whose `null` is a value.
+        of: names of the optional members. An unknown one stays, for the caller to refuse.
     """
     if None not in given.values():
         return given
-    return {name: value for name, value in given.items() if value is not None or name in but}
+    return {name: value for name, value in given.items() if value is not None or name not in of}
 
 
 def refuse_utf_16(name: str, body: bytes) -> None:
