@@ -36,7 +36,7 @@ from enum import StrEnum
 from typing import Annotated
 
 import msgspec
-from msgspec import Meta
+from msgspec import Meta, field
 
 from replog.core.entry import (
     NO_ENTRY,
@@ -148,13 +148,13 @@ class Welcome(Word, frozen=True):
     epoch: Epoch
     url: str
     members: tuple[str, ...]
-    reign: ReignId = NO_REIGN
+    reign: ReignId = field(default=NO_REIGN, name="reign")
     accepted: Position | None = None
     peer_url: str = ""
     elects: bool = False
 
 
-class Report(Word, frozen=True):
+class Report(Word, frozen=True, tag="report"):
     """The secondary's durable log, told after the link's epoch is stored durably (R8).
 
     Attributes:
@@ -173,7 +173,7 @@ class Report(Word, frozen=True):
     number: Count = 0
     log_end: Position | None = None
     missing_id: EntryId = NO_ENTRY
-    may_lack: bool = False
+    may_lack: bool = field(default=False, name="may_lack")
 
     def parting(self, shared_id: EntryId) -> Position:
         """Return where this log parts from one that shares it up to there, and its last epoch."""
@@ -235,7 +235,7 @@ class FetchEnd(Word, frozen=True):
     found: bool
 
 
-class Cut(Word, frozen=True):
+class Cut(Word, frozen=True, tag="cut"):
     """Orders the secondary back to `to`, the last batch that both hold (R3).
 
     `first_id`: its whole log stands before the first entry of the master's, which was trimmed; it
@@ -267,7 +267,7 @@ class Batches(Word, frozen=True):
     payload: bytes = b""
 
 
-class CommitNews(Word, frozen=True):
+class CommitNews(Word, frozen=True, tag="commit-news"):
     """Every entry up to `committed_id` can never be taken back any more (R7)."""
 
     epoch: Epoch
@@ -306,7 +306,7 @@ class Heartbeat(Word, frozen=True):
     keeps: str = ""
 
 
-class ReadBarrier(Word, frozen=True):
+class ReadBarrier(Word, frozen=True, tag="read-barrier"):
     """A secondary asks what is committed now: what it shows then is as fresh as that (P4).
 
     `number` grows on each link, one question being on its way at a time.
@@ -316,7 +316,7 @@ class ReadBarrier(Word, frozen=True):
     number: Count
 
 
-class ReadMark(Word, frozen=True):
+class ReadMark(Word, frozen=True, tag="read-mark"):
     """The answer to `ReadBarrier`: what was committed when it came.
 
     None where this master cannot say so, because another one may reign (R8).
@@ -340,12 +340,12 @@ class VoteRequest(Word, frozen=True):
 
     epoch: Epoch
     candidate: NodeId
-    reach: Reach
-    is_trial: bool
+    reach: Reach = field(name="reach")
+    is_trial: bool = field(name="is_trial")
     accepts_loss: bool = False
 
 
-class Vote(Word, frozen=True):
+class Vote(Word, frozen=True, tag="vote"):
     """The answer to a `VoteRequest`; a promise is on disk before this is sent.
 
     `epoch` and `is_trial` are those of the request, `known` is the highest epoch known there.
@@ -354,14 +354,14 @@ class Vote(Word, frozen=True):
     """
 
     epoch: Epoch
-    is_trial: bool
+    is_trial: bool = field(name="is_trial")
     is_granted: bool
-    known: Epoch
-    may_lack: bool = False
+    known: Epoch = field(name="known")
+    may_lack: bool = field(default=False, name="may_lack")
     voters: tuple[NodeId, ...] = ()
 
 
-class Confirm(Word, frozen=True):
+class Confirm(Word, frozen=True, tag="confirm"):
     """The master asks whether it still reigns: a majority says so before a read may rely on it.
 
     `nodes`: where no list says yet who votes, the URLs to dial, so that the answer tells who is
@@ -373,7 +373,7 @@ class Confirm(Word, frozen=True):
     nodes: tuple[str, ...] = ()
 
 
-class Confirmed(Word, frozen=True):
+class Confirmed(Word, frozen=True, tag="confirmed"):
     """No higher epoch was known there when the question `number` came.
 
     `reaches`: the nodes that answer there where the list says that they are dialled.
@@ -384,13 +384,13 @@ class Confirmed(Word, frozen=True):
     reaches: tuple[NodeId, ...] = ()
 
 
-class Whole(Word, frozen=True):
+class Whole(Word, frozen=True, tag="whole"):
     """A node that had lost its end has all that was here when it joined: it counts again."""
 
     epoch: Epoch
 
 
-class StandNow(Word, frozen=True):
+class StandNow(Word, frozen=True, tag="stand-now"):
     """The master hands over: stand at once (Raft, section 3.10)."""
 
     epoch: Epoch
