@@ -17,8 +17,8 @@ from benchmarks.appends import memory_mb, memory_table
 from benchmarks.load import read_all
 from benchmarks.nodes import measured_nodes
 from benchmarks.report import Measured, measured, table
-from replog.core.entry import EntryId, Epoch, LogId
 from replog.core.messages import Batches
+from replog.core.types import EntryId, Epoch, LogId
 from replog.node.directory import open_directory
 from replog.node.status import Role
 from replog.storage.batches import encode_batch

@@ -13,7 +13,7 @@ import httptools
 
 from proving.fuzzing.target import Target, Wrong
 from proving.strict import messages_in, messages_in_lines
-from replog.core.entry import EntryId
+from replog.core.types import EntryId
 from replog.http.append_body import parse_append
 from replog.http.append_terms import agreed_terms
 from replog.http.json_body import APPEND_KINDS, BodyKind, kind_of_body

@@ -13,29 +13,29 @@ from zlib import crc32
 from proving.fuzzing.in_memory import disk_of, file_of
 from proving.fuzzing.resealed import resealed
 from proving.fuzzing.target import Target, Wrong
-from replog.core.entry import GENESIS, EntryId, Epoch, Head, LogId, NodeId, Position
 from replog.core.errors import FormatError, StorageError, WireError
 from replog.core.messages import (
     Acknowledgement,
     Batches,
-    CommitNews,
-    Cut,
+    CommitUpdate,
     Damage,
     Fetch,
     FetchEnd,
     Heartbeat,
     Hello,
+    LogReport,
     Message,
     Probe,
     ProbeAnswer,
-    ReadBarrier,
-    ReadMark,
+    ReadIndexRequest,
+    ReadIndexResponse,
     Refusal,
     RefusalKind,
-    Report,
     StreamStart,
+    Truncate,
     Welcome,
 )
+from replog.core.types import GENESIS, EntryId, Epoch, Head, LogId, NodeId, Position
 from replog.history.reading import HistoryError, read_history
 from replog.replication.wire import Codec
 from replog.storage.batches import BEGINNING, BadBatch, spans
@@ -125,20 +125,20 @@ def _messages() -> tuple[Message, ...]:
         Hello(1, NodeId("s"), LogId("log"), Epoch(1), owner, 0.5, ("http://a", "http://b")),
         Hello(1, NodeId("s"), None, Epoch(0), None, 0.0, ()),
         Welcome(LogId("log"), owner, Epoch(2), "http://m", ("http://m",)),
-        Report(HEAD, EntryId(7), (damage,)),
+        LogReport(HEAD, EntryId(7), (damage,)),
         Probe(EntryId(5)),
         ProbeAnswer(EntryId(5), HEAD, None),
         ProbeAnswer(EntryId(5), HEAD, HEAD),
         Fetch(HEAD, None),
         FetchEnd(HEAD, found=True),
-        Cut(HEAD),
+        Truncate(HEAD),
         StreamStart(HEAD),
         Batches(Epoch(3), GENESIS, HEAD, EntryId(4), SEGMENT[:100]),
-        CommitNews(Epoch(3), EntryId(4)),
+        CommitUpdate(Epoch(3), EntryId(4)),
         Acknowledgement(HEAD, None),
         Acknowledgement(HEAD, EntryId(3)),
-        ReadBarrier(Epoch(3), 17),
-        ReadMark(Epoch(3), 17, EntryId(4)),
+        ReadIndexRequest(Epoch(3), 17),
+        ReadIndexResponse(Epoch(3), 17, EntryId(4)),
         Heartbeat(Epoch(3), 0.25, EntryId(9), HEAD.last_id),  # type: ignore[arg-type]  # a tick
         Refusal(RefusalKind.STALE_EPOCH, "epoch 4 is known", Epoch(4), owner),
     )

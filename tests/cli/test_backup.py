@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from replog.core.entry import EntryId, Epoch, LogId
 from replog.core.errors import StorageError
+from replog.core.types import EntryId, Epoch, LogId
 from replog.node.directory import load_state, lock_directory
 from replog.storage.backup import Backup, Listed
 from replog.storage.batches import spans

@@ -8,8 +8,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from replog.cli import node as asked
-from replog.core.entry import NodeId
 from replog.core.retention import ONLY_WHOLE_FILES
+from replog.core.types import NodeId
 from replog.storage.files import PosixFilesystem
 from replog.storage.state import NodeState, store_node_state
 from tests.cli.log_server import ShownLog, log_server

@@ -27,8 +27,8 @@ from replog.cli.local_cluster import (
 )
 from replog.cli.output import DEFAULT_DATA_DIR, CommandError
 from replog.cli.serve import parse_delays
-from replog.core.entry import NodeId
 from replog.core.errors import DirectoryLockedError
+from replog.core.types import NodeId
 from replog.http import server
 from replog.node.node import STOP_WITHIN_S
 from replog.replication.link import CLOSE_WITHIN_S

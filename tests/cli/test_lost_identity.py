@@ -4,8 +4,8 @@ import pytest
 
 from replog.cli.node_process import with_way_out
 from replog.config import load_settings
-from replog.core.entry import LogId, NodeId
 from replog.core.errors import StorageError
+from replog.core.types import LogId, NodeId
 from replog.storage.files import PosixFilesystem
 from replog.storage.state import NodeState, store_node_state
 from replog.testing import free_ports

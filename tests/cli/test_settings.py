@@ -21,9 +21,9 @@ from replog.config import (
     warning_of_tilde,
 )
 from replog.core.appends import KEY_WINDOW_ENTRIES
-from replog.core.entry import EntryId
 from replog.core.errors import ConfigurationError
 from replog.core.text import without_login
+from replog.core.types import EntryId
 from replog.http.limits import BODY_SLACK_BYTES, Limits
 from replog.storage.format import BATCH_BYTES_MAX, encode_message, entry_line
 

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from replog.cli.verification import difference, verify_directory
-from replog.core.entry import EntryId, Epoch, LogId, NodeId
 from replog.core.errors import StorageError
-from replog.core.members import Members
+from replog.core.membership import Members
+from replog.core.types import EntryId, Epoch, LogId, NodeId
 from replog.storage.files import PosixFilesystem
 from replog.storage.log import Log
 from replog.storage.state import NodeState, store_node_state

@@ -7,7 +7,7 @@ import pytest
 
 from replog.client.consuming import AHEAD_MAX, FAILED_MAX, Progress
 from replog.client.errors import TrimmedError
-from replog.core.entry import TICK_S
+from replog.core.types import TICK_S
 from tests.core.consumer_world import ConsumerWorld
 
 

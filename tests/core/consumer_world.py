@@ -17,9 +17,9 @@ from replog.client.asking import Asking, Nodes
 from replog.client.consuming import Wanted, consume
 from replog.client.wire import Answer, Failed
 from replog.core import events
-from replog.core.consumers import Consumer, Denied, Lease, Place
+from replog.core.consumers import AcquireLease, CommitOffset, Consumer, Denied
 from replog.core.effects import Refused
-from replog.core.entry import TICK_S, EntryId, NodeId, ticks
+from replog.core.types import TICK_S, EntryId, NodeId, ticks
 from tests.core.raft_node import Disk, Node, Sole
 from tests.core.raft_world import World
 
@@ -195,7 +195,7 @@ class ConsumerWorld(World):
     def place(self):
         """The consumer as the master knows it; None where it knows none."""
         master = self.master
-        return master.core.leader.places.get("mailer") if master else None
+        return master.core.leader.offsets.get("mailer") if master else None
 
     @property
     def handled_id(self):
@@ -210,7 +210,7 @@ class ConsumerWorld(World):
 
     def set_place(self, id):
         """Let an operator set the place, at the master."""
-        node, wish = self.master, Place(EntryId(id))
+        node, wish = self.master, CommitOffset(EntryId(id))
         self.requests += 1
         self.asks[node.name, node.runs, self.requests] = wish, lambda *_: None
         self.deliver(node, events.ConsumerRequested(self.requests, "mailer", wish))
@@ -280,14 +280,16 @@ class ConsumerWorld(World):
         """Have a core change the consumer; `told` takes what a node answers."""
         body = json.loads(request.body)
         if request.method == "POST":
-            wish = Lease(body["holder"], EntryId(0), body.get("handled_id"))
+            wish = AcquireLease(body["holder"], EntryId(0), body.get("handled_id"))
         else:
             failed = (
                 {int(at): error for at, error in body["failed"].items()}
                 if "failed" in body
                 else None
             )
-            wish = Place(body["handled_id"], body["lease"], failed, body.get("release", False))
+            wish = CommitOffset(
+                body["handled_id"], body["lease"], failed, body.get("release", False)
+            )
         self.requests += 1
         self.asks[node.name, node.runs, self.requests] = wish, told
         self.deliver(node, events.ConsumerRequested(self.requests, "mailer", wish))
@@ -304,7 +306,7 @@ class ConsumerWorld(World):
                 self.read(node.name, is_linearizable=True, timeout=ticks(2.0))
             case Consumer() as one:
                 self.check_place(one)
-                if not isinstance(wish, Place) or wish.lease is None:
+                if not isinstance(wish, CommitOffset) or wish.lease is None:
                     self.runs_it = next((p for p in self.processes if p.name == one.holder), None)
                 view = {"consumer": "mailer", "handled_id": one.handled_id, "failed": one.failed}
                 lag = self.shown[node.name] - one.handled_id

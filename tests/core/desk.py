@@ -9,18 +9,18 @@ from msgspec.structs import replace
 
 from replog.core import effects as do
 from replog.core import events as ev
-from replog.core.entry import GENESIS, EntryId, Epoch, LogId, NodeId, Tick
 from replog.core.events import LinkId, RequestId
+from replog.core.follower import Follower
 from replog.core.messages import (
-    CommitNews,
+    CommitUpdate,
     Damage,
     Heartbeat,
     Message,
-    ReadMark,
+    ReadIndexResponse,
     StreamStart,
     Welcome,
 )
-from replog.core.secondary import Secondary
+from replog.core.types import GENESIS, EntryId, Epoch, LogId, NodeId, Tick
 from tests.core.disk import Batch, chain, frame
 
 LINK = LinkId(1)
@@ -32,7 +32,7 @@ class Desk:
     """One secondary, and everything that it wants done since it was looked at last."""
 
     def __init__(self, held: int = 0, *, note: int = 0, damage: tuple[Damage, ...] = ()) -> None:
-        self.core = Secondary(
+        self.core = Follower(
             node_id=NodeId("s"),
             log_id=LogId("log") if held else None,
             epoch=Epoch(1) if held else Epoch(0),
@@ -62,7 +62,7 @@ class Desk:
         news = EntryId(committed)
         self.receive(*(frame([batch], committed=news) for batch in batches))
         effects: list[do.Effect] = []
-        while storing := self.core.facts.intake.storing:
+        while storing := self.core.facts.receive_buffer.storing:
             effects = self.step(ev.Persisted(storing[-1].head))
         return effects
 
@@ -72,7 +72,7 @@ def sent(effects: list[do.Effect]) -> list[Message]:
 
 
 def said(effects: list[do.Effect]) -> list[str]:
-    return [effect.text for effect in effects if isinstance(effect, do.Say)]
+    return [effect.text for effect in effects if isinstance(effect, do.LogMessage)]
 
 
 def is_closed(effects: list[do.Effect]) -> bool:
@@ -111,12 +111,12 @@ def desk_with(stored: int, *, committed: int, now: int = 0) -> Desk:
     return desk
 
 
-def news(committed: int) -> CommitNews:
-    return CommitNews(Epoch(1), EntryId(committed))
+def news(committed: int) -> CommitUpdate:
+    return CommitUpdate(Epoch(1), EntryId(committed))
 
 
-def mark(number: int, committed: int | None) -> ReadMark:
-    return ReadMark(Epoch(1), number, None if committed is None else EntryId(committed))
+def mark(number: int, committed: int | None) -> ReadIndexResponse:
+    return ReadIndexResponse(Epoch(1), number, None if committed is None else EntryId(committed))
 
 
 def lag_of(desk: Desk) -> Tick | None:

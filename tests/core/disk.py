@@ -11,8 +11,8 @@ from dataclasses import dataclass, field
 
 from replog.core import effects as do
 from replog.core import events as ev
-from replog.core.entry import GENESIS, EntryId, Epoch, Head, LogId, NodeId, Position
 from replog.core.messages import Batches, Damage
+from replog.core.types import GENESIS, EntryId, Epoch, Head, LogId, NodeId, Position
 from replog.storage.keys import compare
 
 HASH_BYTES = 32
@@ -100,10 +100,10 @@ class Disk:
 
     def store_epoch(self, job: do.StoreEpoch) -> None:
         self.epoch, self.owner = job.epoch, job.owner
-        self.is_loss_unsettled |= job.may_lack
+        self.is_loss_unsettled |= job.has_lost_tail
         self.accepted = job.accepted or self.accepted
 
-    def note_loss(self, loss: do.StoreLoss) -> None:
+    def note_loss(self, loss: do.StoreTailLoss) -> None:
         self.is_loss_unsettled = not loss.is_settled
         self.accepted = loss.accepted or self.accepted
 

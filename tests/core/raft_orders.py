@@ -16,10 +16,10 @@ from typing import NamedTuple
 import msgspec
 
 from replog.core import effects, events
-from replog.core.entry import GENESIS, EntryId, Epoch, Head, LogId, NodeId
-from replog.core.members import Member, Members
-from replog.core.messages import CommitNews, Confirm, Heartbeat
-from replog.core.raft import NOBODY
+from replog.core.membership import Member, Members
+from replog.core.messages import CommitUpdate, Heartbeat, LeaderCheck
+from replog.core.raft import NO_VOTE
+from replog.core.types import GENESIS, EntryId, Epoch, Head, LogId, NodeId
 from replog.core.write_concern import WriteConcern
 from tests.core.raft_node import Batch, Disk, Node, Sole, batch_after
 
@@ -330,7 +330,7 @@ class Orders:
                 case effects.CloseLink(link):
                     opened, at = divmod(link, len(self.pairs))
                     sent.setdefault(at, []).append((opened, CLOSED))
-                case effects.Show(committed):
+                case effects.MakeVisible(committed):
                     node.shown = committed
                     batches = [batch.head for batch in node.disk.log if batch.messages]
                     shown = tuple(head.hash for head in batches if head.last_id <= node.shown)
@@ -530,7 +530,7 @@ def elected(
     logs: tuple[tuple[Batch, ...], ...] = (),
     links_max: int = 1,
     frame: int = 100,
-    lost: tuple[type | str, ...] = (Heartbeat, CommitNews, Confirm, CLOSED),
+    lost: tuple[type | str, ...] = (Heartbeat, CommitUpdate, LeaderCheck, CLOSED),
     without_end: str = "",
 ) -> Orders:
     """Return three nodes with a vote each, which have greeted each other.
@@ -542,8 +542,8 @@ def elected(
     epoch = max(batches[-1].head.epoch for batches in logs)  # all have heard of it
     nodes = []
     for name, batches in zip(NAMES, logs, strict=True):
-        disk = Disk(NodeId(name), [*batches], len(batches), epoch, NOBODY, LogId("log"))
-        disk.may_lack = name in without_end
+        disk = Disk(NodeId(name), [*batches], len(batches), epoch, NO_VOTE, LogId("log"))
+        disk.has_lost_tail = name in without_end
         nodes.append(Node(name, begins=False, named=(), disk=disk, frame=frame))
     longest = [batch.head.hash for batch in max(logs, key=len) if batch.messages]
     seen = Seen(tuple(longest) if without_end else ())

@@ -9,8 +9,8 @@ import pytest
 
 from replog.core import events as ev
 from replog.core.effects import FindTopic, Pending, RefusalReason, Refused, Stored
-from replog.core.entry import EntryId, Tick
 from replog.core.events import RequestId
+from replog.core.types import EntryId, Tick
 from replog.core.write_concern import WriteConcern
 from tests.core.world import World, serving_world
 

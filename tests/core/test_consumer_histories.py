@@ -8,7 +8,7 @@ import pytest
 from msgspec import structs
 
 from replog.client.consuming import Progress
-from replog.core.consumers import Consumer, Places
+from replog.core.consumers import Consumer, ConsumerOffsets
 from tests.core.consumer_world import ConsumerWorld
 
 
@@ -96,17 +96,22 @@ def without_epoch(self, epoch):
     return f"1-{self._leases}"
 
 
-MOVE = Places._move
+MOVE = ConsumerOffsets._move
 
 
 @pytest.mark.parametrize(
     ("kind", "rule", "broken", "seeds"),
     [
         (Progress, "place", lambda self: (self.seen_id, self.failed), range(30)),
-        (Places, "_set", staticmethod(lambda _, wish: Consumer(wish.handled_id)), range(30)),
-        (Places, "_move", without_leases, range(30)),
-        (Places, "_move", with_old_lease, (59, 182)),
-        (Places, "_new_lease", without_epoch, (923,)),
+        (
+            ConsumerOffsets,
+            "_set",
+            staticmethod(lambda _, wish: Consumer(wish.handled_id)),
+            range(30),
+        ),
+        (ConsumerOffsets, "_move", without_leases, range(30)),
+        (ConsumerOffsets, "_move", with_old_lease, (59, 182)),
+        (ConsumerOffsets, "_new_lease", without_epoch, (923,)),
     ],
     ids=[
         "the place passes what is in hand",

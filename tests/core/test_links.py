@@ -13,18 +13,18 @@ import pytest
 from replog.core import effects as do
 from replog.core import events as ev
 from replog.core.effects import RefusalReason, Refused, Stored
-from replog.core.entry import GENESIS, EntryId, Epoch, LogId, Tick
 from replog.core.events import LinkId
-from replog.core.health import Health
+from replog.core.failure_detector import Health
 from replog.core.messages import (
     Acknowledgement,
     Heartbeat,
+    LogReport,
     Refusal,
     RefusalKind,
-    Report,
     StreamStart,
 )
 from replog.core.progress import WINDOW_BYTES, WINDOW_BYTES_MAX, WORTH_BYTES, LinkState
+from replog.core.types import GENESIS, EntryId, Epoch, LogId, Tick
 from tests.core.desk import is_closed, said, sent
 from tests.core.disk import Batch, chain
 from tests.core.world import LOG, Action, World, greet, hello, refusal, serving_world
@@ -126,7 +126,7 @@ def test_an_answer_from_before_a_new_report_is_not_taken_for_one_of_after_it() -
     (link,) = world.wires
     old = world.nodes[0].reading.popleft()
     assert isinstance(old, do.SendBatches)
-    world.step(0, ev.Received(link, Report(GENESIS, EntryId(0))))
+    world.step(0, ev.Received(link, LogReport(GENESIS, EntryId(0))))
     two = world.nodes[0].disk.log[1]
     stale = ev.BatchesSent(link, two.head, 100, EntryId(0), after=world.nodes[0].disk.log[0].head)
     world.step(0, stale)
@@ -304,11 +304,11 @@ def test_what_was_looked_up_for_an_earlier_report_proves_nothing_of_the_next() -
     (link,) = world.wires
     (peer,) = world.master.replicas.peers
     heads = (LOG[2].head, LOG[1].head)
-    assert world.nodes[0].reading[0] == do.LookUp(link, heads[:1])
-    effects = world.master.step(ev.Received(link, Report(heads[1], EntryId(0))))
-    assert effects == [do.LookUp(link, heads[1:])]
-    assert world.master.step(ev.LookedUp(link, heads[:1], (True,))) == []
+    assert world.nodes[0].reading[0] == do.FindHeads(link, heads[:1])
+    effects = world.master.step(ev.Received(link, LogReport(heads[1], EntryId(0))))
+    assert effects == [do.FindHeads(link, heads[1:])]
+    assert world.master.step(ev.HeadsFound(link, heads[:1], (True,))) == []
     assert (peer.state, peer.counted_id) == (LinkState.PROVING, 0)
-    effects = world.master.step(ev.LookedUp(link, heads[1:], (True,)))
+    effects = world.master.step(ev.HeadsFound(link, heads[1:], (True,)))
     assert StreamStart(heads[1]) in sent(effects)
     assert peer.counted_id == 2

@@ -10,14 +10,11 @@ import time
 import pytest
 
 from replog.core import events as ev
-from replog.core.effects import Doubt, Pending, RefusalReason, Refused, Stored
-from replog.core.entry import GENESIS, EntryId, Epoch
+from replog.core.effects import InDoubtReason, Pending, RefusalReason, Refused, Stored
 from replog.core.events import RequestId
-from replog.core.messages import (
-    Acknowledgement,
-    CommitNews,
-)
+from replog.core.messages import Acknowledgement, CommitUpdate
 from replog.core.progress import LinkState
+from replog.core.types import GENESIS, EntryId, Epoch
 from replog.core.write_concern import WriteConcern
 from tests.core.desk import is_closed
 from tests.core.disk import make_batch
@@ -228,7 +225,7 @@ def test_a_failed_fdatasync_answers_that_nobody_knows_and_stores_nothing_more() 
     queued = world.append("y", w=1)
     world.step(0, ev.PersistFailed("EIO"))
     outcome = world.outcome(running)
-    assert outcome == Pending(EntryId(1), EntryId(1), 1, (), doubt=Doubt.DISK_FAILED)
+    assert outcome == Pending(EntryId(1), EntryId(1), 1, (), doubt=InDoubtReason.DISK_FAILED)
     assert refusal(world.outcome(queued)) is RefusalReason.STOPPING
     assert len(world.nodes[0].jobs) == 1, "nothing more is handed to the disk"
 
@@ -266,7 +263,7 @@ def test_nothing_leaves_before_it_is_written_and_nothing_is_committed_before_it_
     assert [type(message).__name__ for message in wire.to_secondary] == ["Batches"]
     assert world.nodes[0].shown == 0
     world.act(Action("disk", 0))
-    assert wire.to_secondary[-1] == CommitNews(Epoch(1), EntryId(1))
+    assert wire.to_secondary[-1] == CommitUpdate(Epoch(1), EntryId(1))
 
 
 def test_a_batch_that_follows_at_once_carries_the_news() -> None:

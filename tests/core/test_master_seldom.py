@@ -10,23 +10,23 @@ from msgspec.structs import replace
 
 from replog.core import effects as do
 from replog.core import events as ev
-from replog.core.entry import GENESIS, EntryId, Epoch, NodeId, Tick
 from replog.core.events import LinkId
 from replog.core.messages import (
     Acknowledgement,
     Batches,
-    CommitNews,
+    CommitUpdate,
     Fetch,
     FetchEnd,
     Heartbeat,
+    LogReport,
     Message,
     ProbeAnswer,
-    ReadBarrier,
+    ReadIndexRequest,
     Refusal,
     RefusalKind,
-    Report,
 )
 from replog.core.progress import LinkState
+from replog.core.types import GENESIS, EntryId, Epoch, NodeId, Tick
 from tests.core.desk import is_closed, said, sent
 from tests.core.world import LOG, World, greet, hello, serving_world
 
@@ -43,8 +43,8 @@ def link_of(world: World, place: int = 0) -> LinkId:
     "event",
     [
         ev.Received(GONE, Heartbeat(Epoch(1))),
-        ev.ReceivedBad(GONE, "no message"),
-        ev.LookedUp(GONE, (GENESIS,), (True,)),
+        ev.InvalidFrameReceived(GONE, "no message"),
+        ev.HeadsFound(GONE, (GENESIS,), (True,)),
         ev.LinkClosed(GONE, "gone"),
         ev.KeysLoaded((), number=99),
         ev.KeysConfirmed(ev.RequestId(1), None, is_same=False, number=99),
@@ -57,7 +57,7 @@ def test_late_words_are_nobodys(event: ev.Event) -> None:
 def test_bad_bytes_are_told_to_who_sent_them_and_end_the_link() -> None:
     world = serving_world()
     link = link_of(world)
-    effects = world.master.step(ev.ReceivedBad(link, "no message"))
+    effects = world.master.step(ev.InvalidFrameReceived(link, "no message"))
     assert sent(effects) == [Refusal(RefusalKind.BAD_BYTES, "no message")]
     assert is_closed(effects)
 
@@ -71,7 +71,7 @@ def test_who_is_told_of_bad_bytes_verifies_what_it_sent() -> None:
     assert any("refused what it was sent: rot" in text for text in said(effects))
 
 
-@pytest.mark.parametrize("message", [CommitNews(Epoch(1), EntryId(0))])
+@pytest.mark.parametrize("message", [CommitUpdate(Epoch(1), EntryId(0))])
 def test_what_a_master_is_never_told_ends_the_link(message: Message) -> None:
     world = serving_world()
     effects = world.master.step(ev.Received(link_of(world), message))
@@ -87,7 +87,7 @@ def test_what_a_master_is_never_told_ends_the_link(message: Message) -> None:
         ProbeAnswer(EntryId(1), GENESIS, None),
         Batches(Epoch(1), GENESIS, LOG[0].head, EntryId(0), b"x"),
         FetchEnd(GENESIS, found=True),
-        ReadBarrier(Epoch(1), 1),
+        ReadIndexRequest(Epoch(1), 1),
     ],
 )
 def test_a_secondary_that_was_not_proven_counts_and_gets_nothing(message: Message) -> None:
@@ -95,7 +95,7 @@ def test_a_secondary_that_was_not_proven_counts_and_gets_nothing(message: Messag
     world.cut(2)
     greet(world, 1, hello("s2", epoch=1))
     effects = world.master.step(ev.Received(link_of(world, 1), message))
-    frames = [one for one in sent(effects) if isinstance(one, Batches | Report)]
+    frames = [one for one in sent(effects) if isinstance(one, Batches | LogReport)]
     assert (frames, [one for one in effects if isinstance(one, do.AnswerFetch)]) == ([], [])
 
 
@@ -119,7 +119,7 @@ def test_a_proven_secondary_is_answered_what_it_lost_and_may_say_the_same_twice(
 
 def test_an_answer_about_a_log_that_is_proven_already_changes_nothing() -> None:
     world = serving_world()
-    assert world.master.step(ev.LookedUp(link_of(world), (GENESIS,), (True,))) == []
+    assert world.master.step(ev.HeadsFound(link_of(world), (GENESIS,), (True,))) == []
 
 
 def test_another_format_is_refused_and_shown_until_the_next_link() -> None:
@@ -154,5 +154,5 @@ def test_a_master_that_dials_itself_says_so_and_reigns_on() -> None:
 def test_a_report_before_a_hello_ends_the_link() -> None:
     world = serving_world()
     world.cut(1)
-    effects = greet(world, 0, Report(GENESIS, EntryId(0)))
+    effects = greet(world, 0, LogReport(GENESIS, EntryId(0)))
     assert is_closed(effects)

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from replog.core.entry import EntryId, ticks
-from replog.core.events import HandOverRequested, MembersRequested, TrimRequested
-from replog.core.raft import State
+from replog.core.events import LeaderTransferRequested, MemberChangeRequested, TrimRequested
+from replog.core.raft import RaftRole
+from replog.core.types import EntryId, ticks
 from tests.core.raft_world import World
 from tests.core.test_raft import reigning
 
@@ -18,7 +18,7 @@ def go_through(world: World, steps: int, *, trims: bool = False, has_topics: boo
         world.run(dice.choice((0.0, 0.01, 0.02, 0.05, 0.2, 0.5, 1.0)))
         names = list(world.nodes)
         # Who stands or reigns has the most to lose.
-        chosen = [one for one in names if world.state(one) not in {None, State.FOLLOWER}]
+        chosen = [one for one in names if world.state(one) not in {None, RaftRole.FOLLOWER}]
         name = dice.choice(chosen if chosen and dice.random() < 0.5 else names)
         read(world, name)
         if trims and world.master and world.master.disk.log and dice.random() < 0.2:
@@ -47,7 +47,7 @@ def go_through(world: World, steps: int, *, trims: bool = False, has_topics: boo
                     world.wake(each)
             case 9:
                 if world.master:
-                    world.deliver(world.master, HandOverRequested())
+                    world.deliver(world.master, LeaderTransferRequested())
             case 10:
                 change(world, name)
             case 11:
@@ -66,13 +66,13 @@ def change(world: World, name: str) -> None:
     outside = [one for one in world.nodes if one not in names]
     if len(names) > 3 and world.random.random() < 0.5:
         leaves = world.nodes[name].disk.node_id
-        world.deliver(world.master, MembersRequested(leaves=leaves))
+        world.deliver(world.master, MemberChangeRequested(leaves=leaves))
     elif names and (outside or len(names) < 5):
         joins = outside[0] if outside else "abcdefg"[len(names)]
         if joins not in world.nodes:
             world.add(joins)
             world.start(joins)
-        world.deliver(world.master, MembersRequested(joins=joins))
+        world.deliver(world.master, MemberChangeRequested(joins=joins))
 
 
 def hurt(world: World, name: str) -> None:

@@ -6,10 +6,10 @@ from collections.abc import Callable
 
 import pytest
 
-from replog.core.messages import CommitNews, Heartbeat
+from replog.core.messages import CommitUpdate, Heartbeat
 from tests.core.raft_orders import CLOSED, elected, fixed, log
 
-FOR_READS = (Heartbeat, CommitNews, CLOSED)
+FOR_READS = (Heartbeat, CommitUpdate, CLOSED)
 
 
 def an_entry_of_an_earlier_epoch_is_spread_late() -> int:

@@ -13,11 +13,11 @@ from typing import NamedTuple
 
 import pytest
 
-from replog.core.appends import Appending
+from replog.core.appends import AppendPipeline
 from replog.core.errors import DamagedLogError
+from replog.core.follower import Follower, Handshake
 from replog.core.leader import Leader
 from replog.core.raft import Raft
-from replog.core.secondary import Joining, Secondary
 from tests.core import test_raft as stories
 from tests.core import test_raft_orders as orders
 from tests.core.test_raft_histories import hold
@@ -66,17 +66,17 @@ class Bug(NamedTuple):
 BUGS = (
     Bug(
         "a vote leaves before it is on disk",
-        Raft, "_vote", "not (self._unstored or _stores_epoch(out))", "True",
+        Raft, "_handle_vote_request", "not (self._pending_epoch_writes or _count_epoch_writes(out))", "True",
         orders.a_voter_of_two_masters_loses_power,
     ),
     Bug(
         "a node votes twice in an epoch",
-        Raft, "_vote", "epoch == self.epoch and self.owner == NOBODY", "epoch == self.epoch",
+        Raft, "_handle_vote_request", "epoch == self.epoch and self.voted_for == NOBODY", "epoch == self.epoch",
         orders.a_voter_of_two_masters_loses_power,
     ),
     Bug(
         "a node votes for a shorter log",
-        Raft, "_vote", "request.reach >= self._reach", "True",
+        Raft, "_handle_vote_request", "request.reach >= self._recency", "True",
         orders.an_entry_of_an_earlier_epoch_is_spread_late,
     ),
     Bug(
@@ -91,7 +91,7 @@ BUGS = (
     ),
     Bug(
         "a secondary follows a lower epoch",
-        Joining, "_refusal", "welcome.epoch < facts.epoch", "False",
+        Handshake, "_refusal", "welcome.epoch < facts.epoch", "False",
         orders.an_entry_of_an_earlier_epoch_is_spread_late,
     ),
     Bug(
@@ -102,7 +102,7 @@ BUGS = (
     ),
     Bug(
         "a secondary acknowledges what is not on its disk yet",
-        Secondary, "step", "case Written() | MembersChanged():\n            pass",
+        Follower, "step", "case Written() | MembersChanged():\n            pass",
         "case MembersChanged():\n            pass\n        case Written():\n"
         "            if self.facts.phase == 'streaming':\n"
         "                self.facts.durable = event.head\n"
@@ -116,7 +116,7 @@ BUGS = (
     ),
     Bug(
         "a master tells secondaries what is committed before it knows",
-        Leader, "_barrier", "not self._is_serving", "False",
+        Leader, "_handle_read_index", "not self._is_serving", "False",
         orders.a_new_master_reads,
     ),
     Bug(
@@ -126,42 +126,42 @@ BUGS = (
     ),
     Bug(
         "a question that was asked before a read came speaks for it",
-        Leader, "_ask", "return self._round + 1", "return self._round",
+        Leader, "_start_leader_check", "return self._round + 1", "return self._round",
         orders.secondaries_read_while_appends_go_on,
     ),
     Bug(
         "the first list leaves before it is on the master's disk",
-        Leader, "handle", "if self._brings is None:", "if True:",
+        Leader, "handle", "if self._pending_membership is None:", "if True:",
         stories.test_a_first_list_that_the_power_took_from_its_master_is_known_to_nobody,
     ),
     Bug(
         "a list comes before the one before it is committed",
-        Leader, "may_change", "self._held() >= self._list", "True",
+        Leader, "can_change_membership", "self._quorum_match() >= self._membership_rank", "True",
         stories.test_a_master_changes_no_list_before_the_last_one_is_committed,
     ),
     Bug(
         "a list comes before a batch of this epoch is committed",
-        Leader, "may_change", "self.is_serving and", "",
+        Leader, "can_change_membership", "self.is_serving and", "",
         stories.test_a_new_master_changes_no_list_before_a_batch_of_its_own_is_committed,
     ),
     Bug(
         "a first master without its disk begins anew beside its successor",
-        Raft, "_begin", "1 + len(hellos) < majority(1 + len(self._named))", "False",
+        Raft, "_bootstrap_log", "1 + len(hellos) < majority(1 + len(self._seed_urls))", "False",
         stories.test_a_first_master_without_its_disk_begins_no_log_alone,
     ),
     Bug(
         "a first master that got no list yet from its successor reigns alone",
-        Raft, "voters", "self._begins and is_own", "self._begins",
+        Raft, "voters", "self._is_initial_leader and is_own", "self._is_initial_leader",
         stories.test_a_first_master_that_got_no_list_yet_from_its_successor_reigns_over_nobody,
     ),
     Bug(
         "a new directory at an old URL leaves the old one its vote",
-        Raft, "_next_list", "if node.peer_url != other.peer_url", "",
+        Raft, "_next_membership", "if node.peer_url != other.peer_url", "",
         stories.test_a_node_that_lost_its_disk_comes_back_under_its_url,
     ),
     Bug(
         "the vote of a node that lost its end counts as any other",
-        Raft, "_is_chosen", " if self._accepts_loss or not vote.may_lack", "",
+        Raft, "_has_won", " if self._accepts_loss or not vote.has_lost_tail", "",
         orders.two_of_three_lost_their_ends,
     ),
     Bug(
@@ -172,32 +172,32 @@ BUGS = (
     ),
     Bug(
         "a node that only heard of a take-over votes",
-        Raft, "_may_vote", "has_list and not is_behind", "has_list",
+        Raft, "_can_vote", "has_list and not is_behind", "has_list",
         stories.test_who_heard_of_a_take_over_elects_nobody_without_what_was_taken_since,
     ),
     Bug(
         "rot is mended by a master alone, which nobody can become",
-        Secondary, "_ticked", "(*facts.opened, *masters)", "masters",
+        Follower, "_ticked", "(*facts.opened, *masters)", "masters",
         some_rotten_logs,
     ),
     Bug(
         "a node stands whose log is damaged",
-        Raft, "_may_stand", "not facts.mending.damage and", "",
+        Raft, "_can_campaign", "not facts.repair.damage and", "",
         some_rotten_logs,
     ),
     Bug(
         "nodes that lost committed entries give their ids again",
-        Raft, "_lacks", "facts.may_lack and", "False and",
+        Raft, "_misses_committed", "facts.has_lost_tail and", "False and",
         stories.test_nodes_that_know_that_all_of_them_lost_committed_entries_elect_nobody,
     ),
     Bug(
         "nodes that lost the newest list elect one by an older one",
-        Raft, "_may_vote", "has_list and not is_behind", "not is_behind",
+        Raft, "_can_vote", "has_list and not is_behind", "not is_behind",
         stories.test_nodes_that_lost_the_newest_list_elect_nobody_by_an_older_one,
     ),
     Bug(
         "all voters of a list that was never committed elect a master",
-        Raft, "_is_chosen", " and is_agreed", "",
+        Raft, "_has_won", " and is_agreed", "",
         stories.test_all_voters_of_a_list_that_no_majority_has_elect_nobody,
     ),
     Bug(
@@ -211,7 +211,7 @@ BUGS = (
     ),
     Bug(
         "a master forgets what it appended to a topic since it looked where that ends",
-        Appending, "persisted", "batches.ends.stored(batches.topics)", "pass",
+        AppendPipeline, "persisted", "batches.ends.stored(batches.topics)", "pass",
         some_history_with_topics,
     ),
     Bug(

@@ -9,10 +9,10 @@ import pytest
 
 from replog.core import effects as do
 from replog.core import events as ev
-from replog.core.entry import EntryId, Epoch, Tick
 from replog.core.events import LinkId, ReadRequested, RequestId
-from replog.core.messages import Damage, Heartbeat, ReadBarrier, ReadMark
+from replog.core.messages import Damage, Heartbeat, ReadIndexRequest, ReadIndexResponse
 from replog.core.reads import ASK_AFTER
+from replog.core.types import EntryId, Epoch, Tick
 from tests.core.desk import (
     LINK,
     LOG,
@@ -82,7 +82,7 @@ def test_a_master_waits_for_its_own_entry_too() -> None:
 def test_a_linearizable_read_shows_what_the_master_had_committed_when_it_came() -> None:
     desk = desk_with(2, committed=1)
     effects = desk.step(ReadRequested(ONE, is_linearizable=True))
-    assert sent(effects) == [ReadBarrier(Epoch(1), 1)]
+    assert sent(effects) == [ReadIndexRequest(Epoch(1), 1)]
     assert not answered(effects)
     assert not answered(desk.receive(mark(1, 3))), "the third entry is not here yet"
     assert not answered(desk.receive(news(2)))
@@ -98,7 +98,7 @@ def test_a_read_never_joins_a_question_that_was_asked_before_it_came() -> None:
     assert not sent(desk.step(ReadRequested(THREE, is_linearizable=True)))
     effects = desk.receive(mark(1, 1))
     assert [answer.request for answer in answered(effects)] == [ONE]
-    assert sent(effects) == [ReadBarrier(Epoch(1), 2)]
+    assert sent(effects) == [ReadIndexRequest(Epoch(1), 2)]
     assert not answered(desk.receive(mark(1, 1))), "an answer to a question of before"
     assert [a.request for a in answered(desk.receive(mark(2, 1)))] == [TWO, THREE]
 
@@ -131,11 +131,11 @@ def test_a_master_that_reigns_tells_what_it_has_committed_and_another_one_does_n
     world.settle()
     link = next(iter(world.wires))
     epoch = world.master.reign.epoch
-    asked = ev.Received(link, ReadBarrier(epoch, 1))
-    assert sent(world.master.step(asked)) == [ReadMark(epoch, 1, EntryId(1))]
-    assert not sent(world.master.step(ev.Received(link, ReadBarrier(Epoch(epoch - 1), 1))))
+    asked = ev.Received(link, ReadIndexRequest(epoch, 1))
+    assert sent(world.master.step(asked)) == [ReadIndexResponse(epoch, 1, EntryId(1))]
+    assert not sent(world.master.step(ev.Received(link, ReadIndexRequest(Epoch(epoch - 1), 1))))
     world.master.reign.superseded = "epoch 9 was opened by node n"
-    assert sent(world.master.step(asked)) == [ReadMark(epoch, 1, None)]
+    assert sent(world.master.step(asked)) == [ReadIndexResponse(epoch, 1, None)]
     (answer,) = answered(world.master.step(ReadRequested(ONE, is_linearizable=True)))
     assert not answer.is_met
 
@@ -238,7 +238,7 @@ def test_a_read_within_its_lag_is_answered_at_once_and_another_asks_the_master()
     (answer,) = answered(desk.step(ReadRequested(ONE, max_lag=Tick(20))))
     assert (answer.is_met, answer.lag) == (True, 20)
     effects = desk.step(ReadRequested(TWO, max_lag=Tick(19)))
-    assert sent(effects) == [ReadBarrier(Epoch(1), 1)]
+    assert sent(effects) == [ReadIndexRequest(Epoch(1), 1)]
     assert not answered(effects)
     (answer,) = answered(desk.receive(mark(1, 1)))
     assert (answer.request, answer.is_met, answer.lag) == (TWO, True, 0)
@@ -263,7 +263,7 @@ def test_a_read_that_waited_for_an_entry_is_not_older_than_it_asked_in_the_end()
     desk.store(LOG[1], committed=1)
     effects = desk.receive(news(2))
     assert not answered(effects), "it was level 45 ticks ago"
-    assert sent(effects) == [ReadBarrier(Epoch(1), 1)]
+    assert sent(effects) == [ReadIndexRequest(Epoch(1), 1)]
     (answer,) = answered(desk.receive(mark(1, 2)))
     assert (answer.committed_id, answer.is_met, answer.lag) == (2, True, 0)
 
@@ -304,10 +304,10 @@ def test_a_read_behind_a_long_sync_of_the_master_asks_what_is_committed() -> Non
     desk = desk_with(2, committed=2, now=100)
     desk.store(LOG[2], committed=2)
     assert not answered(desk.step(ReadRequested(ONE))), "it may have been acknowledged"
-    assert ReadBarrier(Epoch(1), 1) not in sent(desk.step(ev.Ticked(Tick(99 + ASK_AFTER)))), (
+    assert ReadIndexRequest(Epoch(1), 1) not in sent(desk.step(ev.Ticked(Tick(99 + ASK_AFTER)))), (
         "news may come"
     )
-    assert ReadBarrier(Epoch(1), 1) in sent(desk.step(ev.Ticked(Tick(100 + ASK_AFTER))))
+    assert ReadIndexRequest(Epoch(1), 1) in sent(desk.step(ev.Ticked(Tick(100 + ASK_AFTER))))
     (answer,) = answered(desk.receive(mark(1, 2)))
     assert (answer.request, answer.committed_id, answer.is_met) == (ONE, 2, True)
 
@@ -328,7 +328,7 @@ def test_what_the_master_was_asked_before_a_read_arrived_lets_it_not_go_on() -> 
     desk.step(ev.Ticked(Tick(100 + ASK_AFTER)))
     desk.step(ReadRequested(TWO))
     assert [answer.request for answer in answered(desk.receive(mark(1, 2)))] == [ONE]
-    assert ReadBarrier(Epoch(1), 2) in sent(desk.step(ev.Ticked(Tick(100 + 2 * ASK_AFTER))))
+    assert ReadIndexRequest(Epoch(1), 2) in sent(desk.step(ev.Ticked(Tick(100 + 2 * ASK_AFTER))))
     assert [answer.request for answer in answered(desk.receive(mark(2, 2)))] == [TWO]
 
 

@@ -9,9 +9,9 @@ import pytest
 from msgspec.structs import replace
 
 from replog.core import events as ev
-from replog.core.entry import EntryId, Epoch, Tick
 from replog.core.events import LinkId, ReadRequested, RequestId
-from replog.core.messages import Cut, Damage, Heartbeat, ReadBarrier, StreamStart
+from replog.core.messages import Damage, Heartbeat, ReadIndexRequest, StreamStart, Truncate
+from replog.core.types import EntryId, Epoch, Tick
 from tests.core.desk import (
     LINK,
     LOG,
@@ -58,7 +58,9 @@ def test_a_linearizable_read_does_not_wait_for_a_long_sync_of_the_master() -> No
     """Entry 3 is durable here, and acknowledged to nobody: the master has just said so."""
     desk = desk_with(2, committed=2)
     desk.store(LOG[2], committed=2)
-    assert sent(desk.step(ReadRequested(ONE, is_linearizable=True))) == [ReadBarrier(Epoch(1), 1)]
+    assert sent(desk.step(ReadRequested(ONE, is_linearizable=True))) == [
+        ReadIndexRequest(Epoch(1), 1)
+    ]
     (answer,) = answered(desk.receive(mark(1, 2)))
     assert (answer.request, answer.committed_id, answer.is_met) == (ONE, 2, True)
 
@@ -132,7 +134,7 @@ def test_a_read_whose_entry_comes_to_a_damaged_node_is_told_how_old_that_may_be(
     "until",
     [
         (),  # the new epoch cannot be stored
-        (ev.EpochStored(Epoch(2)), ev.Received(LINK, Cut(LOG[1].head))),  # nor the log be cut
+        (ev.EpochStored(Epoch(2)), ev.Received(LINK, Truncate(LOG[1].head))),  # nor the log be cut
         (ev.EpochStored(Epoch(2)),),  # or the master itself waits for an operator
     ],
 )

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from replog.core.entry import EntryId
-from replog.core.retention import Limits, OldSegment, doubt_of_clock, first_kept
+from replog.core.retention import OldSegment, RetentionPolicy, doubt_of_clock, first_kept
+from replog.core.types import EntryId
 
 SEGMENTS = [OldSegment(EntryId(10 * at), 100, b"%02d" % at) for at in range(1, 10)]
 """Ten entries and 100 bytes each; the log goes on to entry 95, with 50 bytes more."""
 
 
-def kept(limits: Limits, *, young_since: bytes = b"99", old_until: bytes = b"") -> int:
+def kept(limits: RetentionPolicy, *, young_since: bytes = b"99", old_until: bytes = b"") -> int:
     return first_kept(
         limits,
         SEGMENTS,
@@ -25,29 +25,29 @@ def kept(limits: Limits, *, young_since: bytes = b"99", old_until: bytes = b"") 
 @pytest.mark.parametrize(
     ("limits", "first_id"),
     [
-        (Limits(entries=95), 0),
-        (Limits(entries=85), 11),
-        (Limits(entries=84), 11),
-        (Limits(entries=1), 91),
-        (Limits(bytes=900), 0),
-        (Limits(bytes=850), 11),
-        (Limits(bytes=1), 91),
-        (Limits(entries=95, bytes=750), 21),
+        (RetentionPolicy(entries=95), 0),
+        (RetentionPolicy(entries=85), 11),
+        (RetentionPolicy(entries=84), 11),
+        (RetentionPolicy(entries=1), 91),
+        (RetentionPolicy(bytes=900), 0),
+        (RetentionPolicy(bytes=850), 11),
+        (RetentionPolicy(bytes=1), 91),
+        (RetentionPolicy(entries=95, bytes=750), 21),
     ],
 )
 def test_a_segment_goes_as_soon_as_one_limit_is_met_without_it(
-    limits: Limits, first_id: int
+    limits: RetentionPolicy, first_id: int
 ) -> None:
     assert kept(limits) == first_id
 
 
 def test_for_its_age_a_segment_goes_once_its_last_entry_is_old_enough() -> None:
-    assert kept(Limits(age_ms=1), old_until=b"03") == 31
-    assert kept(Limits(age_ms=1)) == 0
+    assert kept(RetentionPolicy(age_ms=1), old_until=b"03") == 31
+    assert kept(RetentionPolicy(age_ms=1)) == 0
 
 
 def test_nothing_young_goes_whatever_the_limits_say() -> None:
-    assert kept(Limits(entries=1), young_since=b"03") == 21
+    assert kept(RetentionPolicy(entries=1), young_since=b"03") == 21
 
 
 @pytest.mark.parametrize(

@@ -9,21 +9,21 @@ import pytest
 
 from replog.core import effects as do
 from replog.core import events as ev
-from replog.core.entry import GENESIS, EntryId, Epoch, LogId, NodeId, Tick
 from replog.core.events import LinkId, RequestId
 from replog.core.messages import (
     Acknowledgement,
-    CommitNews,
-    Cut,
+    CommitUpdate,
     FetchEnd,
     Heartbeat,
     Hello,
+    LogReport,
     Refusal,
     RefusalKind,
-    Report,
     StreamStart,
+    Truncate,
     Welcome,
 )
+from replog.core.types import GENESIS, EntryId, Epoch, LogId, NodeId, Tick
 from tests.core.desk import (
     LINK,
     LOG,
@@ -50,7 +50,7 @@ def test_the_hello_says_no_head_and_the_report_waits_for_the_epoch() -> None:
     effects = desk.receive(newer)
     assert do.StoreEpoch(Epoch(2), NodeId("n")) in effects
     assert not sent(effects)
-    assert sent(desk.step(ev.EpochStored(Epoch(2)))) == [Report(LOG[1].head, EntryId(1))]
+    assert sent(desk.step(ev.EpochStored(Epoch(2)))) == [LogReport(LOG[1].head, EntryId(1))]
 
 
 @pytest.mark.parametrize(
@@ -82,7 +82,7 @@ def test_a_newer_link_closes_the_earlier_and_waits_for_its_running_write() -> No
     assert do.CloseLink(LINK, "a newer link took its place") in effects
     assert not sent(effects), "the head is not settled while a write runs"
     effects = desk.step(ev.Persisted(LOG[1].head))
-    assert sent(effects) == [Report(LOG[1].head, EntryId(0))]
+    assert sent(effects) == [LogReport(LOG[1].head, EntryId(0))]
     assert not persists(effects), "what the old link had not stored is dropped"
 
 
@@ -90,7 +90,12 @@ def test_late_words_of_a_dead_link_change_nothing() -> None:
     desk = Desk(1)
     desk.stream()
     desk.step(ev.LinkClosed(LINK, "gone"))
-    late = (frame([LOG[1]]), CommitNews(Epoch(1), EntryId(1)), Cut(GENESIS), StreamStart(GENESIS))
+    late = (
+        frame([LOG[1]]),
+        CommitUpdate(Epoch(1), EntryId(1)),
+        Truncate(GENESIS),
+        StreamStart(GENESIS),
+    )
     assert desk.receive(*late) == []
 
 
@@ -98,11 +103,11 @@ def test_news_of_another_epoch_or_another_link_show_nothing() -> None:
     desk = Desk()
     desk.stream()
     desk.store(LOG[0])
-    assert desk.receive(CommitNews(Epoch(7), EntryId(1))) == []
+    assert desk.receive(CommitUpdate(Epoch(7), EntryId(1))) == []
     desk.step(ev.LinkOpened(LinkId(2)))
-    assert desk.receive(CommitNews(Epoch(1), EntryId(1)), link=LinkId(2)) == []
+    assert desk.receive(CommitUpdate(Epoch(1), EntryId(1)), link=LinkId(2)) == []
     assert desk.core.visible == 0
-    assert do.Show(EntryId(1)) in desk.receive(CommitNews(Epoch(1), EntryId(1)))
+    assert do.MakeVisible(EntryId(1)) in desk.receive(CommitUpdate(Epoch(1), EntryId(1)))
 
 
 def test_what_is_known_to_be_committed_is_not_cut_though_damage_hides_it() -> None:
@@ -110,17 +115,17 @@ def test_what_is_known_to_be_committed_is_not_cut_though_damage_hides_it() -> No
     assert desk.core.visible == 2
     desk.step(ev.LinkOpened(LINK))
     assert sent(desk.receive(WELCOME)) == [
-        Report(LOG[1].head, EntryId(4), (damage(3, 3),), log_end=LOG[1].head.position)
+        LogReport(LOG[1].head, EntryId(4), (damage(3, 3),), log_end=LOG[1].head.position)
     ]
     desk.receive(StreamStart(LOG[1].head), frame([LOG[2]]), FetchEnd(LOG[2].head, found=True))
     desk.step(ev.DamageRepaired(damage(3, 3), LOG[3].head), ev.LinkClosed(LINK, "gone"))
     desk.step(ev.LinkOpened(LinkId(2)))
-    assert sent(desk.receive(WELCOME, link=LinkId(2))) == [Report(LOG[3].head, EntryId(4))]
-    effects = desk.receive(Cut(LOG[2].head), link=LinkId(2))
+    assert sent(desk.receive(WELCOME, link=LinkId(2))) == [LogReport(LOG[3].head, EntryId(4))]
+    effects = desk.receive(Truncate(LOG[2].head), link=LinkId(2))
     (refusal,) = sent(effects)
     assert isinstance(refusal, Refusal)
     assert refusal.kind is RefusalKind.DIVERGED
-    assert not any(isinstance(effect, do.CutLog) for effect in effects)
+    assert not any(isinstance(effect, do.TruncateLog) for effect in effects)
 
 
 # --- R5: batches ----------------------------------------------------------------------------
@@ -150,8 +155,8 @@ def test_a_duplicate_is_acknowledged_only_if_it_is_held_durably() -> None:
     desk.stream()
     desk.store(LOG[0], LOG[1])
     effects = desk.receive(frame([LOG[0]]))
-    assert effects == [do.LookUp(LINK, (LOG[0].head,))]
-    answer = desk.step(ev.LookedUp(LINK, (LOG[0].head,), (True,)))
+    assert effects == [do.FindHeads(LINK, (LOG[0].head,))]
+    answer = desk.step(ev.HeadsFound(LINK, (LOG[0].head,), (True,)))
     assert sent(answer) == [Acknowledgement(LOG[1].head)]
 
 
@@ -160,9 +165,9 @@ def test_what_neither_follows_nor_is_held_closes_the_link(stranger: Batch) -> No
     desk = Desk()
     desk.stream()
     desk.store(LOG[0], LOG[1])
-    assert not desk.core.facts.intake.is_storing, "what may be stored would be stored now"
-    assert desk.receive(frame([stranger])) == [do.LookUp(LINK, (stranger.head,))]
-    effects = desk.step(ev.LookedUp(LINK, (stranger.head,), (False,)))
+    assert not desk.core.facts.receive_buffer.is_storing, "what may be stored would be stored now"
+    assert desk.receive(frame([stranger])) == [do.FindHeads(LINK, (stranger.head,))]
+    effects = desk.step(ev.HeadsFound(LINK, (stranger.head,), (False,)))
     assert is_closed(effects)
     assert not sent(effects)
 
@@ -183,7 +188,7 @@ def test_batches_before_a_welcome_close_the_link() -> None:
 def test_bad_bytes_close_the_link() -> None:
     desk = Desk()
     desk.stream()
-    assert is_closed(desk.step(ev.ReceivedBad(LINK, "bad hash")))
+    assert is_closed(desk.step(ev.InvalidFrameReceived(LINK, "bad hash")))
 
 
 # --- R3: cut --------------------------------------------------------------------------------
@@ -193,17 +198,19 @@ def test_a_cut_is_done_before_the_next_report() -> None:
     desk = Desk(3)
     desk.step(ev.LinkOpened(LINK))
     desk.receive(WELCOME)
-    assert desk.receive(Cut(LOG[0].head)) == [do.CutLog(LOG[0].head)]
-    assert sent(desk.step(ev.CutDone(LOG[0].head))) == [Report(LOG[0].head, EntryId(0), number=1)]
+    assert desk.receive(Truncate(LOG[0].head)) == [do.TruncateLog(LOG[0].head)]
+    assert sent(desk.step(ev.LogTruncated(LOG[0].head))) == [
+        LogReport(LOG[0].head, EntryId(0), number=1)
+    ]
 
 
 def test_an_order_to_cut_that_answers_an_earlier_report_is_no_divergence() -> None:
     """Damage was found while the first one was on its way: there were two reports."""
     desk = Desk(3)
     desk.step(ev.LinkOpened(LINK))
-    desk.receive(WELCOME, Cut(LOG[0].head))
-    desk.step(ev.CutDone(LOG[0].head))
-    effects = desk.receive(Cut(LOG[0].head))
+    desk.receive(WELCOME, Truncate(LOG[0].head))
+    desk.step(ev.LogTruncated(LOG[0].head))
+    effects = desk.receive(Truncate(LOG[0].head))
     assert is_closed(effects), "the next link begins anew"
     assert not sent(effects)
 
@@ -212,9 +219,9 @@ def test_a_cut_below_what_is_committed_is_refused() -> None:
     desk = Desk(3, note=2)
     desk.step(ev.LinkOpened(LINK))
     desk.receive(WELCOME)
-    effects = desk.receive(Cut(LOG[0].head))
+    effects = desk.receive(Truncate(LOG[0].head))
     assert is_closed(effects)
-    assert not any(isinstance(effect, do.CutLog) for effect in effects)
+    assert not any(isinstance(effect, do.TruncateLog) for effect in effects)
 
 
 def test_what_arrived_as_committed_is_never_cut_though_the_link_ended_before_it_was_shown() -> None:
@@ -225,8 +232,8 @@ def test_what_arrived_as_committed_is_never_cut_though_the_link_ended_before_it_
     desk.step(ev.Persisted(LOG[1].head))
     desk.step(ev.LinkOpened(LinkId(2)))
     (report,) = sent(desk.receive(WELCOME, link=LinkId(2)))
-    assert report == Report(LOG[1].head, EntryId(1))
-    assert is_closed(desk.receive(Cut(GENESIS), link=LinkId(2)))
+    assert report == LogReport(LOG[1].head, EntryId(1))
+    assert is_closed(desk.receive(Truncate(GENESIS), link=LinkId(2)))
 
 
 # --- R7, P4: showing and reading ------------------------------------------------------------
@@ -237,15 +244,15 @@ def test_what_is_not_known_to_be_committed_is_not_shown() -> None:
     desk.stream()
     desk.store(LOG[0], LOG[1], committed=1)
     assert desk.core.visible == 1
-    effects = desk.receive(CommitNews(Epoch(1), EntryId(2)))
-    assert effects == [do.NoteCommit(EntryId(2)), do.Show(EntryId(2))]
+    effects = desk.receive(CommitUpdate(Epoch(1), EntryId(2)))
+    assert effects == [do.StoreCommitId(EntryId(2)), do.MakeVisible(EntryId(2))]
 
 
 def test_news_beyond_what_is_durable_or_proven_shows_only_that() -> None:
     desk = Desk(2)
     desk.step(ev.LinkOpened(LINK))
     desk.receive(WELCOME)
-    desk.receive(CommitNews(Epoch(1), EntryId(9)))
+    desk.receive(CommitUpdate(Epoch(1), EntryId(9)))
     assert desk.core.visible == 0, "nothing is proven on this link yet"
     desk.receive(StreamStart(LOG[1].head))
     assert desk.core.visible == 2
@@ -261,7 +268,7 @@ def test_a_read_waits_for_all_that_was_durable_when_it_came() -> None:
     desk.store(LOG[0])
     assert desk.step(ev.ReadRequested(RequestId(1))) == []
     desk.store(LOG[1], committed=0)
-    effects = desk.receive(CommitNews(Epoch(1), EntryId(1)))
+    effects = desk.receive(CommitUpdate(Epoch(1), EntryId(1)))
     assert answers(effects) == [do.AnswerRead(RequestId(1), EntryId(1), has_master=True)]
 
 
@@ -304,7 +311,7 @@ def test_a_read_whose_client_hung_up_is_forgotten() -> None:
     desk.stream()
     desk.store(LOG[0])
     desk.step(ev.ReadRequested(RequestId(1)), ev.RequestAbandoned(RequestId(1)))
-    assert answers(desk.receive(CommitNews(Epoch(1), EntryId(1)))) == []
+    assert answers(desk.receive(CommitUpdate(Epoch(1), EntryId(1)))) == []
 
 
 def test_a_read_does_not_wait_for_what_turns_out_damaged() -> None:
@@ -330,7 +337,7 @@ def test_a_delay_is_latency_not_throughput_and_delays_batches_only() -> None:
     assert persists(desk.step(ev.Ticked(Tick(101)))) == [do.PersistBatches((frame([LOG[0]]),))]
     desk.step(ev.Persisted(LOG[0].head))
     assert desk.core.visible == 0
-    desk.receive(CommitNews(Epoch(1), EntryId(1)))
+    desk.receive(CommitUpdate(Epoch(1), EntryId(1)))
     assert desk.core.visible == 1, "news are not delayed"
     assert persists(desk.step(ev.Ticked(Tick(151)))) == [do.PersistBatches((frame([LOG[1]]),))]
 
@@ -372,7 +379,7 @@ def test_news_of_another_epoch_are_not_believed(epoch: int) -> None:
     desk = Desk()
     desk.stream()
     desk.store(LOG[0])
-    assert desk.receive(CommitNews(Epoch(epoch), EntryId(1))) == []
+    assert desk.receive(CommitUpdate(Epoch(epoch), EntryId(1))) == []
     assert desk.core.visible == 0
 
 

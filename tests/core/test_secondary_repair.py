@@ -11,21 +11,21 @@ from msgspec import structs
 from replog.core import effects as do
 from replog.core import events as ev
 from replog.core.effects import Stored
-from replog.core.entry import GENESIS, EntryId, Epoch, Head, Tick
 from replog.core.events import LinkId, RequestId
-from replog.core.mending import damage_line, with_found
 from replog.core.messages import (
     Batches,
-    CommitNews,
+    CommitUpdate,
     Damage,
     Fetch,
     FetchEnd,
     Heartbeat,
+    LogReport,
     Refusal,
     RefusalKind,
-    Report,
     StreamStart,
 )
+from replog.core.repair import describe_damage, merge_damage
+from replog.core.types import GENESIS, EntryId, Epoch, Head, Tick
 from tests.core.desk import (
     LINK,
     LOG,
@@ -53,7 +53,7 @@ def test_exactly_the_damaged_range_is_asked_for_and_handed_to_the_disk() -> None
     desk = Desk(1, damage=(damage(2, 3),))
     desk.step(ev.LinkOpened(LINK))
     assert sent(desk.receive(WELCOME)) == [
-        Report(LOG[0].head, EntryId(0), (damage(2, 3),), log_end=LOG[0].head.position)
+        LogReport(LOG[0].head, EntryId(0), (damage(2, 3),), log_end=LOG[0].head.position)
     ]
     assert sent(desk.receive(StreamStart(LOG[0].head))) == [Fetch(LOG[0].head, EntryId(3))]
     effects = desk.receive(frame([LOG[1]]), FetchEnd(LOG[1].head, found=True))
@@ -61,7 +61,7 @@ def test_exactly_the_damaged_range_is_asked_for_and_handed_to_the_disk() -> None
     effects = desk.receive(frame([LOG[2]]), FetchEnd(LOG[2].head, found=True))
     assert effects == [do.Repair(damage(2, 3), (frame([LOG[1]]), frame([LOG[2]])))]
     effects = desk.step(ev.DamageRepaired(damage(2, 3), LOG[3].head))
-    assert sent(effects) == [Report(LOG[3].head, EntryId(0), number=1)]
+    assert sent(effects) == [LogReport(LOG[3].head, EntryId(0), number=1)]
 
 
 def test_ranges_that_turn_out_to_be_one_are_asked_for_as_one() -> None:
@@ -71,12 +71,12 @@ def test_ranges_that_turn_out_to_be_one_are_asked_for_as_one() -> None:
     failed = ev.RepairFailed(damage(2, 2), "it does not close the chain")
     effects = desk.step(ev.DamageFound(damage(2, 3)), failed)
     assert sent(effects) == [
-        Report(LOG[0].head, EntryId(0), (damage(2, 3),), 1, LOG[0].head.position)
+        LogReport(LOG[0].head, EntryId(0), (damage(2, 3),), 1, LOG[0].head.position)
     ]
     assert sent(desk.receive(StreamStart(LOG[0].head))) == [Fetch(LOG[0].head, EntryId(3))]
     desk.receive(frame([LOG[1], LOG[2]]), FetchEnd(LOG[2].head, found=True))
     effects = desk.step(ev.DamageRepaired(damage(2, 3), LOG[3].head))
-    assert sent(effects) == [Report(LOG[3].head, EntryId(0), number=2)]
+    assert sent(effects) == [LogReport(LOG[3].head, EntryId(0), number=2)]
 
 
 def test_what_was_shown_and_lost_from_the_end_is_shown_when_it_is_here_again() -> None:
@@ -84,15 +84,15 @@ def test_what_was_shown_and_lost_from_the_end_is_shown_when_it_is_here_again() -
     desk = Desk()
     desk.stream()
     desk.store(LOG[0], LOG[1], committed=2)
-    desk.receive(CommitNews(Epoch(1), EntryId(2)))
+    desk.receive(CommitUpdate(Epoch(1), EntryId(2)))
     assert desk.core.visible == 2
     desk.step(ev.DamageFound(damage(2, None)))
     desk.receive(StreamStart(LOG[0].head))
-    desk.step(ev.CutDone(LOG[0].head))
+    desk.step(ev.LogTruncated(LOG[0].head))
     assert desk.core.visible == 1, "the log ends there"
-    desk.receive(StreamStart(LOG[0].head), CommitNews(Epoch(1), EntryId(2)))
+    desk.receive(StreamStart(LOG[0].head), CommitUpdate(Epoch(1), EntryId(2)))
     effects = desk.store(LOG[1], committed=2)
-    assert do.Show(EntryId(2)) in effects
+    assert do.MakeVisible(EntryId(2)) in effects
     assert desk.core.visible == 2
 
 
@@ -109,7 +109,7 @@ def test_what_was_shown_and_lost_from_the_end_is_shown_when_it_is_here_again() -
     ],
 )
 def test_a_range_takes_the_place_of_its_parts(found: Damage, ranges: list[Damage] | None) -> None:
-    assert with_found([damage(2, 2), damage(4, 4)], found) == ranges
+    assert merge_damage([damage(2, 2), damage(4, 4)], found) == ranges
 
 
 def test_ranges_of_batches_without_entries_stand_in_their_order() -> None:
@@ -117,9 +117,9 @@ def test_ranges_of_batches_without_entries_stand_in_their_order() -> None:
     first = structs.replace(damage(2, 1), offset=300)
     last = structs.replace(damage(2, 1), offset=900, before=Head(Epoch(1), EntryId(1), bytes(32)))
     longer = structs.replace(last, last_id=EntryId(3))
-    assert with_found([last], first) == [first, last]
-    assert with_found([first], longer) == [first, longer]
-    assert "at byte 300, before entry 2: bad hash" in damage_line(first)
+    assert merge_damage([last], first) == [first, last]
+    assert merge_damage([first], longer) == [first, longer]
+    assert "at byte 300, before entry 2: bad hash" in describe_damage(first)
 
 
 def test_a_master_that_cannot_give_the_range_is_asked_now_and_then_and_it_is_said_once() -> None:
@@ -147,7 +147,9 @@ def test_a_damaged_secondary_counts_and_shows_only_what_is_below() -> None:
     assert desk.core.visible == 1
     desk.step(ev.LinkOpened(LINK))
     (report,) = sent(desk.receive(WELCOME))
-    assert report == Report(LOG[0].head, EntryId(4), (damage(2, 2),), log_end=LOG[3].head.position)
+    assert report == LogReport(
+        LOG[0].head, EntryId(4), (damage(2, 2),), log_end=LOG[3].head.position
+    )
     effects = desk.step(ev.ReadRequested(RequestId(1)))
     assert answers(effects) == [do.AnswerRead(RequestId(1), EntryId(1), has_master=True)]
 
@@ -196,7 +198,7 @@ def test_good_batches_of_another_history_behind_damage_are_given_up_or_refused(
     failed = ev.RepairFailed(repair.damage, "not where good batches go on", leads_elsewhere=True)
     effects = desk.step(failed)
     if is_cut:
-        assert do.CutLog(LOG[0].head) in effects
+        assert do.TruncateLog(LOG[0].head) in effects
     else:
         (refusal,) = sent(effects)
         assert isinstance(refusal, Refusal)
@@ -206,11 +208,11 @@ def test_good_batches_of_another_history_behind_damage_are_given_up_or_refused(
 def test_what_is_damaged_is_shown_no_more_from_the_moment_on_that_it_is_found() -> None:
     """Who waits for what comes behind it would be told of it again and again."""
     desk = Desk(4, note=4)
-    assert do.Show(EntryId(1)) in desk.step(ev.DamageFound(damage(2, 2)))
+    assert do.MakeVisible(EntryId(1)) in desk.step(ev.DamageFound(damage(2, 2)))
     world = World(1)
     world.hold(0, LOG)
     world.begin()
-    assert do.Show(EntryId(1)) in world.master.step(ev.DamageFound(damage(2, 2)))
+    assert do.MakeVisible(EntryId(1)) in world.master.step(ev.DamageFound(damage(2, 2)))
 
 
 def remainder(*rotten: int) -> World:
@@ -249,7 +251,7 @@ def test_a_log_that_is_shorter_when_it_is_mended_is_told_as_that() -> None:
     desk.receive(WELCOME, StreamStart(LOG[0].head))
     desk.step(ev.DamageRepaired(damage(2, 2), LOG[2].head))
     (report,) = sent(desk.step(ev.DamageRepaired(damage(4, 4), LOG[2].head)))
-    assert report == Report(LOG[2].head, EntryId(1), number=2)
+    assert report == LogReport(LOG[2].head, EntryId(1), number=2)
 
 
 def test_only_a_repair_that_found_nothing_parts_logs() -> None:
@@ -258,7 +260,7 @@ def test_only_a_repair_that_found_nothing_parts_logs() -> None:
     desk.step(ev.LinkOpened(LINK))
     desk.receive(WELCOME, StreamStart(LOG[0].head))
     beat = Heartbeat(Epoch(1), committed_id=EntryId(1), at=Tick(1))
-    assert not [effect for effect in desk.receive(beat) if isinstance(effect, do.CutLog)]
+    assert not [effect for effect in desk.receive(beat) if isinstance(effect, do.TruncateLog)]
     desk.step(ev.LinkClosed(LINK, "gone"))
     failed = ev.RepairFailed(damage(2, 2), "not where good batches go on", leads_elsewhere=True)
-    assert not [effect for effect in desk.step(failed) if isinstance(effect, do.CutLog)]
+    assert not [effect for effect in desk.step(failed) if isinstance(effect, do.TruncateLog)]

@@ -10,26 +10,26 @@ from msgspec.structs import replace
 
 from replog.core import effects as do
 from replog.core import events as ev
-from replog.core.entry import GENESIS, EntryId, Epoch, Head, Tick
 from replog.core.events import LinkId
+from replog.core.follower import SAID_MAX
 from replog.core.messages import (
     Acknowledgement,
     Batches,
-    CommitNews,
-    Cut,
+    CommitUpdate,
     Fetch,
     FetchEnd,
     Heartbeat,
+    LogReport,
     Message,
     Probe,
-    ReadMark,
+    ReadIndexResponse,
     Refusal,
     RefusalKind,
-    Report,
     StreamStart,
+    Truncate,
 )
-from replog.core.secondary import SAID_MAX
 from replog.core.text import printable
+from replog.core.types import GENESIS, EntryId, Epoch, Head, Tick
 from tests.core.desk import LINK, LOG, WELCOME, Desk, damage, is_closed, persists, said, sent
 from tests.core.disk import frame
 
@@ -52,10 +52,10 @@ def greeting(held: int = 2) -> Desk:
 
 def test_bad_bytes_are_told_to_who_sent_them_and_end_the_link() -> None:
     desk = streaming()
-    effects = desk.step(ev.ReceivedBad(LINK, "no message"))
+    effects = desk.step(ev.InvalidFrameReceived(LINK, "no message"))
     assert sent(effects) == [Refusal(RefusalKind.BAD_BYTES, "no message")]
     assert is_closed(effects)
-    assert desk.step(ev.ReceivedBad(LINK, "no message")) == []
+    assert desk.step(ev.InvalidFrameReceived(LINK, "no message")) == []
 
 
 def test_who_is_told_of_bad_bytes_verifies_what_it_sent() -> None:
@@ -69,11 +69,11 @@ def test_who_is_told_of_bad_bytes_verifies_what_it_sent() -> None:
 @pytest.mark.parametrize(
     "message",
     [
-        CommitNews(Epoch(1), EntryId(2)),
-        CommitNews(Epoch(2), EntryId(2)),
-        ReadMark(Epoch(1), 1, EntryId(2)),
+        CommitUpdate(Epoch(1), EntryId(2)),
+        CommitUpdate(Epoch(2), EntryId(2)),
+        ReadIndexResponse(Epoch(1), 1, EntryId(2)),
         StreamStart(LOG[1].head),
-        Cut(LOG[0].head),
+        Truncate(LOG[0].head),
         FetchEnd(GENESIS, found=True),
     ],
 )
@@ -92,8 +92,8 @@ def test_a_heartbeat_without_a_welcome_is_answered_and_brings_no_news() -> None:
 @pytest.mark.parametrize(
     "message",
     [
-        CommitNews(Epoch(2), EntryId(2)),
-        ReadMark(Epoch(2), 1, EntryId(2)),
+        CommitUpdate(Epoch(2), EntryId(2)),
+        ReadIndexResponse(Epoch(2), 1, EntryId(2)),
         Heartbeat(Epoch(2), committed_id=EntryId(2)),
     ],
 )
@@ -139,11 +139,11 @@ def test_a_probe_and_a_fetch_are_answered_from_the_log() -> None:
 def test_what_is_held_is_acknowledged_again_and_what_does_not_follow_ends_the_link() -> None:
     desk = streaming()
     effects = desk.receive(frame([LOG[1]]))
-    assert do.LookUp(LINK, (LOG[1].head,)) in effects
-    effects = desk.step(ev.LookedUp(LINK, (LOG[1].head,), (True,)))
+    assert do.FindHeads(LINK, (LOG[1].head,)) in effects
+    effects = desk.step(ev.HeadsFound(LINK, (LOG[1].head,), (True,)))
     assert sent(effects) == [Acknowledgement(LOG[1].head)]
-    assert is_closed(desk.step(ev.LookedUp(LINK, (ELSE,), (False,))))
-    assert desk.step(ev.LookedUp(LINK, (ELSE,), (False,))) == [], "its link is gone"
+    assert is_closed(desk.step(ev.HeadsFound(LINK, (ELSE,), (False,))))
+    assert desk.step(ev.HeadsFound(LINK, (ELSE,), (False,))) == [], "its link is gone"
 
 
 def test_a_stream_that_does_not_fit_the_log_ends_its_link() -> None:
@@ -159,7 +159,7 @@ def test_batches_of_a_stream_that_this_node_has_ended_are_neither_stored_nor_hel
 ):
     """They were on their way when damage was found and the log was reported anew (R13)."""
     desk = streaming()
-    assert Report in map(type, sent(desk.step(ev.DamageFound(damage(2, 2)))))
+    assert LogReport in map(type, sent(desk.step(ev.DamageFound(damage(2, 2)))))
     assert desk.receive(frame(LOG[2:3], committed=EntryId(3))) == []
     assert not persists(desk.step(ev.Ticked(Tick(1))))
     started = desk.receive(StreamStart(LOG[0].head))
@@ -172,7 +172,7 @@ def test_an_epoch_of_before_tells_no_head() -> None:
     desk.step(ev.LinkOpened(LINK))
     desk.receive(replace(WELCOME, epoch=Epoch(3)))
     assert sent(desk.step(ev.EpochStored(Epoch(2)))) == []
-    assert sent(desk.step(ev.EpochStored(Epoch(3)))) == [Report(LOG[1].head, EntryId(0))]
+    assert sent(desk.step(ev.EpochStored(Epoch(3)))) == [LogReport(LOG[1].head, EntryId(0))]
 
 
 def test_a_full_disk_is_said_once_and_goes_by_itself() -> None:
@@ -221,7 +221,7 @@ def test_damage_is_told_once_and_repaired_in_place_or_as_the_new_end() -> None:
 
 def test_an_event_of_a_master_is_a_defect() -> None:
     with pytest.raises(AssertionError, match="no event for a secondary"):
-        Desk().step(ev.DialFailed(ev.SecondaryIndex(0), "refused"))
+        Desk().step(ev.DialFailed(ev.PeerIndex(0), "refused"))
 
 
 @pytest.mark.parametrize("end", [ev.StopRequested(), ev.PersistFailed("sync failed")])
@@ -236,7 +236,7 @@ def test_what_fails_in_ever_new_words_is_said_on_and_not_kept() -> None:
     for number in range(2 * SAID_MAX):
         effects = desk.receive(Refusal(RefusalKind.OTHER_LOG, f"reason {number}"))
         assert said(effects) == [f"the master refused this node: reason {number}"]
-    assert len(desk.core._joining._said) <= SAID_MAX
+    assert len(desk.core._handshake._said) <= SAID_MAX
 
 
 @pytest.mark.parametrize(

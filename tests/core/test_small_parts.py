@@ -7,11 +7,11 @@ from __future__ import annotations
 
 from replog.core.appends import KeyWindow, unread, unserved
 from replog.core.effects import Effect, RefusalReason, Refused
-from replog.core.entry import GENESIS, EntryId, Tick
 from replog.core.events import LinkId, RequestId
-from replog.core.mending import Mending
 from replog.core.messages import FetchEnd
 from replog.core.reads import FreshRead, FreshReads
+from replog.core.repair import LogRepair
+from replog.core.types import GENESIS, EntryId, Tick
 from tests.core.desk import damage
 
 FIRST, SECOND = RequestId(1), RequestId(2)
@@ -50,9 +50,9 @@ def test_why_a_key_cannot_be_looked_up_is_said() -> None:
 
 def test_nothing_is_asked_for_while_a_repair_is_stored_or_where_nothing_is_damaged() -> None:
     out: list[Effect] = []
-    Mending([]).begin(LinkId(1), Tick(0), out)
-    Mending([damage(2, 2)], is_storing=True).begin(LinkId(1), Tick(0), out)
-    Mending([damage(2, 2)]).heard(LinkId(1), FetchEnd(GENESIS, found=True), Tick(0), out)
+    LogRepair([]).begin(LinkId(1), Tick(0), out)
+    LogRepair([damage(2, 2)], is_storing=True).begin(LinkId(1), Tick(0), out)
+    LogRepair([damage(2, 2)]).heard(LinkId(1), FetchEnd(GENESIS, found=True), Tick(0), out)
     assert out == []
 
 

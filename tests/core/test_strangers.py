@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from replog.core import effects as do
 from replog.core import events as ev
-from replog.core.entry import GENESIS, EntryId, Epoch, LogId, NodeId, Tick, ticks
 from replog.core.events import LinkId
+from replog.core.follower import GREETING_MAX
 from replog.core.messages import Fetch, Heartbeat, Welcome
-from replog.core.secondary import GREETING_MAX
+from replog.core.types import GENESIS, EntryId, Epoch, LogId, NodeId, Tick, ticks
 from tests.core.desk import LINK, LOG, Desk, sent
 from tests.core.world import World
 

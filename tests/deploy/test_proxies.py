@@ -17,7 +17,7 @@ from uuid import uuid4
 import httpx2
 import pytest
 
-from replog.core.entry import EntryId
+from replog.core.types import EntryId
 from replog.http.read import PARAMETERS
 from replog.testing import free_ports
 from tests.http.served import Served

@@ -75,7 +75,7 @@ def test_a_pure_module_imports_nothing_that_is_not():
 
 def test_everything_in_the_core_is_pure():
     core = {dotted_name(path) for path in source_modules() if path.parent.name == "core"}
-    assert "replog.core.entry" in core
+    assert "replog.core.types" in core
     assert core <= _pure_modules()
 
 

@@ -9,12 +9,12 @@ from dataclasses import replace
 from hashlib import sha256
 from pathlib import Path
 
-from replog.core.consumers import Moment, Places
+from replog.core.consumers import CommandContext, ConsumerOffsets
 from replog.core.effects import Pending, RefusalReason, Refused, Stored
-from replog.core.entry import GENESIS, NO_ENTRY, EntryId, Epoch, Head, LogId, NodeId, Tick
 from replog.core.errors import DamagedLogError, StorageError
 from replog.core.events import RequestId
-from replog.core.members import Member, Members
+from replog.core.membership import Member, Members
+from replog.core.types import GENESIS, NO_ENTRY, EntryId, Epoch, Head, LogId, NodeId, Tick
 from replog.core.write_concern import copies_needed
 from replog.node.clients import NodeFailedError
 from replog.node.serving import Feed, ReadInterruptedError
@@ -139,7 +139,7 @@ class FakeNode:
         self.has_failover = self.will_elect = False
         self.listed = None
         self.changes_wait = False
-        self.places = Places({}, began=Tick(0))
+        self.places = ConsumerOffsets({}, began=Tick(0))
         self.hands_over = True
         self.url = URLS[0]
         self.timeline = Timeline(self.url)
@@ -466,7 +466,7 @@ class FakeNode:
         self._refuse_unreadable()
         if self.refusal is not None:
             return self.refusal
-        at = Moment(Tick(0), Epoch(5), EntryId(len(self.lines)))
+        at = CommandContext(Tick(0), Epoch(5), EntryId(len(self.lines)))
         answers = self.places.ask(1, name, wish, at)
         if not answers:
             self.places.logged = self.places.all()

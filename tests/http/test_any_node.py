@@ -8,7 +8,7 @@ import time
 
 import pytest
 
-from replog.core.effects import Doubt, RefusalReason, Refused
+from replog.core.effects import InDoubtReason, RefusalReason, Refused
 from replog.http.limits import WaitingAppends
 from replog.node.status import Role
 from tests.http.served import Served
@@ -167,7 +167,7 @@ def test_what_a_falling_master_did_not_store_goes_to_the_next_one(master, succes
 
 
 def test_an_unknown_outcome_names_no_id_and_what_to_do(master):
-    master.node.doubt = Doubt.NOT_COMMITTED
+    master.node.doubt = InDoubtReason.NOT_COMMITTED
     answer = master.request("POST", "/logs?timeout=0", HELLO, JSON)
     problem = answer.problem()
     assert (answer.status, problem["type"]) == (500, "/problems/outcome-unknown")
@@ -176,7 +176,7 @@ def test_an_unknown_outcome_names_no_id_and_what_to_do(master):
 
 
 def test_what_may_be_stored_is_not_refused_as_one_too_many(master):
-    master.node.doubt = Doubt.DEPOSED
+    master.node.doubt = InDoubtReason.DEPOSED
     passing_on = master.app.log_routes.appends.passing_on
     passing_on._waiting = WaitingAppends(count_max=0, bytes_max=0)
     headers = {**JSON, "Idempotency-Key": "k"}

@@ -4,8 +4,8 @@ import asyncio
 import sys
 from dataclasses import replace
 
-from replog.core.effects import Doubt, RefusalReason, Refused
-from replog.core.entry import EntryId
+from replog.core.effects import InDoubtReason, RefusalReason, Refused
+from replog.core.types import EntryId
 from replog.http.access import Access
 from replog.http.append import Append, AppendRoute
 from replog.http.append_body import AppendRequest
@@ -114,7 +114,7 @@ def test_a_configured_timeout_is_for_appends_that_give_none():
         assert served.node.asked == [(None, 0.0), (None, 0.01)]
 
 
-@each("doubt", [Doubt.DISK_FAILED, Doubt.DISK_HANGS])
+@each("doubt", [InDoubtReason.DISK_FAILED, InDoubtReason.DISK_HANGS])
 @each(
     ("body", "entries"),
     [(SEED_BODY, "entry 7 was"), (b'[{"message":"a"},{"message":"b"}]', "entries 7 to 8 were")],

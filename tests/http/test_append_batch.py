@@ -8,7 +8,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from replog.core.entry import GENESIS, EntryId, Epoch, Head
+from replog.core.types import GENESIS, EntryId, Epoch, Head
 from replog.http import append_body
 from replog.http.append_body import AppendRequest, parse_append
 from replog.http.json_body import BodyKind

@@ -4,7 +4,7 @@ import json
 from dataclasses import dataclass, field
 
 from replog.core.effects import RefusalReason, Refused
-from replog.core.entry import EntryId
+from replog.core.types import EntryId
 from tests.http.each import each
 from tests.http.raw import request_bytes
 

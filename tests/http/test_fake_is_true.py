@@ -12,7 +12,7 @@ import pytest
 
 from replog.config import load_settings
 from replog.core.effects import Pending, RefusalReason, Refused, Stored
-from replog.core.entry import EntryId, ticks
+from replog.core.types import EntryId, ticks
 from replog.http.health import health_members
 from replog.http.openapi import schemas
 from replog.node.node import start_node

@@ -9,7 +9,7 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-from replog.core.entry import EntryId
+from replog.core.types import EntryId
 from replog.http import follow
 from replog.http.limits import Limits
 from replog.node.status import Role

@@ -7,8 +7,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from replog.core.entry import EntryId
 from replog.core.errors import DamagedLogError
+from replog.core.types import EntryId
 from replog.http.follow import SENDING_BYTES_MAX, SLICE, Followers, StreamForm, events
 from replog.http.problems import ProblemError
 from replog.storage.format import encode_message, entry_line

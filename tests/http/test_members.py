@@ -9,8 +9,8 @@ from dataclasses import replace
 
 import pytest
 
-from replog.core.entry import LogId, NodeId
-from replog.core.members import Member, Members
+from replog.core.membership import Member, Members
+from replog.core.types import LogId, NodeId
 from replog.node.status import Role
 from tests.http.served import Served
 

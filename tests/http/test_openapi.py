@@ -11,9 +11,9 @@ from dataclasses import dataclass, field, replace
 
 import pytest
 
-from replog.core.facts import LinkPhase
-from replog.core.health import Health as PeerHealth
+from replog.core.failure_detector import Health as PeerHealth
 from replog.core.progress import LinkState
+from replog.core.state import LinkPhase
 from replog.http.app import create_app
 from replog.http.health import STATUSES
 from replog.http.limits import Deadlines, Limits

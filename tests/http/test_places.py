@@ -10,7 +10,7 @@ from dataclasses import replace
 import pytest
 
 from replog import AsyncClient, Client, OtherLogError
-from replog.core.entry import LogId
+from replog.core.types import LogId
 from replog.node.status import Role
 from tests.http.each import each
 from tests.http.fake_node import HEALTH

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from replog.core.entry import EntryId
+from replog.core.types import EntryId
 from replog.storage.format import encode_message, entry_line
 from tests.http.each import each
 from tests.http.served import Served

@@ -6,7 +6,7 @@ import zlib
 
 import pytest
 
-from replog.core.entry import EntryId
+from replog.core.types import EntryId
 from replog.node.status import Freshness
 from replog.storage.format import encode_message, entry_line
 from tests.http.each import each

@@ -4,7 +4,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from replog.core.entry import EntryId
+from replog.core.types import EntryId
 from replog.http.append_terms import agreed_terms
 from replog.http.problems import ProblemError
 from replog.http.read import (

@@ -9,7 +9,7 @@ from functools import partial
 
 import pytest
 
-from replog.core.entry import EntryId
+from replog.core.types import EntryId
 from replog.http.limits import Deadlines
 from replog.http.protocol import FREE_BYTES, HttpProtocol
 from replog.storage.format import encode_message, entry_line

@@ -5,7 +5,7 @@ import json
 from contextlib import ExitStack
 
 from replog.core.effects import RefusalReason, Refused
-from replog.core.entry import EntryId
+from replog.core.types import EntryId
 from replog.http.access import Access
 from replog.http.append import AppendRoute
 from replog.http.exchange import Exchange

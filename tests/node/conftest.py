@@ -6,7 +6,7 @@ from contextlib import AsyncExitStack
 
 import pytest
 
-from replog.core.entry import ticks
+from replog.core.types import ticks
 from tests.support.nodes import Nodes
 from tests.support.waiting import DEADLINE_S
 

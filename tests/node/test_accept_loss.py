@@ -2,8 +2,8 @@
 
 import pytest
 
-from replog.core.entry import EntryId, Epoch, LogId, NodeId
 from replog.core.errors import DiskFullError
+from replog.core.types import EntryId, Epoch, LogId, NodeId
 from replog.node.directory import open_directory
 from replog.node.status import Role
 from replog.storage.files import PosixFilesystem

@@ -6,8 +6,8 @@ from itertools import count
 import pytest
 
 from replog.core.effects import AnswerRead, Pending, RefusalReason, Refused, Stored
-from replog.core.entry import EntryId
 from replog.core.events import AppendRequested, AppendsRequested, ReadRequested, RequestAbandoned
+from replog.core.types import EntryId
 from replog.node.clients import GATHERED_ENTRIES_MAX, Clients, NodeFailedError
 from replog.node.status import ANY, ReadPoint
 from tests.support.waiting import DEADLINE_S

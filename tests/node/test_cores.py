@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from replog.core.entry import EntryId
+from replog.core.types import EntryId
 from replog.node.cores import shown_at_start
 from tests.simulator.disk import SimFilesystem
 from tests.storage.logs import append_durably, open_log

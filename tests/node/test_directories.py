@@ -8,15 +8,15 @@ from random import Random
 
 import pytest
 
-from replog.core.effects import RefusalReason, Refused, StoreEpoch, StoreLoss
-from replog.core.entry import EntryId, Epoch, LogId, NodeId
+from replog.core.effects import RefusalReason, Refused, StoreEpoch, StoreTailLoss
 from replog.core.errors import (
     ConfigurationError,
     DirectoryLockedError,
     StorageError,
     SyncFailedError,
 )
-from replog.core.members import Members
+from replog.core.membership import Members
+from replog.core.types import EntryId, Epoch, LogId, NodeId
 from replog.node.directory import open_directory
 from replog.node.restore import RestoreError, restore
 from replog.node.status import Role
@@ -80,10 +80,10 @@ def test_a_directory_is_a_secondarys_until_the_master_on_it_serves(tmp_path):
     for take_over in (True, True, False):
         directory = open_directory(disk, path, role=Role.MASTER, take_over=take_over)
         assert directory.is_taking_over
-        directory.store_epoch(StoreEpoch(Epoch(1001), directory.state.node_id, may_lack=True))
+        directory.store_epoch(StoreEpoch(Epoch(1001), directory.state.node_id, has_lost_tail=True))
         directory.close()
     directory = open_directory(disk, path, role=Role.MASTER, take_over=True)
-    directory.store_loss(StoreLoss(is_settled=True))
+    directory.store_loss(StoreTailLoss(is_settled=True))
     assert not directory.is_taking_over
     directory.close()
     open_directory(disk, path, role=Role.MASTER, take_over=False).close()

@@ -10,10 +10,18 @@ from functools import partial
 import pytest
 from msgspec.structs import replace
 
-from replog.core import secondary as core
+from replog.core import follower as core
 from replog.core.effects import Refused
-from replog.core.entry import GENESIS, EntryId, Epoch, Head, LogId, NodeId, ticks
-from replog.core.messages import CommitNews, Fetch, Heartbeat, Probe, Refusal, RefusalKind, Welcome
+from replog.core.messages import (
+    CommitUpdate,
+    Fetch,
+    Heartbeat,
+    Probe,
+    Refusal,
+    RefusalKind,
+    Welcome,
+)
+from replog.core.types import GENESIS, EntryId, Epoch, Head, LogId, NodeId, ticks
 from replog.replication import wire
 from replog.replication.connection import GREETING_FRAME_BYTES_MAX, ConnectionLostError
 from replog.replication.dial import dial
@@ -117,7 +125,7 @@ async def test_bytes_of_a_dead_link_that_arrive_late_are_nobodys_news(tmp_path, 
             assert new.report.head == FIRST.head
             if not delay_s:
                 await old.send(SECOND)
-                await old.send(CommitNews(Epoch(1), EntryId(3)))
+                await old.send(CommitUpdate(Epoch(1), EntryId(3)))
             other = batch(FIRST.head, "other three")
             await new.send(other)
             await new.acknowledged(other.head)
@@ -138,9 +146,9 @@ async def test_a_delay_for_a_time_gives_way_to_the_one_before(nodes):
 async def test_commit_news_shows_only_what_is_durable_and_proven(tmp_path):
     async with holding_first(tmp_path) as secondary, streaming(secondary) as master:
         assert secondary.node.health().committed_id == 0
-        await master.send(CommitNews(Epoch(1), EntryId(1)))
+        await master.send(CommitUpdate(Epoch(1), EntryId(1)))
         await until(lambda: secondary.node.health().committed_id == 1, "one is shown")
-        await master.send(CommitNews(Epoch(1), EntryId(99)))
+        await master.send(CommitUpdate(Epoch(1), EntryId(99)))
         await until(lambda: secondary.node.health().committed_id == 2, "two is shown")
         assert await secondary.ids() == [1, 2]
 

@@ -6,8 +6,8 @@ import threading
 
 import pytest
 
-from replog.core.effects import Doubt, Pending
-from replog.core.entry import EntryId, ticks
+from replog.core.effects import InDoubtReason, Pending
+from replog.core.types import EntryId, ticks
 from replog.node.machine import Machine
 from tests.support.faulty_disk import FaultyFilesystem
 from tests.support.nodes import until
@@ -43,7 +43,7 @@ async def test_a_master_says_so_serves_reads_and_goes_on_by_itself(nodes, call):
         waiting = asyncio.ensure_future(master.append("two", w=1, timeout_s=0.1))
         await says_so(master)
         assert await master.ids() == [1]
-        in_doubt = Pending(EntryId(2), EntryId(2), 1, (), doubt=Doubt.DISK_HANGS)
+        in_doubt = Pending(EntryId(2), EntryId(2), 1, (), doubt=InDoubtReason.DISK_HANGS)
         assert await waiting == in_doubt
     finally:
         disk.hangs_at = ""
@@ -88,7 +88,7 @@ async def test_a_node_stops_without_its_disk_and_answers_who_waits(nodes):
         waiting = asyncio.ensure_future(master.append("two", w=1))
         await until(lambda: disk.is_hanging, "it is on its way")
         master.node.request_stop()
-        in_doubt = Pending(EntryId(2), EntryId(2), 1, (), doubt=Doubt.DISK_HANGS)
+        in_doubt = Pending(EntryId(2), EntryId(2), 1, (), doubt=InDoubtReason.DISK_HANGS)
         assert await asyncio.wait_for(waiting, 5) == in_doubt
         await asyncio.wait_for(nodes.stop("master"), 5)
     finally:

@@ -7,8 +7,8 @@ from typing import ParamSpec, TypeVar
 import pytest
 from msgspec.structs import replace
 
-from replog.core.entry import GENESIS, Epoch
 from replog.core.messages import Batches
+from replog.core.types import GENESIS, Epoch
 from replog.node.links import LONG_BYTES, TURN_BYTES, BatchVerifier
 from replog.storage.batches import BadBatch
 from tests.support.small_log import LOG, Append, make

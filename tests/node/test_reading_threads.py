@@ -4,7 +4,7 @@ import threading
 
 import pytest
 
-from replog.core.entry import EntryId
+from replog.core.types import EntryId
 from replog.storage import lookup
 from replog.storage.reader import EntryReader
 

@@ -7,9 +7,9 @@ from functools import partial
 import pytest
 
 from replog.core.effects import RefusalReason, Refused
-from replog.core.entry import GENESIS, EntryId, Epoch
 from replog.core.errors import ConfigurationError, DirectoryLockedError, StorageError
-from replog.core.messages import CommitNews
+from replog.core.messages import CommitUpdate
+from replog.core.types import GENESIS, EntryId, Epoch
 from replog.node.restore import RestoreError, restore
 from tests.house.source import ROOT
 from tests.support.fake_master import FakeMaster, batch
@@ -261,7 +261,7 @@ async def test_of_two_histories_the_one_that_was_named_is_restored(nodes, tmp_pa
             first = batch(GENESIS, f"of {name}")
             await master.send(first)
             await master.acknowledged(first.head)
-            await master.send(CommitNews(Epoch(1), EntryId(1)))
+            await master.send(CommitUpdate(Epoch(1), EntryId(1)))
             await until(partial(shows_one, nodes.running[name]), "it knows that")
     with pytest.raises(RestoreError, match="different entries under one id"):
         await restore(nodes.url("s1"), str(tmp_path / "restored"))

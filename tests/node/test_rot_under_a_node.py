@@ -5,11 +5,11 @@ import logging
 
 import pytest
 
-from replog.core.effects import LookUp, Stored
-from replog.core.entry import GENESIS, EntryId, Epoch
+from replog.core.effects import FindHeads, Stored
 from replog.core.errors import DamagedLogError
-from replog.core.events import DamageFound, LinkId, LookedUp
+from replog.core.events import DamageFound, HeadsFound, LinkId
 from replog.core.messages import Batches, Fetch
+from replog.core.types import GENESIS, EntryId, Epoch
 from replog.node.directory import open_directory
 from replog.node.status import Receipt, Role
 from replog.storage.files import PosixFilesystem
@@ -161,11 +161,11 @@ async def test_a_log_does_not_say_that_it_lacks_what_damage_hides(nodes):
     node._performer._handle = told.append
     rot(master, place_of(master, b'"two"') + 2)
     node._disk_log.verify_again([EntryId(2)])
-    node._performer.perform(LookUp(LinkId(1), (heads[1],)))
+    node._performer.perform(FindHeads(LinkId(1), (heads[1],)))
     await until(lambda: len(told) > 1, "it is looked up")
     found, looked_up = told
     assert isinstance(found, DamageFound)
-    assert looked_up == LookedUp(LinkId(1), (heads[1],), (False,))
+    assert looked_up == HeadsFound(LinkId(1), (heads[1],), (False,))
 
 
 async def test_what_is_fetched_comes_in_frames_that_a_slow_network_can_carry(nodes):

@@ -9,7 +9,7 @@ from random import Random
 
 import pytest
 
-from replog.core.entry import EntryId
+from replog.core.types import EntryId
 from replog.node import serving
 from replog.node.serving import Entries
 from tests.simulator.disk import SimFilesystem

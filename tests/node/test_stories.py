@@ -8,7 +8,7 @@ from functools import partial
 import pytest
 
 from replog.core.effects import Pending, RefusalReason, Refused, Stored
-from replog.core.entry import EntryId
+from replog.core.types import EntryId
 from replog.node.directory import open_directory
 from replog.storage.log import RECENT_BYTES_MAX
 from tests.support.network import Network

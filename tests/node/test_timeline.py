@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 from msgspec import structs
 
-from replog.core.entry import EntryId, Epoch, Tick
+from replog.core.types import EntryId, Epoch, Tick
 from replog.node.clients import CLOCK_WAS_SET_MS, TimesOfDay
 from replog.node.status import Role, SecondaryHealth, VotingHealth
 from replog.node.timeline import (

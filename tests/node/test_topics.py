@@ -6,7 +6,7 @@ import threading
 import pytest
 
 from replog.core.effects import RefusalReason, Refused, Stored
-from replog.core.entry import EntryId, ticks
+from replog.core.types import EntryId, ticks
 from replog.node import topics as module
 from replog.storage.format import encode_message
 from replog.storage.topics import NAME, Topic, TopicIndex, TopicsNotReadyError

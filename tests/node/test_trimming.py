@@ -4,8 +4,8 @@ import time
 
 import pytest
 
-from replog.core.entry import EntryId, ticks
 from replog.core.errors import TrimmedError
+from replog.core.types import EntryId, ticks
 from replog.node import node as node_module
 from replog.node.directory import open_directory
 from replog.node.restore import restore

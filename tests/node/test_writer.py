@@ -5,23 +5,30 @@ import errno
 
 import pytest
 
-from replog.core.effects import CutLog, Persist, Repair, StoreEpoch, StoreLoss, StoreMembers
-from replog.core.entry import GENESIS, EntryId, Epoch, LogId, NodeId, Position
+from replog.core.effects import (
+    Persist,
+    Repair,
+    StoreEpoch,
+    StoreMembers,
+    StoreTailLoss,
+    TruncateLog,
+)
 from replog.core.events import (
-    CutDone,
-    CutRefused,
     DamageFound,
     DamageRepaired,
+    LogTruncated,
     MembersChanged,
     Persisted,
     PersistFailed,
     PersistRefused,
     RepairFailed,
     StoreDelayed,
+    TruncateRefused,
     Written,
 )
-from replog.core.members import Members
+from replog.core.membership import Members
 from replog.core.messages import Damage
+from replog.core.types import GENESIS, EntryId, Epoch, LogId, NodeId, Position
 from replog.node.directory import open_directory
 from replog.node.status import Role
 from replog.node.writer import WRITTEN_AT_ONCE_BYTES, Writer
@@ -167,13 +174,13 @@ async def test_a_write_at_once_that_cannot_be_taken_back_ends_the_node(bench):
 
 async def test_a_cut_waits_for_space_and_is_made_then(bench):
     bench.disk.refuses = ("quarantine/",)
-    bench.writer.submit(CutLog(bench.heads[0]))
+    bench.writer.submit(TruncateLog(bench.heads[0]))
     await until(lambda: bench.disk.refused >= 2, "it is tried again")
     assert bench.directory.log.head == bench.heads[2]
     await until(lambda: len(bench.events) >= 2, "it is told each time")
     assert set(kinds(bench.events)) == {StoreDelayed}
     bench.disk.refuses = ()
-    await until(lambda: bench.events[-1] == CutDone(bench.heads[0]), "there is space")
+    await until(lambda: bench.events[-1] == LogTruncated(bench.heads[0]), "there is space")
 
 
 async def test_a_cut_to_what_turned_out_to_be_damaged_is_refused_and_the_node_goes_on(
@@ -185,8 +192,8 @@ async def test_a_cut_to_what_turned_out_to_be_damaged_is_refused_and_the_node_go
     data[data.index(b'"2"')] ^= 1
     path.write_bytes(data)
     assert log.scrub_next()
-    bench.writer.submit(CutLog(bench.heads[1]))
-    expected = [*map(DamageFound, log.damage), CutRefused()]
+    bench.writer.submit(TruncateLog(bench.heads[1]))
+    expected = [*map(DamageFound, log.damage), TruncateRefused()]
     await until(lambda: bench.events == expected, "the cut is refused")
     assert log.head == bench.heads[0]
 
@@ -194,16 +201,20 @@ async def test_a_cut_to_what_turned_out_to_be_damaged_is_refused_and_the_node_go
 async def test_a_cut_whose_bytes_cannot_be_read_just_now_is_refused_and_the_node_goes_on(bench):
     """Nothing was changed: the core reports its log, and is told anew what is to go."""
     bench.disk.opens_none = True
-    bench.writer.submit(CutLog(bench.heads[0]))
-    await until(lambda: kinds(bench.events) == [StoreDelayed, CutRefused], "it is refused")
+    bench.writer.submit(TruncateLog(bench.heads[0]))
+    await until(lambda: kinds(bench.events) == [StoreDelayed, TruncateRefused], "it is refused")
     bench.disk.opens_none = False
-    bench.writer.submit(CutLog(bench.heads[0]))
-    await until(lambda: bench.events[-1] == CutDone(bench.heads[0]), "it can be read")
+    bench.writer.submit(TruncateLog(bench.heads[0]))
+    await until(lambda: bench.events[-1] == LogTruncated(bench.heads[0]), "it can be read")
 
 
 @pytest.mark.parametrize(
     "job",
-    [StoreEpoch(Epoch(5), NodeId("m")), StoreMembers(("http://a",)), StoreLoss(is_settled=True)],
+    [
+        StoreEpoch(Epoch(5), NodeId("m")),
+        StoreMembers(("http://a",)),
+        StoreTailLoss(is_settled=True),
+    ],
 )
 async def test_what_a_node_promises_waits_until_the_disk_takes_it(bench, job):
     """Whatever it refused it for, but for a sync that failed."""
@@ -240,9 +251,9 @@ async def test_a_repair_after_which_it_is_still_damaged_did_not_help(bench, tmp_
 async def test_what_was_accepted_is_noted_though_a_newer_note_did_not_wait(bench):
     bench.disk.refuses = ("node.json",)
     accepted = Position(Epoch(3), EntryId(2))
-    bench.writer.submit(StoreLoss(is_settled=True, accepted=accepted))
+    bench.writer.submit(StoreTailLoss(is_settled=True, accepted=accepted))
     await until(lambda: bench.disk.refused >= 1, "it waits")
-    bench.writer.submit(StoreLoss(is_settled=False))
+    bench.writer.submit(StoreTailLoss(is_settled=False))
     bench.disk.refuses = ()
     await until(lambda: bench.directory.state.accepted == accepted, "it is noted")
     assert bench.directory.state.is_loss_unsettled, "the newest counts"
@@ -250,7 +261,7 @@ async def test_what_was_accepted_is_noted_though_a_newer_note_did_not_wait(bench
 
 async def test_a_stop_gives_up_a_change_that_waits_for_space(bench):
     bench.disk.refuses = ("quarantine/",)
-    bench.writer.submit(CutLog(GENESIS))
+    bench.writer.submit(TruncateLog(GENESIS))
     await until(lambda: bench.disk.refused >= 1, "there is none")
     assert await bench.writer.finish(lambda: None, within_s=0.5)
     assert bench.directory.log.head == bench.heads[2]
@@ -258,7 +269,7 @@ async def test_a_stop_gives_up_a_change_that_waits_for_space(bench):
 
 async def test_appends_do_not_wait_for_a_note_that_finds_no_space(bench):
     bench.disk.refuses = ("node.json",)
-    bench.writer.submit(StoreLoss(is_settled=True))
+    bench.writer.submit(StoreTailLoss(is_settled=True))
     bench.writer.submit(StoreMembers(("http://old",)))
     bench.writer.submit(Persist(EntryId(4), (b'"4"',), Epoch(1), EntryId(3)))
     await until(lambda: any(isinstance(e, Persisted) for e in bench.events), "it is stored")
@@ -283,8 +294,8 @@ async def test_another_list_of_nodes_is_told_before_the_job_that_brought_it(benc
     await until(lambda: kinds(bench.events) == stored, "both are stored")
     assert bench.events[0] == MembersChanged(one)
     bench.events.clear()
-    bench.writer.submit(CutLog(before))
-    told = [MembersChanged(None), CutDone(before)]
+    bench.writer.submit(TruncateLog(before))
+    told = [MembersChanged(None), LogTruncated(before)]
     await until(lambda: bench.events == told, "both are cut off")
 
 
@@ -296,8 +307,8 @@ async def test_a_list_of_nodes_that_is_cut_off_is_not_remembered(bench):
         bench.writer.submit(Persist(EntryId(4), (), Epoch(1), EntryId(3), members=members))
     await until(lambda: bench.directory.state.list_number == 2, "both are stored")
     [first, _] = [event.head for event in bench.events if isinstance(event, Persisted)]
-    bench.writer.submit(CutLog(first))
-    await until(lambda: bench.events[-1] == CutDone(first), "the second one is cut off")
+    bench.writer.submit(TruncateLog(first))
+    await until(lambda: bench.events[-1] == LogTruncated(first), "the second one is cut off")
     assert bench.directory.state.list_number == 1
 
 

@@ -14,7 +14,7 @@ import sys
 import pytest
 
 from replog import AsyncClient, Client
-from replog.core.entry import EntryId, Epoch, Head
+from replog.core.types import EntryId, Epoch, Head
 from replog.notary import notary as module
 from replog.storage.batches import encode_batch, spans
 from replog.storage.files import PosixFilesystem

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import httpx2
 
-from replog.core.entry import TICK_S
+from replog.core.types import TICK_S
 from tests.support import stories
 from tests.support.cluster import (
     MASTER,

@@ -5,9 +5,9 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from replog.core.entry import Epoch
-from replog.core.events import LinkId, SecondaryIndex
+from replog.core.events import LinkId, PeerIndex
 from replog.core.messages import Heartbeat
+from replog.core.types import Epoch
 from replog.replication import dial as dial_module
 from replog.replication.connection import ConnectionLostError, accept
 from replog.replication.dial import Dialler, dial
@@ -44,7 +44,7 @@ async def test_what_ended_is_dialled_again(steady_s, monkeypatch):
 
     master, secondary = Owner(), Owner()
     async with serving(secondary) as port:
-        dialler = Dialler(SecondaryIndex(0), f"http://127.0.0.1:{port}", master)
+        dialler = Dialler(PeerIndex(0), f"http://127.0.0.1:{port}", master)
         dialling = asyncio.ensure_future(dialler.run())
         for times in (1, 2):
             for owner in (master, secondary):
@@ -68,7 +68,7 @@ async def test_what_ended_is_dialled_again(steady_s, monkeypatch):
 async def test_a_node_that_is_not_there_is_dialled_for_ever():
     [port] = free_ports(1)
     master = Owner()
-    dialler = Dialler(SecondaryIndex(0), f"http://127.0.0.1:{port}", master)
+    dialler = Dialler(PeerIndex(0), f"http://127.0.0.1:{port}", master)
     dialling = asyncio.ensure_future(dialler.run())
     await until(lambda: len(master.told) == 3, "it was dialled thrice")
     dialling.cancel()

@@ -4,17 +4,17 @@ import asyncio
 
 import pytest
 
-from replog.core.entry import GENESIS, EntryId, Epoch
 from replog.core.events import LinkId
 from replog.core.messages import (
     Acknowledgement,
     Batches,
-    CommitNews,
+    CommitUpdate,
     Heartbeat,
     Probe,
     Refusal,
     RefusalKind,
 )
+from replog.core.types import GENESIS, EntryId, Epoch
 from replog.replication import link as link_module
 from replog.replication import wire
 from replog.replication.connection import ConnectionLostError
@@ -159,7 +159,7 @@ async def test_commit_news_wait_for_the_next_turn_of_the_loop_and_stay_in_order(
     await scene.owner.opened.wait()
     connection = scene.connection
     connection.takes_at_once = True
-    first, second, third = (CommitNews(Epoch(1), EntryId(last)) for last in (1, 2, 3))
+    first, second, third = (CommitUpdate(Epoch(1), EntryId(last)) for last in (1, 2, 3))
     scene.link.send(first)
     assert connection.sent == []
     await until(lambda: len(connection.sent) == 1, "the turn is over")

@@ -11,35 +11,35 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from replog.core import messages
-from replog.core.entry import GENESIS, EntryId, Epoch, Head, LogId, NodeId, Reach
 from replog.core.errors import WireError
 from replog.core.messages import (
     Acknowledgement,
     Batches,
-    CommitNews,
-    Confirm,
-    Confirmed,
-    Cut,
+    CaughtUp,
+    CommitUpdate,
     Damage,
     Fetch,
     FetchEnd,
     Heartbeat,
     Hello,
+    LeaderCheck,
+    LeaderCheckAck,
+    LogReport,
     Message,
     Probe,
     ProbeAnswer,
-    ReadBarrier,
-    ReadMark,
+    ReadIndexRequest,
+    ReadIndexResponse,
     Refusal,
     RefusalKind,
-    Report,
-    StandNow,
     StreamStart,
-    Vote,
+    TimeoutNow,
+    Truncate,
     VoteRequest,
+    VoteResponse,
     Welcome,
-    Whole,
 )
+from replog.core.types import GENESIS, EntryId, Epoch, Head, LogId, LogRecency, NodeId
 from replog.replication import wire
 from replog.replication.connection import Connection, _parts_of
 from tests.http.each import each
@@ -55,7 +55,7 @@ seconds = st.floats(min_value=0, max_value=1e9, allow_nan=False)
 heads = st.builds(Head, epochs, ids, st.binary(min_size=32, max_size=32))
 damages = st.builds(Damage, heads, st.none() | ids, texts, counts, texts, ids)
 
-reaches = st.builds(Reach, epochs, ids, counts)
+reaches = st.builds(LogRecency, epochs, ids, counts)
 urls = st.lists(texts, max_size=4).map(tuple)
 
 MESSAGES = {
@@ -63,27 +63,27 @@ MESSAGES = {
         Hello, counts, node_ids, st.none() | log_ids, epochs, st.none() | node_ids, seconds, urls
     ),
     Welcome: st.builds(Welcome, log_ids, node_ids, epochs, texts, urls),
-    Report: st.builds(
-        Report, heads, ids, st.lists(damages, max_size=3).map(tuple), may_lack=st.booleans()
+    LogReport: st.builds(
+        LogReport, heads, ids, st.lists(damages, max_size=3).map(tuple), has_lost_tail=st.booleans()
     ),
     Probe: st.builds(Probe, ids),
     ProbeAnswer: st.builds(ProbeAnswer, ids, heads, st.none() | heads, st.lists(heads).map(tuple)),
     Fetch: st.builds(Fetch, heads, st.none() | ids),
     FetchEnd: st.builds(FetchEnd, heads, st.booleans()),
-    Cut: st.builds(Cut, heads),
+    Truncate: st.builds(Truncate, heads),
     StreamStart: st.builds(StreamStart, heads),
     Batches: st.builds(Batches, epochs, heads, heads, ids, st.binary(max_size=200)),
-    CommitNews: st.builds(CommitNews, epochs, ids),
+    CommitUpdate: st.builds(CommitUpdate, epochs, ids),
     Acknowledgement: st.builds(Acknowledgement, heads, st.none() | ids),
     Heartbeat: st.builds(Heartbeat, epochs, seconds, ids),
-    ReadBarrier: st.builds(ReadBarrier, epochs, counts),
-    ReadMark: st.builds(ReadMark, epochs, counts, st.none() | ids),
-    Confirm: st.builds(Confirm, epochs, counts),
-    Confirmed: st.builds(Confirmed, epochs, counts, st.tuples(node_ids)),
+    ReadIndexRequest: st.builds(ReadIndexRequest, epochs, counts),
+    ReadIndexResponse: st.builds(ReadIndexResponse, epochs, counts, st.none() | ids),
+    LeaderCheck: st.builds(LeaderCheck, epochs, counts),
+    LeaderCheckAck: st.builds(LeaderCheckAck, epochs, counts, st.tuples(node_ids)),
     VoteRequest: st.builds(VoteRequest, epochs, node_ids, reaches, st.booleans()),
-    Vote: st.builds(Vote, epochs, st.booleans(), st.booleans(), epochs),
-    StandNow: st.builds(StandNow, epochs),
-    Whole: st.builds(Whole, epochs),
+    VoteResponse: st.builds(VoteResponse, epochs, st.booleans(), st.booleans(), epochs),
+    TimeoutNow: st.builds(TimeoutNow, epochs),
+    CaughtUp: st.builds(CaughtUp, epochs),
     Refusal: st.builds(Refusal, st.sampled_from(RefusalKind), texts, epochs, st.none() | node_ids),
 }
 
@@ -235,7 +235,7 @@ SIDES = {
         Probe(EntryId(5)),
         StreamStart(GENESIS),
         Batches(Epoch(3), GENESIS, HEAD, EntryId(7), b"lines"),
-        CommitNews(Epoch(3), EntryId(7)),
+        CommitUpdate(Epoch(3), EntryId(7)),
         Heartbeat(Epoch(3)),
     ),
 }

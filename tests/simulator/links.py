@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from replog.core.events import SecondaryIndex
+from replog.core.events import PeerIndex
 from replog.node.links import BatchVerifier
 from tests.simulator.network import End
 
@@ -24,7 +24,7 @@ class LinkSeen:
     end: End
     verifier: BatchVerifier
     opened_at: int
-    secondary: SecondaryIndex | None
+    secondary: PeerIndex | None
     acknowledged: int | None = None
     missing_id: int = 0
     is_known: bool = True

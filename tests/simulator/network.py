@@ -16,7 +16,7 @@ from typing import Protocol
 
 from msgspec.structs import replace
 
-from replog.core.events import LinkId, SecondaryIndex
+from replog.core.events import LinkId, PeerIndex
 from replog.core.messages import Batches, Heartbeat, Message
 from replog.replication.wire import PASSING_MESSAGES
 from tests.simulator.clock import Clock, seconds
@@ -33,10 +33,10 @@ class Station(Protocol):
     def process(self) -> int | None:
         """The number of the running process; None while there is none."""
 
-    def link_opened(self, end: End, secondary: SecondaryIndex | None) -> LinkId: ...
+    def link_opened(self, end: End, secondary: PeerIndex | None) -> LinkId: ...
     def link_closed(self, end: End, reason: str) -> None: ...
     def message_came(self, end: End, message: Message) -> None: ...
-    def dial_failed(self, secondary: SecondaryIndex, reason: str) -> None: ...
+    def dial_failed(self, secondary: PeerIndex, reason: str) -> None: ...
 
 
 @dataclass(slots=True, eq=False)
@@ -85,7 +85,7 @@ class Network:
         self.duplicates = 0
         self.counts: dict[str, int] = {}
 
-    def dial(self, dialler: Station, target: Station, secondary: SecondaryIndex) -> None:
+    def dial(self, dialler: Station, target: Station, secondary: PeerIndex) -> None:
         """Try to connect; the dialler learns what came of it, some time later."""
         process = dialler.process
         assert process is not None
@@ -176,7 +176,7 @@ class Network:
     # --- within -------------------------------------------------------------------------
 
     def _connect(
-        self, dialler: Station, process: int, target: Station, secondary: SecondaryIndex
+        self, dialler: Station, process: int, target: Station, secondary: PeerIndex
     ) -> None:
         assert target.process is not None
         near = End(dialler, process)
@@ -186,7 +186,7 @@ class Network:
         self._clock.after(self._delay(), lambda: self._open(near, secondary))
         self._clock.after(self._delay(), lambda: self._open(far, None))
 
-    def _open(self, end: End, secondary: SecondaryIndex | None) -> None:
+    def _open(self, end: End, secondary: PeerIndex | None) -> None:
         if not end.is_alive:
             return
         if not end.is_open:  # cut before this end knew of it

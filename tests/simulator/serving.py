@@ -12,24 +12,24 @@ from replog.core.effects import (
     AnswerFetch,
     AnswerProbe,
     ConfirmKeys,
+    FindHeads,
     FindTopic,
     LoadKeys,
-    LookUp,
     SendBatches,
     VerifySent,
 )
-from replog.core.entry import GENESIS, EntryId
 from replog.core.errors import DamagedLogError, TrimmedError
 from replog.core.events import (
     BatchesSent,
-    BeginningMoved,
     DamageFound,
+    HeadsFound,
     KeysConfirmed,
     KeysLoaded,
-    LookedUp,
+    LogStartChanged,
     TopicFound,
 )
 from replog.core.messages import Batches, Damage, FetchEnd, ProbeAnswer
+from replog.core.types import GENESIS, EntryId
 from replog.storage.log import Log
 from tests.simulator.clock import seconds
 
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from tests.simulator.shell import SimNode
 
 ReadEffect = (
-    LookUp
+    FindHeads
     | LoadKeys
     | ConfirmKeys
     | FindTopic
@@ -93,7 +93,7 @@ class SimReader:
         """Do what a reading thread does; damage that it meets is news for the core."""
         try:
             match effect:
-                case LookUp():
+                case FindHeads():
                     present = tuple(map(self._log.contains, effect.heads))
                     self._node.after(
                         self._node.world.event_time(), partial(self._looked_up, effect, present)
@@ -133,10 +133,10 @@ class SimReader:
             elif not isinstance(effect, SendBatches):
                 self._node.close_link(effect.link, f"the log cannot be read: {error}")
 
-    def _looked_up(self, effect: LookUp, present: tuple[bool, ...]) -> None:
+    def _looked_up(self, effect: FindHeads, present: tuple[bool, ...]) -> None:
         """Tell it a moment later: the log may be another one by then."""
         self.tell_damage()
-        self._node.deliver(LookedUp(effect.link, effect.heads, present))
+        self._node.deliver(HeadsFound(effect.link, effect.heads, present))
 
     def _confirm_keys(self, effect: ConfirmKeys) -> None:
         found, is_same = self._log.keys.confirm(
@@ -152,7 +152,7 @@ class SimReader:
         missing = self._log.missing
         if missing != self._told_missing:
             self._told_missing = missing
-            self._node.deliver(BeginningMoved(missing))
+            self._node.deliver(LogStartChanged(missing))
         damage = self._log.damage
         if damage is not self._told_damage:
             self._told_damage = damage

@@ -10,10 +10,10 @@ from collections.abc import Iterable, Iterator
 from random import Random
 
 from replog.core import effects, events
-from replog.core.entry import GENESIS, EntryId, Epoch, Head, LogId, NodeId, ReignId, Tick
 from replog.core.errors import DamagedLogError, ReplogError, TrimmedError
 from replog.core.messages import Batches, Damage, FetchEnd, ProbeAnswer
 from replog.core.raft import Raft
+from replog.core.types import GENESIS, EntryId, Epoch, Head, Incarnation, LogId, NodeId, Tick
 from replog.node.cores import shown_at_start
 from replog.node.directory import DataDirectory, load_state, open_directory
 from replog.node.links import BatchVerifier
@@ -80,7 +80,7 @@ class StoredDisk:
         return NodeId("") if state is None else state.node_id
 
     @property
-    def may_lack(self) -> bool:
+    def has_lost_tail(self) -> bool:
         state = load_state(self.files, DATA)
         return self.lost_end or (state is not None and state.is_loss_unsettled)
 
@@ -134,7 +134,7 @@ class StoredNode(Node):
         self.disk.lost_end = False
         core = Raft(
             node_id=state.node_id,
-            run=ReignId(str(self.runs)),
+            run=Incarnation(str(self.runs)),
             log_id=state.log_id,
             fresh_log_id=LogId(f"log-{self.name}-{self.runs}"),
             epoch=state.epoch,
@@ -146,7 +146,7 @@ class StoredNode(Node):
             members=log.members,
             urls=state.members,
             list_number=state.list_number,
-            may_lack=state.is_loss_unsettled,
+            has_lost_tail=state.is_loss_unsettled,
             takes_over=takes_over,
             url=self.name,
             begins=self.begins,
@@ -173,14 +173,14 @@ class StoredNode(Node):
             try:
                 verifier.verify_now(event.message, log_id=self.directory.state.log_id)
             except (BadBatch, ReplogError) as error:
-                event = events.ReceivedBad(event.link, str(error))
+                event = events.InvalidFrameReceived(event.link, str(error))
         super().step(event)
 
     def _do(self, effect: effects.Effect) -> None:
         match effect:
-            case effects.NoteCommit(committed):
+            case effects.StoreCommitId(committed):
                 self.directory.log.note_commit(committed)
-            case effects.StoreLoss() | effects.StoreMembers() | effects.Repair():
+            case effects.StoreTailLoss() | effects.StoreMembers() | effects.Repair():
                 self.jobs.append(effect)
             case effects.VerifySent():
                 self.asked.append(effect)
@@ -202,7 +202,7 @@ class StoredNode(Node):
         log = self.directory.log
         if log.missing != self._told_missing:
             self._told_missing = log.missing
-            told.append(events.BeginningMoved(log.missing))
+            told.append(events.LogStartChanged(log.missing))
         if log.damage is not self._told_damage:
             self._told_damage = log.damage
             told += [events.DamageFound(each) for each in log.damage]
@@ -211,8 +211,8 @@ class StoredNode(Node):
     def _look(self, effect: effects.Effect) -> list[effects.Send | events.Event]:
         log = self.directory.log
         match effect:
-            case effects.LookUp(link, heads):
-                return [events.LookedUp(link, heads, tuple(map(log.contains, heads)))]
+            case effects.FindHeads(link, heads):
+                return [events.HeadsFound(link, heads, tuple(map(log.contains, heads)))]
             case effects.AnswerProbe(link, id_):
                 below, above = log.around(id_)
                 return [effects.Send(link, ProbeAnswer(id_, below, above, log.level_with(below)))]
@@ -304,7 +304,7 @@ class StoredNode(Node):
                 )
             case effects.PersistBatches(batches):
                 log.append_batches(batches)
-            case effects.CutLog(to):
+            case effects.TruncateLog(to):
                 log.cut(to)
             case effects.StoreEpoch():
                 directory.store_epoch(job)
@@ -313,7 +313,7 @@ class StoredNode(Node):
                 log.set_log_id(LogId(log_id))
             case effects.StoreMembers(urls):
                 directory.store(members=urls)
-            case effects.StoreLoss():
+            case effects.StoreTailLoss():
                 directory.store_loss(job)
 
     def _finish(self, job: effects.Effect) -> list[events.Event]:
@@ -323,9 +323,9 @@ class StoredNode(Node):
                 durable = log.sync()
                 self.directory.note_list()
                 return [events.Persisted(durable)]
-            case effects.CutLog():
+            case effects.TruncateLog():
                 self.directory.note_list()
-                return [events.CutDone(log.head)]
+                return [events.LogTruncated(log.head)]
             case effects.StoreEpoch(epoch):
                 return [events.EpochStored(epoch)]
             case effects.Repair(damage, batches):

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from random import Random
 
-from replog.core.entry import Epoch
-from replog.core.events import LinkId, SecondaryIndex
+from replog.core.events import LinkId, PeerIndex
 from replog.core.messages import Heartbeat, Message
+from replog.core.types import Epoch
 from tests.simulator.clock import Clock, seconds
 from tests.simulator.network import End, Network
 
@@ -22,7 +22,7 @@ class Host:
         self.told: list[str] = []
         self.late: list[float] = []
 
-    def link_opened(self, end: End, secondary: SecondaryIndex | None) -> LinkId:
+    def link_opened(self, end: End, secondary: PeerIndex | None) -> LinkId:
         self.ends.append(end)
         return LinkId(len(self.ends))
 
@@ -33,7 +33,7 @@ class Host:
         assert isinstance(message, Heartbeat)
         (self.heard if end.is_open else self.late).append(message.delay_s)
 
-    def dial_failed(self, secondary: SecondaryIndex, reason: str) -> None:
+    def dial_failed(self, secondary: PeerIndex, reason: str) -> None:
         self.told.append(reason)
 
 
@@ -46,7 +46,7 @@ class Pair:
         self.master, self.secondary = Host("m"), Host("s")
 
     def dial(self) -> None:
-        self.network.dial(self.master, self.secondary, SecondaryIndex(0))
+        self.network.dial(self.master, self.secondary, PeerIndex(0))
 
     def settle(self, within: int = seconds(10.0)) -> None:
         until = self.clock.now + within

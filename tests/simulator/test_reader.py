@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from random import Random
 
-from replog.core.entry import GENESIS, EntryId, Epoch, Head, LogId
+from replog.core.types import GENESIS, EntryId, Epoch, Head, LogId
 from replog.storage.batches import encode_batch
 from replog.storage.format import header_line
 from tests.simulator.disk import SimFilesystem

@@ -9,7 +9,7 @@ from enum import Enum
 
 import msgspec
 
-from replog.core.entry import Head
+from replog.core.types import Head
 
 
 def brief(value: object) -> str:

@@ -9,10 +9,10 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from random import Random
 
-from replog.core.entry import GENESIS, EntryId, Epoch, Head, LogId, NodeId
 from replog.core.errors import DamagedLogError
-from replog.core.members import Member, Members
+from replog.core.membership import Member, Members
 from replog.core.messages import Batches
+from replog.core.types import GENESIS, EntryId, Epoch, Head, LogId, NodeId
 from replog.storage.batches import BatchSpan, spans
 from replog.storage.format import encode_message
 from replog.storage.log import Log

@@ -5,8 +5,8 @@ from random import Random
 
 import pytest
 
-from replog.core.entry import EntryId
 from replog.core.errors import StorageError
+from replog.core.types import EntryId
 from replog.storage.backup import Backup, CannotGoOnError, Listed, OtherHistoryError
 from tests.simulator.disk import NodeDied, SimFilesystem
 from tests.storage.faults import FaultyFilesystem

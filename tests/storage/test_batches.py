@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from replog.core.entry import GENESIS, EntryId, Epoch, Head
 from replog.core.errors import FormatError
+from replog.core.types import GENESIS, EntryId, Epoch, Head
 from replog.storage import batches as module
 from replog.storage.batches import (
     BEGINNING,

@@ -4,7 +4,7 @@ from threading import Event, Thread
 
 import pytest
 
-from replog.core.entry import GENESIS, EntryId
+from replog.core.types import GENESIS, EntryId
 from replog.storage.batches import spans
 from replog.storage.files import PosixFilesystem
 from tests.storage.logs import append, append_durably, open_log, read, stream

@@ -6,7 +6,7 @@ from random import Random
 from msgspec.structs import replace
 
 from replog.core.consumers import Consumer
-from replog.core.entry import EntryId, LogId
+from replog.core.types import EntryId, LogId
 from replog.storage.backup import Point, Renewal
 from replog.storage.consumers import StoredConsumers, behind
 from replog.storage.files import DataFiles

@@ -10,8 +10,8 @@ from random import Random
 
 import pytest
 
-from replog.core.entry import GENESIS, EntryId
 from replog.core.errors import StorageError, SyncFailedError
+from replog.core.types import GENESIS, EntryId
 from replog.storage.state import Marks
 from tests.simulator.disk import NodeDied, SimFilesystem
 from tests.storage.faults import FaultyFilesystem

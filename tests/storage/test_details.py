@@ -5,7 +5,7 @@ from hashlib import sha256
 
 import pytest
 
-from replog.core.entry import GENESIS, EntryId, Epoch
+from replog.core.types import GENESIS, EntryId, Epoch
 from replog.storage.batches import encode_batch
 from replog.storage.details import LEAF, Details, detailed
 from replog.storage.format import encode_message, header_line

@@ -12,8 +12,8 @@ from itertools import count
 
 import pytest
 
-from replog.core.entry import GENESIS, EntryId
 from replog.core.errors import DamagedLogError, StorageError
+from replog.core.types import GENESIS, EntryId
 from replog.storage.batches import BadBatch
 from tests.storage.faults import Call, FaultyFilesystem, nth
 from tests.storage.logs import (

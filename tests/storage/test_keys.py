@@ -4,8 +4,8 @@ from random import Random
 
 import pytest
 
-from replog.core.entry import EntryId
 from replog.core.errors import DamagedLogError
+from replog.core.types import EntryId
 from replog.storage.format import encode_message
 from replog.storage.lookup import Opened
 from tests.simulator.disk import SimFilesystem

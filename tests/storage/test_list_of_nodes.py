@@ -6,10 +6,10 @@ from random import Random
 
 import pytest
 
-from replog.core.entry import EntryId, Epoch, NodeId
 from replog.core.errors import FormatError
-from replog.core.members import Member, Members
+from replog.core.membership import Member, Members
 from replog.core.messages import Batches
+from replog.core.types import EntryId, Epoch, NodeId
 from replog.storage.batches import BadBatch, encode_batch
 from replog.storage.format import format_time, header_line, parse_header, parse_trailer
 from tests.simulator.disk import SimFilesystem

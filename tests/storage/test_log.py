@@ -9,9 +9,9 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from replog.core.entry import GENESIS, EntryId, Epoch, Head, LogId
 from replog.core.errors import DamagedLogError, StorageError, TrimmedError
 from replog.core.messages import Batches
+from replog.core.types import GENESIS, EntryId, Epoch, Head, LogId
 from replog.storage import batches as module
 from replog.storage import contents
 from replog.storage.batches import BadBatch, spans

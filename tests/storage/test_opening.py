@@ -10,8 +10,8 @@ from random import Random
 
 import pytest
 
-from replog.core.entry import GENESIS, EntryId
 from replog.core.errors import StorageError, TrimmedError
+from replog.core.types import GENESIS, EntryId
 from replog.storage import recovery
 from replog.storage.files import DataFiles, FileRange
 from replog.storage.recovery import are_marks_lost

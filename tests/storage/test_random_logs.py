@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from replog.core.entry import EntryId, Head
+from replog.core.types import EntryId, Head
 from replog.storage import keys, lookup, reader, segments, writer
 from replog.storage.format import format_time, parse_time
 from replog.storage.reader import Page

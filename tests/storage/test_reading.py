@@ -9,8 +9,8 @@ from typing import cast
 
 import pytest
 
-from replog.core.entry import GENESIS, EntryId
 from replog.core.errors import DamagedLogError
+from replog.core.types import GENESIS, EntryId
 from replog.storage import contents, lookup, segments, writer
 from replog.storage import reader as module
 from replog.storage.contents import OpenFiles

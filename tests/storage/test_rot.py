@@ -10,8 +10,8 @@ from threading import Thread
 
 import pytest
 
-from replog.core.entry import GENESIS, EntryId
 from replog.core.errors import DamagedLogError, StorageError
+from replog.core.types import GENESIS, EntryId
 from replog.storage import log as log_module
 from replog.storage import lookup, repair, segments
 from replog.storage.format import encode_message

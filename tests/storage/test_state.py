@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from replog.core.entry import EntryId, Epoch, Head, LogId, NodeId, Position
 from replog.core.errors import DiskFullError, FormatError, StorageError
+from replog.core.types import EntryId, Epoch, Head, LogId, NodeId, Position
 from replog.storage import state as module
 from replog.storage.files import PosixFile, PosixFilesystem
 from replog.storage.state import (

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from replog.core.entry import GENESIS
+from replog.core.types import GENESIS
 from replog.storage.format import BATCH_BYTES_MAX, KEY_BYTES_MAX, NUMBER_MAX
 from tests.support.receiver import verify_run
 

@@ -7,9 +7,9 @@ from random import Random
 
 import pytest
 
-from replog.core.entry import EntryId
 from replog.core.errors import DamagedLogError, StorageError
-from replog.core.members import Members
+from replog.core.membership import Members
+from replog.core.types import EntryId
 from replog.storage import topics as module
 from replog.storage.backup import Point, Renewal
 from replog.storage.details import TOPICS

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from replog.core.entry import GENESIS, EntryId, Epoch, LogId
 from replog.core.errors import FormatError
+from replog.core.types import GENESIS, EntryId, Epoch, LogId
 from replog.storage.batches import BadBatch, encode_batch, spans
 from replog.storage.format import encode_message, header_line, parse_time
 from tests.support.receiver import scan_run, verify_run

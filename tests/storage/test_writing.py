@@ -6,8 +6,8 @@ from random import Random
 
 import pytest
 
-from replog.core.entry import EntryId, Head
 from replog.core.errors import DamagedLogError, DiskFullError, StorageError, SyncFailedError
+from replog.core.types import EntryId, Head
 from replog.storage import files
 from replog.storage.state import Marks
 from tests.simulator.disk import SimFilesystem

@@ -9,19 +9,19 @@ import asyncio
 from types import TracebackType
 from typing import Self, TypeVar
 
-from replog.core.entry import GENESIS, EntryId, Epoch, Head, LogId, NodeId
 from replog.core.messages import (
     Acknowledgement,
     Batches,
     Heartbeat,
     Hello,
+    LogReport,
     Message,
     Refusal,
     RefusalKind,
-    Report,
     StreamStart,
     Welcome,
 )
+from replog.core.types import GENESIS, EntryId, Epoch, Head, LogId, NodeId
 from replog.replication import wire
 from replog.replication.connection import Connection, ConnectionLostError
 from replog.replication.dial import dial
@@ -71,7 +71,7 @@ class FakeMaster:
         self._connection = connection
         self._codec = codec
         self.hello = hello
-        self.report: Report | None = None
+        self.report: LogReport | None = None
 
     @classmethod
     async def connect(cls, url: str) -> Self:
@@ -99,11 +99,11 @@ class FakeMaster:
         node_id: str = "fake",
         log_id: str = LOG,
         members: tuple[str, ...] = ("http://127.0.0.1:1",),
-    ) -> Report:
+    ) -> LogReport:
         """Say who reigns, and return what the secondary reports."""
         url = "http://127.0.0.1:1"
         await self.send(Welcome(LogId(log_id), NodeId(node_id), Epoch(epoch), url, members))
-        self.report = await self.expect(Report)
+        self.report = await self.expect(LogReport)
         return self.report
 
     async def stream(self) -> Head:

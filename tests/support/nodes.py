@@ -14,7 +14,7 @@ from typing import Self
 
 from replog.config import Settings
 from replog.core.effects import AppendOutcome, Pending, Stored
-from replog.core.entry import EntryId
+from replog.core.types import EntryId
 from replog.core.write_concern import WriteConcern
 from replog.node.node import Node, start_node
 from replog.storage.files import Filesystem

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import pytest
 
-from replog.core.entry import EntryId, Epoch, Head, LogId
+from replog.core.types import EntryId, Epoch, Head, LogId
 from replog.storage.batches import BadBatch, Place, Run, Walk
 from tests.support import format1
 from tests.support.format1 import NOON

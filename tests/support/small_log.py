@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 from hypothesis import strategies as st
 
-from replog.core.entry import GENESIS, EntryId, Epoch, Head, LogId
+from replog.core.types import GENESIS, EntryId, Epoch, Head, LogId
 from replog.storage.batches import Run, encode_batch
 from replog.storage.format import encode_message, format_time, header_line
 from tests.support.receiver import scan_run, verify_run

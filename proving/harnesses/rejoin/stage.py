@@ -15,7 +15,7 @@ from typing import Final
 
 from proving.harness import Violation
 from proving.recording import Recording, RecordingClient
-from replog.core.entry import EntryId, LogId
+from replog.core.types import EntryId, LogId
 from replog.history.lines import Append
 from replog.storage.files import PosixFilesystem
 from replog.storage.format import encode_message

@@ -13,7 +13,7 @@ from proving.harness import Violation
 from proving.harnesses.rejoin.stage import FILLING, Stage
 from proving.harnesses.rot.written import copies
 from proving.recording import Clients
-from replog.core.entry import EntryId
+from replog.core.types import EntryId
 from replog.history.lines import Append
 from replog.node.status import Role
 from tests.support.cluster import MASTER, S1, S2

@@ -15,7 +15,7 @@ from typing import Final
 from proving.harness import Counts, Harness, Violation
 from proving.harnesses.rot.serving import expect_damage, expect_whole, repair, serve
 from proving.harnesses.rot.written import SEGMENT_BYTES, Written, opened, written
-from replog.core.entry import EntryId, Head
+from replog.core.types import EntryId, Head
 from replog.node.status import Role
 from replog.storage.log import Log
 from tests.simulator.disk import SimFilesystem

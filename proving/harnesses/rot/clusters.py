@@ -19,8 +19,8 @@ from proving.harness import Counts, Harness, Violation
 from proving.harnesses.rot.spoiling import Spoiled, spoil
 from proving.harnesses.rot.written import copies
 from replog.core.effects import Refused
-from replog.core.entry import Tick
 from replog.core.errors import DamagedLogError
+from replog.core.types import Tick
 from replog.node import node as running
 from replog.node.status import Role
 from tests.storage.logs import DIRECTORY, Original

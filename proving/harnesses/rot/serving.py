@@ -9,9 +9,9 @@ from collections.abc import Mapping
 from typing import Final
 
 from proving.harness import Violation
-from replog.core.entry import GENESIS, EntryId, Head
 from replog.core.errors import DamagedLogError
 from replog.core.messages import Damage
+from replog.core.types import GENESIS, EntryId, Head
 from replog.storage.batches import BadBatch
 from replog.storage.log import Log
 from tests.simulator.disk import SimFilesystem

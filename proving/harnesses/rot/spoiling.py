@@ -8,7 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from random import Random
 
-from replog.core.entry import Head
+from replog.core.types import Head
 from tests.storage.logs import Original
 
 

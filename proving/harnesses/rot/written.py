@@ -11,7 +11,7 @@ from functools import cache
 from random import Random
 from typing import Final
 
-from replog.core.entry import EntryId, Epoch, Head, NodeId
+from replog.core.types import EntryId, Epoch, Head, NodeId
 from replog.node.directory import DataDirectory, open_directory
 from replog.node.status import Role
 from replog.storage.format import encode_message

@@ -16,7 +16,7 @@ from proving.harnesses.syscalls.stories import (
     messages_of,
     rot,
 )
-from replog.core.entry import NodeId
+from replog.core.types import NodeId
 from replog.history.lines import Append
 from replog.node.status import Role
 from tests.support.cluster import MASTER, S1, S2, Node, ProcessCluster

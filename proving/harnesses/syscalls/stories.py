@@ -15,8 +15,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from proving.strace import hold
-from replog.core.entry import GENESIS, NO_ENTRY, EntryId, Epoch, Head, LogId, NodeId
 from replog.core.messages import Batches
+from replog.core.types import GENESIS, NO_ENTRY, EntryId, Epoch, Head, LogId, NodeId
 from replog.node.directory import DataDirectory, open_directory
 from replog.node.status import Role
 from replog.storage.files import PosixFilesystem

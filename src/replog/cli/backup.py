@@ -31,7 +31,7 @@ from replog.cli.output import (
 )
 
 if TYPE_CHECKING:
-    from replog.core.entry import Head
+    from replog.core.types import Head
     from replog.storage.backup import Backup, Listing
 
 SEGMENT_WITHIN_S = 60.0

@@ -31,7 +31,7 @@ from replog.core.text import without_login
 
 if TYPE_CHECKING:
     from replog.cli.verification import VerifiedDirectory
-    from replog.core.entry import Head
+    from replog.core.types import Head
     from replog.node.restore import RestoreProgress
     from replog.storage.backup import Point
 
@@ -143,7 +143,7 @@ def _restore_from_nodes(source: str, data_dir: str, *, force: bool) -> Head:
 
 def _point(to_id: int | None, to_time: str | None) -> Point:
     """Return where to end. A time without its offset could be any."""
-    from replog.core.entry import EntryId
+    from replog.core.types import EntryId
     from replog.storage.backup import Point
 
     if to_time is None:

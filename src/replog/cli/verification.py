@@ -15,9 +15,9 @@ from dataclasses import dataclass
 
 from replog.cli.output import ExitCode, count, fail
 from replog.cli.verify import Judged
-from replog.core.entry import GENESIS, NO_ENTRY, EntryId, Head, LogId
 from replog.core.errors import StorageError
 from replog.core.messages import Damage
+from replog.core.types import GENESIS, NO_ENTRY, EntryId, Head, LogId
 from replog.storage.batches import spans
 from replog.storage.files import (
     DataFiles,

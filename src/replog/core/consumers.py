@@ -14,7 +14,7 @@ from enum import StrEnum
 import msgspec
 from msgspec import structs
 
-from replog.core.entry import NO_ENTRY, EntryId, Epoch, Tick, ticks
+from replog.core.types import NO_ENTRY, EntryId, Epoch, Tick, ticks
 
 CONSUMERS_MAX = 1000
 FAILED_MAX = 100
@@ -66,7 +66,7 @@ NO_CHANGES: Changes = {}
 # --- what is asked, and why it is refused -----------------------------------------------------
 
 
-class Lease(msgspec.Struct, frozen=True):
+class AcquireLease(msgspec.Struct, frozen=True):
     """A process wants to run the consumer.
 
     Attributes:
@@ -79,7 +79,7 @@ class Lease(msgspec.Struct, frozen=True):
     handled_id: EntryId | None = None
 
 
-class Place(msgspec.Struct, frozen=True):
+class CommitOffset(msgspec.Struct, frozen=True):
     """The consumer has come so far.
 
     Attributes:
@@ -99,11 +99,11 @@ class Place(msgspec.Struct, frozen=True):
         return self.lease is not None and self.failed is None and not self.is_release
 
 
-class Deletion(msgspec.Struct, frozen=True):
+class DeleteConsumer(msgspec.Struct, frozen=True):
     """The consumer is to be forgotten."""
 
 
-Wish = Lease | Place | Deletion
+Wish = AcquireLease | CommitOffset | DeleteConsumer
 
 
 class DeniedReason(StrEnum):
@@ -127,7 +127,7 @@ Outcome = Consumer | Denied | None
 """None is a consumer that was deleted."""
 
 
-class Moment(msgspec.Struct, frozen=True):
+class CommandContext(msgspec.Struct, frozen=True):
     """When a wish comes.
 
     Attributes:
@@ -148,7 +148,7 @@ Answer = tuple[int, Outcome]
 
 
 @dataclass(slots=True)
-class Places:
+class ConsumerOffsets:
     """The consumers of one reign.
 
     Attributes:
@@ -194,22 +194,22 @@ class Places:
 
     # --- wishes ---------------------------------------------------------------------------
 
-    def ask(self, request: int, name: str, wish: Wish, at: Moment) -> list[Answer]:
+    def ask(self, request: int, name: str, wish: Wish, at: CommandContext) -> list[Answer]:
         """Change a consumer; return the answer, if it is not one that `committed` gives."""
         found = self.get(name)
         changed: Outcome
         match wish:
-            case Lease():
+            case AcquireLease():
                 changed = self._lease(name, found, wish, at)
-            case Place(lease=None):
+            case CommitOffset(lease=None):
                 changed = self._set(found, wish)
-            case Place():
+            case CommitOffset():
                 changed = self._move(name, found, wish, at)
             case _:
                 changed = Denied(DeniedReason.UNKNOWN) if found is None else None
         if isinstance(changed, Consumer):
             changed = self._refusal(name, found, changed, at) or changed
-        is_place_alone = isinstance(wish, Place) and wish.is_alone
+        is_place_alone = isinstance(wish, CommitOffset) and wish.is_alone
         if isinstance(changed, Denied) or (is_place_alone and changed == found):
             return [(request, changed)]
         if not self.newer:
@@ -221,7 +221,7 @@ class Places:
         return []
 
     def _lease(
-        self, name: str, found: Consumer | None, wish: Lease, at: Moment
+        self, name: str, found: Consumer | None, wish: AcquireLease, at: CommandContext
     ) -> Consumer | Denied:
         if found is not None and found.holder != wish.holder and self._is_held(name, found, at.now):
             return Denied(DeniedReason.HELD, found.holder, self.silent(name, at.now))
@@ -237,13 +237,13 @@ class Places:
         return f"{epoch}-{self._leases}"
 
     @staticmethod
-    def _set(found: Consumer | None, wish: Place) -> Consumer:
+    def _set(found: Consumer | None, wish: CommitOffset) -> Consumer:
         """Set a place by hand; what is set aside stays so †."""
         failed = found.failed if found else {}
         return Consumer(wish.handled_id, failed=failed if wish.failed is None else wish.failed)
 
     def _move(
-        self, name: str, found: Consumer | None, wish: Place, at: Moment
+        self, name: str, found: Consumer | None, wish: CommitOffset, at: CommandContext
     ) -> Consumer | Denied:
         """Let the holder of the newest lease move its place, forward only †."""
         if found is None or found.lease != wish.lease:
@@ -259,7 +259,7 @@ class Places:
         return moved if wish.failed is None else structs.replace(moved, failed=wish.failed)
 
     def _refusal(
-        self, name: str, found: Consumer | None, changed: Consumer, at: Moment
+        self, name: str, found: Consumer | None, changed: Consumer, at: CommandContext
     ) -> Denied | None:
         """Return why a place, one more consumer, or more failed entries of one, are not taken.
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:  # `replog --help` needs no msgspec
-    from replog.core.entry import EntryId
+    from replog.core.types import EntryId
 
 
 class ReplogError(Exception):

@@ -38,19 +38,19 @@ from typing import Annotated
 import msgspec
 from msgspec import Meta, field
 
-from replog.core.entry import (
+from replog.core.types import (
     NO_ENTRY,
     NO_EPOCH,
-    NO_REIGN,
+    NO_INCARNATION,
     Count,
     EntryId,
     Epoch,
     Head,
+    Incarnation,
     LogId,
+    LogRecency,
     NodeId,
     Position,
-    Reach,
-    ReignId,
     Tick,
 )
 
@@ -103,13 +103,13 @@ def _type_of(name: str) -> str:
     return re.sub("(?<=[a-z])(?=[A-Z])", "-", name).lower()
 
 
-class Word(
+class WireMessage(
     msgspec.Struct, frozen=True, gc=False, tag_field="type", tag=_type_of, omit_defaults=True
 ):
     """A message. In JSON its `type` is the name of its class: `read-mark`."""
 
 
-class Hello(Word, frozen=True):
+class Hello(WireMessage, frozen=True):
     """The secondary's first word on a link. It holds no head: see `Report` (R8).
 
     For a restore (R9): `members` are the URLs that its last master told it, and `lost_id` is
@@ -132,7 +132,7 @@ class Hello(Word, frozen=True):
     answers: bool = False
 
 
-class Welcome(Word, frozen=True):
+class Welcome(WireMessage, frozen=True):
     """The master's answer: its epoch, stored durably before this is sent (R8).
 
     `members` are the URLs of all nodes, the master's first: what a restore needs (R9).
@@ -148,13 +148,13 @@ class Welcome(Word, frozen=True):
     epoch: Epoch
     url: str
     members: tuple[str, ...]
-    reign: ReignId = field(default=NO_REIGN, name="reign")
+    incarnation: Incarnation = field(default=NO_INCARNATION, name="reign")
     accepted: Position | None = None
     peer_url: str = ""
     elects: bool = False
 
 
-class Report(Word, frozen=True, tag="report"):
+class LogReport(WireMessage, frozen=True, tag="report"):
     """The secondary's durable log, told after the link's epoch is stored durably (R8).
 
     Attributes:
@@ -173,7 +173,7 @@ class Report(Word, frozen=True, tag="report"):
     number: Count = 0
     log_end: Position | None = None
     missing_id: EntryId = NO_ENTRY
-    may_lack: bool = field(default=False, name="may_lack")
+    has_lost_tail: bool = field(default=False, name="may_lack")
 
     def parting(self, shared_id: EntryId) -> Position:
         """Return where this log parts from one that shares it up to there, and its last epoch."""
@@ -190,13 +190,13 @@ class Report(Word, frozen=True, tag="report"):
         return min(self.committed_id, self.end.last_id)
 
 
-class Probe(Word, frozen=True):
+class Probe(WireMessage, frozen=True):
     """Asks which batch ends of the secondary's log surround `id` (R3)."""
 
     id: EntryId
 
 
-class ProbeAnswer(Word, frozen=True):
+class ProbeAnswer(WireMessage, frozen=True):
     """`below.last_id <= id < above.last_id`; above is None at the end of the log.
 
     `level` are the batch ends before `below` that share its id: what opens an epoch has no entry.
@@ -213,7 +213,7 @@ class ProbeAnswer(Word, frozen=True):
         return (*self.level, self.below, *(() if self.above is None else (self.above,)))
 
 
-class Fetch(Word, frozen=True):
+class Fetch(WireMessage, frozen=True):
     """Asks for the batches after `after`, to the end or up to `through` (R8, R13).
 
     After None: for the segment that holds `through`, from its beginning on, up to there.
@@ -223,7 +223,7 @@ class Fetch(Word, frozen=True):
     through: EntryId | None
 
 
-class FetchEnd(Word, frozen=True):
+class FetchEnd(WireMessage, frozen=True):
     """Ends the answer to a `Fetch`: after it the asked node sends nothing by itself.
 
     `after` is the head up to which it sent; where it holds more, ask again from there.
@@ -235,7 +235,7 @@ class FetchEnd(Word, frozen=True):
     found: bool
 
 
-class Cut(Word, frozen=True, tag="cut"):
+class Truncate(WireMessage, frozen=True, tag="cut"):
     """Orders the secondary back to `to`, the last batch that both hold (R3).
 
     `first_id`: its whole log stands before the first entry of the master's, which was trimmed; it
@@ -246,13 +246,13 @@ class Cut(Word, frozen=True, tag="cut"):
     first_id: EntryId = NO_ENTRY
 
 
-class StreamStart(Word, frozen=True):
+class StreamStart(WireMessage, frozen=True):
     """The secondary's whole log is proven common up to `after`, its head (R7)."""
 
     after: Head
 
 
-class Batches(Word, frozen=True):
+class Batches(WireMessage, frozen=True):
     """Whole batches of one segment, as the bytes that stand in its file (R4).
 
     `payload` follows directly on `after` and ends at `head`; where it opens a segment it
@@ -267,14 +267,14 @@ class Batches(Word, frozen=True):
     payload: bytes = b""
 
 
-class CommitNews(Word, frozen=True, tag="commit-news"):
+class CommitUpdate(WireMessage, frozen=True, tag="commit-news"):
     """Every entry up to `committed_id` can never be taken back any more (R7)."""
 
     epoch: Epoch
     committed_id: EntryId
 
 
-class Acknowledgement(Word, frozen=True):
+class Acknowledgement(WireMessage, frozen=True):
     """The secondary's durable head, cumulative (R5); counted up to `damaged_from` - 1.
 
     `missing_id` is that of `Report`, as it is now.
@@ -285,7 +285,7 @@ class Acknowledgement(Word, frozen=True):
     missing_id: EntryId = NO_ENTRY
 
 
-class Heartbeat(Word, frozen=True):
+class Heartbeat(WireMessage, frozen=True):
     """A sign of life (R11).
 
     Attributes:
@@ -306,7 +306,7 @@ class Heartbeat(Word, frozen=True):
     keeps: str = ""
 
 
-class ReadBarrier(Word, frozen=True, tag="read-barrier"):
+class ReadIndexRequest(WireMessage, frozen=True, tag="read-barrier"):
     """A secondary asks what is committed now: what it shows then is as fresh as that (P4).
 
     `number` grows on each link, one question being on its way at a time.
@@ -316,7 +316,7 @@ class ReadBarrier(Word, frozen=True, tag="read-barrier"):
     number: Count
 
 
-class ReadMark(Word, frozen=True, tag="read-mark"):
+class ReadIndexResponse(WireMessage, frozen=True, tag="read-mark"):
     """The answer to `ReadBarrier`: what was committed when it came.
 
     None where this master cannot say so, because another one may reign (R8).
@@ -327,7 +327,7 @@ class ReadMark(Word, frozen=True, tag="read-mark"):
     committed_id: EntryId | None
 
 
-class VoteRequest(Word, frozen=True):
+class VoteRequest(WireMessage, frozen=True):
     """A node that hears no master asks to be the next one (Raft, section 3.4; 9.6 for trials).
 
     Attributes:
@@ -340,12 +340,12 @@ class VoteRequest(Word, frozen=True):
 
     epoch: Epoch
     candidate: NodeId
-    reach: Reach = field(name="reach")
-    is_trial: bool = field(name="is_trial")
+    recency: LogRecency = field(name="reach")
+    is_pre_vote: bool = field(name="is_trial")
     accepts_loss: bool = False
 
 
-class Vote(Word, frozen=True, tag="vote"):
+class VoteResponse(WireMessage, frozen=True, tag="vote"):
     """The answer to a `VoteRequest`; a promise is on disk before this is sent.
 
     `epoch` and `is_trial` are those of the request, `known` is the highest epoch known there.
@@ -354,14 +354,14 @@ class Vote(Word, frozen=True, tag="vote"):
     """
 
     epoch: Epoch
-    is_trial: bool = field(name="is_trial")
+    is_pre_vote: bool = field(name="is_trial")
     is_granted: bool
-    known: Epoch = field(name="known")
-    may_lack: bool = field(default=False, name="may_lack")
+    voter_epoch: Epoch = field(name="known")
+    has_lost_tail: bool = field(default=False, name="may_lack")
     voters: tuple[NodeId, ...] = ()
 
 
-class Confirm(Word, frozen=True, tag="confirm"):
+class LeaderCheck(WireMessage, frozen=True, tag="confirm"):
     """The master asks whether it still reigns: a majority says so before a read may rely on it.
 
     `nodes`: where no list says yet who votes, the URLs to dial, so that the answer tells who is
@@ -373,7 +373,7 @@ class Confirm(Word, frozen=True, tag="confirm"):
     nodes: tuple[str, ...] = ()
 
 
-class Confirmed(Word, frozen=True, tag="confirmed"):
+class LeaderCheckAck(WireMessage, frozen=True, tag="confirmed"):
     """No higher epoch was known there when the question `number` came.
 
     `reaches`: the nodes that answer there where the list says that they are dialled.
@@ -384,13 +384,13 @@ class Confirmed(Word, frozen=True, tag="confirmed"):
     reaches: tuple[NodeId, ...] = ()
 
 
-class Whole(Word, frozen=True, tag="whole"):
+class CaughtUp(WireMessage, frozen=True, tag="whole"):
     """A node that had lost its end has all that was here when it joined: it counts again."""
 
     epoch: Epoch
 
 
-class StandNow(Word, frozen=True, tag="stand-now"):
+class TimeoutNow(WireMessage, frozen=True, tag="stand-now"):
     """The master hands over: stand at once (Raft, section 3.10)."""
 
     epoch: Epoch
@@ -415,7 +415,7 @@ class RefusalKind(StrEnum):
     """R5: what came does not verify. Who sent it reads it once more: it may have rotted (R13)."""
 
 
-class Refusal(Word, frozen=True):
+class Refusal(WireMessage, frozen=True):
     """The last word on a link that is closed on purpose.
 
     `epoch` and its owner are the ones that forbid it; of a master that was taken for a
@@ -432,24 +432,24 @@ class Refusal(Word, frozen=True):
 Message = (
     Hello
     | Welcome
-    | Report
+    | LogReport
     | Probe
     | ProbeAnswer
     | Fetch
     | FetchEnd
-    | Cut
+    | Truncate
     | StreamStart
     | Batches
-    | CommitNews
+    | CommitUpdate
     | Acknowledgement
     | Heartbeat
-    | ReadBarrier
-    | ReadMark
+    | ReadIndexRequest
+    | ReadIndexResponse
     | VoteRequest
-    | Vote
-    | Confirm
-    | Confirmed
-    | StandNow
-    | Whole
+    | VoteResponse
+    | LeaderCheck
+    | LeaderCheckAck
+    | TimeoutNow
+    | CaughtUp
     | Refusal
 )

@@ -10,10 +10,10 @@ from collections import deque
 from dataclasses import dataclass, field
 from enum import StrEnum
 
-from replog.core.entry import GENESIS, NO_ENTRY, EntryId, Head, NodeId, Position, Tick
-from replog.core.events import LinkId, SecondaryIndex
-from replog.core.health import UNHEALTHY_AFTER, Health, PeerHealth
-from replog.core.messages import Hello, ProbeAnswer, Report
+from replog.core.events import LinkId, PeerIndex
+from replog.core.failure_detector import UNHEALTHY_AFTER, FailureDetector, Health
+from replog.core.messages import Hello, LogReport, ProbeAnswer
+from replog.core.types import GENESIS, NO_ENTRY, EntryId, Head, NodeId, Position, Tick
 
 WINDOW_BYTES = 4 * 1024 * 1024
 """Bytes on their way to one secondary: about 10 ms of a fast disk, small beside a node."""
@@ -81,31 +81,31 @@ class Peer:
         history: the last acknowledgements on the present link: up to which id, and when.
     """
 
-    index: SecondaryIndex
+    index: PeerIndex
     url: str
-    health: PeerHealth
+    health: FailureDetector
     link: LinkId | None = None
     state: LinkState = LinkState.DOWN
     node_id: NodeId | None = None
     hello: Hello | None = None
-    report: Report | None = None
+    report: LogReport | None = None
     reported: bool = False
     is_this_master: bool = False
     verdict: LinkState | None = None
     problem: str = ""
-    search: CommonSearch | None = None
+    search: MatchSearch | None = None
     searched_at: Head = GENESIS
     no_donor_until: Tick | None = None
     sent: Head = GENESIS
     unacknowledged: deque[tuple[Head, int]] = field(default_factory=deque)
     in_flight: int = 0
     is_sending: bool = False
-    acknowledged: Head | None = None
+    match_head: Head | None = None
     damaged_from: EntryId | None = None
     missing_id: EntryId = NO_ENTRY
     told_id: EntryId = NO_ENTRY
     parted_at: Position | None = None
-    told_committed: EntryId = NO_ENTRY
+    sent_commit: EntryId = NO_ENTRY
     delay_s: float = 0.0
     heard_at: Tick = Tick(0)
     opened_at: Tick = Tick(0)
@@ -114,7 +114,7 @@ class Peer:
     said_health: Health | None = None
 
     @property
-    def takes_part(self) -> bool:
+    def is_active(self) -> bool:
         """Whether it counts for a quorum right now (R11).
 
         One that is ahead is cut by the first batch, which could not be made without it.
@@ -153,11 +153,11 @@ class Peer:
     @property
     def counted_id(self) -> EntryId:
         """The last id that counts for a write concern: on the present link only (R10)."""
-        if self.acknowledged is None:
+        if self.match_head is None:
             return EntryId(0)
         if self.damaged_from is not None:
-            return EntryId(min(self.acknowledged.last_id, self.damaged_from - 1))
-        return self.acknowledged.last_id
+            return EntryId(min(self.match_head.last_id, self.damaged_from - 1))
+        return self.match_head.last_id
 
     def holds(self, id: EntryId) -> bool:
         """Whether the entry counts as held there (R10)."""
@@ -202,7 +202,7 @@ class Peer:
         self.unacknowledged.clear()
         self.in_flight = 0
         self.is_sending = False
-        self.acknowledged = None
+        self.match_head = None
         self.damaged_from = None
         self.history.clear()
 
@@ -210,9 +210,9 @@ class Peer:
         """The secondary's whole log is proven common up to `after`, durably (R3)."""
         self.sent = after
         self.history.append((after.last_id, now))
-        self.acknowledged = after
+        self.match_head = after
         self.last_known = after
-        self.told_committed = committed
+        self.sent_commit = committed
         if self.report is not None and self.report.damage:
             return  # what stands behind the damage may be what it was refused for
         if self.verdict is LinkState.DIVERGED and self.report is not None:
@@ -227,7 +227,7 @@ class Peer:
         self.sent = head
         self.unacknowledged.append((head, size))
         self.in_flight += size
-        self.told_committed = max(self.told_committed, committed)
+        self.sent_commit = max(self.sent_commit, committed)
 
     def held_since(self, id: EntryId) -> Tick | None:
         """Return when the master learnt that the secondary holds `id`, on the present link.
@@ -247,13 +247,13 @@ class Peer:
             ChainMismatchError: the head is none that was sent (P7): the logs differ, and
                 nothing of it may be counted.
         """
-        if head == self.acknowledged:
+        if head == self.match_head:
             return
         while self.unacknowledged and self.unacknowledged[0][0].last_id <= head.last_id:
             expected, size = self.unacknowledged.popleft()
             self.in_flight -= size
             if expected == head:
-                self.acknowledged = head
+                self.match_head = head
                 self.last_known = head
                 self.history.append((head.last_id, now))
                 return
@@ -262,7 +262,7 @@ class Peer:
 
 def new_peer(index: int, url: str, now: Tick) -> Peer:
     """Return a secondary that has not been heard of yet."""
-    return Peer(index=SecondaryIndex(index), url=url, health=PeerHealth(silent_since=now))
+    return Peer(index=PeerIndex(index), url=url, health=FailureDetector(silent_since=now))
 
 
 # --- where two logs part (R3) -----------------------------------------------------------------
@@ -272,7 +272,7 @@ def new_peer(index: int, url: str, now: Tick) -> Peer:
 
 
 @dataclass(slots=True)
-class CommonSearch:
+class MatchSearch:
     """The search for one secondary's log.
 
     Attributes:

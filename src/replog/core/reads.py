@@ -11,18 +11,18 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from replog.core.effects import AnswerRead, Effect, Send
-from replog.core.entry import NO_ENTRY, EntryId, Tick, end_of_wait, ticks
 from replog.core.events import ReadRequested, RequestId
-from replog.core.facts import LinkPhase, LogState
-from replog.core.health import UNHEALTHY_AFTER, Health, PeerHealth
-from replog.core.messages import ReadBarrier, ReadMark
+from replog.core.failure_detector import UNHEALTHY_AFTER, FailureDetector, Health
+from replog.core.messages import ReadIndexRequest, ReadIndexResponse
+from replog.core.state import LinkPhase, RaftState
+from replog.core.types import NO_ENTRY, EntryId, Tick, earliest_deadline, ticks
 
 ASK_AFTER = ticks(0.05)
 """How long a read waits for news before the master is asked what is committed: far longer than
 a sync takes, so that under load nobody asks."""
 
 
-class SecondaryReading:
+class FollowerReads:
     """The reads of a secondary, and how long ago it was level with its master.
 
     Attributes:
@@ -30,7 +30,7 @@ class SecondaryReading:
             where it never did since it started. In monotonic time (R11: no wall clock decides).
     """
 
-    def __init__(self, facts: LogState, health: PeerHealth) -> None:
+    def __init__(self, facts: RaftState, health: FailureDetector) -> None:
         self._facts = facts
         self._health = health
         self._waiting = WaitingReads()
@@ -82,7 +82,7 @@ class SecondaryReading:
             event.min_id,
             max(target, event.min_id),
             self._ask(out) if asks_master else None,
-            end_of_wait(facts.now, event.timeout, event.max_lag if is_late else None),
+            earliest_deadline(facts.now, event.timeout, event.max_lag if is_late else None),
             event.max_lag,
             is_alone=not self.has_master,
         )
@@ -127,10 +127,10 @@ class SecondaryReading:
         assert facts.link is not None
         self._barrier += 1
         self._asked_at = facts.now
-        out.append(Send(facts.link, ReadBarrier(facts.epoch, self._barrier)))
+        out.append(Send(facts.link, ReadIndexRequest(facts.epoch, self._barrier)))
         return self._barrier
 
-    def marked(self, mark: ReadMark, out: list[Effect]) -> None:
+    def marked(self, mark: ReadIndexResponse, out: list[Effect]) -> None:
         """The master's answer: what it had committed when it was asked, or later."""
         if mark.number != self._barrier or self._asked_at is None:
             return
@@ -226,7 +226,7 @@ class SecondaryReading:
         self._fresh.abandon(request)
 
     def _answer(self, request: RequestId, out: list[Effect], *, is_met: bool = True) -> None:
-        has_master = self.has_master and self._facts.is_listed
+        has_master = self.has_master and self._facts.is_member
         out.append(AnswerRead(request, self._facts.visible, has_master, is_met, self.lag))
 
 

@@ -13,15 +13,15 @@ from typing import NamedTuple
 from msgspec import structs
 
 from replog.core.effects import Trim
-from replog.core.entry import GENESIS, NO_ENTRY, EntryId, Head, Tick, ticks
-from replog.core.members import Members
-from replog.core.messages import Report
+from replog.core.membership import Members
+from replog.core.messages import LogReport
+from replog.core.types import GENESIS, NO_ENTRY, EntryId, Head, Tick, ticks
 
 TRIM_EVERY = ticks(0.5)
 """How often the disk is told again: it may have been full."""
 
 
-def first_behind(trimmed_id: EntryId) -> EntryId:
+def first_id_after_trim(trimmed_id: EntryId) -> EntryId:
     """Return with which entry a log begins of which a disk has deleted all up to `trimmed_id`.
 
     That was committed then. 0 is a log that was never trimmed.
@@ -29,7 +29,7 @@ def first_behind(trimmed_id: EntryId) -> EntryId:
     return EntryId(trimmed_id + 1) if trimmed_id else NO_ENTRY
 
 
-def told_by(members: Members | None) -> tuple[EntryId, Members | None]:
+def unpack_membership(members: Members | None) -> tuple[EntryId, Members | None]:
     """Return with which entry a log begins by its newest list, and the list if it names nodes."""
     if members is None:
         return NO_ENTRY, None
@@ -73,7 +73,7 @@ class Retention:
             return Members(0, (), max(first_id, EntryId(1)))
         return structs.replace(members, number=members.number + 1, first_id=first_id)
 
-    def refills(self, shared: Head, report: Report) -> bool:
+    def refills(self, shared: Head, report: LogReport) -> bool:
         """Whether a node was away for too long: all that it knows to be committed is deleted here.
 
         It begins anew with the first segment. A new master needs that before it can commit: its
@@ -96,7 +96,7 @@ ONLY_WHOLE_FILES = "only whole files go"
 """Begins the reason why the limits delete nothing yet though all is well."""
 
 
-class Limits(NamedTuple):
+class RetentionPolicy(NamedTuple):
     """How much of the log is kept: a segment goes as soon as one of them allows it.
 
     None is no limit.
@@ -108,7 +108,7 @@ class Limits(NamedTuple):
 
     @property
     def is_any(self) -> bool:
-        return self != Limits()
+        return self != RetentionPolicy()
 
     def are_exceeded(self, *, entries: int, size: int) -> bool:
         """Return whether a log has more than is kept, its age left aside."""
@@ -137,7 +137,7 @@ class OldSegment(NamedTuple):
 
 
 def first_kept(
-    limits: Limits,
+    limits: RetentionPolicy,
     segments: Iterable[OldSegment],
     *,
     last_id: EntryId,

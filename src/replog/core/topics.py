@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from types import MappingProxyType
 from typing import cast
 
-from replog.core.entry import EntryId
+from replog.core.types import EntryId
 
 Topics = Mapping[str, Sequence[EntryId]]
 """The topics of a batch by name, each with its entries, ascending."""

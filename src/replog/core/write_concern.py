@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Literal, cast
 
 if TYPE_CHECKING:  # `replog --help` needs no msgspec
-    from replog.core.entry import EntryId
+    from replog.core.types import EntryId
 
 WriteConcern = int | Literal["majority", "all"]
 """As a client gives it: 1..n, "majority" or "all" (R10)."""

@@ -9,8 +9,8 @@ import msgspec
 from starlette.types import Receive, Scope, Send
 
 from replog.core.effects import RefusalReason, Refused
-from replog.core.entry import EntryId, NodeId
 from replog.core.errors import StorageError
+from replog.core.types import EntryId, NodeId
 from replog.http.answer import JSON_HEADER, NO_STORE, send_answer
 from replog.http.append import LOG_MASTER, refused_problem
 from replog.http.append_terms import W

@@ -15,7 +15,7 @@ from typing import Generic, TypeVar
 
 import msgspec
 
-from replog.core.entry import EntryId, LogId
+from replog.core.types import EntryId, LogId
 from replog.core.write_concern import WriteConcern
 from replog.http.description import (
     NUMBER_MAX,

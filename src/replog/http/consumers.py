@@ -20,18 +20,18 @@ from replog.core.consumers import (
     CONSUMERS_MAX,
     FAILED_MAX,
     HELD_FOR,
+    AcquireLease,
+    CommitOffset,
     Consumer,
-    Deletion,
+    DeleteConsumer,
     Denied,
     DeniedReason,
     Failed,
-    Lease,
-    Place,
     Wish,
 )
 from replog.core.effects import RefusalReason, Refused
-from replog.core.entry import TICK_S, EntryId
 from replog.core.errors import StorageError
+from replog.core.types import TICK_S, EntryId
 from replog.http.access import Access
 from replog.http.answer import CONSUMERS_PATH, json_response, response_of
 from replog.http.append import LOG_MASTER, refused_problem
@@ -228,10 +228,10 @@ def _add_changes(router: APIRouter, node: Node, changes: _Changes) -> None:
     async def delete(request: Request) -> Response:
         """If it runs, its process begins it anew."""
         require_json(request.scope["headers"])  # there is none, but a foreign page cannot say so
-        return await changes.make(request, lambda _: Deletion(), b"")
+        return await changes.make(request, lambda _: DeleteConsumer(), b"")
 
 
-def _lease(node: Node, asked: LeaseAsked, name: str) -> Lease:
+def _lease(node: Node, asked: LeaseAsked, name: str) -> AcquireLease:
     if isinstance(asked.if_new, int):
         if name not in node.consumers:
             refuse_trimmed(asked.if_new, node.first_id)
@@ -242,16 +242,16 @@ def _lease(node: Node, asked: LeaseAsked, name: str) -> Lease:
         text = 'The field "if_new" must be "start", "now", or the id of an entry.'
         raise refusal("bad-field", text, field="if_new")
     handled_id = None if asked.handled_id is UNSET else EntryId(asked.handled_id)
-    return Lease(asked.holder, EntryId(after), handled_id)
+    return AcquireLease(asked.holder, EntryId(after), handled_id)
 
 
-def _place(node: Node, told: PlaceTold, name: str) -> Place:
+def _place(node: Node, told: PlaceTold, name: str) -> CommitOffset:
     del name
     lease = None if told.lease is UNSET else told.lease
     if lease is None:
         refuse_trimmed(told.handled_id + 1, node.first_id)
     failed = None if told.failed is UNSET else _failed(told.failed, node.feed.shown_id)
-    return Place(EntryId(told.handled_id), lease, failed, told.release)
+    return CommitOffset(EntryId(told.handled_id), lease, failed, told.release)
 
 
 def _failed(told: dict[str, str], last_id: EntryId) -> Failed:

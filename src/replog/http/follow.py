@@ -18,8 +18,8 @@ from typing import Final
 
 from starlette.types import Message, Receive, Scope, Send
 
-from replog.core.entry import NO_ENTRY, EntryId
 from replog.core.errors import DamagedLogError, StorageError, TrimmedError
+from replog.core.types import NO_ENTRY, EntryId
 from replog.http.answer import CLOSE, IS_SHARED, NO_STORE, send_answer
 from replog.http.body import read_nothing
 from replog.http.description import (

@@ -16,9 +16,9 @@ from fastapi import APIRouter, Request
 from fastapi.responses import Response
 
 from replog.config import node_url
-from replog.core.entry import NodeId
-from replog.core.facts import LinkPhase
-from replog.core.members import Member, Members
+from replog.core.membership import Member, Members
+from replog.core.state import LinkPhase
+from replog.core.types import NodeId
 from replog.core.write_concern import majority
 from replog.http.answer import json_response, response_of
 from replog.http.body import read_small_body

@@ -17,7 +17,7 @@ from fastapi.responses import Response
 
 from replog import __version__
 from replog.core.consumers import NO_CONSUMERS, Consumers
-from replog.core.entry import EntryId
+from replog.core.types import EntryId
 from replog.http.append import AppendRoute
 from replog.http.description import responses, text_answer
 from replog.http.follow import Followers

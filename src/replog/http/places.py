@@ -11,7 +11,7 @@ from typing import Final
 
 from starlette.types import Scope
 
-from replog.core.entry import LogId
+from replog.core.types import LogId
 from replog.http.answer import BELOW_LOGS
 from replog.http.problems import refusal
 

@@ -11,8 +11,8 @@ from types import MappingProxyType
 
 import msgspec
 
-from replog.core.entry import EntryId
 from replog.core.errors import DamagedLogError, StorageError, TrimmedError
+from replog.core.types import EntryId
 from replog.http.problem_types import PROBLEMS, ProblemType, type_path
 
 PROBLEM_CONTENT_TYPE = b"application/problem+json"

@@ -26,8 +26,8 @@ import msgspec
 from msgspec.structs import replace as replace_in
 from starlette.types import Receive, Scope, Send
 
-from replog.core.entry import EntryId
 from replog.core.errors import DamagedLogError, ReplogError, StorageError
+from replog.core.types import EntryId
 from replog.http.answer import (
     BELOW_LOGS,
     LOGS_PATH,

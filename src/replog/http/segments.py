@@ -16,8 +16,8 @@ from fastapi import APIRouter, Request
 from fastapi.responses import Response
 from starlette.types import Receive, Scope, Send
 
-from replog.core.entry import EntryId, LogId
 from replog.core.errors import ReplogError, StorageError
+from replog.core.types import EntryId, LogId
 from replog.http.answer import NO_STORE, json_response
 from replog.http.description import (
     Parameter,

@@ -12,7 +12,7 @@ import msgspec
 from fastapi import APIRouter, Request
 from fastapi.responses import Response
 
-from replog.core.entry import EntryId
+from replog.core.types import EntryId
 from replog.http.answer import json_response, response_of
 from replog.http.body import read_small_body
 from replog.http.description import answer, json_body, read_object, responses

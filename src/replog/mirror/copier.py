@@ -18,7 +18,7 @@ import msgspec
 from nats.js.api import PersistMode, RetentionPolicy, StorageType, StreamInfo
 
 import replog
-from replog.core.entry import EntryId
+from replog.core.types import EntryId
 from replog.mirror.committed import CommittedLog, DoesNotVerifyError
 from replog.mirror.jetstream import AwayError, End, MovedError, RefusedError, Stream, subjects_of
 from replog.storage.backup import Listing

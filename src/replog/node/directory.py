@@ -14,10 +14,10 @@ from typing import Final, Literal
 
 from msgspec import structs
 
-from replog.core.effects import StoreEpoch, StoreLoss
-from replog.core.entry import NO_ENTRY, EntryId, Epoch, LogId, NodeId, Position, node_of
+from replog.core.effects import StoreEpoch, StoreTailLoss
 from replog.core.errors import ConfigurationError, DiskFullError, StorageError
-from replog.core.members import Members
+from replog.core.membership import Members
+from replog.core.types import NO_ENTRY, EntryId, Epoch, LogId, NodeId, Position, node_of
 from replog.node.status import Role
 from replog.storage.files import DataFiles, File, Filesystem, refused_by_disk
 from replog.storage.log import SEGMENT_BYTES_MAX, Log
@@ -111,12 +111,12 @@ class DataDirectory:
         self.store(
             epoch=stored.epoch,
             epoch_owner=stored.owner,
-            is_loss_unsettled=True if stored.may_lack else None,
+            is_loss_unsettled=True if stored.has_lost_tail else None,
             accepted=stored.accepted,
             spent=self.given if is_own else None,
         )
 
-    def store_loss(self, stored: StoreLoss, *, is_newest: bool = True) -> None:
+    def store_loss(self, stored: StoreTailLoss, *, is_newest: bool = True) -> None:
         """Note whether the log may lack entries, unless a newer word did not wait for the disk.
 
         Raises: as `store`.

@@ -13,18 +13,17 @@ from concurrent.futures import Executor
 from itertools import count
 from typing import Final
 
-from replog.core.entry import GENESIS, EntryId, LogId, Tick, ticks
 from replog.core.errors import FormatError
 from replog.core.events import (
     BytesReceived,
     DialFailed,
     Event,
+    InvalidFrameReceived,
     LinkClosed,
     LinkId,
     LinkOpened,
+    PeerIndex,
     Received,
-    ReceivedBad,
-    SecondaryIndex,
 )
 from replog.core.messages import (
     Acknowledgement,
@@ -34,6 +33,7 @@ from replog.core.messages import (
     Refusal,
     Welcome,
 )
+from replog.core.types import GENESIS, EntryId, LogId, Tick, ticks
 from replog.node import keeper
 from replog.replication.connection import Headers, accept, asked_for, other_version
 from replog.replication.link import Link
@@ -152,7 +152,7 @@ class NodeLinks:
     def new_link_id(self) -> LinkId:
         return next(self._link_ids)
 
-    def link_opened(self, link: Link, secondary: SecondaryIndex | None) -> None:
+    def link_opened(self, link: Link, secondary: PeerIndex | None) -> None:
         _log.debug("link %d to %s is open", link.id, link.name, extra={"link": link.id})
         self._running[link.id] = link
         self._all_ended.clear()
@@ -209,7 +209,7 @@ class NodeLinks:
     def received_bad(self, link: Link, reason: str) -> None:
         _log.error("bad bytes from %s: %s", link.name, reason, extra={"link": link.id})
         if link.close_reason is None:
-            self._handle(ReceivedBad(link.id, reason))
+            self._handle(InvalidFrameReceived(link.id, reason))
 
     def link_closed(self, link: Link, reason: str) -> None:
         _log.debug("link %d to %s ended: %s", link.id, link.name, reason, extra={"link": link.id})
@@ -220,7 +220,7 @@ class NodeLinks:
         if not self._running:
             self._all_ended.set()
 
-    def dial_failed(self, secondary: SecondaryIndex, reason: str) -> None:
+    def dial_failed(self, secondary: PeerIndex, reason: str) -> None:
         _log.debug("dialling secondary %d failed: %s", secondary, reason)
         self._handle(DialFailed(secondary, reason))
 

@@ -12,8 +12,8 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
 
-from replog.core.entry import EntryId, Head, LogId
 from replog.core.errors import StorageError
+from replog.core.types import EntryId, Head, LogId
 from replog.node.directory import lock_directory, new_node_id, state_path
 from replog.node.restore import state_without_log
 from replog.node.status import Role

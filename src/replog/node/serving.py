@@ -12,8 +12,8 @@ from concurrent.futures import Executor, Future
 from functools import partial
 from typing import Final, TypeVar
 
-from replog.core.entry import NO_ENTRY, EntryId
 from replog.core.errors import ReplogError
+from replog.core.types import NO_ENTRY, EntryId
 from replog.storage.log import Log
 from replog.storage.lookup import CommittedSegment
 from replog.storage.reader import CHUNK_BYTES, Page

@@ -12,8 +12,8 @@ from typing import Final
 import msgspec
 
 from replog.core.consumers import NO_CONSUMERS, Changes, Consumer, Consumers, Failed
-from replog.core.entry import EntryId
 from replog.core.errors import StorageError
+from replog.core.types import EntryId
 from replog.storage.contents import Contents
 from replog.storage.lookup import Opened, again
 from replog.storage.recovery import read_header_line

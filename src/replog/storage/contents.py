@@ -11,9 +11,9 @@ from collections.abc import Callable, Iterable, Sequence
 from threading import Lock
 from typing import Final
 
-from replog.core.entry import EntryId, Head, LogId
 from replog.core.errors import DamagedLogError, StorageError, TrimmedError
 from replog.core.messages import Damage
+from replog.core.types import EntryId, Head, LogId
 from replog.storage.batches import BEGINNING, Place
 from replog.storage.files import DataFiles, File
 from replog.storage.recovery import SegmentSurvey, missing, survey_segment

@@ -19,10 +19,10 @@ from typing import Annotated, Final, NoReturn, cast
 import msgspec
 from msgspec import Meta
 
-from replog.core.entry import NO_ENTRY, Authors, EntryId, Epoch, Head, LogId
 from replog.core.errors import FormatError, ReplogError
-from replog.core.members import Members
+from replog.core.membership import Members
 from replog.core.topics import NO_TOPICS, Topics
+from replog.core.types import NO_ENTRY, Authors, EntryId, Epoch, Head, LogId
 
 # --- times ------------------------------------------------------------------------------
 

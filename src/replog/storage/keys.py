@@ -10,9 +10,9 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 
 import msgspec
 
-from replog.core.entry import NO_ENTRY, EntryId
 from replog.core.errors import TrimmedError
 from replog.core.topics import Topics
+from replog.core.types import NO_ENTRY, EntryId
 from replog.storage.batches import BatchSpan
 from replog.storage.contents import Contents
 from replog.storage.format import LineError, entry_line, parse_trailer

@@ -15,8 +15,8 @@ from typing import Self, TypeVar
 
 import msgspec
 
-from replog.core.entry import GENESIS, EntryId, Head
 from replog.core.errors import DamagedLogError, StorageError, TrimmedError
+from replog.core.types import GENESIS, EntryId, Head
 from replog.storage.batches import BatchSpan, Place, Walk
 from replog.storage.contents import Contents
 from replog.storage.files import File

@@ -11,7 +11,7 @@ from binascii import unhexlify
 
 import msgspec
 
-from replog.core.entry import EntryId
+from replog.core.types import EntryId
 from replog.storage.batches import NEXT_TRAILER, TRAILER_LINE
 from replog.storage.contents import Contents
 from replog.storage.files import File

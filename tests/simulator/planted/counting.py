@@ -11,13 +11,13 @@ import pytest
 from msgspec.structs import replace
 
 from replog.core import appends, write_concern
-from replog.core.appends import Answers, Append, Appending
+from replog.core.appends import AckTracker, Append, AppendPipeline
 from replog.core.effects import AnswerAppend, Effect, RefusalReason, Refused
-from replog.core.entry import EntryId
 from replog.core.events import AcksAwaited
-from replog.core.facts import LogState
 from replog.core.progress import Peer
-from replog.core.replicas import Replicas
+from replog.core.replication import Replicator
+from replog.core.state import RaftState
+from replog.core.types import EntryId
 from tests.simulator.planted.bug import Planted
 
 
@@ -26,29 +26,29 @@ def count_lost_links(patch: pytest.MonkeyPatch) -> None:
     forget = Peer.link_closed
 
     def remember(self: Peer) -> None:
-        acknowledged = self.acknowledged
+        acknowledged = self.match_head
         forget(self)
-        self.acknowledged = acknowledged
+        self.match_head = acknowledged
 
     patch.setattr(Peer, "link_closed", remember)
 
 
 def receipt_without_waiting(patch: pytest.MonkeyPatch) -> None:
     """Who asks for copies is told of those that there are, not when there are enough."""
-    awaited = Appending.acks_awaited
+    awaited = AppendPipeline.acks_awaited
 
-    def hasty(self: Appending, event: AcksAwaited, out: list[Effect]) -> None:
+    def hasty(self: AppendPipeline, event: AcksAwaited, out: list[Effect]) -> None:
         concern = event.concern if self.copies_of(event.concern) is None else 1
         awaited(self, replace(event, concern=concern), out)
 
-    patch.setattr(Appending, "acks_awaited", hasty)
+    patch.setattr(AppendPipeline, "acks_awaited", hasty)
 
 
 def count_what_was_sent(patch: pytest.MonkeyPatch) -> None:
     """What is on its way counts as what is there."""
 
     def hopeful(self: Peer) -> EntryId:
-        return EntryId(0) if self.acknowledged is None else self.sent.last_id
+        return EntryId(0) if self.match_head is None else self.sent.last_id
 
     patch.setattr(Peer, "counted_id", property(hopeful))
 
@@ -65,45 +65,45 @@ def count_one_too_few(patch: pytest.MonkeyPatch) -> None:
 
 def count_the_master_twice(patch: pytest.MonkeyPatch) -> None:
     """The master counts as itself and as one of its secondaries."""
-    counted = Replicas.counted
+    counted = Replicator.counted
 
-    def twice(self: Replicas) -> list[EntryId]:
+    def twice(self: Replicator) -> list[EntryId]:
         found = counted(self)
         return [found[0], *found][: len(self.peers) + 1]
 
-    patch.setattr(Replicas, "counted", twice)
+    patch.setattr(Replicator, "counted", twice)
 
 
 def count_who_lacks_it(patch: pytest.MonkeyPatch) -> None:
     """A node whose oldest segments are missing counts for what stood in them."""
-    patch.setattr(Replicas, "lack", lambda self, last_id: 0)
+    patch.setattr(Replicator, "lack", lambda self, last_id: 0)
 
 
 def count_without_prefix(patch: pytest.MonkeyPatch) -> None:
     """A damaged secondary counts for what it holds behind its gap."""
 
     def generous(self: Peer) -> EntryId:
-        return EntryId(0) if self.acknowledged is None else self.acknowledged.last_id
+        return EntryId(0) if self.match_head is None else self.match_head.last_id
 
     patch.setattr(Peer, "counted_id", property(generous))
 
 
 def count_without_the_master(patch: pytest.MonkeyPatch) -> None:
     """Secondaries that hold an entry are copies enough, though the master's own is damaged."""
-    counted = Replicas.counted
+    counted = Replicator.counted
 
-    def without(self: Replicas) -> list[EntryId]:
+    def without(self: Replicator) -> list[EntryId]:
         found = counted(self)
         return [max(found), *found[1:]]
 
-    patch.setattr(Replicas, "counted", without)
+    patch.setattr(Replicator, "counted", without)
 
 
 def wait_behind_others(patch: pytest.MonkeyPatch) -> None:
     """Who waits for all nodes holds up who asked for one (P8)."""
-    met = Answers.met
+    met = AckTracker.met
 
-    def in_turn(self: Answers, out: list[Effect]) -> None:
+    def in_turn(self: AckTracker, out: list[Effect]) -> None:
         before = len(out)
         met(self, out)
         for at in range(before, len(out)):
@@ -112,60 +112,60 @@ def wait_behind_others(patch: pytest.MonkeyPatch) -> None:
                 del out[at:]
                 return
 
-    patch.setattr(Answers, "met", in_turn)
+    patch.setattr(AckTracker, "met", in_turn)
 
 
 def name_who_does_not_hold_it(patch: pytest.MonkeyPatch) -> None:
     """A pending answer names every linked node."""
 
-    def all_linked(self: Replicas, last_id: EntryId) -> tuple[str, ...]:
+    def all_linked(self: Replicator, last_id: EntryId) -> tuple[str, ...]:
         return (self._facts.url, *(peer.url for peer in self.peers if peer.link is not None))
 
-    patch.setattr(Replicas, "holders", all_linked)
+    patch.setattr(Replicator, "holders", all_linked)
 
 
 def call_the_unknown_refused(patch: pytest.MonkeyPatch) -> None:
     """When the disk fails under a batch its clients are told that it is not stored."""
 
-    def hasty(self: Appending, out: list[Effect]) -> None:
+    def hasty(self: AppendPipeline, out: list[Effect]) -> None:
         refused = Refused(RefusalReason.DAMAGED, "the disk failed")
         out += [AnswerAppend(each.asked.request, refused) for each in self._batches.take_running()]
 
-    patch.setattr(Appending, "failed", hasty)
+    patch.setattr(AppendPipeline, "failed", hasty)
 
 
 def answer_pending_at_once(patch: pytest.MonkeyPatch) -> None:
     """Who gave a time to wait is answered before it has passed."""
-    wait = Answers.wait
+    wait = AckTracker.wait
 
-    def hasty(self: Answers, waiting: Append, out: list[Effect]) -> None:
+    def hasty(self: AckTracker, waiting: Append, out: list[Effect]) -> None:
         if waiting.deadline is not None:
             self.pending(waiting, out)
         else:
             wait(self, waiting, out)
 
-    patch.setattr(Answers, "wait", hasty)
+    patch.setattr(AckTracker, "wait", hasty)
 
 
 def give_ids_from_what_was_written(patch: pytest.MonkeyPatch) -> None:
     """Answers tell the id that follows on the one that was given."""
-    met = Answers.pending
+    met = AckTracker.pending
 
-    def off_by_one(self: Answers, waiting: Append, out: list[Effect]) -> None:
+    def off_by_one(self: AckTracker, waiting: Append, out: list[Effect]) -> None:
         ids = EntryId(waiting.first_id + 1), EntryId(waiting.last_id + 1)
         met(self, replace(waiting, first_id=ids[0], last_id=ids[1]), out)
 
-    patch.setattr(Answers, "pending", off_by_one)
+    patch.setattr(AckTracker, "pending", off_by_one)
 
 
 def show_what_is_written(patch: pytest.MonkeyPatch) -> None:
     """The master shows what it wrote before it is durable (R7)."""
-    patch.setattr(LogState, "good_id", property(lambda self: self.written.last_id))
+    patch.setattr(RaftState, "good_id", property(lambda self: self.written.last_id))
 
 
 def send_over_damage(patch: pytest.MonkeyPatch) -> None:
     """Damage hides nothing on the master: it counts and sends what it held (R13)."""
-    patch.setattr(LogState, "good_id", property(lambda self: self.durable.last_id))
+    patch.setattr(RaftState, "good_id", property(lambda self: self.durable.last_id))
 
 
 BUGS = (

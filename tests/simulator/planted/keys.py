@@ -10,7 +10,7 @@ from collections.abc import Iterable, Sequence
 import pytest
 from msgspec.structs import replace
 
-from replog.core.appends import Append, Appending, KeyWindow, Question
+from replog.core.appends import Append, AppendLookup, AppendPipeline, KeyWindow
 from replog.core.effects import (
     AnswerAppend,
     Effect,
@@ -19,8 +19,8 @@ from replog.core.effects import (
     Refused,
     Stored,
 )
-from replog.core.entry import NO_ENTRY, EntryId
 from replog.core.events import AppendRequested, RequestId
+from replog.core.types import NO_ENTRY, EntryId
 from replog.storage import log
 from replog.storage.batches import EncodedBatch
 from replog.storage.keys import StoredKeys
@@ -36,21 +36,21 @@ def forget_the_keys_at_a_restart(patch: pytest.MonkeyPatch) -> None:
 def keep_the_window_over_an_adoption(patch: pytest.MonkeyPatch) -> None:
     """The window is read as soon as somebody needs it, and not again after an adoption."""
 
-    def early(self: Appending, out: list[Effect]) -> None:
+    def early(self: AppendPipeline, out: list[Effect]) -> None:
         window, last_id = self._window, self._facts.durable.last_id
-        if self._asking[Question.ALL_KEYS] and not window.is_loading:
+        if self._asking[AppendLookup.ALL_KEYS] and not window.is_loading:
             window.is_loading = True
             out.append(LoadKeys(window.first_id(last_id), last_id, window.number))
 
-    patch.setattr(Appending, "_maybe_load", early)
-    patch.setattr(Appending, "adopted", lambda *given: None)
+    patch.setattr(AppendPipeline, "_maybe_load", early)
+    patch.setattr(AppendPipeline, "adopted", lambda *given: None)
 
 
 def answer_a_retry_before_it_is_durable(patch: pytest.MonkeyPatch) -> None:
     """Who sends a key again while its batch is on its way to the disk is told its ids."""
-    take_in = Appending._take_in
+    take_in = AppendPipeline._take_in
 
-    def hasty(self: Appending, append: Append, out: list[Effect]) -> None:
+    def hasty(self: AppendPipeline, append: Append, out: list[Effect]) -> None:
         for first in self._batches.running.values():
             if first.is_same(append):
                 ids = first.first_id, first.last_id
@@ -59,7 +59,7 @@ def answer_a_retry_before_it_is_durable(patch: pytest.MonkeyPatch) -> None:
                 return
         take_in(self, append, out)
 
-    patch.setattr(Appending, "_take_in", hasty)
+    patch.setattr(AppendPipeline, "_take_in", hasty)
 
 
 def believe_the_hash_of_a_key(patch: pytest.MonkeyPatch) -> None:
@@ -98,9 +98,9 @@ def take_every_retry_for_a_mistake(patch: pytest.MonkeyPatch) -> None:
 
 def expect_what_is_not_durable(patch: pytest.MonkeyPatch) -> None:
     """A condition is held against the end of the batch that is being written."""
-    requested = Appending.requested
+    requested = AppendPipeline.requested
 
-    def one(self: Appending, event: AppendRequested, out: list[Effect]) -> None:
+    def one(self: AppendPipeline, event: AppendRequested, out: list[Effect]) -> None:
         running = [*self._batches.running.values()]
         if event.expect is None or not running or event.expect == running[-1].last_id:
             requested(self, (event,), out)
@@ -110,11 +110,11 @@ def expect_what_is_not_durable(patch: pytest.MonkeyPatch) -> None:
             AnswerAppend(event.request, Refused(reason, "moved on", last_id=running[-1].last_id))
         )
 
-    def hasty(self: Appending, appends: Iterable[AppendRequested], out: list[Effect]) -> None:
+    def hasty(self: AppendPipeline, appends: Iterable[AppendRequested], out: list[Effect]) -> None:
         for event in appends:
             one(self, event, out)
 
-    patch.setattr(Appending, "requested", hasty)
+    patch.setattr(AppendPipeline, "requested", hasty)
 
 
 def store_what_is_in_flight_twice(patch: pytest.MonkeyPatch) -> None:
@@ -144,21 +144,21 @@ def window_one_too_short(patch: pytest.MonkeyPatch) -> None:
 
 def check_no_condition(patch: pytest.MonkeyPatch) -> None:
     """An append is stored wherever the log ends, whatever it expects."""
-    requested = Appending.requested
+    requested = AppendPipeline.requested
 
-    def deaf(self: Appending, appends: Iterable[AppendRequested], out: list[Effect]) -> None:
+    def deaf(self: AppendPipeline, appends: Iterable[AppendRequested], out: list[Effect]) -> None:
         requested(self, [replace(event, expect=None) for event in appends], out)
 
-    patch.setattr(Appending, "requested", deaf)
+    patch.setattr(AppendPipeline, "requested", deaf)
 
 
 def store_what_was_abandoned(patch: pytest.MonkeyPatch) -> None:
     """Keys of a client that hung up before its batch stay taken for ever."""
 
-    def forgetful(self: Appending, request: RequestId, out: list[Effect]) -> None:
+    def forgetful(self: AppendPipeline, request: RequestId, out: list[Effect]) -> None:
         self._batches.abandon(request)
 
-    patch.setattr(Appending, "abandon", forgetful)
+    patch.setattr(AppendPipeline, "abandon", forgetful)
 
 
 def let_time_go_back(patch: pytest.MonkeyPatch) -> None:

@@ -10,28 +10,28 @@ from collections import deque
 import pytest
 
 from replog.core.effects import Effect, Send
-from replog.core.entry import EntryId, Head, Tick
-from replog.core.events import LinkId, LookedUp
-from replog.core.intake import Intake
-from replog.core.messages import Acknowledgement, Batches, Hello, Report
-from replog.core.progress import CommonSearch, Peer
-from replog.core.replicas import Replicas
-from replog.core.secondary import Joining, Secondary
+from replog.core.events import HeadsFound, LinkId
+from replog.core.follower import Follower, Handshake
+from replog.core.messages import Acknowledgement, Batches, Hello, LogReport
+from replog.core.progress import MatchSearch, Peer
+from replog.core.receive_buffer import ReceiveBuffer
+from replog.core.replication import Replicator
+from replog.core.types import EntryId, Head, Tick
 from replog.node.links import BatchVerifier
 from tests.simulator.planted.bug import Planted
 
 
 def acknowledge_what_comes_twice(patch: pytest.MonkeyPatch) -> None:
     """A secondary acknowledges a batch that it was sent before, durable or not."""
-    looked_up = Secondary._looked_up
+    looked_up = Follower._looked_up
 
-    def hasty(self: Secondary, event: LookedUp, out: list[Effect]) -> None:
+    def hasty(self: Follower, event: HeadsFound, out: list[Effect]) -> None:
         if event.link == self.facts.link and event.present[0]:
             out.append(Send(event.link, Acknowledgement(event.heads[0])))
         else:
             looked_up(self, event, out)
 
-    patch.setattr(Secondary, "_looked_up", hasty)
+    patch.setattr(Follower, "_looked_up", hasty)
 
 
 def skip_the_chain_check(patch: pytest.MonkeyPatch) -> None:
@@ -41,53 +41,53 @@ def skip_the_chain_check(patch: pytest.MonkeyPatch) -> None:
 
 def believe_an_old_report(patch: pytest.MonkeyPatch) -> None:
     """A report that comes again behind a later one of its link is taken for news."""
-    reported = Replicas.reported
+    reported = Replicator.reported
 
-    def gullible(self: Replicas, peer: Peer, report: Report, out: list[Effect]) -> None:
+    def gullible(self: Replicator, peer: Peer, report: LogReport, out: list[Effect]) -> None:
         peer.report = None
         reported(self, peer, report, out)
 
-    patch.setattr(Replicas, "reported", gullible)
+    patch.setattr(Replicator, "reported", gullible)
 
 
 def report_while_a_write_runs(patch: pytest.MonkeyPatch) -> None:
     """A secondary tells its head before a running write is finished (R2)."""
-    report = Joining.maybe_report
+    report = Handshake.maybe_report
 
-    def hasty(self: Joining, out: list[Effect]) -> None:
-        storing, self._facts.intake.storing = self._facts.intake.storing, ()
+    def hasty(self: Handshake, out: list[Effect]) -> None:
+        storing, self._facts.receive_buffer.storing = self._facts.receive_buffer.storing, ()
         report(self, out)
-        self._facts.intake.storing = storing
+        self._facts.receive_buffer.storing = storing
 
-    patch.setattr(Joining, "maybe_report", hasty)
+    patch.setattr(Handshake, "maybe_report", hasty)
 
 
 def keep_the_queue_of_an_earlier_link(patch: pytest.MonkeyPatch) -> None:
     """What an earlier link brought and is not stored yet stays in the queue (R2)."""
 
-    def forgetful(self: Intake, head: Head) -> None:
+    def forgetful(self: ReceiveBuffer, head: Head) -> None:
         self.retry_at = None
         self.expected = head
 
-    patch.setattr(Intake, "restart", forgetful)
+    patch.setattr(ReceiveBuffer, "restart", forgetful)
 
 
 def keep_an_earlier_link(patch: pytest.MonkeyPatch) -> None:
     """A newer link does not end the earlier one: the words of both count (R2)."""
-    patch.setattr(Joining, "is_open", lambda self, link: True)
+    patch.setattr(Handshake, "is_open", lambda self, link: True)
 
 
 def rejoin_one_batch_too_far(patch: pytest.MonkeyPatch) -> None:
     """The search takes the first batch that differs for the last one that is common (R3)."""
-    learn = CommonSearch.learn
+    learn = MatchSearch.learn
 
-    def off_by_one(self: CommonSearch, heads: tuple[Head, ...], present: tuple[bool, ...]) -> bool:
+    def off_by_one(self: MatchSearch, heads: tuple[Head, ...], present: tuple[bool, ...]) -> bool:
         is_found = learn(self, heads, present)
         if is_found and self.probed.above is not None:
             self.shared = self.probed.above
         return is_found
 
-    patch.setattr(CommonSearch, "learn", off_by_one)
+    patch.setattr(MatchSearch, "learn", off_by_one)
 
 
 def rejoin_one_entry_late(patch: pytest.MonkeyPatch) -> None:
@@ -103,9 +103,9 @@ def rejoin_one_entry_late(patch: pytest.MonkeyPatch) -> None:
 
 def believe_the_length(patch: pytest.MonkeyPatch) -> None:
     """A secondary as long as the master is taken for equal: its head's hash is not asked."""
-    reported = Replicas.reported
+    reported = Replicator.reported
 
-    def trusting(self: Replicas, peer: Peer, report: Report, out: list[Effect]) -> None:
+    def trusting(self: Replicator, peer: Peer, report: LogReport, out: list[Effect]) -> None:
         durable = self._facts.durable
         if report.head.last_id == durable.last_id and report.head != durable:
             peer.restart_proof()
@@ -114,35 +114,35 @@ def believe_the_length(patch: pytest.MonkeyPatch) -> None:
         else:
             reported(self, peer, report, out)
 
-    patch.setattr(Replicas, "reported", trusting)
+    patch.setattr(Replicator, "reported", trusting)
 
 
 def cut_what_was_committed(patch: pytest.MonkeyPatch) -> None:
     """Whoever holds something else cuts it off, committed or not (R3)."""
-    cut, part = Joining.cut, Replicas._part
+    cut, part = Handshake.cut, Replicator._part
 
-    def obedient(self: Joining, link: LinkId, to: Head, out: list[Effect]) -> None:
+    def obedient(self: Handshake, link: LinkId, to: Head, out: list[Effect]) -> None:
         self._facts.known_committed = EntryId(0)
         cut(self, link, to, out)
 
     def commanding(
-        self: Replicas, peer: Peer, shared: Head, report: Report, out: list[Effect]
+        self: Replicator, peer: Peer, shared: Head, report: LogReport, out: list[Effect]
     ) -> None:
-        part(self, peer, shared, Report(report.head, EntryId(0), report.damage), out)
+        part(self, peer, shared, LogReport(report.head, EntryId(0), report.damage), out)
 
-    patch.setattr(Joining, "cut", obedient)
-    patch.setattr(Replicas, "_part", commanding)
+    patch.setattr(Handshake, "cut", obedient)
+    patch.setattr(Replicator, "_part", commanding)
 
 
 def store_what_does_not_follow(patch: pytest.MonkeyPatch) -> None:
     """A batch that does not follow on what came before is taken in all the same (R5)."""
-    batches_came = Secondary._batches
+    batches_came = Follower._batches
 
-    def careless(self: Secondary, link: LinkId, batches: Batches, out: list[Effect]) -> None:
-        self.facts.intake.expected = batches.after
+    def careless(self: Follower, link: LinkId, batches: Batches, out: list[Effect]) -> None:
+        self.facts.receive_buffer.expected = batches.after
         batches_came(self, link, batches, out)
 
-    patch.setattr(Secondary, "_batches", careless)
+    patch.setattr(Follower, "_batches", careless)
 
 
 def acknowledge_any_hash(patch: pytest.MonkeyPatch) -> None:
@@ -151,16 +151,16 @@ def acknowledge_any_hash(patch: pytest.MonkeyPatch) -> None:
     def trusting(self: Peer, head: Head, *, now: Tick) -> None:
         while self.unacknowledged and self.unacknowledged[0][0].last_id <= head.last_id:
             self.in_flight -= self.unacknowledged.popleft()[1]
-        self.acknowledged = self.last_known = head
+        self.match_head = self.last_known = head
 
     patch.setattr(Peer, "acknowledge", trusting)
 
 
 def link_a_node_twice(patch: pytest.MonkeyPatch) -> None:
     """Two links to one node are taken for two nodes (R2)."""
-    greeted = Replicas.greeted
+    greeted = Replicator.greeted
 
-    def trusting(self: Replicas, peer: Peer, hello: Hello, out: list[Effect]) -> bool:
+    def trusting(self: Replicator, peer: Peer, hello: Hello, out: list[Effect]) -> bool:
         names = [other.node_id for other in self.peers]
         for other in self.peers:
             other.node_id = None
@@ -170,7 +170,7 @@ def link_a_node_twice(patch: pytest.MonkeyPatch) -> None:
             for other, name in zip(self.peers, names, strict=True):
                 other.node_id = other.node_id or name
 
-    patch.setattr(Replicas, "greeted", trusting)
+    patch.setattr(Replicator, "greeted", trusting)
 
 
 def never_call_a_link_dead(patch: pytest.MonkeyPatch) -> None:
@@ -191,25 +191,25 @@ def wait_for_a_first_word(patch: pytest.MonkeyPatch) -> None:
 def overtake_what_is_held(patch: pytest.MonkeyPatch) -> None:
     """Without a delay a batch is stored at once, though earlier ones are still held (R12)."""
 
-    def impatient(self: Intake, batches: Batches, *, now: Tick, delay: Tick) -> None:
+    def impatient(self: ReceiveBuffer, batches: Batches, *, now: Tick, delay: Tick) -> None:
         self.expected = batches.head
         if delay:
             self.held.append((Tick(now + delay + 1), batches))
         else:
             self.ready.append(batches)
 
-    patch.setattr(Intake, "take", impatient)
-    patch.setattr(Intake, "shorten", lambda self, **given: None)
+    patch.setattr(ReceiveBuffer, "take", impatient)
+    patch.setattr(ReceiveBuffer, "shorten", lambda self, **given: None)
 
 
 def drop_what_a_full_disk_refused(patch: pytest.MonkeyPatch) -> None:
     """What a full disk refused is forgotten, and what follows on it waits (R5)."""
 
-    def forgetful(self: Intake, now: Tick, *, is_same_stream: bool) -> None:
+    def forgetful(self: ReceiveBuffer, now: Tick, *, is_same_stream: bool) -> None:
         self.storing = ()
         self.ready = deque(self.ready)
 
-    patch.setattr(Intake, "refused", forgetful)
+    patch.setattr(ReceiveBuffer, "refused", forgetful)
 
 
 BUGS = (

@@ -7,30 +7,30 @@ from __future__ import annotations
 
 import pytest
 
-from replog.core import sole
-from replog.core.entry import EntryId, Position
-from replog.core.sole import Sole
+from replog.core import single_voter
+from replog.core.single_voter import SingleVoterLeader
+from replog.core.types import EntryId, Position
 from replog.storage import repair
 from tests.simulator.planted.bug import Planted
 
 
 def overlook_ids_given_twice(patch: pytest.MonkeyPatch) -> None:
     """A master refuses who knows other entries under its ids to be committed, and goes on."""
-    patch.setattr(sole, "disputed", lambda *given: "")
+    patch.setattr(single_voter, "disputed", lambda *given: "")
 
 
 def forget_what_an_operator_decided(patch: pytest.MonkeyPatch) -> None:
     """A loss is accepted for one run."""
 
-    def settled(self: Sole, parted_at: Position) -> bool:
+    def settled(self: SingleVoterLeader, parted_at: Position) -> bool:
         return self._accepts_loss and not self.has_served
 
-    patch.setattr(Sole, "_is_settled", settled)
+    patch.setattr(SingleVoterLeader, "_is_settled", settled)
 
 
 def begin_beside_a_repair(patch: pytest.MonkeyPatch) -> None:
     """A master does not wait for what stands behind damage that is being repaired."""
-    patch.setattr(sole, "claim", lambda *given, **more: EntryId(0))
+    patch.setattr(single_voter, "claim", lambda *given, **more: EntryId(0))
 
 
 def take_more_for_something_else(patch: pytest.MonkeyPatch) -> None:

@@ -11,14 +11,14 @@ import pytest
 from msgspec.structs import replace
 
 from replog.core.effects import Effect, Send
-from replog.core.entry import NO_ENTRY, EntryId, Head, Position, Tick
 from replog.core.events import ReadRequested
-from replog.core.facts import LogState
-from replog.core.messages import NO_TICK, CommitNews, Heartbeat
+from replog.core.follower import Follower, Handshake
+from replog.core.messages import NO_TICK, CommitUpdate, Heartbeat
 from replog.core.progress import Peer
-from replog.core.reads import SecondaryReading
-from replog.core.replicas import Replicas
-from replog.core.secondary import Joining, Secondary
+from replog.core.reads import FollowerReads
+from replog.core.replication import Replicator
+from replog.core.state import RaftState
+from replog.core.types import NO_ENTRY, EntryId, Head, Position, Tick
 from replog.node import cores
 from replog.node.effects import Performer
 from replog.storage import batches
@@ -31,19 +31,21 @@ def apply_news_beyond_what_is_proven(patch: pytest.MonkeyPatch) -> None:
 
     The first half alone is allowed: the rule is the secondary's.
     """
-    welcome, advance = Replicas.welcome, Secondary._advance
+    welcome, advance = Replicator.welcome, Follower._advance
 
-    def talkative(self: Replicas, peer: Peer, accepted: Position | None, out: list[Effect]) -> None:
+    def talkative(
+        self: Replicator, peer: Peer, accepted: Position | None, out: list[Effect]
+    ) -> None:
         welcome(self, peer, accepted, out)
         assert peer.link is not None
-        out.append(Send(peer.link, CommitNews(self.epoch, self._facts.committed_id)))
+        out.append(Send(peer.link, CommitUpdate(self.epoch, self._facts.committed_id)))
 
-    def gullible(self: Secondary, out: list[Effect]) -> None:
-        self.facts.proven = self.facts.durable.last_id
+    def gullible(self: Follower, out: list[Effect]) -> None:
+        self.facts.verified_id = self.facts.durable.last_id
         advance(self, out)
 
-    patch.setattr(Replicas, "welcome", talkative)
-    patch.setattr(Secondary, "_advance", gullible)
+    patch.setattr(Replicator, "welcome", talkative)
+    patch.setattr(Follower, "_advance", gullible)
 
 
 def show_what_was_not_noted(patch: pytest.MonkeyPatch) -> None:
@@ -54,14 +56,14 @@ def show_what_was_not_noted(patch: pytest.MonkeyPatch) -> None:
 
 def leave_what_was_cut_shown(patch: pytest.MonkeyPatch) -> None:
     """What was shown and is cut from a damaged end counts as shown before it is here again."""
-    cut_done = Joining.cut_done
+    cut_done = Handshake.cut_done
 
-    def forgetful(self: Joining, head: Head, out: list[Effect]) -> None:
+    def forgetful(self: Handshake, head: Head, out: list[Effect]) -> None:
         shown = self._facts.shown
         cut_done(self, head, out)
         self._facts.shown = shown
 
-    patch.setattr(Joining, "cut_done", forgetful)
+    patch.setattr(Handshake, "cut_done", forgetful)
 
 
 def show_a_part_of_a_batch(patch: pytest.MonkeyPatch) -> None:
@@ -75,90 +77,90 @@ def show_a_part_of_a_batch(patch: pytest.MonkeyPatch) -> None:
 
 def ignore_min_id(patch: pytest.MonkeyPatch) -> None:
     """A secondary shows what it has, whatever the client has seen elsewhere."""
-    requested = SecondaryReading.requested
+    requested = FollowerReads.requested
 
-    def hasty(self: SecondaryReading, event: ReadRequested, out: list[Effect]) -> None:
+    def hasty(self: FollowerReads, event: ReadRequested, out: list[Effect]) -> None:
         requested(self, replace(event, min_id=NO_ENTRY), out)
 
-    patch.setattr(SecondaryReading, "requested", hasty)
+    patch.setattr(FollowerReads, "requested", hasty)
 
 
 def read_without_asking_the_master(patch: pytest.MonkeyPatch) -> None:
     """A linearizable read on a secondary shows what that knows to be committed."""
-    requested = SecondaryReading.requested
+    requested = FollowerReads.requested
 
-    def lazy(self: SecondaryReading, event: ReadRequested, out: list[Effect]) -> None:
+    def lazy(self: FollowerReads, event: ReadRequested, out: list[Effect]) -> None:
         requested(self, replace(event, is_linearizable=False), out)
 
-    patch.setattr(SecondaryReading, "requested", lazy)
+    patch.setattr(FollowerReads, "requested", lazy)
 
 
 def ignore_max_lag(patch: pytest.MonkeyPatch) -> None:
     """A secondary shows what it has, however long ago it was level."""
-    requested = SecondaryReading.requested
+    requested = FollowerReads.requested
 
-    def lazy(self: SecondaryReading, event: ReadRequested, out: list[Effect]) -> None:
+    def lazy(self: FollowerReads, event: ReadRequested, out: list[Effect]) -> None:
         requested(self, replace(event, max_lag=None), out)
 
-    patch.setattr(SecondaryReading, "requested", lazy)
+    patch.setattr(FollowerReads, "requested", lazy)
 
 
 def count_lag_from_when_the_word_came(patch: pytest.MonkeyPatch) -> None:
     """What the master says is taken for true when it arrives, not when it was said."""
-    heard = SecondaryReading.heard
+    heard = FollowerReads.heard
 
-    def late(self: SecondaryReading, committed_id: EntryId, *, at: Tick) -> None:
+    def late(self: FollowerReads, committed_id: EntryId, *, at: Tick) -> None:
         heard(self, committed_id, at=self._facts.now)
 
-    patch.setattr(SecondaryReading, "heard", late)
+    patch.setattr(FollowerReads, "heard", late)
 
 
 def show_what_is_not_committed(patch: pytest.MonkeyPatch) -> None:
     """A secondary shows all that it holds durably on its link (R7)."""
-    advance = Secondary._advance
+    advance = Follower._advance
 
-    def hasty(self: Secondary, out: list[Effect]) -> None:
-        self.facts.news = self.facts.durable.last_id
+    def hasty(self: Follower, out: list[Effect]) -> None:
+        self.facts.leader_commit = self.facts.durable.last_id
         advance(self, out)
 
-    patch.setattr(Secondary, "_advance", hasty)
+    patch.setattr(Follower, "_advance", hasty)
 
 
 def show_before_fsync(patch: pytest.MonkeyPatch) -> None:
     """A secondary shows what is committed before it holds it durably itself."""
 
-    def visible(self: LogState) -> EntryId:
-        return max(self.shown, self.news)
+    def visible(self: RaftState) -> EntryId:
+        return max(self.shown, self.leader_commit)
 
-    patch.setattr(LogState, "visible", property(visible))
+    patch.setattr(RaftState, "visible", property(visible))
 
 
 def read_without_waiting(patch: pytest.MonkeyPatch) -> None:
     """A plain read on a secondary does not wait for the news of what was acknowledged."""
-    requested = SecondaryReading.requested
+    requested = FollowerReads.requested
 
-    def hasty(self: SecondaryReading, event: ReadRequested, out: list[Effect]) -> None:
+    def hasty(self: FollowerReads, event: ReadRequested, out: list[Effect]) -> None:
         if event.min_id or event.is_linearizable or event.max_lag is not None:
             requested(self, event, out)
         else:
             self._answer(event.request, out)
 
-    patch.setattr(SecondaryReading, "requested", hasty)
+    patch.setattr(FollowerReads, "requested", hasty)
 
 
 def forget_to_tell_what_is_committed(patch: pytest.MonkeyPatch) -> None:
     """Commit news travels with batches only: after the last one nobody hears of it."""
-    patch.setattr(Replicas, "_tell", lambda *given: None)
+    patch.setattr(Replicator, "_tell", lambda *given: None)
 
-    def silent(self: Replicas, peer: Peer, *, is_supreme: bool) -> Heartbeat:
+    def silent(self: Replicator, peer: Peer, *, is_authoritative: bool) -> Heartbeat:
         return Heartbeat(self.epoch, committed_id=NO_ENTRY, at=NO_TICK)
 
-    patch.setattr(Replicas, "_heartbeat", silent)
+    patch.setattr(Replicator, "_heartbeat", silent)
 
 
 def show_damage(patch: pytest.MonkeyPatch) -> None:
     """A secondary that found damage goes on showing and counting what is behind it (R13)."""
-    patch.setattr(LogState, "below_damage", lambda self, entry_id: entry_id)
+    patch.setattr(RaftState, "below_damage", lambda self, entry_id: entry_id)
 
 
 def believe_the_written_hash(patch: pytest.MonkeyPatch) -> None:

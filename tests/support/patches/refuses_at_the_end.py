@@ -5,13 +5,13 @@ SHELL.
 
 from __future__ import annotations
 
-from replog.core.appends import Answers
+from replog.core.appends import AckTracker
 from replog.core.effects import AnswerAppend, Effect, RefusalReason, Refused
 
 
-def _refuse_all(answers: Answers, out: list[Effect]) -> None:
+def _refuse_all(answers: AckTracker, out: list[Effect]) -> None:
     refused = Refused(RefusalReason.STOPPING, "the node is stopping")
     out += [AnswerAppend(one.asked.request, refused) for one in answers._waiters.all()]
 
 
-Answers.all_pending = _refuse_all  # type: ignore[method-assign, assignment]
+AckTracker.all_pending = _refuse_all  # type: ignore[method-assign, assignment]

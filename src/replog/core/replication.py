@@ -8,30 +8,38 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from operator import attrgetter
 
-from replog.core.effects import CloseLink, Effect, Level, LookUp, Say, Send, SendBatches
-from replog.core.entry import GENESIS, NO_ENTRY, EntryId, Epoch, Head, NodeId, Position, Tick
-from replog.core.events import BatchesSent, LinkId, LookedUp, SecondaryIndex, Written
-from replog.core.facts import LogState
-from replog.core.health import HEARTBEAT_EVERY, Health
-from replog.core.members import Members
+from replog.core.effects import (
+    CloseLink,
+    Effect,
+    FindHeads,
+    LogLevel,
+    LogMessage,
+    Send,
+    SendBatches,
+)
+from replog.core.events import BatchesSent, HeadsFound, LinkId, PeerIndex, Written
+from replog.core.failure_detector import HEARTBEAT_INTERVAL, Health
+from replog.core.membership import Members
 from replog.core.messages import (
     FORMAT,
     NO_TICK,
     Acknowledgement,
     Batches,
-    CommitNews,
-    Cut,
+    CommitUpdate,
     Heartbeat,
     Hello,
+    LogReport,
     Probe,
     ProbeAnswer,
     Refusal,
     RefusalKind,
-    Report,
     StreamStart,
+    Truncate,
     Welcome,
 )
-from replog.core.progress import ChainMismatchError, CommonSearch, LinkState, Peer, new_peer
+from replog.core.progress import ChainMismatchError, LinkState, MatchSearch, Peer, new_peer
+from replog.core.state import RaftState
+from replog.core.types import GENESIS, NO_ENTRY, EntryId, Epoch, Head, NodeId, Position, Tick
 
 WELCOMED = frozenset(
     {
@@ -52,14 +60,14 @@ _SAID_OF_HEALTH = {
 _missing_id: Callable[[Peer], EntryId] = attrgetter("missing_id")
 
 
-class Replicas:
+class Replicator:
     """All configured secondaries of one master.
 
     Attributes:
         listed: the nodes that count, where the log names them; who joins or leaves only follows.
     """
 
-    def __init__(self, facts: LogState, urls: Iterable[str], *, elects: bool) -> None:
+    def __init__(self, facts: RaftState, urls: Iterable[str], *, elects: bool) -> None:
         """Prepare for them; `elects`: the nodes elect their master, or will once all are level."""
         self._facts, self._elects = facts, elects
         self.epoch = Epoch(0)
@@ -69,7 +77,7 @@ class Replicas:
         self.listed: frozenset[NodeId] | None = None
         self._urls: tuple[str, ...] = ()
 
-    def go_by(self, members: Members | None) -> None:
+    def apply_membership(self, members: Members | None) -> None:
         """Count the nodes of a list from now on, and name them to others."""
         nodes = () if members is None else members.nodes
         self.listed = None if members is None else frozenset(node.node_id for node in nodes)
@@ -85,7 +93,7 @@ class Replicas:
         """Return the peer behind a present link; None for one that is gone (R2)."""
         return self._by_link.get(link)
 
-    def opened(self, link: LinkId, index: SecondaryIndex, out: list[Effect]) -> None:
+    def opened(self, link: LinkId, index: PeerIndex, out: list[Effect]) -> None:
         peer = self.peers[index]
         if peer.link is not None:
             self.closed(peer.link, "replaced by a new connection", out)
@@ -97,16 +105,18 @@ class Replicas:
         if peer is None:
             return
         if peer.state in WELCOMED:
-            out.append(Say(Level.WARNING, f"link to {peer.url} is down: {reason}"))
+            out.append(LogMessage(LogLevel.WARNING, f"link to {peer.url} is down: {reason}"))
         peer.link_closed()
         if peer.health.link_lost():
             self._say_health(peer, out)
 
-    def dial_failed(self, index: SecondaryIndex, reason: str, out: list[Effect]) -> None:
+    def dial_failed(self, index: PeerIndex, reason: str, out: list[Effect]) -> None:
         peer = self.peers[index]
         if peer.problem != reason:
             peer.problem = reason
-            out.append(Say(Level.WARNING, f"cannot reach {peer.url}: {reason}; trying on"))
+            out.append(
+                LogMessage(LogLevel.WARNING, f"cannot reach {peer.url}: {reason}; trying on")
+            )
 
     def refuse(
         self, peer: Peer, refusal: Refusal, out: list[Effect], *, verdict: LinkState
@@ -115,7 +125,7 @@ class Replicas:
         assert peer.link is not None
         link = peer.link
         if peer.problem != refusal.detail:
-            out.append(Say(Level.ERROR, f"link to {peer.url} refused: {refusal.detail}"))
+            out.append(LogMessage(LogLevel.ERROR, f"link to {peer.url} refused: {refusal.detail}"))
         peer.problem = refusal.detail
         peer.verdict = verdict
         out += [Send(link, refusal), CloseLink(link, refusal.detail)]
@@ -166,12 +176,12 @@ class Replicas:
         members = (facts.url, *(self._urls or (other.url for other in self.peers)))
         peer.state = LinkState.PROVING
         self.contact(peer, out)
-        who = (facts.log_id, facts.node_id, self.epoch, facts.url, members, facts.reign_id)
+        who = (facts.log_id, facts.node_id, self.epoch, facts.url, members, facts.incarnation)
         out.append(Send(peer.link, Welcome(*who, accepted, facts.peer_url, self._elects)))
 
     # --- proof --------------------------------------------------------------------------
 
-    def reported(self, peer: Peer, report: Report, out: list[Effect]) -> None:
+    def reported(self, peer: Peer, report: LogReport, out: list[Effect]) -> None:
         """Look the secondary's head up in the own chain (R3)."""
         assert peer.link is not None
         if peer.report is not None and report.number < peer.report.number:
@@ -186,9 +196,9 @@ class Replicas:
         if report.head in (GENESIS, self._facts.durable):
             self._start_stream(peer, report.head, out)
         else:
-            out.append(LookUp(peer.link, (report.head,)))
+            out.append(FindHeads(peer.link, (report.head,)))
 
-    def looked_up(self, peer: Peer, event: LookedUp, out: list[Effect]) -> None:
+    def looked_up(self, peer: Peer, event: HeadsFound, out: list[Effect]) -> None:
         """Go on with the proof of one secondary's log (R3)."""
         report = peer.report
         if peer.state is not LinkState.PROVING or report is None:
@@ -200,8 +210,8 @@ class Replicas:
                 self._start_stream(peer, report.head, out)
                 return
             trimmed_id = EntryId(max(self._facts.retention.first_id - 1, 0))
-            floor = max(self._facts.mending.missing_id, trimmed_id)
-            peer.search = CommonSearch(report.head, floor=floor)
+            floor = max(self._facts.repair.missing_id, trimmed_id)
+            peer.search = MatchSearch(report.head, floor=floor)
             self._probe(peer, out)
             return
         probed = peer.search.probed
@@ -223,9 +233,9 @@ class Replicas:
             return
         assert peer.link is not None
         peer.search.probed = answer
-        out.append(LookUp(peer.link, answer.heads))
+        out.append(FindHeads(peer.link, answer.heads))
 
-    def _part(self, peer: Peer, shared: Head, report: Report, out: list[Effect]) -> None:
+    def _part(self, peer: Peer, shared: Head, report: LogReport, out: list[Effect]) -> None:
         """The logs are common up to `shared` and differ after it: decide (R3, R8)."""
         assert peer.link is not None
         facts = self._facts
@@ -250,12 +260,15 @@ class Replicas:
             text = (
                 f"{peer.url} ends before entry {first_id}, where this log begins: it is filled anew"
             )
-            out += [Say(Level.WARNING, text), Send(peer.link, Cut(GENESIS, first_id))]
+            out += [
+                LogMessage(LogLevel.WARNING, text),
+                Send(peer.link, Truncate(GENESIS, first_id)),
+            ]
             return
-        if shared == GENESIS and facts.mending.missing is not None:
+        if shared == GENESIS and facts.repair.missing is not None:
             detail = (
                 f"{peer.url} ends with entry {report.head.last_id} and shares nothing with this "
-                f"log, of which entries 1 to {facts.mending.missing_id} are missing: put them "
+                f"log, of which entries 1 to {facts.repair.missing_id} are missing: put them "
                 "back, or move that node's directory away, and it is filled anew"
             )
             refusal = Refusal(RefusalKind.DIVERGED, detail)
@@ -273,12 +286,12 @@ class Replicas:
             return
         peer.state = LinkState.CUTTING
         out += [
-            Say(
-                Level.WARNING,
+            LogMessage(
+                LogLevel.WARNING,
                 f"{peer.url} holds unacknowledged entries after {shared.last_id} that are not "
                 f"of this log: it moves them to its quarantine",
             ),
-            Send(peer.link, Cut(shared)),
+            Send(peer.link, Truncate(shared)),
         ]
 
     def reconsider(self, out: list[Effect]) -> None:
@@ -300,13 +313,13 @@ class Replicas:
         # A damaged secondary repairs itself first: its disk cannot take a stream yet (R13).
         peer.state = LinkState.REPAIRING if peer.report.damage else LinkState.STREAMING
         if not peer.problem:
-            out.append(Say(Level.INFO, f"{peer.url} rejoined from entry {after.last_id}"))
+            out.append(LogMessage(LogLevel.INFO, f"{peer.url} rejoined from entry {after.last_id}"))
         out += [
             Send(peer.link, StreamStart(after)),
-            Send(peer.link, CommitNews(self.epoch, committed)),
+            Send(peer.link, CommitUpdate(self.epoch, committed)),
         ]
         if self._facts.retention.first_id:  # before it takes for missing what was trimmed
-            out.append(Send(peer.link, self._heartbeat(peer, is_supreme=False)))
+            out.append(Send(peer.link, self._heartbeat(peer, is_authoritative=False)))
         self.pump(peer, out)
 
     # --- stream -------------------------------------------------------------------------
@@ -384,7 +397,7 @@ class Replicas:
         self.pump(peer, out)
         return True
 
-    def tell_committed(self, out: list[Effect], *, batch_follows: bool) -> None:
+    def broadcast_commit(self, out: list[Effect], *, batch_follows: bool) -> None:
         """Send commit news to who holds something that it allows to show (R7).
 
         Where a batch follows at once it carries the news for free.
@@ -400,10 +413,10 @@ class Replicas:
 
     def _tell(self, peer: Peer, out: list[Effect]) -> None:
         committed = self._facts.committed_id
-        if peer.told_committed < min(peer.sent.last_id, committed):
+        if peer.sent_commit < min(peer.sent.last_id, committed):
             assert peer.link is not None
-            peer.told_committed = committed
-            out.append(Send(peer.link, CommitNews(self.epoch, committed)))
+            peer.sent_commit = committed
+            out.append(Send(peer.link, CommitUpdate(self.epoch, committed)))
 
     # --- health -------------------------------------------------------------------------
 
@@ -411,14 +424,14 @@ class Replicas:
         if peer.health.contact(self._facts.now):
             self._say_health(peer, out)
 
-    def tick(self, now: Tick, out: list[Effect], *, is_supreme: bool) -> None:
+    def tick(self, now: Tick, out: list[Effect], *, is_authoritative: bool) -> None:
         """Send heartbeats, and declare links down that showed no sign of life (R11).
 
         Where `is_supreme`, a secondary that shows what is committed here is level.
         """
         is_beat = now >= self._next_heartbeat
         if is_beat:
-            self._next_heartbeat = Tick(now + HEARTBEAT_EVERY)
+            self._next_heartbeat = Tick(now + HEARTBEAT_INTERVAL)
         for peer in self.peers:
             if not peer.is_kept_waiting and peer.health.tick(now):
                 self._say_health(peer, out)
@@ -426,10 +439,12 @@ class Replicas:
                 self.drop(peer, "no sign of life for 5 s", out)
             is_greeted = peer.state in WELCOMED or peer.is_kept_waiting
             if is_beat and is_greeted and peer.link is not None:
-                out.append(Send(peer.link, self._heartbeat(peer, is_supreme=is_supreme)))
+                out.append(
+                    Send(peer.link, self._heartbeat(peer, is_authoritative=is_authoritative))
+                )
 
-    def _heartbeat(self, peer: Peer, *, is_supreme: bool) -> Heartbeat:
-        at = peer.heard_at if is_supreme else NO_TICK
+    def _heartbeat(self, peer: Peer, *, is_authoritative: bool) -> Heartbeat:
+        at = peer.heard_at if is_authoritative else NO_TICK
         first_id = self._facts.retention.first_id
         return Heartbeat(self.epoch, committed_id=self._facts.visible, at=at, first_id=first_id)
 
@@ -439,15 +454,15 @@ class Replicas:
             # Who hears at a level that it is away must hear there that it is back.
             is_first = peer.said_health is None and peer.health.state is Health.HEALTHY
             peer.said_health = peer.health.state
-            level = Level.INFO if is_first else Level.WARNING
+            level = LogLevel.INFO if is_first else LogLevel.WARNING
             said = "is there" if is_first else _SAID_OF_HEALTH[peer.health.state]
-            out.append(Say(level, f"{peer.url} {said}"))
+            out.append(LogMessage(level, f"{peer.url} {said}"))
 
     # --- what is known ------------------------------------------------------------------
 
     def counted(self) -> list[EntryId]:
         """The durable ids that count for a write concern, the master's first (R10)."""
-        counted = [peer.counted_id for peer in self._listed if peer.acknowledged is not None]
+        counted = [peer.counted_id for peer in self._listed if peer.match_head is not None]
         return [self._facts.good_id, *counted]
 
     @property
@@ -459,22 +474,22 @@ class Replicas:
     @property
     def missing_id(self) -> EntryId:
         """Up to where some node may lack entries before the first one that it has."""
-        mending = self._facts.mending
-        own = mending.missing_id if mending.missing else NO_ENTRY
+        repair = self._facts.repair
+        own = repair.missing_id if repair.missing else NO_ENTRY
         return max((own, *map(_missing_id, self._listed)))
 
     def lack(self, last_id: EntryId) -> int:
         """Return how many of the `counted` nodes lack an entry before the first one they have."""
-        is_own = self._facts.mending.missing_id >= last_id
+        is_own = self._facts.repair.missing_id >= last_id
         lacking = (peer.missing_id >= last_id and peer.counted_id > 0 for peer in self._listed)
         return is_own + sum(lacking)
 
     def holders(self, last_id: EntryId) -> tuple[str, ...]:
         """URLs of the nodes that hold `last_id` durably, the master's first."""
-        is_here = self._facts.mending.missing_id < last_id <= self._facts.good_id
+        is_here = self._facts.repair.missing_id < last_id <= self._facts.good_id
         own = (self._facts.url,) if is_here else ()
         return own + tuple(peer.url for peer in self._listed if peer.holds(last_id))
 
     def reachable(self) -> int:
         """Nodes that take part right now, the master counted (R11)."""
-        return 1 + sum(peer.takes_part for peer in self.peers)
+        return 1 + sum(peer.is_active for peer in self.peers)

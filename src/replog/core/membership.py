@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import msgspec
 
-from replog.core.entry import NO_ENTRY, EntryId, NodeId
+from replog.core.types import NO_ENTRY, EntryId, NodeId
 
 
 class Member(msgspec.Struct, frozen=True, gc=False, rename={"has_vote": "vote"}):

@@ -13,21 +13,74 @@ from replog.core.effects import (
     AnswerFetch,
     AnswerProbe,
     CloseLink,
-    CutLog,
     Effect,
-    Level,
-    LookUp,
-    NoteCommit,
-    Say,
+    FindHeads,
+    LogLevel,
+    LogMessage,
+    MakeVisible,
     Send,
-    Show,
+    StoreCommitId,
     StoreEpoch,
     StoreLogId,
     StoreMembers,
     Trim,
+    TruncateLog,
     VerifySent,
 )
-from replog.core.entry import (
+from replog.core.events import (
+    BytesReceived,
+    DamageFound,
+    DamageRepaired,
+    DelayChanged,
+    EpochStored,
+    Event,
+    HeadsFound,
+    InvalidFrameReceived,
+    LinkClosed,
+    LinkId,
+    LinkOpened,
+    LogStartChanged,
+    LogTruncated,
+    MembersChanged,
+    Persisted,
+    PersistFailed,
+    PersistRefused,
+    ReadRequested,
+    Received,
+    RepairFailed,
+    RequestAbandoned,
+    StopRequested,
+    StoreDelayed,
+    Ticked,
+    TruncateRefused,
+    Written,
+)
+from replog.core.failure_detector import HEARTBEAT_INTERVAL, FailureDetector, Health
+from replog.core.messages import (
+    FETCH_BYTES,
+    FORMAT,
+    Acknowledgement,
+    Batches,
+    CommitUpdate,
+    Damage,
+    Fetch,
+    FetchEnd,
+    Heartbeat,
+    Hello,
+    LogReport,
+    Message,
+    Probe,
+    ReadIndexResponse,
+    Refusal,
+    RefusalKind,
+    StreamStart,
+    Truncate,
+    Welcome,
+)
+from replog.core.reads import FollowerReads
+from replog.core.repair import LogRepair, describe_damage
+from replog.core.state import LinkPhase, RaftState
+from replog.core.types import (
     NO_ENTRY,
     TAKE_OVER_STEP,
     TICK_S,
@@ -40,64 +93,11 @@ from replog.core.entry import (
     epoch_owner,
     ticks,
 )
-from replog.core.events import (
-    BeginningMoved,
-    BytesReceived,
-    CutDone,
-    CutRefused,
-    DamageFound,
-    DamageRepaired,
-    DelayChanged,
-    EpochStored,
-    Event,
-    LinkClosed,
-    LinkId,
-    LinkOpened,
-    LookedUp,
-    MembersChanged,
-    Persisted,
-    PersistFailed,
-    PersistRefused,
-    ReadRequested,
-    Received,
-    ReceivedBad,
-    RepairFailed,
-    RequestAbandoned,
-    StopRequested,
-    StoreDelayed,
-    Ticked,
-    Written,
-)
-from replog.core.facts import LinkPhase, LogState
-from replog.core.health import HEARTBEAT_EVERY, Health, PeerHealth
-from replog.core.mending import Mending, damage_line
-from replog.core.messages import (
-    FETCH_BYTES,
-    FORMAT,
-    Acknowledgement,
-    Batches,
-    CommitNews,
-    Cut,
-    Damage,
-    Fetch,
-    FetchEnd,
-    Heartbeat,
-    Hello,
-    Message,
-    Probe,
-    ReadMark,
-    Refusal,
-    RefusalKind,
-    Report,
-    StreamStart,
-    Welcome,
-)
-from replog.core.reads import SecondaryReading
 
 _committed_id: Callable[[Batches], EntryId] = attrgetter("committed_id")
 
 
-class Secondary:
+class Follower:
     """The decisions of one secondary over its whole life.
 
     Args:
@@ -130,7 +130,7 @@ class Secondary:
         delay: Tick,
         now: Tick,
     ) -> None:
-        self.facts = LogState(
+        self.facts = RaftState(
             node_id=node_id,
             log_id=log_id,
             epoch=epoch,
@@ -138,21 +138,24 @@ class Secondary:
             members=members,
             durable=head,
             known_committed=committed_id,
-            mending=Mending(list(damage)),
+            repair=LogRepair(list(damage)),
             now=now,
             shown=EntryId(min(committed_id, head.last_id)) if shown_id is None else shown_id,
         )
-        self.health = PeerHealth(silent_since=now)
+        self.health = FailureDetector(silent_since=now)
         self.delay = delay
-        self._joining = Joining(self.facts, self.health)
-        self.reading = SecondaryReading(self.facts, self.health)
+        self._handshake = Handshake(self.facts, self.health)
+        self.reading = FollowerReads(self.facts, self.health)
         self.is_disk_full = False
         self._next_heartbeat = now
 
     def start(self) -> list[Effect]:
         """Return what a secondary does before its first event: show what its note says."""
-        out: list[Effect] = [Show(self.visible)]
-        out += [Say(Level.ERROR, damage_line(damage)) for damage in self.facts.mending.damage]
+        out: list[Effect] = [MakeVisible(self.visible)]
+        out += [
+            LogMessage(LogLevel.ERROR, describe_damage(damage))
+            for damage in self.facts.repair.damage
+        ]
         return out
 
     # --- what others ask ----------------------------------------------------------------
@@ -167,13 +170,13 @@ class Secondary:
         """The last id that readers may see."""
         return self.facts.visible
 
-    def promise(self, epoch: Epoch, owner: NodeId, out: list[Effect]) -> None:
+    def set_epoch_and_vote(self, epoch: Epoch, owner: NodeId, out: list[Effect]) -> None:
         """Follow nobody below `epoch` from now on: see `Joining.promise`."""
-        self._joining.promise(epoch, owner, out)
+        self._handshake.set_epoch_and_vote(epoch, owner, out)
 
-    def give_up_end(self, out: list[Effect]) -> None:
+    def truncate_damaged_tail(self, out: list[Effect]) -> None:
         """Let the log end before damage that nobody can mend: see `Joining.give_up_end`."""
-        self._joining.give_up_end(out)
+        self._handshake.truncate_damaged_tail(out)
 
     # --- events -------------------------------------------------------------------------
 
@@ -199,7 +202,7 @@ class Secondary:
             case _:
                 self._link_or_disk(event, out)
         self._advance(out)
-        self.facts.intake.store(self.facts.now, out)
+        self.facts.receive_buffer.store(self.facts.now, out)
         return out
 
     def _link_or_disk(self, event: Event, out: list[Effect]) -> None:
@@ -207,47 +210,49 @@ class Secondary:
         facts = self.facts
         match event:
             case LinkOpened():
-                self._joining.opened(event.link, self.delay, out)
+                self._handshake.opened(event.link, self.delay, out)
             case LinkClosed():
-                self._joining.closed(event.link, event.reason, out)
-            case ReceivedBad():
+                self._handshake.closed(event.link, event.reason, out)
+            case InvalidFrameReceived():
                 self._received_bad(event, out)
             case StoreDelayed():
                 self.is_disk_full = True  # the shell said so
             case EpochStored():
                 self.is_disk_full = False
-                self._joining.epoch_stored(event.epoch, out)
+                self._handshake.epoch_stored(event.epoch, out)
             case PersistRefused():
                 is_same_stream = facts.phase is LinkPhase.STREAMING
-                facts.intake.refused(facts.now, is_same_stream=is_same_stream)
+                facts.receive_buffer.refused(facts.now, is_same_stream=is_same_stream)
                 if event.is_full and not self.is_disk_full:
                     self.is_disk_full = True
-                    out.append(Say(Level.ERROR, f"the disk is full: {event.reason}; trying on"))
-                self._joining.maybe_report(out)
-            case LookedUp():
+                    out.append(
+                        LogMessage(LogLevel.ERROR, f"the disk is full: {event.reason}; trying on")
+                    )
+                self._handshake.maybe_report(out)
+            case HeadsFound():
                 self._looked_up(event, out)
-            case CutDone():
+            case LogTruncated():
                 self.is_disk_full = False
                 self.reading.clip(event.head.last_id)
-                self._joining.cut_done(event.head, out)
-            case CutRefused():
-                self._joining.cut_refused(out)
+                self._handshake.cut_done(event.head, out)
+            case TruncateRefused():
+                self._handshake.cut_refused(out)
             case DamageFound():
                 self._damage_found(event.damage, out)
-            case BeginningMoved() | DamageRepaired() | RepairFailed() if facts.mending.told(
+            case LogStartChanged() | DamageRepaired() | RepairFailed() if facts.repair.told(
                 event, facts.now, out
             ):
                 out += map(self._acknowledgement, self._masters(LinkPhase.STREAMING))
             case DamageRepaired():
                 self._damage_repaired(event, out)
             case RepairFailed():
-                facts.mending.failed(facts.now, event.reason, out)
-                if event.leads_elsewhere and facts.mending.link == facts.link:
-                    self._joining.led_elsewhere(event.damage, out)
-                self._joining.maybe_report(out)
+                facts.repair.failed(facts.now, event.reason, out)
+                if event.leads_elsewhere and facts.repair.link == facts.link:
+                    self._handshake.led_elsewhere(event.damage, out)
+                self._handshake.maybe_report(out)
             case DelayChanged():
                 self.delay = event.delay
-                facts.intake.shorten(now=facts.now, delay=event.delay)
+                facts.receive_buffer.shorten(now=facts.now, delay=event.delay)
                 if facts.link is not None:
                     # The master's window must admit what is on its way for that long (R4).
                     out.append(Send(facts.link, self._heartbeat()))
@@ -260,11 +265,11 @@ class Secondary:
         """Whether what came over `link` in `epoch` is its master's, and of this reign (R2)."""
         return link == self.facts.link and epoch == self.facts.epoch
 
-    def _note_news(self, link: LinkId, news: CommitNews | Heartbeat) -> bool:
+    def _update_leader_commit(self, link: LinkId, news: CommitUpdate | Heartbeat) -> bool:
         """Note what the master calls committed; False where another says it."""
         if not self._is_of_now(link, news.epoch):
             return False
-        self.facts.news = max(self.facts.news, news.committed_id)
+        self.facts.leader_commit = max(self.facts.leader_commit, news.committed_id)
         return True
 
     def _forget_what_was_given_up(self, committed_id: EntryId) -> None:
@@ -274,31 +279,33 @@ class Secondary:
         """
         facts = self.facts
         if facts.good_id >= committed_id:
-            facts.known_committed = min(facts.known_committed, max(committed_id, facts.news))
+            facts.known_committed = min(
+                facts.known_committed, max(committed_id, facts.leader_commit)
+            )
 
-    def _received_bad(self, event: ReceivedBad, out: list[Effect]) -> None:
+    def _received_bad(self, event: InvalidFrameReceived, out: list[Effect]) -> None:
         """Who sent it learns why the link ends: its own copy may have rotted (R5)."""
-        if self._joining.is_open(event.link):
+        if self._handshake.is_open(event.link):
             out.append(Send(event.link, Refusal(RefusalKind.BAD_BYTES, event.reason)))
-            self._joining.close(event.link, event.reason, out)
+            self._handshake.close(event.link, event.reason, out)
 
     def _received(self, link: LinkId, message: Message, out: list[Effect]) -> None:
         facts = self.facts
         if link == facts.link:
             self.health.contact(facts.now)
-        elif self._joining.is_open(link):
-            self._joining.heard(link, is_question=isinstance(message, Probe | Fetch))
+        elif self._handshake.is_open(link):
+            self._handshake.heard(link, is_question=isinstance(message, Probe | Fetch))
         else:
             return  # A late word of a link that is gone (R2).
         match message:
-            case Batches() | FetchEnd() if facts.mending.is_asking and facts.mending.heard(
+            case Batches() | FetchEnd() if facts.repair.is_asking and facts.repair.heard(
                 link, message, facts.now, out
             ):
                 pass
             case Batches():
                 self._batches(link, message, out)
-            case CommitNews():
-                self._note_news(link, message)
+            case CommitUpdate():
+                self._update_leader_commit(link, message)
             case Heartbeat() if link != facts.link:
                 out.append(Send(link, Heartbeat(facts.epoch)))  # who dialled watches the link (R1)
             case Heartbeat():
@@ -306,23 +313,25 @@ class Secondary:
                 if message.first_id and is_proven and self._is_of_now(link, message.epoch):
                     facts.retention.first_id = max(facts.retention.first_id, message.first_id)
                     out.append(Trim(message.first_id))
-                is_news = facts.phase is LinkPhase.STREAMING and self._note_news(link, message)
+                is_news = facts.phase is LinkPhase.STREAMING and self._update_leader_commit(
+                    link, message
+                )
                 if is_news and message.at:
                     self._forget_what_was_given_up(message.committed_id)
                     self.reading.heard(message.committed_id, at=message.at)
                 elif message.at and facts.phase is LinkPhase.REPAIRING:
-                    self._joining.maybe_part(link, message, out)
-            case ReadMark():
+                    self._handshake.maybe_part(link, message, out)
+            case ReadIndexResponse():
                 if self._is_of_now(link, message.epoch):
                     self.reading.marked(message, out)
             case Welcome():
-                self._joining.welcomed(link, message, out)
+                self._handshake.welcomed(link, message, out)
             case Probe():
                 out.append(AnswerProbe(link, message.id))
             case StreamStart():
-                self._joining.stream_started(link, message.after, out)
-            case Cut():
-                self._joining.cut(link, message, out)
+                self._handshake.stream_started(link, message.after, out)
+            case Truncate():
+                self._handshake.cut(link, message, out)
             case Fetch():
                 self._fetch(link, message, out)
             case FetchEnd():
@@ -330,16 +339,16 @@ class Secondary:
             case Refusal():
                 if message.kind is RefusalKind.BAD_BYTES:
                     out.append(VerifySent(link))
-                self._joining.refused(message, out)
+                self._handshake.refused(message, out)
             case _:
-                self._joining.close(link, f"unexpected {type(message).__name__}", out)
+                self._handshake.close(link, f"unexpected {type(message).__name__}", out)
 
     # --- batches ------------------------------------------------------------------------
 
     def _batches(self, link: LinkId, batches: Batches, out: list[Effect]) -> None:
         """Take batches in, acknowledge what is held already, refuse the rest (R5)."""
         facts = self.facts
-        close = self._joining.close
+        close = self._handshake.close
         if link != facts.link:
             close(link, "batches before a welcome", out)
         elif batches.epoch != facts.epoch:
@@ -347,14 +356,14 @@ class Secondary:
         elif facts.phase is LinkPhase.REPAIRING:
             close(link, f"batches after {batches.after} were not asked for", out)
         elif facts.phase is LinkPhase.STREAMING:
-            facts.news = max(facts.news, batches.committed_id)
-            if batches.after == facts.intake.expected:
-                facts.intake.take(batches, now=facts.now, delay=self.delay)
+            facts.leader_commit = max(facts.leader_commit, batches.committed_id)
+            if batches.after == facts.receive_buffer.expected:
+                facts.receive_buffer.take(batches, now=facts.now, delay=self.delay)
             else:
-                out.append(LookUp(link, (batches.head,)))
+                out.append(FindHeads(link, (batches.head,)))
         # Otherwise they are of a stream that this node has ended with a new report.
 
-    def _looked_up(self, event: LookedUp, out: list[Effect]) -> None:
+    def _looked_up(self, event: HeadsFound, out: list[Effect]) -> None:
         """Batches came that do not follow: are they held already? (R5)"""
         facts = self.facts
         if event.link != facts.link or facts.phase is not LinkPhase.STREAMING:
@@ -363,31 +372,31 @@ class Secondary:
             out.append(self._acknowledgement(event.link))
         else:
             reason = f"batches ending at {event.heads[0]} do not follow on {facts.durable}"
-            self._joining.close(event.link, reason, out)
+            self._handshake.close(event.link, reason, out)
 
     def _persisted(self, head: Head, out: list[Effect]) -> None:
         """Everything up to `head` is on disk: acknowledge it cumulatively (R5)."""
         facts = self.facts
         # R3: what a master called committed, and is held here, is never cut back again.
-        news = max(map(_committed_id, facts.intake.storing), default=NO_ENTRY)
+        news = max(map(_committed_id, facts.receive_buffer.storing), default=NO_ENTRY)
         facts.known_committed = max(facts.known_committed, EntryId(min(news, head.last_id)))
-        facts.intake.stored()
+        facts.receive_buffer.stored()
         facts.durable = head
         if self.is_disk_full:
             self.is_disk_full = False
-            out.append(Say(Level.WARNING, "the disk takes batches again"))
+            out.append(LogMessage(LogLevel.WARNING, "the disk takes batches again"))
         if facts.phase is LinkPhase.STREAMING:
             # What was taken in on this link follows, by hash, on what was proven common.
             assert facts.link is not None
-            facts.proven = head.last_id
+            facts.verified_id = head.last_id
             out.append(self._acknowledgement(facts.link))
-        self._joining.maybe_report(out)
+        self._handshake.maybe_report(out)
 
     def _acknowledgement(self, link: LinkId) -> Send:
-        head, mending = self.facts.durable, self.facts.mending
-        if not (mending.damage or mending.missing):
+        head, repair = self.facts.durable, self.facts.repair
+        if not (repair.damage or repair.missing):
             return Send(link, Acknowledgement(head))
-        return Send(link, Acknowledgement(head, mending.damaged_from, mending.missing_id))
+        return Send(link, Acknowledgement(head, repair.damaged_from, repair.missing_id))
 
     def _fetch(self, link: LinkId, fetch: Fetch, out: list[Effect]) -> None:
         """Give durable batches to a master that lost them, or to a restore (R8, R9, R13)."""
@@ -397,31 +406,31 @@ class Secondary:
         out.append(AnswerFetch(link, fetch.after, through, FETCH_BYTES, epoch, self.visible))
 
     def _damage_found(self, damage: Damage, out: list[Effect]) -> None:
-        if self.facts.mending.found(damage, out):
+        if self.facts.repair.found(damage, out):
             # R13: what is damaged is not shown, and nobody waits for it.
             self.reading.damaged(self.facts.good_id)
-            out.append(Show(self.visible))
-            self._joining.rejoin(out)
+            out.append(MakeVisible(self.visible))
+            self._handshake.rejoin(out)
 
     def _damage_repaired(self, event: DamageRepaired, out: list[Effect]) -> None:
         facts = self.facts
-        facts.mending.repaired(event.damage)
-        if not facts.mending.damage or event.head.last_id > facts.durable.last_id:
+        facts.repair.repaired(event.damage)
+        if not facts.repair.damage or event.head.last_id > facts.durable.last_id:
             facts.durable = event.head  # without damage the log ends there, and no later
-        out.append(Say(Level.WARNING, f"repaired from entry {event.damage.first_id} on"))
-        self._joining.rejoin(out)
-        out.append(Show(self.visible))
+        out.append(LogMessage(LogLevel.WARNING, f"repaired from entry {event.damage.first_id} on"))
+        self._handshake.rejoin(out)
+        out.append(MakeVisible(self.visible))
 
     # --- what is shown ------------------------------------------------------------------
 
     def _advance(self, out: list[Effect]) -> None:
         """Show the lowest of the news, what is durable and what is proven common (R7)."""
         facts = self.facts
-        shown = EntryId(min(facts.news, facts.durable.last_id, facts.proven))
+        shown = EntryId(min(facts.leader_commit, facts.durable.last_id, facts.verified_id))
         if shown > facts.shown:
             facts.shown = shown
             facts.known_committed = max(facts.known_committed, shown)
-            out += [NoteCommit(shown), Show(facts.visible)]
+            out += [StoreCommitId(shown), MakeVisible(facts.visible)]
         self.reading.advance(out)
 
     def _masters(self, *phases: LinkPhase) -> list[LinkId]:
@@ -437,16 +446,16 @@ class Secondary:
     def _ticked(self, now: Tick, out: list[Effect]) -> None:
         facts = self.facts
         facts.now = now
-        facts.intake.release(now)
-        self._joining.tick(out)
+        facts.receive_buffer.release(now)
+        self._handshake.tick(out)
         is_silent = self.health.tick(now) and self.health.state is Health.UNHEALTHY
         if is_silent and facts.link is not None:
             # R11 declares the link down, whatever TCP says of it.
-            self._joining.close(facts.link, "no sign of life from the master for 5 s", out)
+            self._handshake.close(facts.link, "no sign of life from the master for 5 s", out)
         masters = self._masters(LinkPhase.REPAIRING, LinkPhase.STREAMING)
-        facts.mending.tick((*facts.opened, *masters), now, out)
+        facts.repair.tick((*facts.opened, *masters), now, out)
         if facts.link is not None and now >= self._next_heartbeat:
-            self._next_heartbeat = Tick(now + HEARTBEAT_EVERY)
+            self._next_heartbeat = Tick(now + HEARTBEAT_INTERVAL)
             out.append(Send(facts.link, self._heartbeat()))
 
 
@@ -466,10 +475,10 @@ SAID_MAX = 100
 """Lines remembered in order not to say them at each dial of a master."""
 
 
-class Joining:
+class Handshake:
     """The links of a secondary, of which one at most is its master's."""
 
-    def __init__(self, facts: LogState, health: PeerHealth) -> None:
+    def __init__(self, facts: RaftState, health: FailureDetector) -> None:
         self._facts = facts
         self._health = health
         self._greeting: dict[LinkId, Tick] = {}
@@ -534,19 +543,19 @@ class Joining:
         facts.link = None
         self._forget_proof(LinkPhase.ALONE)
         self._health.link_lost()
-        self._say(Level.WARNING, f"link to master {facts.master_url} ended: {reason}", out)
+        self._say(LogLevel.WARNING, f"link to master {facts.master_url} ended: {reason}", out)
 
-    def _say(self, level: Level, text: str, out: list[Effect]) -> None:
+    def _say(self, level: LogLevel, text: str, out: list[Effect]) -> None:
         """Say each thing once until a stream starts: what fails is dialled again for ever."""
         if len(self._said) >= SAID_MAX:
             self._said.clear()
         if text not in self._said:
             self._said.add(text)
-            out.append(Say(level, text))
+            out.append(LogMessage(level, text))
 
     def refused(self, refusal: Refusal, out: list[Effect]) -> None:
         """The master will not go on; it may say so at each of its dials."""
-        self._say(Level.ERROR, f"the master refused this node: {refusal.detail}", out)
+        self._say(LogLevel.ERROR, f"the master refused this node: {refusal.detail}", out)
 
     # --- welcome and report -------------------------------------------------------------
 
@@ -555,7 +564,7 @@ class Joining:
         facts = self._facts
         refusal = self._refusal(welcome)
         if refusal is not None:
-            self._say(Level.WARNING, f"refused master {welcome.url}: {refusal.detail}", out)
+            self._say(LogLevel.WARNING, f"refused master {welcome.url}: {refusal.detail}", out)
             out.append(Send(link, refusal))
             self.close(link, refusal.detail, out)
             return
@@ -569,7 +578,7 @@ class Joining:
         facts.master_url, facts.master_peer_url = welcome.url, welcome.peer_url
         facts.elects = welcome.elects
         self._health.contact(facts.now)
-        self._say(Level.INFO, f"following master {welcome.url} in epoch {welcome.epoch}", out)
+        self._say(LogLevel.INFO, f"following master {welcome.url} in epoch {welcome.epoch}", out)
         if facts.log_id is None:
             facts.log_id = welcome.log_id
             out.append(StoreLogId(welcome.log_id))
@@ -580,7 +589,7 @@ class Joining:
         if accepted is not None and facts.epoch < accepted.epoch:
             held = max(accepted.last_id, facts.durable.last_id)
             facts.known_committed = min(facts.known_committed, held)
-        owner = epoch_owner(welcome.node_id, welcome.reign)
+        owner = epoch_owner(welcome.node_id, welcome.incarnation)
         if (facts.epoch, facts.epoch_owner) != (welcome.epoch, owner):
             facts.epoch = welcome.epoch
             facts.epoch_owner = owner
@@ -588,7 +597,7 @@ class Joining:
             out.append(StoreEpoch(welcome.epoch, owner))
         self.rejoin(out)
 
-    def promise(self, epoch: Epoch, owner: NodeId, out: list[Effect]) -> None:
+    def set_epoch_and_vote(self, epoch: Epoch, owner: NodeId, out: list[Effect]) -> None:
         """Follow nobody below `epoch` any more, whoever reigns in it (Raft, section 3.4).
 
         What the present master sent and is not acknowledged yet never is: a candidate may have been
@@ -610,7 +619,9 @@ class Joining:
             return Refusal(RefusalKind.OTHER_LOG, detail)
         # Whoever only heard of an epoch has promised itself to nobody in it.
         has_master = bool(facts.epoch_owner) and not facts.is_elected
-        is_others = has_master and facts.epoch_owner != epoch_owner(welcome.node_id, welcome.reign)
+        is_others = has_master and facts.epoch_owner != epoch_owner(
+            welcome.node_id, welcome.incarnation
+        )
         if welcome.epoch < facts.epoch or (welcome.epoch == facts.epoch and is_others):
             detail = f"epoch {facts.epoch} of node {facts.epoch_owner} is known here"
             return Refusal(RefusalKind.STALE_EPOCH, detail, facts.epoch, facts.epoch_owner)
@@ -632,26 +643,26 @@ class Joining:
     def _forget_proof(self, phase: LinkPhase) -> None:
         facts = self._facts
         facts.phase = phase
-        facts.proven = NO_ENTRY
-        facts.news = NO_ENTRY
-        facts.intake.restart(facts.durable)
+        facts.verified_id = NO_ENTRY
+        facts.leader_commit = NO_ENTRY
+        facts.receive_buffer.restart(facts.durable)
 
     def maybe_report(self, out: list[Effect]) -> None:
         """Tell the durable head, once nothing can change it any more (R2, R8)."""
         facts = self._facts
         if facts.phase is not LinkPhase.JOINING or not self._is_epoch_stored:
             return
-        if facts.intake.is_storing or self._is_cutting or facts.mending.is_storing:
+        if facts.receive_buffer.is_storing or self._is_cutting or facts.repair.is_storing:
             return
         assert facts.link is not None
         facts.phase = LinkPhase.PROVING
-        facts.intake.restart(facts.durable)
+        facts.receive_buffer.restart(facts.durable)
         head = facts.good_head
-        damage = tuple(facts.mending.damage)
+        damage = tuple(facts.repair.damage)
         log_end = facts.durable.position if damage else None
-        missing_id = facts.mending.missing_id
-        told = (self._reports, log_end, missing_id, facts.may_lack)
-        report = Report(head, facts.known_committed, damage, *told)
+        missing_id = facts.repair.missing_id
+        told = (self._reports, log_end, missing_id, facts.has_lost_tail)
+        report = LogReport(head, facts.known_committed, damage, *told)
         self._reports += 1
         out.append(Send(facts.link, report))
 
@@ -671,21 +682,21 @@ class Joining:
         if after != facts.good_head:
             self.close(link, f"a stream after {after} does not fit {facts.good_head}", out)
             return
-        if not facts.mending.damage:
+        if not facts.repair.damage:
             self._said.clear()
-        facts.proven = after.last_id
-        facts.intake.restart(after)
-        if not facts.mending.damage:
+        facts.verified_id = after.last_id
+        facts.receive_buffer.restart(after)
+        if not facts.repair.damage:
             facts.phase = LinkPhase.STREAMING
-        elif facts.mending.damage[0].last_id is None:
+        elif facts.repair.damage[0].last_id is None:
             # R13: nothing good follows, so the master's stream can take its place; what is
             # there goes to the quarantine, whether or not the master's log goes as far.
-            self._order_cut(after, out)
+            self._truncate(after, out)
         else:
             facts.phase = LinkPhase.REPAIRING
-            facts.mending.begin(link, facts.now, out)
+            facts.repair.begin(link, facts.now, out)
 
-    def cut(self, link: LinkId, cut: Cut, out: list[Effect]) -> None:
+    def cut(self, link: LinkId, cut: Truncate, out: list[Effect]) -> None:
         """Give up what is not of the master's log, if none of it was committed (R3).
 
         That of a trimmed log may lack committed ones, too: this node was away for too long.
@@ -709,12 +720,12 @@ class Joining:
         # An elected master has all that was committed, unless an operator went on without it.
         is_spare = facts.is_elected and facts.epoch - facts.durable.epoch < TAKE_OVER_STEP
         is_trimmed = facts.durable.last_id < cut.first_id
-        self._order_cut(to, out, is_trimmed=is_trimmed, is_spare=is_spare)
+        self._truncate(to, out, is_trimmed=is_trimmed, is_spare=is_spare)
 
     def maybe_part(self, link: LinkId, beat: Heartbeat, out: list[Effect]) -> None:
         """Give up what stands behind damage beyond the log of a master that serves (R3)."""
         facts = self._facts
-        beyond = facts.mending.beyond(link, beat.committed_id)
+        beyond = facts.repair.beyond(link, beat.committed_id)
         if link == facts.link and beat.epoch == facts.epoch and beyond is not None:
             assert beyond.last_id is not None, "good batches stand behind it"
             self._part(beyond, EntryId(beyond.last_id + 1), out)
@@ -737,7 +748,7 @@ class Joining:
             return
         assert facts.link is not None
         if facts.known_committed < differs_from:
-            self._order_cut(damage.before, out)
+            self._truncate(damage.before, out)
             return
         detail = (
             f"diverged: behind the damage from entry {damage.first_id} on this node holds another "
@@ -746,19 +757,19 @@ class Joining:
         out.append(Send(facts.link, Refusal(RefusalKind.DIVERGED, detail)))
         self.close(facts.link, detail, out)
 
-    def give_up_end(self, out: list[Effect]) -> None:
+    def truncate_damaged_tail(self, out: list[Effect]) -> None:
         """Cut off damage that nothing good follows: without a master nobody else does."""
-        damage = self._facts.mending.damage
+        damage = self._facts.repair.damage
         if damage and damage[0].last_id is None and not self._is_cutting:
-            self._order_cut(damage[0].before, out)
+            self._truncate(damage[0].before, out)
 
-    def _order_cut(
+    def _truncate(
         self, to: Head, out: list[Effect], *, is_trimmed: bool = False, is_spare: bool = False
     ) -> None:
         self._is_cutting = True
         if self._facts.link is not None:
             self._facts.phase = LinkPhase.JOINING
-        out.append(CutLog(to, is_trimmed, is_spare))
+        out.append(TruncateLog(to, is_trimmed, is_spare))
 
     def cut_refused(self, out: list[Effect]) -> None:
         """Damage was found below the cut meanwhile: report that, it is to be mended first."""
@@ -774,9 +785,11 @@ class Joining:
         # Damage at the end was a reason for the cut: what it took is shown once it is here again.
         if head.last_id < facts.shown:
             facts.shown = head.last_id
-            out.append(Show(head.last_id))
-        facts.intake.restart(head)
-        facts.mending.forget_from(head)
+            out.append(MakeVisible(head.last_id))
+        facts.receive_buffer.restart(head)
+        facts.repair.forget_from(head)
         if is_shorter:
-            out.append(Say(Level.WARNING, f"moved what was after {head} to the quarantine"))
+            out.append(
+                LogMessage(LogLevel.WARNING, f"moved what was after {head} to the quarantine")
+            )
         self.maybe_report(out)

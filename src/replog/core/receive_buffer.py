@@ -9,8 +9,8 @@ from collections import deque
 from dataclasses import dataclass, field
 
 from replog.core.effects import Effect, PersistBatches
-from replog.core.entry import GENESIS, Head, Tick, ticks
 from replog.core.messages import Batches
+from replog.core.types import GENESIS, Head, Tick, ticks
 
 STORE_BYTES = 4 * 1024 * 1024
 """Most bytes that one fdatasync covers, unless one message alone is larger."""
@@ -19,7 +19,7 @@ RETRY_AFTER = ticks(1.0)
 
 
 @dataclass(slots=True)
-class Intake:
+class ReceiveBuffer:
     """The way of batches from the link to the disk.
 
     Attributes:

@@ -14,22 +14,57 @@ from replog.core.appends import KEY_WINDOW_ENTRIES
 from replog.core.consumers import Consumers
 from replog.core.effects import (
     AnswerRead,
-    CutLog,
     Effect,
-    Level,
-    NoteCommit,
+    LogLevel,
+    LogMessage,
+    MakeVisible,
     RefusalReason,
     Refused,
-    Say,
     Send,
-    Show,
+    StoreCommitId,
     StoreEpoch,
     StoreLogId,
-    StoreLoss,
     StoreMembers,
+    StoreTailLoss,
+    TruncateLog,
     VerifySent,
 )
-from replog.core.entry import (
+from replog.core.events import (
+    BytesReceived,
+    DialFailed,
+    EpochStored,
+    Event,
+    HeadsFound,
+    InvalidFrameReceived,
+    LinkClosed,
+    LinkId,
+    LogTruncated,
+    PeerIndex,
+    PersistFailed,
+    PersistRefused,
+    RequestId,
+    StoreDelayed,
+    TruncateRefused,
+)
+from replog.core.leader import NO_LAG, Leader
+from replog.core.membership import Members
+from replog.core.messages import (
+    Batches,
+    Damage,
+    Fetch,
+    FetchEnd,
+    Hello,
+    LogReport,
+    Message,
+    Refusal,
+    RefusalKind,
+)
+from replog.core.progress import LinkState, Peer
+from replog.core.receive_buffer import ReceiveBuffer
+from replog.core.repair import describe_damage
+from replog.core.replication import WELCOMED, Replicator
+from replog.core.state import RaftState
+from replog.core.types import (
     GENESIS,
     NO_ENTRY,
     NO_EPOCH,
@@ -44,41 +79,6 @@ from replog.core.entry import (
     node_of,
     ticks,
 )
-from replog.core.events import (
-    BytesReceived,
-    CutDone,
-    CutRefused,
-    DialFailed,
-    EpochStored,
-    Event,
-    LinkClosed,
-    LinkId,
-    LookedUp,
-    PersistFailed,
-    PersistRefused,
-    ReceivedBad,
-    RequestId,
-    SecondaryIndex,
-    StoreDelayed,
-)
-from replog.core.facts import LogState
-from replog.core.intake import Intake
-from replog.core.leader import NO_LAG, Leader
-from replog.core.members import Members
-from replog.core.mending import damage_line
-from replog.core.messages import (
-    Batches,
-    Damage,
-    Fetch,
-    FetchEnd,
-    Hello,
-    Message,
-    Refusal,
-    RefusalKind,
-    Report,
-)
-from replog.core.progress import LinkState, Peer
-from replog.core.replicas import WELCOMED, Replicas
 from replog.core.write_concern import WriteConcern, majority
 
 GATHER_MAX = ticks(2.0)
@@ -87,7 +87,7 @@ FRESH_GATHER_MIN = ticks(1.0)
 """How long an empty directory redials who refused before it opens a log (R9)."""
 MENDED_WITHIN = ticks(30.0)
 """How long a master that may begin with a loss waits for copies that repair their logs."""
-GIVER_PAUSE = ticks(5.0)
+DONOR_BACKOFF = ticks(5.0)
 """How long a copy that could not give what is missing is not asked again."""
 SILENT_AFTER = ticks(10.0)
 """A disk that reads nothing for so long hangs; heartbeats go on all the same."""
@@ -103,7 +103,7 @@ def epoch_above(known: Epoch, *, takes_over: bool) -> Epoch:
 NOT_PROVEN = frozenset({LinkState.PROVING, LinkState.CUTTING})
 
 
-class Phase(StrEnum):
+class StartupPhase(StrEnum):
     """Where it stands between its start and its first append."""
 
     GATHERING = "gathering"
@@ -116,7 +116,7 @@ class Phase(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Terms:
+class SingleVoterOptions:
     """What only the sole master of a log needs to know at its start.
 
     Attributes:
@@ -132,7 +132,7 @@ class Terms:
     requires_quorum: bool = False
 
 
-class Sole(Leader):
+class SingleVoterLeader(Leader):
     """The decisions of the only voter of a log. Once others vote too, it is a `Leader` like any.
 
     Attributes:
@@ -147,28 +147,28 @@ class Sole(Leader):
             which epoch; what others know of before does not count any more.
     """
 
-    phase = Phase.GATHERING
+    phase = StartupPhase.GATHERING
     claimed = NO_EPOCH
     incomplete = superseded = foreign = ""
     has_served = False
     _is_own_rival = _is_cutting = False
-    _foreign_at: SecondaryIndex | None = None
-    _giver: Peer | None = None
-    _giver_link: LinkId | None = None
+    _foreign_at: PeerIndex | None = None
+    _donor: Peer | None = None
+    _donor_link: LinkId | None = None
     _asked_after = GENESIS
     _asked_at = Tick(0)
 
     def __init__(
         self,
-        facts: LogState,
-        replicas: Replicas,
+        facts: RaftState,
+        replicas: Replicator,
         *,
         own: NodeId,
         members: Members | None,
         consumers: Consumers,
         fresh_log_id: LogId,
-        terms: Terms,
-        may_lack: bool,
+        terms: SingleVoterOptions,
+        has_lost_tail: bool,
         takes_over: bool = False,
         accepts_loss: bool = False,
         default_concern: WriteConcern = "all",
@@ -191,18 +191,20 @@ class Sole(Leader):
         facts.commits_alone = not terms.follows
         is_anothers = owner is not None and node_of(owner) != facts.node_id
         self._ends_another = takes_over and not self._is_fresh
-        self.must_hear_all = self._is_noted = (may_lack or self._ends_another) and not accepts_loss
-        self.heard: dict[SecondaryIndex, tuple[Epoch, NodeId] | None] = {}
-        self._stood_above: set[SecondaryIndex] = set()
+        self.must_hear_all = self._is_noted = (
+            has_lost_tail or self._ends_another
+        ) and not accepts_loss
+        self.heard: dict[PeerIndex, tuple[Epoch, NodeId] | None] = {}
+        self._stood_above: set[PeerIndex] = set()
         self._began = self._until = facts.now
-        self._intake = Intake(expected=facts.durable)
+        self._intake = ReceiveBuffer(expected=facts.durable)
         if is_anothers and not self._ends_another:
             self.superseded = f"this directory follows epoch {self.epoch} of another master"
 
     def begin_alone(self, out: list[Effect]) -> None:
         """Do what a sole master does before its first event."""
         if not self._commit(out):
-            out.append(Show(self.facts.visible))  # as each master says at its start
+            out.append(MakeVisible(self.facts.visible))  # as each master says at its start
         self._say_deposed(out)
         self._maybe_open(out)
 
@@ -210,13 +212,13 @@ class Sole(Leader):
 
     @property
     def quorum_required(self) -> int:
-        if self.has_others:
+        if self.has_other_voters:
             return super().quorum_required
         return majority(self.nodes) if self._requires_quorum else 0
 
     @property
     def is_serving(self) -> bool:
-        return self.phase is Phase.SERVING and super().is_serving
+        return self.phase is StartupPhase.SERVING and super().is_serving
 
     def deposed(self) -> Refused | None:
         if self.foreign and self._lost_its_log:
@@ -230,29 +232,29 @@ class Sole(Leader):
 
     def _say_deposed(self, out: list[Effect]) -> None:
         if (deposed := self.deposed()) is not None:
-            out.append(Say(Level.ERROR, f"read-only: {deposed.detail}"))
+            out.append(LogMessage(LogLevel.ERROR, f"read-only: {deposed.detail}"))
 
     def blocked(self) -> Refused | None:
         refused = self._ended or self.deposed()
-        if refused is None and (self.incomplete or self.facts.mending.damage):
+        if refused is None and (self.incomplete or self.facts.repair.damage):
             refused = self._lack()
         return refused or super().blocked()
 
     def _lack(self) -> Refused:
-        detail, mending = self.incomplete, self.facts.mending
-        if mending.damage:
-            detail = damaged_log(mending.damage[0], self.replicas.peers)
-            if mending.last_said:
-                detail += f". The last try to repair it failed: {mending.last_said}"
+        detail, repair = self.incomplete, self.facts.repair
+        if repair.damage:
+            detail = damaged_log(repair.damage[0], self.replicas.peers)
+            if repair.last_said:
+                detail += f". The last try to repair it failed: {repair.last_said}"
         return Refused(RefusalReason.DAMAGED, detail)
 
     def _missed_quorum(self) -> str:
-        if not self._requires_quorum or self.has_others or not self.is_serving:
+        if not self._requires_quorum or self.has_other_voters or not self.is_serving:
             return ""
         reachable = self.replicas.reachable()
         if reachable >= self.quorum_required:
             return ""
-        away = ", ".join(peer.url for peer in self.replicas.peers if not peer.takes_part)
+        away = ", ".join(peer.url for peer in self.replicas.peers if not peer.is_active)
         return (
             f"{reachable} of {self.nodes} nodes are reachable, "
             f"{self.quorum_required} are required, and nothing was stored; start the "
@@ -261,42 +263,44 @@ class Sole(Leader):
 
     # --- events ---------------------------------------------------------------------------
 
-    def _seldom(self, event: Event, out: list[Effect]) -> None:
+    def _handle_rare_event(self, event: Event, out: list[Effect]) -> None:
         match event:
             case StoreDelayed():
                 # Nothing can be appended before: who waits for that is told why.
                 self._disk_refused(event.reason, what="this master's epoch")
             case EpochStored():
                 self._epoch_stored(event.epoch, out)
-            case CutDone():
+            case LogTruncated():
                 self._end_lost(event.head, out)
-            case CutRefused():
+            case TruncateRefused():
                 self._is_cutting = False
             case BytesReceived():
-                super()._seldom(event, out)
-                if event.link == self._giver_link and event.size > BEATS_BYTES:
+                super()._handle_rare_event(event, out)
+                if event.link == self._donor_link and event.size > BEATS_BYTES:
                     self._asked_at = self.facts.now
             case PersistFailed():
-                super()._seldom(event, out)  # what the disk holds is unknown, and the node ends
+                super()._handle_rare_event(
+                    event, out
+                )  # what the disk holds is unknown, and the node ends
                 self.end(Refused(RefusalReason.STOPPING, "the node is stopping"), out)
             case _:
-                super()._seldom(event, out)
+                super()._handle_rare_event(event, out)
         match event:
             case DialFailed(index):
                 self.heard.setdefault(index, None)
                 self._maybe_open(out)
-            case LinkClosed() | ReceivedBad():
+            case LinkClosed() | InvalidFrameReceived():
                 self._store(out)
                 self._go_on(out)
-            case LookedUp() if (peer := self.replicas.peer_of(event.link)) is not None:
+            case HeadsFound() if (peer := self.replicas.peer_of(event.link)) is not None:
                 self._moved(peer, out)  # it may have been refused for what was found
 
     def _received(self, peer: Peer, message: Message, out: list[Effect]) -> None:
-        if self.has_others:
+        if self.has_other_voters:
             super()._received(peer, message, out)
             return
         match message:
-            case Report() if peer.hello is not None:
+            case LogReport() if peer.hello is not None:
                 is_held = message.committed_id <= message.end.last_id
                 epoch = message.end.epoch if is_held else peer.hello.epoch
                 self._told(peer, min(epoch, peer.hello.epoch), message.committed_id, out)
@@ -305,7 +309,7 @@ class Sole(Leader):
             case Refusal():
                 self._refused(peer, message, out)
             case Batches() | FetchEnd():
-                self._given(peer, message, out)
+                self._handle_fetched(peer, message, out)
             case _:
                 super()._received(peer, message, out)
 
@@ -319,7 +323,7 @@ class Sole(Leader):
 
     def end(self, why: Refused, out: list[Effect]) -> None:
         """Let the running batch be stored if nobody else decides what the log is."""
-        if self.has_others:
+        if self.has_other_voters:
             super().end(why, out)
             return
         self._ended = why
@@ -332,14 +336,14 @@ class Sole(Leader):
     def refuse_master(self) -> Refusal:
         """Return what a master is told that takes this node for a copy (R8)."""
         detail = "this node is a master; it takes no links"
-        if self.phase in {Phase.GATHERING, Phase.OPENING} or self.superseded:
+        if self.phase in {StartupPhase.GATHERING, StartupPhase.OPENING} or self.superseded:
             return Refusal(RefusalKind.NOT_A_SECONDARY, detail)
         who = (self.epoch, self.own, self.facts.log_id)
         return Refusal(RefusalKind.NOT_A_SECONDARY, detail, *who)
 
-    def greeted(self, link: LinkId, index: SecondaryIndex, hello: Hello, out: list[Effect]) -> None:
+    def greeted(self, link: LinkId, index: PeerIndex, hello: Hello, out: list[Effect]) -> None:
         """Take in the first word of a copy (R2, R8, R9)."""
-        if self.has_others:
+        if self.has_other_voters:
             super().greeted(link, index, hello, out)
             return
         peer = self.replicas.peers[index]
@@ -361,7 +365,7 @@ class Sole(Leader):
             if self.superseded:
                 refusal = Refusal(RefusalKind.STALE_EPOCH, self.superseded)
                 self.replicas.refuse(peer, refusal, out, verdict=LinkState.REFUSED)
-            elif self.phase in {Phase.FILLING, Phase.SERVING}:
+            elif self.phase in {StartupPhase.FILLING, StartupPhase.SERVING}:
                 self.replicas.welcome(peer, self.accepted, out)
         self._store(out)  # a new link may have taken the place of the giver's
         self._maybe_open(out)
@@ -371,7 +375,7 @@ class Sole(Leader):
         assert peer.link is not None
         if refusal.kind is RefusalKind.BAD_BYTES:
             text = f"{peer.url} refused what it was sent: {refusal.detail}; verifying it again"
-            out += [Say(Level.ERROR, text), VerifySent(peer.link)]
+            out += [LogMessage(LogLevel.ERROR, text), VerifySent(peer.link)]
             self.replicas.drop(peer, refusal.detail, out)
             return
         if refusal.kind is RefusalKind.NOT_A_SECONDARY and refusal.epoch_owner == self.own:
@@ -399,7 +403,7 @@ class Sole(Leader):
         for each copy: of two processes that live one must give up.
         """
         self.heard[peer.index] = epoch, owner
-        is_gathering = self.phase is Phase.GATHERING
+        is_gathering = self.phase is StartupPhase.GATHERING
         known = (self.epoch, self._owner) if is_gathering else (self.claimed, self.own)
         if is_gathering:  # the latest reign that anybody knows of decides
             epoch, owner = max(word for word in self.heard.values() if word is not None)
@@ -412,8 +416,12 @@ class Sole(Leader):
             if is_own and self._accepts_loss and not self.has_served:
                 self._accepts_loss = False  # a flag that was used up since looks like a new one
                 text = "this directory is from a backup: it is asked first what is missing, and "
-                out.append(Say(Level.WARNING, f"{text}--accept-loss does not count at this start"))
-            self._doubt(out)
+                out.append(
+                    LogMessage(
+                        LogLevel.WARNING, f"{text}--accept-loss does not count at this start"
+                    )
+                )
+            self._mark_tail_lost(out)
             if not is_gathering:
                 self._stood_above.add(peer.index)
                 text = f"epoch {epoch} was opened by another run of a master: opening one above it"
@@ -424,12 +432,12 @@ class Sole(Leader):
         who = "another run of this node" if is_own else f"node {owner}"
         self.superseded = f"epoch {epoch} was opened by {who}"
         self._is_noted = True  # a later start of this one must ask what was stored there
-        out.append(StoreLoss(is_settled=False))
+        out.append(StoreTailLoss(is_settled=False))
         self._say_deposed(out)
 
     @property
     def _is_fresh_start(self) -> bool:
-        return self._is_fresh and self.phase is Phase.GATHERING
+        return self._is_fresh and self.phase is StartupPhase.GATHERING
 
     def _meet_foreign(self, peer: Peer, foreign: str, out: list[Effect]) -> None:
         """Another log is there: a master with nothing of its own may have lost that one (R9)."""
@@ -437,7 +445,7 @@ class Sole(Leader):
             return
         self.foreign, self._foreign_at = foreign, peer.index
         if self._lost_its_log:
-            self._doubt(out)
+            self._mark_tail_lost(out)
             self._say_deposed(out)
 
     @property
@@ -454,7 +462,7 @@ class Sole(Leader):
     def _maybe_open(self, out: list[Effect]) -> None:
         """Open the epoch once enough was heard (R8, R9)."""
         is_foreign = self._is_fresh and self.foreign
-        if self.phase is not Phase.GATHERING or self.superseded or is_foreign:
+        if self.phase is not StartupPhase.GATHERING or self.superseded or is_foreign:
             return
         have_answered = len(self.heard) == len(self.replicas.peers)
         within = Tick(0) if have_answered else GATHER_MAX
@@ -468,7 +476,7 @@ class Sole(Leader):
         self._claim(out)
 
     def _claim(self, out: list[Effect]) -> None:
-        self.phase = Phase.OPENING
+        self.phase = StartupPhase.OPENING
         heard = max((word[0] for word in self.heard.values() if word), default=NO_EPOCH)
         known = max(self.epoch, self.claimed, heard)
         self.claimed = epoch_above(known, takes_over=self._ends_another)
@@ -480,7 +488,7 @@ class Sole(Leader):
 
     def _open_anew(self, why: str, out: list[Effect]) -> None:
         """Begin the reign again in a higher epoch: what the copies told before may be old."""
-        out.append(Say(Level.WARNING, why))
+        out.append(LogMessage(LogLevel.WARNING, why))
         for peer in self.replicas.peers:
             peer.reported = False
             if peer.state in WELCOMED:
@@ -495,7 +503,7 @@ class Sole(Leader):
             return  # a later one is being stored
         self.epoch = self.replicas.epoch = epoch
         self._owner = self.own
-        out.append(Say(Level.INFO, f"epoch {epoch} opened"))
+        out.append(LogMessage(LogLevel.INFO, f"epoch {epoch} opened"))
         for peer in self.replicas.peers:
             if peer.is_kept_waiting:
                 self.replicas.welcome(peer, self.accepted, out)
@@ -506,23 +514,23 @@ class Sole(Leader):
 
     def _look_again(self) -> None:
         """Give no ids until what a copy spoke of is here, or an operator has decided."""
-        self.phase = Phase.FILLING
+        self.phase = StartupPhase.FILLING
         self._until = Tick(self.facts.now + GATHER_MAX)
 
-    def _doubt(self, out: list[Effect]) -> None:
+    def _mark_tail_lost(self, out: list[Effect]) -> None:
         """This log was longer once: hear all who may know what followed, at the next start too."""
         if not self._accepts_loss:
             self.must_hear_all = True
             if not self._is_noted:
                 self._is_noted = True
-                out.append(StoreLoss(is_settled=False))
+                out.append(StoreTailLoss(is_settled=False))
 
     def _told(self, peer: Peer, epoch: Epoch, committed_id: EntryId, out: list[Effect]) -> None:
         """A copy knows so much to be committed; what was known before a settled loss is void."""
         if self.accepted is None or epoch >= self.accepted.epoch:
             peer.told_id = max(peer.told_id, committed_id)
             if committed_id > self.facts.durable.last_id and not self.facts.damage:
-                self._doubt(out)
+                self._mark_tail_lost(out)
 
     def _is_settled(self, parted_at: Position) -> bool:
         """Whether a log that parts from this one there was given up knowingly."""
@@ -547,7 +555,7 @@ class Sole(Leader):
         """Return what this log lacks, or may lack, "" for nothing."""
         peers, own = self.replicas.peers, self.facts.durable
         if disputed(peers, self._is_settled):
-            self._doubt(out)
+            self._mark_tail_lost(out)
         beyond = lacking(peers, own, is_shorter=self.must_hear_all)
         if self._accepts_loss and beyond:
             is_mending = any(claim(one, own, is_shorter=False) > own.last_id for one in peers)
@@ -562,7 +570,11 @@ class Sole(Leader):
     def _go_on(self, out: list[Effect]) -> None:
         """Take over what is missing; take appends while nothing is."""
         facts, peers = self.facts, self.replicas.peers
-        if self.phase in {Phase.GATHERING, Phase.OPENING} or self.has_others or self._giver:
+        if (
+            self.phase in {StartupPhase.GATHERING, StartupPhase.OPENING}
+            or self.has_other_voters
+            or self._donor
+        ):
             return
         if facts.damage:
             self._maybe_cut(facts.damage[0], out)
@@ -571,25 +583,25 @@ class Sole(Leader):
         # A copy may be ahead of this disk with what it was sent: that is nobody else's.
         next_id = EntryId(facts.durable.last_id + 1)
         giver = self._best(Position(NO_EPOCH, next_id)) if facts.may_adopt else None
-        if self.phase is Phase.SERVING and (missing or giver):
+        if self.phase is StartupPhase.SERVING and (missing or giver):
             self._look_again()
-        if self.phase is Phase.SERVING or self.superseded:
+        if self.phase is StartupPhase.SERVING or self.superseded:
             return
         is_late = facts.now >= self._until
         if not is_late and any(peer.state in NOT_PROVEN for peer in peers):
             return
         if giver is not None and not (self.must_hear_all and unheard(peers)):
-            self._take_over(giver, out)
+            self._fetch_from_donor(giver, out)
         elif not missing and (is_late or all(one.state is not LinkState.AHEAD for one in peers)):
             self._serve(out)
         elif missing and is_late:  # else somebody may come back, or mend what he has
             if not self.incomplete:
-                out.append(Say(Level.ERROR, f"read-only: {missing}"))
+                out.append(LogMessage(LogLevel.ERROR, f"read-only: {missing}"))
             self.incomplete = missing
 
     def _serve(self, out: list[Effect]) -> None:
         facts = self.facts
-        self.incomplete, self.phase, self.must_hear_all = "", Phase.SERVING, False
+        self.incomplete, self.phase, self.must_hear_all = "", StartupPhase.SERVING, False
         if not facts.commits_alone:  # all of a secondary's log counts from now on
             facts.commits_alone = True
             self._is_noted = True  # by that word its directory becomes a master's
@@ -599,12 +611,12 @@ class Sole(Leader):
             # Who was heard has no more; who was left out is not believed when he comes back.
             self._is_noted = False
             self.accepted = Position(self.epoch, facts.durable.last_id)
-            out.append(StoreLoss(is_settled=True, accepted=self.accepted))
+            out.append(StoreTailLoss(is_settled=True, accepted=self.accepted))
         # R8: after a take-over, a restore or a loss, and at each start from then on.
         since = NO_EPOCH if self.accepted is None else self.accepted.epoch
-        self.places.end_leases(before=max(since, Epoch(self.epoch - TAKE_OVER_STEP + 1)))
+        self.offsets.end_leases(before=max(since, Epoch(self.epoch - TAKE_OVER_STEP + 1)))
         self.has_served = True
-        out.append(Say(Level.INFO, f"serving; the last entry is {facts.durable.last_id}"))
+        out.append(LogMessage(LogLevel.INFO, f"serving; the last entry is {facts.durable.last_id}"))
 
     # --- taking over ----------------------------------------------------------------------
 
@@ -616,22 +628,22 @@ class Sole(Leader):
         able = [at for at, end in ends.items() if end.last_id >= above.last_id and end >= above]
         return peers[max(able, key=ends.__getitem__)] if able else None
 
-    def _take_over(self, giver: Peer, out: list[Effect]) -> None:
+    def _fetch_from_donor(self, giver: Peer, out: list[Effect]) -> None:
         """Ask the copy that goes furthest for what follows on this log."""
         assert giver.link is not None, "it is proven on its link"
         own = self.facts.durable
         if giver.no_donor_until is None:
             self.incomplete = ""  # it comes in a moment; from who failed, when it is here
-        self._giver, self._giver_link, self._asked_at = giver, giver.link, self.facts.now
+        self._donor, self._donor_link, self._asked_at = giver, giver.link, self.facts.now
         self._intake.restart(own)
         self._asked_after = own
         text = f"{giver.url} holds entries after {own.last_id} that this master lost: adopting them"
-        out += [Say(Level.WARNING, text), Send(giver.link, Fetch(own, None))]
+        out += [LogMessage(LogLevel.WARNING, text), Send(giver.link, Fetch(own, None))]
 
-    def _given(self, peer: Peer, message: Batches | FetchEnd, out: list[Effect]) -> None:
+    def _handle_fetched(self, peer: Peer, message: Batches | FetchEnd, out: list[Effect]) -> None:
         """The giver answers, window by window; after each it is seen anew who goes furthest."""
         intake, now = self._intake, self.facts.now
-        if peer is not self._giver or peer.link != self._giver_link:
+        if peer is not self._donor or peer.link != self._donor_link:
             return
         if isinstance(message, Batches):
             self.incomplete, self._asked_at = "", now
@@ -647,33 +659,33 @@ class Sole(Leader):
         if not message.found or intake.expected == self._asked_after:
             self._give_up(peer, out)
             return
-        self._giver_link = None  # that was all of it
+        self._donor_link = None  # that was all of it
         self._store(out)
 
     def _store(self, out: list[Effect]) -> None:
         """Have the disk take what came; go on when it has all."""
-        giver, intake, now = self._giver, self._intake, self.facts.now
+        giver, intake, now = self._donor, self._intake, self.facts.now
         if giver is None:
             return
         if not self.facts.is_persisting:
             intake.store(now, out)
             self.facts.is_persisting = intake.is_storing
-        is_asking = self._giver_link is not None and giver.link == self._giver_link
+        is_asking = self._donor_link is not None and giver.link == self._donor_link
         if is_asking and now - self._asked_at >= SILENT_AFTER:
-            out.append(Say(Level.WARNING, f"{giver.url} gives nothing of what it holds"))
+            out.append(LogMessage(LogLevel.WARNING, f"{giver.url} gives nothing of what it holds"))
             self._give_up(giver, out)
         elif not (is_asking or intake.is_storing or intake.ready):
             self._finish(out)
 
     def _give_up(self, peer: Peer, out: list[Effect]) -> None:
         """Leave a copy alone for a while that could not give what it was asked for."""
-        peer.no_donor_until = Tick(self.facts.now + GIVER_PAUSE)
-        self._giver_link = None
+        peer.no_donor_until = Tick(self.facts.now + DONOR_BACKOFF)
+        self._donor_link = None
         self._store(out)
 
     def _finish(self, out: list[Effect]) -> None:
         """See anew who goes beyond this log; each has as long for its proof as at the start."""
-        self._giver = None
+        self._donor = None
         self._until = Tick(self.facts.now + GATHER_MAX)
         self.replicas.reconsider(out)
         self._go_on(out)
@@ -693,15 +705,15 @@ class Sole(Leader):
         end = own.position if is_known else Position(NO_EPOCH, EntryId(wanted))
         if self._best(end) is not None:
             self._is_cutting = True
-            self._doubt(out)
-            out.append(CutLog(damage.before))
+            self._mark_tail_lost(out)
+            out.append(TruncateLog(damage.before))
 
     def _end_lost(self, head: Head, out: list[Effect]) -> None:
         """The rotten end is gone: take over the right one as after a start."""
         facts = self.facts
         self._is_cutting = False
         facts.written = facts.durable = head
-        facts.mending.forget_from(head)
+        facts.repair.forget_from(head)
         self.appending.adopted(out)
         self._open_anew(f"the end of the log is lost behind {head.last_id}: asking for it", out)
 
@@ -710,7 +722,7 @@ class Sole(Leader):
         self._commit(out)
         self._go_on(out)
 
-    def mended(self, head: Head, out: list[Effect]) -> None:
+    def repaired(self, head: Head, out: list[Effect]) -> None:
         """A damaged range verifies again; the log may go further now (R13)."""
         facts = self.facts
         if head.last_id > facts.written.last_id:
@@ -729,7 +741,7 @@ class Sole(Leader):
     def _persisted(self, head: Head, out: list[Effect]) -> None:
         if not self._intake.is_storing:
             super()._persisted(head, out)
-            if self._ended is not None and not self.has_others:
+            if self._ended is not None and not self.has_other_voters:
                 self.appending.answers.all_pending(out)
             return
         facts = self.facts
@@ -738,7 +750,7 @@ class Sole(Leader):
         facts.written = facts.durable = head
         self._commit(out)
         self.appending.adopted(out)
-        self.replicas.tell_committed(out, batch_follows=False)
+        self.replicas.broadcast_commit(out, batch_follows=False)
         self._store(out)
 
     def _persist_refused(self, event: PersistRefused, out: list[Effect]) -> None:
@@ -751,13 +763,13 @@ class Sole(Leader):
     # --- what it shows ----------------------------------------------------------------------
 
     @property
-    def is_supreme(self) -> bool:
+    def is_authoritative(self) -> bool:
         """Whether all that is committed is shown here: no other one reigns, nothing is damaged.
 
         Out of reach of a required quorum another one may reign, and this one would not hear of it.
         """
-        if self.has_others:
-            return super().is_supreme
+        if self.has_other_voters:
+            return super().is_authoritative
         is_whole = self.is_serving and not self.facts.damage
         return is_whole and self.deposed() is None and not self._missed_quorum()
 
@@ -766,7 +778,7 @@ class Sole(Leader):
 
         What damage hides was committed all the same: the note stays where it is.
         """
-        if self.has_others:
+        if self.has_other_voters:
             return super()._commit(out)
         facts = self.facts
         facts.known_committed = max(facts.known_committed, facts.committed_id)
@@ -775,18 +787,18 @@ class Sole(Leader):
             return False
         facts.shown = committed_id
         if not facts.damage:
-            out.append(NoteCommit(committed_id))
-        out.append(Show(committed_id))
+            out.append(StoreCommitId(committed_id))
+        out.append(MakeVisible(committed_id))
         return True
 
     def _answer_read(self, request: RequestId, out: list[Effect], *, is_met: bool = True) -> None:
-        if self.has_others:
+        if self.has_other_voters:
             super()._answer_read(request, out, is_met=is_met)
             return
         # P4: who takes over shows no more at first than was known to him, as if he were cut off.
-        is_supreme = self.is_supreme
-        has_master = self.facts.commits_alone and (is_supreme or self.deposed() is None)
-        lag = NO_LAG if is_supreme else None
+        is_authoritative = self.is_authoritative
+        has_master = self.facts.commits_alone and (is_authoritative or self.deposed() is None)
+        lag = NO_LAG if is_authoritative else None
         out.append(AnswerRead(request, self.facts.visible, has_master, is_met, lag))
 
 
@@ -797,8 +809,8 @@ def end_of(peer: Peer) -> Position | None:
     """Return where a copy's log ends that it could give; None while nothing of it is proven."""
     if peer.state is LinkState.AHEAD and peer.report is not None:
         head = peer.report.head
-    elif peer.state is LinkState.STREAMING and peer.acknowledged is not None:
-        head = peer.acknowledged
+    elif peer.state is LinkState.STREAMING and peer.match_head is not None:
+        head = peer.match_head
     else:
         return None
     good_id = head.last_id if peer.damaged_from is None else peer.damaged_from - 1
@@ -848,10 +860,10 @@ def damaged_log(damage: Damage, peers: Sequence[Peer]) -> str:
     way = f"it is repaired by itself {once}: start them, or if they are gone for good"
     if not peers:
         way = "no other node is configured that could hold it: put a backup in its place, or"
-    elif all(peer.takes_part and reach(peer) < damage.first_id for peer in peers):
+    elif all(peer.is_active and reach(peer) < damage.first_id for peer in peers):
         way = f"none of {others} holds it: put a backup in its place, or"
     return (
-        f"{damage_line(damage)}; nothing was stored, and {way} start this node with "
+        f"{describe_damage(damage)}; nothing was stored, and {way} start this node with "
         f"--accept-loss, which goes on with what stands before the damage"
     )
 

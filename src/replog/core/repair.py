@@ -8,12 +8,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from replog.core.effects import Effect, Level, Repair, Say, Send
-from replog.core.entry import NO_ENTRY, EntryId, Head, Tick, ticks
-from replog.core.events import BeginningMoved, DamageRepaired, LinkId, RepairFailed
+from replog.core.effects import Effect, LogLevel, LogMessage, Repair, Send
+from replog.core.events import DamageRepaired, LinkId, LogStartChanged, RepairFailed
 from replog.core.messages import Batches, Damage, Fetch, FetchEnd
+from replog.core.types import NO_ENTRY, EntryId, Head, Tick, ticks
 
-DiskEvent = BeginningMoved | DamageRepaired | RepairFailed
+DiskEvent = LogStartChanged | DamageRepaired | RepairFailed
 
 ASK_AGAIN_AFTER = ticks(5.0)
 """How long nobody is asked again once no node could help."""
@@ -23,7 +23,7 @@ GO_ON_AFTER = ticks(0.2)
 
 
 @dataclass(slots=True)
-class Mending:
+class LogRepair:
     """What one log lacks, of which one range at a time is asked for.
 
     Damaged ranges come first. What is missing before the first entry is no damage: the log serves
@@ -67,28 +67,28 @@ class Mending:
 
     def found(self, damage: Damage, out: list[Effect]) -> bool:
         """Note a range; False where it was known."""
-        ranges = with_found(self.damage, damage)
+        ranges = merge_damage(self.damage, damage)
         if ranges is None:
             return False
         self.damage = ranges
         self._again_at = Tick(0)
-        out.append(Say(Level.ERROR, damage_line(damage)))
+        out.append(LogMessage(LogLevel.ERROR, describe_damage(damage)))
         return True
 
     def forget_from(self, head: Head) -> None:
         """The log was cut back to `head`: ranges beyond it are in the quarantine."""
         self.damage = [other for other in self.damage if other.before.last_id < head.last_id]
 
-    def _moved(self, event: BeginningMoved, out: list[Effect]) -> None:
+    def _moved(self, event: LogStartChanged, out: list[Effect]) -> None:
         """Note where the log begins now."""
         before, self.missing = self.missing_id, event.missing
         if event.missing is not None and self.missing_id > before:
             text = f"entries {event.missing.first_id} to {self.missing_id} are missing"
             text += ": the log goes on without them, and asks the other nodes for them"
-            out.append(Say(Level.WARNING, text))
+            out.append(LogMessage(LogLevel.WARNING, text))
         elif self.missing_id < before and event.trimmed_id < before:
             text = f"entries {self.missing_id + 1} to {before} are here again"
-            out.append(Say(Level.WARNING, text))
+            out.append(LogMessage(LogLevel.WARNING, text))
 
     # --- asking -------------------------------------------------------------------------
 
@@ -155,7 +155,7 @@ class Mending:
         self._again_at = Tick(now + (GO_ON_AFTER if self._untried else ASK_AGAIN_AFTER))
         if not (self._is_beginning or self._untried or why == self.last_said):
             self.last_said = why
-            out.append(Say(Level.ERROR, why))
+            out.append(LogMessage(LogLevel.ERROR, why))
 
     def beyond(self, link: LinkId, committed_id: EntryId) -> Damage | None:
         """Return the first range where the master behind `link` ends before it does.
@@ -173,7 +173,7 @@ class Mending:
 
     def told(self, event: DiskEvent, now: Tick, out: list[Effect]) -> bool:
         """Take in what the disk says of the beginning; False where it is of a damaged range."""
-        if isinstance(event, BeginningMoved):
+        if isinstance(event, LogStartChanged):
             self._moved(event, out)
             return True
         if not self._is_beginning or event.damage != self._wanted:
@@ -197,7 +197,7 @@ class Mending:
 # --- damage, said to people -------------------------------------------------------------------
 
 
-def with_found(known: Sequence[Damage], found: Damage) -> list[Damage] | None:
+def merge_damage(known: Sequence[Damage], found: Damage) -> list[Damage] | None:
     """Return the damaged ranges, in order of ids, with one more; None where it was known.
 
     What turns out to be longer than it was known to be takes the place of its parts: a
@@ -214,7 +214,7 @@ def _is_part(one: Damage, whole: Damage) -> bool:
     return is_begun and (whole.last_id is None or one.first_id <= whole.last_id)
 
 
-def damage_line(damage: Damage) -> str:
+def describe_damage(damage: Damage) -> str:
     """Return one line that names a damaged range exactly (R13)."""
     last = "the end" if damage.last_id is None else f"entry {damage.last_id}"
     range_ = f"entry {damage.first_id} to {last}"

@@ -8,9 +8,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 from enum import StrEnum
 
-from replog.core.entry import Tick, ticks
+from replog.core.types import Tick, ticks
 
-HEARTBEAT_EVERY = ticks(0.5)
+HEARTBEAT_INTERVAL = ticks(0.5)
 SUSPECTED_AFTER = ticks(2.0)
 """Four missed heartbeats: a hiccup of a second is not worth a word."""
 UNHEALTHY_AFTER = ticks(5.0)
@@ -24,7 +24,7 @@ class Health(StrEnum):
 
 
 @dataclass(slots=True)
-class PeerHealth:
+class FailureDetector:
     """The health of one peer over time.
 
     Attributes:

@@ -8,22 +8,22 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from enum import StrEnum
 
-from replog.core.entry import (
+from replog.core.events import LinkId
+from replog.core.messages import Damage
+from replog.core.receive_buffer import ReceiveBuffer
+from replog.core.repair import LogRepair
+from replog.core.retention import Retention
+from replog.core.types import (
     NO_ENTRY,
-    NO_REIGN,
+    NO_INCARNATION,
     EntryId,
     Epoch,
     Head,
+    Incarnation,
     LogId,
     NodeId,
-    ReignId,
     Tick,
 )
-from replog.core.events import LinkId
-from replog.core.intake import Intake
-from replog.core.mending import Mending
-from replog.core.messages import Damage
-from replog.core.retention import Retention
 
 
 class LinkPhase(StrEnum):
@@ -38,7 +38,7 @@ class LinkPhase(StrEnum):
 
 
 @dataclass(slots=True)
-class LogState:
+class RaftState:
     """One node's log, as its disk has confirmed it.
 
     Attributes:
@@ -82,13 +82,13 @@ class LogState:
     shown: EntryId
     now: Tick
     members: tuple[str, ...] = ()
-    reign_id: ReignId = NO_REIGN
+    incarnation: Incarnation = NO_INCARNATION
     url: str = ""
     peer_url: str = ""
-    mending: Mending = field(default_factory=Mending)
+    repair: LogRepair = field(default_factory=LogRepair)
     retention: Retention = field(default_factory=Retention)
     is_elected: bool = False
-    may_lack: bool = False
+    has_lost_tail: bool = False
     is_stopping: bool = False
 
     written: Head = field(init=False)
@@ -102,17 +102,17 @@ class LogState:
     master_url: str | None = None
     master_peer_url: str = ""
     elects: bool = False
-    news: EntryId = NO_ENTRY
-    proven: EntryId = NO_ENTRY
-    is_listed: bool = True
-    intake: Intake = field(default_factory=Intake)
+    leader_commit: EntryId = NO_ENTRY
+    verified_id: EntryId = NO_ENTRY
+    is_member: bool = True
+    receive_buffer: ReceiveBuffer = field(default_factory=ReceiveBuffer)
     opened: list[LinkId] = field(default_factory=list)
 
     def __post_init__(self) -> None:
         self.written = self.durable
-        self.intake.expected = self.durable
+        self.receive_buffer.expected = self.durable
 
-    def begin_reign(self, first_id: EntryId) -> None:
+    def reset_for_leader(self, first_id: EntryId) -> None:
         """Become a master's; the newest list says that the log begins with `first_id`."""
         self.written = self.durable
         self.has_first_batch = self.is_persisting = self.holds_back = False
@@ -121,7 +121,7 @@ class LogState:
     @property
     def damage(self) -> list[Damage]:
         """Ranges that do not verify; below the first of them the log is good (R13)."""
-        return self.mending.damage
+        return self.repair.damage
 
     @property
     def committed_id(self) -> EntryId:
@@ -165,7 +165,7 @@ class LogState:
         return not self.has_first_batch
 
     def below_damage(self, last_id: EntryId) -> EntryId:
-        damage = self.mending.damage
+        damage = self.repair.damage
         return min(last_id, damage[0].before.last_id) if damage else last_id
 
     def goes_beyond(self, sent: Head) -> bool:

@@ -40,10 +40,10 @@ Authors = tuple[tuple[EntryId, str | None], ...]
 """Who appended the entries of a batch: from each of these on it was that one; None is unknown, as
 are those before the first. A name is that of an access token."""
 
-ReignId = NewType("ReignId", str)
+Incarnation = NewType("Incarnation", str)
 """One run of one master. Two processes on copies of a directory share a node_id, not this."""
 
-NO_REIGN = ReignId("")
+NO_INCARNATION = Incarnation("")
 
 TICK_S = 0.01
 """Seconds a tick: fine enough for an injected delay, coarse enough to cost nothing."""
@@ -56,7 +56,7 @@ def ticks(seconds: float) -> Tick:
     return Tick(ceil(round(seconds / TICK_S, 6)))  # 0.1 / 0.01 is a little above 10
 
 
-def end_of_wait(now: Tick, *spans: Tick | None) -> Tick | None:
+def earliest_deadline(now: Tick, *spans: Tick | None) -> Tick | None:
     """Return when the shortest of waits that begin now is over; None where none ends.
 
     One tick more than its span: `now` may be almost a tick old, and a wait is never cut
@@ -66,7 +66,7 @@ def end_of_wait(now: Tick, *spans: Tick | None) -> Tick | None:
     return min(ends) if ends else None
 
 
-def epoch_owner(node_id: NodeId, reign: ReignId) -> NodeId:
+def epoch_owner(node_id: NodeId, reign: Incarnation) -> NodeId:
     """Return whose an epoch is that `node_id` opens in the run `reign` (R8)."""
     return NodeId(f"{node_id}/{reign}") if reign else node_id
 
@@ -84,7 +84,7 @@ class Position:
     last_id: EntryId
 
 
-class Reach(NamedTuple):
+class LogRecency(NamedTuple):
     """How far a log goes, to compare those of two nodes (Raft, section 3.6.1).
 
     Each batch raises one of the three, and none ever falls: batches without entries open an epoch
