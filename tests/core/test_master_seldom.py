@@ -112,7 +112,7 @@ def test_a_proven_secondary_is_answered_what_it_lost_and_may_say_the_same_twice(
         [answer] = world.master.step(ev.Received(link, Fetch(GENESIS, through)))
         assert isinstance(answer, do.AnswerFetch)
         assert answer.through == 0
-    head = world.master.replicas.peers[0].acknowledged
+    head = world.master.replicas.peers[0].match_head
     assert head is not None
     assert world.master.step(ev.Received(link, Acknowledgement(head))) == []
 

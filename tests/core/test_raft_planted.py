@@ -66,17 +66,19 @@ class Bug(NamedTuple):
 BUGS = (
     Bug(
         "a vote leaves before it is on disk",
-        Raft, "_handle_vote_request", "not (self._pending_epoch_writes or _count_epoch_writes(out))", "True",
+        Raft, "_handle_vote_request",
+        "not (self._pending_epoch_writes or _count_epoch_writes(out))", "True",
         orders.a_voter_of_two_masters_loses_power,
     ),
     Bug(
         "a node votes twice in an epoch",
-        Raft, "_handle_vote_request", "epoch == self.epoch and self.voted_for == NOBODY", "epoch == self.epoch",
+        Raft, "_handle_vote_request",
+        "epoch == self.epoch and self.voted_for == NO_VOTE", "epoch == self.epoch",
         orders.a_voter_of_two_masters_loses_power,
     ),
     Bug(
         "a node votes for a shorter log",
-        Raft, "_handle_vote_request", "request.reach >= self._recency", "True",
+        Raft, "_handle_vote_request", "request.recency >= self._recency", "True",
         orders.an_entry_of_an_earlier_epoch_is_spread_late,
     ),
     Bug(
