@@ -12,7 +12,7 @@ from random import Random
 
 import msgspec
 
-from replog.history.lines import Append, Disk, Line, Nodes, Read
+from replog.history.records import Append, Disk, Line, Nodes, Read
 
 NODES = ("http://127.0.0.1:8000", "http://127.0.0.1:8001", "http://127.0.0.1:8002")
 CLIENTS = 8

@@ -10,8 +10,8 @@ from pathlib import Path
 
 from proving.harness import Counts, Violation
 from proving.recording import Recording
+from replog.history.checker import judge
 from replog.history.findings import first_of_each
-from replog.history.judge import judge
 
 SHOWN = 5
 """Findings of one kind that a message names; one fault can break thousands of lines."""

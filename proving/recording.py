@@ -18,7 +18,7 @@ from typing import Literal, Self
 
 import msgspec
 
-from replog.history.lines import Append, Disk, Fault, Line, Nodes, Read
+from replog.history.records import Append, Disk, Fault, Line, Nodes, Read
 from replog.http.problem_types import PROBLEMS
 
 Outcome = Literal["ok", "pending", "refused", "unknown"]

@@ -12,7 +12,7 @@ from itertools import count
 from select import select
 
 from proving.recording import Post, Recording, answered
-from replog.history.lines import Append
+from replog.history.records import Append
 
 _numbers = count(1_000)
 """No two appends under way are of one client."""

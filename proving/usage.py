@@ -18,7 +18,7 @@ from typing import Self
 import msgspec
 
 from proving.harness import Violation
-from replog.storage.contents import OPEN_FILES_MAX
+from replog.storage.segment_set import OPEN_FILES_MAX
 from tests.support.cluster import resident_bytes
 
 MIB = 1024 * 1024

@@ -14,13 +14,13 @@ import httptools
 from proving.fuzzing.target import Target, Wrong
 from proving.strict import messages_in, messages_in_lines
 from replog.core.types import EntryId
-from replog.http.append_body import parse_append
-from replog.http.append_terms import agreed_terms
 from replog.http.json_body import APPEND_KINDS, BodyKind, kind_of_body
 from replog.http.limits import Limits
 from replog.http.problems import ProblemError
-from replog.http.read import parse_entry, parse_read, parse_wish
-from replog.http.syntax import Chunks
+from replog.http.routes.append_body import parse_append
+from replog.http.routes.append_options import agreed_terms
+from replog.http.routes.read import parse_entry, parse_read, parse_wish
+from replog.http.server.parser import ChunkedDecoder
 from replog.storage.format import encode_messages
 
 LIMITS: Final = Limits(batch_entries_max=100)
@@ -128,7 +128,7 @@ _IN_CHUNKS: Final = b"POST / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n"
 
 def decode_chunks(data: bytes) -> bool:
     """A body that ends where another parser sees its end, and is the same to both."""
-    chunks, body, stop = Chunks(), b"", 0
+    chunks, body, stop = ChunkedDecoder(), b"", 0
     while not chunks.has_ended:
         start = stop
         try:

@@ -36,8 +36,7 @@ from replog.core.messages import (
     Welcome,
 )
 from replog.core.types import GENESIS, EntryId, Epoch, Head, LogId, NodeId, Position
-from replog.history.reading import HistoryError, read_history
-from replog.replication.wire import Codec
+from replog.history.parser import HistoryError, read_history
 from replog.storage.batches import BEGINNING, BadBatch, spans
 from replog.storage.files import segment_name
 from replog.storage.format import (
@@ -50,8 +49,9 @@ from replog.storage.format import (
     plain_terms,
     topics_in,
 )
-from replog.storage.recovery import Found, glance, scan
-from replog.storage.state import MARKS_BYTES, Marks, NodeState, _encode, load_node_state
+from replog.storage.node_state import MARKS_BYTES, Marks, NodeState, _encode, load_node_state
+from replog.storage.scan import SegmentFile, glance, scan
+from replog.transport.codec import Codec
 from tests.support import format1
 from tests.support.receiver import scan_run, verify_run
 from tests.support.small_log import LOG, Append, make
@@ -192,7 +192,7 @@ def decode_segment(data: bytes) -> bool:
 
 def _decode_segment(data: bytes) -> bool:
     file = file_of(data)
-    found = Found(segment_name(EntryId(1)), EntryId(1), _HEADS[-1].last_id + 1, len(data))  # type: ignore[arg-type]  # ids
+    found = SegmentFile(segment_name(EntryId(1)), EntryId(1), _HEADS[-1].last_id + 1, len(data))  # type: ignore[arg-type]  # ids
     seen = glance(file, found, BEGINNING, log_id=LOG)
     try:
         scanned = scan(file, found, BEGINNING, log_id=LOG)
@@ -293,7 +293,7 @@ def _marks() -> tuple[bytes, ...]:
         % HEAD.hash.hex().encode(),
         b'{"commit":{"sequence":41,"id":9',
     )
-    from replog.storage.state import _complete  # noqa: PLC0415 - what a writer writes
+    from replog.storage.node_state import _complete  # noqa: PLC0415 - what a writer writes
 
     durable, commit = (_complete(line) for line in lines)
     return (durable + durable + commit + commit, durable[:4096] + b"x" * 4096 + commit * 2)

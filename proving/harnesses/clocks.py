@@ -22,7 +22,7 @@ from proving.ending import settle_and_judge
 from proving.harness import Counts, Harness, Violation
 from proving.needs import FAKETIME
 from proving.recording import Clients, Recording, RecordingClient
-from replog.history.lines import Append
+from replog.history.records import Append
 from tests.support.clocks import NodeClock
 from tests.support.cluster import MASTER, S1, S2, ProcessCluster, call, wait_live
 from tests.support.stories import LONG_S

@@ -17,7 +17,7 @@ from proving.harness import Counts, Harness, Violation
 from proving.recording import Clients, Recording, RecordingClient, brief
 from proving.sent import Sent
 from proving.storm import Storm
-from replog.history.lines import Append
+from replog.history.records import Append
 from tests.support.cluster import MASTER, ProcessCluster, call, wait_live
 from tests.support.waiting import DEADLINE_S, wait_until
 

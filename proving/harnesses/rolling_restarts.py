@@ -19,7 +19,7 @@ from proving.recording import Clients, Recording, RecordingClient, brief
 from proving.sent import Sent
 from proving.storm import Storm
 from replog import Client, ClientError
-from replog.history.lines import Append
+from replog.history.records import Append
 from tests.support.cluster import MASTER, Cluster, ProcessCluster, call, wait_live
 from tests.support.waiting import wait_until
 

@@ -9,7 +9,7 @@ import signal
 import sys
 from types import FrameType
 
-from replog.cli.process import end_process, end_signals
+from replog.cli.run.process import end_process, end_signals
 
 SERVERS = frozenset({"serve", "up", "mirror"})
 EXTRA_OF_MODULES = {

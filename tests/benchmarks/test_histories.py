@@ -6,8 +6,8 @@ import pytest
 
 from benchmarks.histories import made_history
 from benchmarks.nodes import measured_nodes
-from replog.history.judge import judge
-from replog.history.reading import read_history
+from replog.history.checker import judge
+from replog.history.parser import read_history
 from tests.house.source import ROOT
 
 

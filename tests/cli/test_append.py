@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from replog.cli import append as append_command
-from replog.cli import node as asked
+from replog.cli import node_client as asked
+from replog.cli.commands import append as append_command
 from tests.cli.runner import invoke
 from tests.cli.scripted_node import Answer, gone_node
 

@@ -12,10 +12,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from replog.cli import append as append_command
 from replog.cli import output
-from replog.cli.append import BAR_WIDTH, BATCH_LINES_MAX, Input, Lines, bar
-from replog.cli.node import AskedNode
+from replog.cli.commands import append as append_command
+from replog.cli.commands.append import BAR_WIDTH, BATCH_LINES_MAX, Input, Lines, bar
+from replog.cli.node_client import NodeClient
 from replog.cli.output import CommandError, Format
 from replog.client.producers import BATCH_BYTES
 from tests.cli.scripted_node import Answer, gone_node
@@ -197,7 +197,7 @@ def test_of_a_file_with_a_line_that_is_not_utf_8_nothing_is_stored(node, tmp_pat
     path.write_bytes(many(5000).encode() + "17 € paid\n".encode("cp1252"))
     with (
         path.open("rb") as file,
-        AskedNode(node.url) as asked,
+        NodeClient(node.url) as asked,
         pytest.raises(CommandError) as caught,
     ):
         Lines(asked, Format.RAW, Input(file)).append()
@@ -334,7 +334,7 @@ def test_on_a_terminal_a_line_says_how_far_it_is(node, tmp_path, monkeypatch):
     path = tmp_path / "lines"
     path.write_bytes(b"x\n" * 3)
     node.stored_batch(15, 17)
-    with path.open("rb") as file, AskedNode(node.url) as asked:
+    with path.open("rb") as file, NodeClient(node.url) as asked:
         Lines(asked, Format.RAW, Input(file)).append()
     shown = terminal.getvalue()
     assert shown.startswith(f"\r  {'━' * BAR_WIDTH} 100%   3 lines   id 17   ")

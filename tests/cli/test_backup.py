@@ -220,7 +220,7 @@ def test_what_an_interrupted_restore_leaves_cannot_be_started(backup, tmp_path, 
         raise KeyboardInterrupt
 
     with monkeypatch.context() as patch:
-        patch.setattr("replog.node.new_log.store_node_state", interrupt)
+        patch.setattr("replog.node.restore_from_backup.store_node_state", interrupt)
         assert run("restore", "--from", backup, tmp_path / "data").exit_code == 130
     assert (tmp_path / "data" / "segments" / "00000000000000000001.ndjson").exists()
     with pytest.raises(StorageError, match="a restore did not finish"):

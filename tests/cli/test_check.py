@@ -5,7 +5,7 @@ import json
 
 import pytest
 
-from replog.cli.verify import SHOWN
+from replog.cli.commands.verify import SHOWN
 from tests.cli.runner import invoke
 from tests.history.made import Made
 

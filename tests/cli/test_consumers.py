@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from replog.cli import doctor
-from replog.cli import node as asked
+from replog.cli import node_client as asked
+from replog.cli.commands import doctor
 from tests.cli.log_server import ShownLog, log_server
 from tests.cli.runner import invoke
 from tests.cli.scripted_node import Answer, gone_node, scripted_node

@@ -7,11 +7,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from replog.cli import node as asked
+from replog.cli import node_client as asked
 from replog.core.retention import ONLY_WHOLE_FILES
 from replog.core.types import NodeId
 from replog.storage.files import PosixFilesystem
-from replog.storage.state import NodeState, store_node_state
+from replog.storage.node_state import NodeState, store_node_state
 from tests.cli.log_server import ShownLog, log_server
 from tests.cli.runner import invoke
 from tests.cli.scripted_node import Answer, gone_node, scripted_node

@@ -6,7 +6,7 @@ from urllib.parse import parse_qs, urlsplit
 
 import pytest
 
-from replog.cli import node as asked
+from replog.cli import node_client as asked
 from replog.cli.output import count, duration
 from tests.cli.runner import invoke
 from tests.cli.scripted_node import Answer, gone_node, scripted_node

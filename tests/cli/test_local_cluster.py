@@ -13,8 +13,10 @@ from pathlib import Path
 
 import pytest
 
-from replog.cli import local_cluster
-from replog.cli.local_cluster import (
+from replog.cli.commands.serve import parse_delays
+from replog.cli.output import DEFAULT_DATA_DIR, CommandError
+from replog.cli.run import supervisor
+from replog.cli.run.supervisor import (
     PlannedNode,
     end_processes,
     environment_of_nodes,
@@ -25,16 +27,14 @@ from replog.cli.local_cluster import (
     remove_data,
     tell,
 )
-from replog.cli.output import DEFAULT_DATA_DIR, CommandError
-from replog.cli.serve import parse_delays
 from replog.core.errors import DirectoryLockedError
 from replog.core.types import NodeId
-from replog.http import server
+from replog.http.server import listener as server
 from replog.node.node import STOP_WITHIN_S
-from replog.replication.link import CLOSE_WITHIN_S
 from replog.storage.files import PosixFilesystem
-from replog.storage.state import NodeState, store_node_state
+from replog.storage.node_state import NodeState, store_node_state
 from replog.testing import free_ports
+from replog.transport.link import CLOSE_WITHIN_S
 from tests.cli.runner import invoke
 from tests.cli.scripted_node import Answer, gone_node, scripted_node
 from tests.support.waiting import DEADLINE_S
@@ -166,7 +166,7 @@ def test_what_is_to_be_typed_is_the_command_that_make_runs_where_no_path_leads_t
         taken.bind(("127.0.0.1", 0))
         taken.listen()
         node = PlannedNode("master", taken.getsockname()[1], "", ())
-        cluster = local_cluster.LocalCluster(
+        cluster = supervisor.Supervisor(
             [node, node, node], data_dir=DEFAULT_DATA_DIR, is_fresh=False, failover="new"
         )
         with pytest.raises(
@@ -252,14 +252,14 @@ def test_a_node_that_is_not_there_is_not_ready():
 
 
 def test_who_waits_long_is_told_why_and_nothing_once_all_are_ready(monkeypatch, capfd):
-    monkeypatch.setattr(local_cluster, "EXPLAIN_AFTER_S", -1)
+    monkeypatch.setattr(supervisor, "EXPLAIN_AFTER_S", -1)
     with scripted_node() as node:
         no_log = Answer(json.dumps({"reasons": ["no log"]}).encode(), status=503)
         node.answers = [no_log, no_log, Answer(b'{"status":"ready"}')]
         node.health = [Answer(b'{"role":"master"}')]
         port = int(node.url.rpartition(":")[2])
         planned = PlannedNode("master", port, "data", ())
-        cluster = local_cluster.LocalCluster([planned], data_dir="data", is_fresh=False)
+        cluster = supervisor.Supervisor([planned], data_dir="data", is_fresh=False)
         asyncio.run(cluster._wait_until_ready())
     assert capfd.readouterr().err == f"not ready yet: {node.url}: no log\n"
 
@@ -277,8 +277,8 @@ def test_a_node_that_cannot_start_is_tried_again_a_few_times_and_then_left_to_pe
     [node] = plan_nodes(
         secondaries=0, port=free_ports(1)[0], data_dir=str(tmp_path), delays={}, log_level="error"
     )
-    monkeypatch.setattr(local_cluster, "RESTART_AFTER_S", (60.0, 70.0))
-    cluster = local_cluster.LocalCluster([node], data_dir=str(tmp_path), is_fresh=False)
+    monkeypatch.setattr(supervisor, "RESTART_AFTER_S", (60.0, 70.0))
+    cluster = supervisor.Supervisor([node], data_dir=str(tmp_path), is_fresh=False)
     monkeypatch.setattr(cluster, "_pause", pause)
 
     async def story():
@@ -295,7 +295,7 @@ def test_a_node_that_cannot_start_is_tried_again_a_few_times_and_then_left_to_pe
 
 def test_without_a_master_a_death_says_what_becomes_of_appends(capfd):
     node = PlannedNode("master", free_ports(1)[0], "data", ())
-    cluster = local_cluster.LocalCluster([node], data_dir="data", is_fresh=False)
+    cluster = supervisor.Supervisor([node], data_dir="data", is_fresh=False)
     asyncio.run(cluster._pause(node, -signal.SIGKILL, 0.1))
     assert capfd.readouterr().err == (
         f"✗ {node.url} was ended by SIGKILL, and is started again in 0 s; "
@@ -338,7 +338,7 @@ def test_a_process_that_ends_between_two_signals_keeps_its_exit_status(monkeypat
             with suppress(ChildProcessError):  # or a thread of asyncio's has taken it by now
                 os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOWAIT)
 
-    monkeypatch.setattr(local_cluster, "tell", tell_and_wait)
+    monkeypatch.setattr(supervisor, "tell", tell_and_wait)
     assert ends_of(WILLING, WILLING, within_s=DEADLINE_S) == [-15, -15]
 
 
@@ -350,7 +350,7 @@ def test_processes_that_do_not_listen_are_killed_and_named(capfd):
 
 def test_a_node_has_the_time_for_its_stop_that_it_gives_itself():
     parts = (server.STOP_GRACE_S, server._CLOSE_S, CLOSE_WITHIN_S, STOP_WITHIN_S)
-    assert sum(parts) < local_cluster.STOP_WITHIN_S < 1, parts
+    assert sum(parts) < supervisor.STOP_WITHIN_S < 1, parts
 
 
 # --- --fresh --------------------------------------------------------------------------------------

@@ -2,12 +2,12 @@
 
 import pytest
 
-from replog.cli.node_process import with_way_out
+from replog.cli.run.node_process import with_way_out
 from replog.config import load_settings
 from replog.core.errors import StorageError
 from replog.core.types import LogId, NodeId
 from replog.storage.files import PosixFilesystem
-from replog.storage.state import NodeState, store_node_state
+from replog.storage.node_state import NodeState, store_node_state
 from replog.testing import free_ports
 from tests.support.cluster import replog
 

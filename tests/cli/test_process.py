@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from replog.cli import process
-from replog.cli.process import BackgroundFile
+from replog.cli.run import process
+from replog.cli.run.process import BackgroundFile
 from tests.client.program import run
 from tests.support.waiting import DEADLINE_S
 

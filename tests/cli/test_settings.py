@@ -5,7 +5,7 @@ import tomllib
 
 import pytest
 
-from replog.cli.serve import parse_delays
+from replog.cli.commands.serve import parse_delays
 from replog.config import (
     DELAY,
     DELAY_S_MAX,
@@ -20,7 +20,7 @@ from replog.config import (
     unusual,
     warning_of_tilde,
 )
-from replog.core.appends import KEY_WINDOW_ENTRIES
+from replog.core.append.deduplication import KEY_WINDOW_ENTRIES
 from replog.core.errors import ConfigurationError
 from replog.core.text import without_login
 from replog.core.types import EntryId

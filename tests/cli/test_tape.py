@@ -2,14 +2,14 @@
 
 import json
 
-from replog.cli.tape import BURST_MS, CLIENT, Fact, Tape, fact_in
+from replog.lesson.recording import BURST_MS, CLIENT, Observation, Recording, fact_in
 
 A, B, C = (f"http://127.0.0.1:{port}" for port in (8000, 8001, 8002))
 IDS = {"a": A, "b": B, "c": C}
 
 
 def tape():
-    made = Tape({C: 8002, A: 8000, B: 8001})
+    made = Recording({C: 8002, A: 8000, B: 8001})
     made.by_id = IDS
     made.nodes[A].role = "master"
     return made
@@ -37,11 +37,11 @@ def test_a_line_of_a_log_becomes_a_fact_or_nothing():
 
 def test_a_cause_is_shown_before_its_effect_whichever_was_logged_first():
     shown = tape()
-    shown.hear(Fact(3, "acked", A, B, 1))
-    shown.hear(Fact(1, "received", B, A, 1))
-    shown.hear(Fact(2, "stored", B, id=1))
-    shown.hear(Fact(2, "appended", A, id=1))
-    shown.hear(Fact(1, "ask", A, "tea", 1, "tea"))
+    shown.hear(Observation(3, "acked", A, B, 1))
+    shown.hear(Observation(1, "received", B, A, 1))
+    shown.hear(Observation(2, "stored", B, id=1))
+    shown.hear(Observation(2, "appended", A, id=1))
+    shown.hear(Observation(1, "ask", A, "tea", 1, "tea"))
     assert [*shown.moments(3 + BURST_MS - 1)] == [], "more may follow"
     moments = [*shown.moments(3 + BURST_MS)]
     assert kinds(moments) == ["ask", "appended", "received", "stored", "acked"]
@@ -57,11 +57,11 @@ def test_a_cause_is_shown_before_its_effect_whichever_was_logged_first():
 def test_an_election_is_shown_vote_by_vote():
     shown = tape()
     for url in (A, C):
-        shown.hear(Fact(0, "dead", url))
-    shown.hear(Fact(1000, "elected", B))
-    shown.hear(Fact(1001, "stands", B))
-    shown.hear(Fact(1002, "no", C, "b"))
-    shown.hear(Fact(1003, "up", C, "c"))
+        shown.hear(Observation(0, "dead", url))
+    shown.hear(Observation(1000, "elected", B))
+    shown.hear(Observation(1001, "stands", B))
+    shown.hear(Observation(1002, "no", C, "b"))
+    shown.hear(Observation(1003, "up", C, "c"))
     moments = [*shown.moments(2000)]
     assert kinds(moments) == ["dead", "up", "stands", "vote", "elected"]
     assert [one.text for one in moments[3].picture.flights] == ["no"]
@@ -71,15 +71,15 @@ def test_an_election_is_shown_vote_by_vote():
 
 def test_what_is_far_apart_is_no_cause_and_effect():
     shown = tape()
-    shown.hear(Fact(0, "late", B, id=3))
-    shown.hear(Fact(BURST_MS + 1, "dead", C))
+    shown.hear(Observation(0, "late", B, id=3))
+    shown.hear(Observation(BURST_MS + 1, "dead", C))
     assert kinds(shown.moments(1000)) == ["late", "dead"]
 
 
 def test_a_node_that_lacks_entries_asks_and_is_refused_once_however_often_it_tries():
     shown = tape()
     for at in (0, 500):
-        shown.hear(Fact(at, "no", A, "c"))
+        shown.hear(Observation(at, "no", A, "c"))
     moments = [*shown.moments(1000)]
     assert kinds(moments) == ["tries", "vote"]
     assert moments[0].picture.nodes[2].role == "candidate"
@@ -92,7 +92,7 @@ def test_a_node_that_lacks_entries_asks_and_is_refused_once_however_often_it_tri
 def test_what_was_before_the_scene_and_is_heard_late_changes_nothing():
     shown = tape()
     first = shown.begin(100)
-    shown.hear(Fact(99, "up", A, "a"))
+    shown.hear(Observation(99, "up", A, "a"))
     assert [*shown.moments(1000)] == []
     assert shown.picture() == first
 
@@ -100,6 +100,6 @@ def test_what_was_before_the_scene_and_is_heard_late_changes_nothing():
 def test_an_entry_keeps_its_text_where_a_killed_node_did_not_tell_of_it():
     shown = tape()
     shown.texts[7] = "plum"
-    shown.hear(Fact(1, "stored", B, id=7))
+    shown.hear(Observation(1, "stored", B, id=7))
     [moment] = shown.moments(1 + BURST_MS)
     assert [row.message for row in moment.picture.nodes[1].log] == ["plum"]

@@ -7,13 +7,13 @@ from pathlib import Path
 
 import pytest
 
-from replog.cli.verification import difference, verify_directory
+from replog.cli.directory_check import difference, verify_directory
 from replog.core.errors import StorageError
 from replog.core.membership import Members
 from replog.core.types import EntryId, Epoch, LogId, NodeId
 from replog.storage.files import PosixFilesystem
 from replog.storage.log import Log
-from replog.storage.state import NodeState, store_node_state
+from replog.storage.node_state import NodeState, store_node_state
 from tests.cli.runner import invoke
 from tests.support.sampled import some
 

@@ -6,8 +6,8 @@ import time
 
 import pytest
 
-from replog.cli import acks as waiting
-from replog.cli.acks import THREAD_NAME, explained
+from replog.cli.commands import acks as waiting
+from replog.cli.commands.acks import THREAD_NAME, explained
 from tests.cli.runner import invoke
 from tests.cli.scripted_node import Answer
 from tests.support.waiting import wait_until

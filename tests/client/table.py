@@ -13,8 +13,8 @@ from types import coroutine
 
 import pytest
 
-from replog.client.asking import Asking, Nodes
-from replog.client.calls import Calls
+from replog.client.operations import Operations
+from replog.client.retry import NodePool, Retrier
 from replog.client.wire import Answer, Call
 
 A, B = "http://a", "http://b"
@@ -61,9 +61,9 @@ class Table:
         self.now = 0.0
         self.keys = 0
         self.retries = []
-        nodes = Nodes(urls or [A], lock=contextlib.nullcontext())
+        nodes = NodePool(urls or [A], lock=contextlib.nullcontext())
         nodes.log_at, nodes.is_told = 0, True  # as after the first append, which asks for it
-        self.calls = Calls(Asking(nodes, self, retry_for_s))
+        self.calls = Operations(Retrier(nodes, self, retry_for_s))
 
     async def ask(self, call):
         return await _want(call)

@@ -9,9 +9,9 @@ import httpx2
 import pytest
 
 from replog.client import Client
-from replog.client.asking import KEY_WINDOW
-from replog.client.calls import STORED_WITHIN_S
 from replog.client.errors import ClientError, ClosedError, InDoubtError, PreconditionFailedError
+from replog.client.operations import STORED_WITHIN_S
+from replog.client.retry import KEY_WINDOW
 from replog.client.wire import ANSWER_WITHIN_S, Answer, Failed
 from tests.client.fake_cluster import FakeCluster
 from tests.client.fake_server import served

@@ -18,7 +18,7 @@ from replog.client import (
     SupersededError,
     TrimmedError,
     UnreachableError,
-    iterations,
+    pagination,
 )
 from replog.client.wire import urls_of
 from tests.client.both import follow
@@ -223,8 +223,8 @@ def limits_of(cluster):
 def _small_pages(monkeypatch):
     """Pages of a sixteenth: what decides their sizes is the same."""
     for name in ("PAGE_BYTES", "PAGE_BYTES_MAX"):
-        monkeypatch.setattr(iterations, name, getattr(iterations, name) // 16)
-    monkeypatch.setattr(iterations, "PAGE_MAX", 1_000)
+        monkeypatch.setattr(pagination, name, getattr(pagination, name) // 16)
+    monkeypatch.setattr(pagination, "PAGE_MAX", 1_000)
 
 
 @pytest.mark.usefixtures("_small_pages")

@@ -5,7 +5,7 @@ from itertools import pairwise
 
 import pytest
 
-from replog.client.consuming import AHEAD_MAX, FAILED_MAX, Progress
+from replog.client.consumer import AHEAD_MAX, FAILED_MAX, Progress
 from replog.client.errors import TrimmedError
 from replog.core.types import TICK_S
 from tests.core.consumer_world import ConsumerWorld

@@ -24,8 +24,8 @@ from replog.client import (
     Status,
     Topic,
 )
-from replog.client.calls import Calls
 from replog.client.clients import AsyncReading, Reading
+from replog.client.operations import Operations
 from tests.house.source import ROOT
 from tests.support.cluster import ProcessCluster, answers, clean_environment
 from tests.support.waiting import wait_until
@@ -77,7 +77,7 @@ def public(of):
 
 
 def test_both_clients_have_the_calls_of_the_one_source_with_their_signatures():
-    calls = public(Calls)
+    calls = public(Operations)
     inner = {"append_encoded", "new_key"}
     for kind in (Client, AsyncClient):
         methods = public(kind)

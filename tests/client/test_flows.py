@@ -5,7 +5,6 @@ from collections import deque
 import httpx2
 import pytest
 
-from replog.client.asking import SILENCE_S_MIN
 from replog.client.clients import Client, run
 from replog.client.errors import (
     ClientError,
@@ -14,6 +13,7 @@ from replog.client.errors import (
     NotFreshError,
     UnreachableError,
 )
+from replog.client.retry import SILENCE_S_MIN
 from replog.client.wire import (
     STATUS_WITHIN_S,
     Answer,

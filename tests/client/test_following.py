@@ -4,7 +4,7 @@ import httpx2
 import pytest
 
 from replog.client import Entry, OtherLogError, UnreachableError
-from replog.client.iterations import SILENT_BEATS
+from replog.client.pagination import SILENT_BEATS
 from tests.client.both import follow
 from tests.client.fake_cluster import URLS, answer, entries, line, messages, problem, refuse, stream
 
@@ -89,7 +89,7 @@ def test_following_from_now_on_begins_behind_what_the_master_has(desk):
 def test_following_from_now_on_begins_where_a_node_ends_that_is_left_without_a_master(
     desk, monkeypatch
 ):
-    monkeypatch.setattr("replog.client.iterations.MASTER_WITHIN_S", 0.0)
+    monkeypatch.setattr("replog.client.pagination.MASTER_WITHIN_S", 0.0)
     desk.cluster.messages = messages(2)
     desk.cluster.statuses[A] = "no-master"
     desk.cluster.fail(A, perform, perform, stream(line(3)))

@@ -15,7 +15,7 @@ from replog.client import (
     UnreachableError,
     errors,
 )
-from replog.client.producers import Batch, Bounds, Pile, encode
+from replog.client.producers import Batch, BatchLimits, BatchQueue, encode
 
 
 class Clock:
@@ -34,8 +34,8 @@ class Done:
 
 def pile_of(*, batch_entries=10, batch_bytes=1000, linger_s=0.5, buffer_bytes=10_000, clock=None):
     keys = map(str, count(1))
-    bounds = Bounds(batch_entries, batch_bytes, linger_s, buffer_bytes)
-    return Pile(bounds, clock=clock or Clock(), make_key=lambda: next(keys), make_done=Done)
+    bounds = BatchLimits(batch_entries, batch_bytes, linger_s, buffer_bytes)
+    return BatchQueue(bounds, clock=clock or Clock(), make_key=lambda: next(keys), make_done=Done)
 
 
 def stored(first, last):
@@ -176,4 +176,4 @@ def test_what_is_no_message_is_refused_at_once(message, kind):
 )
 def test_bounds_that_cannot_work_are_refused(bounds):
     with pytest.raises(ValueError, match=r"got|above 0"):
-        Bounds(*bounds)
+        BatchLimits(*bounds)

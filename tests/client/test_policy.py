@@ -5,7 +5,6 @@ import re
 import pytest
 
 from replog.client import errors
-from replog.client.asking import Again, Elsewhere, Final, Patience, judge, most_telling
 from replog.client.errors import (
     ERROR_OF_PROBLEM,
     NotANodeError,
@@ -15,6 +14,14 @@ from replog.client.errors import (
     TooLargeError,
     UnavailableError,
     UnreachableError,
+)
+from replog.client.retry import (
+    PermanentFailure,
+    RetryBudget,
+    RetryLater,
+    TryOtherNode,
+    judge,
+    most_telling,
 )
 from replog.client.wire import Answer, Failed
 from replog.http.problems import PROBLEMS, Problem
@@ -38,7 +45,7 @@ class Clock:
         return self._jitter
 
     def patience(self, retry_for_s):
-        return Patience(self, retry_for_s=retry_for_s)
+        return RetryBudget(self, retry_for_s=retry_for_s)
 
 
 def answered(name, **members):
@@ -54,19 +61,19 @@ def test_every_problem_of_a_node_is_judged_by_what_it_says_of_itself(name):
     assert not isinstance(verdict, Answer)
     assert isinstance(verdict.error, ProblemError)
     assert verdict.error.problem.name == name
-    assert isinstance(verdict, Elsewhere) == (name in ELSEWHERE)
+    assert isinstance(verdict, TryOtherNode) == (name in ELSEWHERE)
     is_in_doubt = name in {"internal-error", "outcome-unknown", "no-answer"}
-    if isinstance(verdict, Again) or is_in_doubt:
+    if isinstance(verdict, RetryLater) or is_in_doubt:
         assert PROBLEMS[name].is_retryable or is_in_doubt
         assert verdict.after_s == (PROBLEMS[name].retry_after_s or 0)
         assert verdict.may_be_stored == is_in_doubt
-    elif isinstance(verdict, Final):
+    elif isinstance(verdict, PermanentFailure):
         assert not PROBLEMS[name].is_retryable
 
 
 def test_another_log_is_the_same_error_wherever_it_is_noticed():
     verdict = judge(answered("other-log", log="1f3a9c2b"))
-    assert isinstance(verdict, Elsewhere)
+    assert isinstance(verdict, TryOtherNode)
     assert isinstance(verdict.error, OtherLogError)
     assert str(verdict.error) == f"{URL}: detail"
 
@@ -95,7 +102,7 @@ def test_what_a_proxy_answers_is_asked_again_and_leaves_a_doubt():
         ):
             headers = {"retry-after": "1", "content-type": media_type}
             verdict = judge(Answer(URL, status, headers, body))
-            assert isinstance(verdict, Again), (status, body)
+            assert isinstance(verdict, RetryLater), (status, body)
             assert isinstance(verdict.error, UnreachableError)
             assert (verdict.after_s, verdict.may_be_stored) == (1.0, True)
 
@@ -112,7 +119,7 @@ def test_what_a_proxy_answers_is_asked_again_and_leaves_a_doubt():
 )
 def test_what_is_no_node_is_passed_by_for_another_one(answer):
     verdict = judge(answer)
-    assert isinstance(verdict, Elsewhere)
+    assert isinstance(verdict, TryOtherNode)
     assert isinstance(verdict.error, NotANodeError)
 
 
@@ -142,7 +149,7 @@ def test_what_something_else_answers_is_explained_with_the_way_out(url, status, 
 
 def test_a_body_that_is_too_large_for_a_proxy_is_not_sent_again():
     verdict = judge(Answer(URL, 413, {}, b"<html>"))
-    assert isinstance(verdict, Final)
+    assert isinstance(verdict, PermanentFailure)
     assert isinstance(verdict.error, TooLargeError)
 
 
@@ -175,7 +182,7 @@ def test_patience_counts_from_the_first_failure_and_tries_once_more_at_its_end()
 
 def test_the_time_of_the_call_ends_it_before_its_patience_does():
     clock = Clock()
-    patience = Patience(clock, retry_for_s=None, within_s=1.0)
+    patience = RetryBudget(clock, retry_for_s=None, within_s=1.0)
     clock.now += 0.98
     assert patience.pause_s() == pytest.approx(0.02)
     clock.now += 0.02
@@ -186,8 +193,8 @@ def test_a_nodes_word_says_more_than_silence():
     silence = judge(Failed(URL, "x", has_left=False))
     damaged = judge(answered("damaged"))
     secondary = judge(answered("not-the-master", master=None))
-    assert isinstance(silence, Again)
-    assert isinstance(damaged, Again)
-    assert isinstance(secondary, Elsewhere)
+    assert isinstance(silence, RetryLater)
+    assert isinstance(damaged, RetryLater)
+    assert isinstance(secondary, TryOtherNode)
     assert most_telling([secondary.error, damaged.error, silence.error]) is damaged.error
     assert most_telling([secondary.error, silence.error]) is silence.error

@@ -18,9 +18,9 @@ from replog.client import (
     Producer,
     Topic,
     TrimmedError,
-    iterations,
+    pagination,
 )
-from replog.client.asking import KEY_WINDOW
+from replog.client.retry import KEY_WINDOW
 from tests.client.both import follow, knowing
 from tests.client.fake_cluster import URLS, FakeCluster, answer, break_off, problem, refuse, stream
 from tests.client.table import A, Table, end, fields, health, sent, step
@@ -224,7 +224,7 @@ def test_a_topic_is_read_page_by_page_up_to_its_own_end(two_topics):
 
 
 def test_a_page_of_a_topic_that_is_cut_is_not_its_end(desk, monkeypatch):
-    monkeypatch.setattr(iterations, "PAGE_BYTES_MAX", 1 << 17)
+    monkeypatch.setattr(pagination, "PAGE_BYTES_MAX", 1 << 17)
     desk.cluster.messages = 20 * ["x" * 16_000]
     desk.cluster.topics = dict.fromkeys(range(1, 21), "t")
     with desk.client() as client:

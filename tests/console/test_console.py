@@ -21,7 +21,7 @@ from axe_playwright_python.sync_playwright import Axe
 from msgspec import structs
 from playwright.sync_api import Browser, Page, Route, sync_playwright
 
-from replog.http.cluster import ClusterView, NodeView, ShownEntry
+from replog.http.routes.cluster import ClusterView, NodeView, ShownEntry
 from replog.node.status import Happening
 from replog.tokens import Right, add_token
 from tests.support import stories

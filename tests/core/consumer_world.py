@@ -13,8 +13,8 @@ from functools import partial
 from threading import Lock
 from urllib.parse import parse_qsl, urlsplit
 
-from replog.client.asking import Asking, Nodes
-from replog.client.consuming import Wanted, consume
+from replog.client.consumer import ConsumeOptions, consume
+from replog.client.retry import NodePool, Retrier
 from replog.client.wire import Answer, Failed
 from replog.core import events
 from replog.core.consumers import AcquireLease, CommitOffset, Consumer, Denied
@@ -94,8 +94,8 @@ class Process:
     def __init__(self, world, name, handle=None, **terms):
         self.world, self.name, self.is_alive, self.running = world, name, True, []
         urls = [f"http://{one}" for one in world.nodes]
-        self.asking = Asking(Nodes(urls, lock=Lock()), self, retry_for_s=None)
-        self.wanted = Wanted("mailer", handle or self.handle, name, **terms)
+        self.asking = Retrier(NodePool(urls, lock=Lock()), self, retry_for_s=None)
+        self.wanted = ConsumeOptions("mailer", handle or self.handle, name, **terms)
 
     def begin(self):
         Running(self, consume(self.asking, self.wanted, self))

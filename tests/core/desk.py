@@ -55,14 +55,14 @@ class Desk:
         self.step(ev.LinkOpened(link))
         self.receive(welcome, link=link)
         self.step(ev.EpochStored(welcome.epoch))
-        self.receive(StreamStart(self.core.facts.durable), link=link)
+        self.receive(StreamStart(self.core.state.durable), link=link)
 
     def store(self, *batches: Batch, committed: int = 0) -> list[do.Effect]:
         """Let batches come and the disk take all of them; it is idle afterwards."""
         news = EntryId(committed)
         self.receive(*(frame([batch], committed=news) for batch in batches))
         effects: list[do.Effect] = []
-        while storing := self.core.facts.receive_buffer.storing:
+        while storing := self.core.state.receive_buffer.storing:
             effects = self.step(ev.Persisted(storing[-1].head))
         return effects
 

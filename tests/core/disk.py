@@ -13,7 +13,7 @@ from replog.core import effects as do
 from replog.core import events as ev
 from replog.core.messages import Batches, Damage
 from replog.core.types import GENESIS, EntryId, Epoch, Head, LogId, NodeId, Position
-from replog.storage.keys import compare
+from replog.storage.idempotency_keys import compare
 
 HASH_BYTES = 32
 

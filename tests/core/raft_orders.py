@@ -194,7 +194,7 @@ class Orders:
         self.rests = 0
         self.nodes, self.links, self.seen, self.budgets = Numbers(), Numbers(), Numbers(), Numbers()
         self._events, self._sendings, self._told = Numbers(), Numbers(), Numbers()
-        self._facts: list[Facts] = []
+        self._state: list[Facts] = []
         # What was worked out once: a search comes to the same numbers again and again.
         self._arrived: dict[tuple[int, int, int], tuple[int, int] | None] = {}
         self._done: dict[tuple[int, int], Done] = {}
@@ -279,11 +279,11 @@ class Orders:
         out = io.BytesIO()
         Freezer(out).dump(node)
         number = self.nodes.of(out.getvalue())
-        if number == len(self._facts):
+        if number == len(self._state):
             is_silent = bool(node.jobs) and isinstance(node.jobs[0], SILENT)
             is_silent &= not node.is_half_done
             durable_id = node.disk.heads()[node.disk.synced].last_id
-            self._facts.append(Facts(bool(node.jobs), is_silent, bool(node.asked), durable_id))
+            self._state.append(Facts(bool(node.jobs), is_silent, bool(node.asked), durable_id))
         return number
 
     def _do(self, number: int, what: object) -> Done:
@@ -360,12 +360,12 @@ class Orders:
                 what, link = arrived
                 yield self._happen([*state[:at], link, *state[at + 1 :]], place, what)
         for at, name in enumerate(self.names):
-            facts = self._facts[state[at]]
-            if facts.is_busy:
-                is_whole = facts.is_silent and name not in self.budgets.values[state[-1]].crashes
+            state = self._state[state[at]]
+            if state.is_busy:
+                is_whole = state.is_silent and name not in self.budgets.values[state[-1]].crashes
                 what = self._events.of("works at once" if is_whole else "works")
                 yield self._happen([*state], at, what)
-            if facts.is_reading:
+            if state.is_reading:
                 yield self._happen([*state], at, self._events.of("reads its log"))
         yield from self._outside(state)
 
@@ -487,7 +487,7 @@ class Orders:
 
     def _check_answer(self, state: list[int], answer: effects.Stored) -> None:
         """What is called stored is on so many disks, and who has it then shows it from now on."""
-        durable = [self._facts[node].durable_id for node in state[: len(self.names)]]
+        durable = [self._state[node].durable_id for node in state[: len(self.names)]]
         holders = [at for at, last_id in enumerate(durable) if last_id >= answer.last_id]
         assert len(holders) >= answer.acks, f"{answer} is on the disks of {holders} only"
         if self.budgets.values[state[-1]].looks:

@@ -7,7 +7,7 @@ import logging
 import pytest
 from msgspec import structs
 
-from replog.client.consuming import Progress
+from replog.client.consumer import Progress
 from replog.core.consumers import Consumer, ConsumerOffsets
 from tests.core.consumer_world import ConsumerWorld
 

@@ -96,7 +96,7 @@ def test_a_stopping_master_says_nothing_of_the_quorum_that_leaves_it() -> None:
 def test_a_paused_secondary_is_declared_down_by_ticks() -> None:
     world = serving_world(1)
     for _ in range(5):
-        world.step(0, ev.Ticked(Tick(world.master.facts.now + 100)))
+        world.step(0, ev.Ticked(Tick(world.master.state.now + 100)))
     assert world.master.replicas.peers[0].link is None
     assert world.master.replicas.reachable() == 1
 
@@ -105,13 +105,13 @@ def test_a_link_on_which_nobody_speaks_ends_though_its_secondary_was_unhealthy_b
     """Its host lost power behind the handshake: no word comes, and no end of the connection."""
     world = World(1)
     world.begin()
-    world.master.step(ev.Ticked(Tick(world.master.facts.now + 600)))
+    world.master.step(ev.Ticked(Tick(world.master.state.now + 600)))
     (peer,) = world.master.replicas.peers
     assert peer.health.state is Health.UNHEALTHY
     world.master.step(ev.LinkOpened(LinkId(7), peer.index))
-    world.master.step(ev.Ticked(Tick(world.master.facts.now + 499)))
+    world.master.step(ev.Ticked(Tick(world.master.state.now + 499)))
     assert peer.link == LinkId(7), "it has as long as any link"
-    effects = world.master.step(ev.Ticked(Tick(world.master.facts.now + 1)))
+    effects = world.master.step(ev.Ticked(Tick(world.master.state.now + 1)))
     assert do.CloseLink(LinkId(7), "no sign of life for 5 s") in effects
     assert peer.link is None
 

@@ -13,9 +13,10 @@ from typing import NamedTuple
 
 import pytest
 
-from replog.core.appends import AppendPipeline
+from replog.core.append.pipeline import AppendPipeline
 from replog.core.errors import DamagedLogError
-from replog.core.follower import Follower, Handshake
+from replog.core.follower import Follower
+from replog.core.handshake import Handshake
 from replog.core.leader import Leader
 from replog.core.raft import Raft
 from tests.core import test_raft as stories
@@ -93,13 +94,13 @@ BUGS = (
     ),
     Bug(
         "a secondary follows a lower epoch",
-        Handshake, "_refusal", "welcome.epoch < facts.epoch", "False",
+        Handshake, "_refusal", "welcome.epoch < state.epoch", "False",
         orders.an_entry_of_an_earlier_epoch_is_spread_late,
     ),
     Bug(
         "a master counts itself before its own disk is done",
-        Leader, "handle", "self.facts.written = self.facts.written, event.head",
-        "self.facts.written = self.facts.written, event.head; self.facts.durable = event.head",
+        Leader, "handle", "self.state.written = self.state.written, event.head",
+        "self.state.written = self.state.written, event.head; self.state.durable = event.head",
         orders.a_master_loses_power,
     ),
     Bug(
@@ -179,17 +180,17 @@ BUGS = (
     ),
     Bug(
         "rot is mended by a master alone, which nobody can become",
-        Follower, "_ticked", "(*facts.opened, *masters)", "masters",
+        Follower, "_ticked", "(*state.opened, *masters)", "masters",
         some_rotten_logs,
     ),
     Bug(
         "a node stands whose log is damaged",
-        Raft, "_can_campaign", "not facts.repair.damage and", "",
+        Raft, "_can_campaign", "not state.repair.damage and", "",
         some_rotten_logs,
     ),
     Bug(
         "nodes that lost committed entries give their ids again",
-        Raft, "_misses_committed", "facts.has_lost_tail and", "False and",
+        Raft, "_misses_committed", "state.has_lost_tail and", "False and",
         stories.test_nodes_that_know_that_all_of_them_lost_committed_entries_elect_nobody,
     ),
     Bug(

@@ -70,7 +70,7 @@ def test_a_master_is_refused(welcome: Welcome, kind: RefusalKind) -> None:
     assert isinstance(refusal, Refusal)
     assert refusal.kind is kind
     assert is_closed(effects)
-    assert desk.core.facts.link is None
+    assert desk.core.state.link is None
 
 
 def test_a_newer_link_closes_the_earlier_and_waits_for_its_running_write() -> None:
@@ -165,7 +165,7 @@ def test_what_neither_follows_nor_is_held_closes_the_link(stranger: Batch) -> No
     desk = Desk()
     desk.stream()
     desk.store(LOG[0], LOG[1])
-    assert not desk.core.facts.receive_buffer.is_storing, "what may be stored would be stored now"
+    assert not desk.core.state.receive_buffer.is_storing, "what may be stored would be stored now"
     assert desk.receive(frame([stranger])) == [do.FindHeads(LINK, (stranger.head,))]
     effects = desk.step(ev.HeadsFound(LINK, (stranger.head,), (False,)))
     assert is_closed(effects)

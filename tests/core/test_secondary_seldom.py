@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from replog.core import effects as do
 from replog.core import events as ev
 from replog.core.events import LinkId
-from replog.core.follower import SAID_MAX
+from replog.core.handshake import SAID_MAX
 from replog.core.messages import (
     Acknowledgement,
     Batches,
@@ -164,7 +164,7 @@ def test_batches_of_a_stream_that_this_node_has_ended_are_neither_stored_nor_hel
     assert not persists(desk.step(ev.Ticked(Tick(1))))
     started = desk.receive(StreamStart(LOG[0].head))
     assert sent(started) == [Fetch(LOG[0].head, EntryId(2))]
-    assert desk.core.facts.durable == LOG[1].head
+    assert desk.core.state.durable == LOG[1].head
 
 
 def test_an_epoch_of_before_tells_no_head() -> None:
@@ -183,7 +183,7 @@ def test_a_full_disk_is_said_once_and_goes_by_itself() -> None:
     assert said(desk.step(refused)) == []
     assert persists(desk.step(ev.Ticked(Tick(150))))
     desk.step(ev.Persisted(LOG[2].head))
-    assert desk.core.facts.durable == LOG[2].head
+    assert desk.core.state.durable == LOG[2].head
 
 
 def test_what_is_stored_later_is_no_reason_to_say_that_the_disk_is_full_again() -> None:
@@ -212,11 +212,11 @@ def test_damage_is_told_once_and_repaired_in_place_or_as_the_new_end() -> None:
     assert said(desk.step(found)) == []
     repaired = desk.step(ev.DamageRepaired(damage(2, 2), LOG[3].head))
     assert said(repaired) == ["repaired from entry 2 on"]
-    assert desk.core.facts.durable == LOG[3].head
+    assert desk.core.state.durable == LOG[3].head
     desk = streaming(2)
     desk.step(ev.DamageFound(damage(2, None)))
     desk.step(ev.DamageRepaired(damage(2, None), LOG[3].head))
-    assert desk.core.facts.durable == LOG[3].head
+    assert desk.core.state.durable == LOG[3].head
 
 
 def test_an_event_of_a_master_is_a_defect() -> None:
@@ -228,7 +228,7 @@ def test_an_event_of_a_master_is_a_defect() -> None:
 def test_the_end_is_noted(end: ev.Event) -> None:
     desk = streaming()
     desk.step(end)
-    assert desk.core.facts.is_stopping
+    assert desk.core.state.is_stopping
 
 
 def test_what_fails_in_ever_new_words_is_said_on_and_not_kept() -> None:

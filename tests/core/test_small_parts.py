@@ -5,7 +5,8 @@ PURE.
 
 from __future__ import annotations
 
-from replog.core.appends import KeyWindow, unread, unserved
+from replog.core.append.deduplication import KeyWindow
+from replog.core.append.refusals import unread, unserved
 from replog.core.effects import Effect, RefusalReason, Refused
 from replog.core.events import LinkId, RequestId
 from replog.core.messages import FetchEnd

@@ -8,7 +8,7 @@ from __future__ import annotations
 from replog.core import effects as do
 from replog.core import events as ev
 from replog.core.events import LinkId
-from replog.core.follower import GREETING_MAX
+from replog.core.handshake import GREETING_MAX
 from replog.core.messages import Fetch, Heartbeat, Welcome
 from replog.core.types import GENESIS, EntryId, Epoch, LogId, NodeId, Tick, ticks
 from tests.core.desk import LINK, LOG, Desk, sent
@@ -34,7 +34,7 @@ def test_a_stranger_that_says_nothing_is_sent_away_and_the_master_stays() -> Non
         assert not closed(at(desk, second))
     desk.receive(Heartbeat(Epoch(1)))
     assert closed(at(desk, 10)) == [STRANGER]
-    assert desk.core.facts.link == LINK
+    assert desk.core.state.link == LINK
     assert not sent(desk.receive(Fetch(GENESIS, None), link=STRANGER))
 
 
@@ -64,7 +64,7 @@ def test_of_too_many_strangers_the_one_that_was_silent_longest_goes() -> None:
     assert closed(desk.step(ev.LinkOpened(LinkId(500)))) == [101]
     newer = Welcome(LogId("log"), NodeId("n"), Epoch(2), "http://n", ())
     desk.receive(newer, link=LinkId(500))
-    assert desk.core.facts.link == 500, "a master gets through"
+    assert desk.core.state.link == 500, "a master gets through"
 
 
 def test_a_heartbeat_of_a_stranger_is_no_news_of_what_is_committed() -> None:

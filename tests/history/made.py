@@ -5,8 +5,8 @@ from hashlib import sha256
 
 import msgspec
 
-from replog.history.judge import judge
-from replog.history.lines import Append, Disk, Fault, Nodes, Read
+from replog.history.checker import judge
+from replog.history.records import Append, Disk, Fault, Nodes, Read
 
 M, S1, S2 = NODES = ("http://m:8000", "http://s1:8001", "http://s2:8002")
 

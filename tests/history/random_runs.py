@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from replog.history.lines import Append, Disk, Fault, Nodes, Read
+from replog.history.records import Append, Disk, Fault, Nodes, Read
 from tests.history.made import NODES, M, digest
 
 SECONDARIES = NODES[1:]

@@ -9,10 +9,10 @@ import pytest
 from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 
+from replog.history.checker import judge
 from replog.history.findings import Kind
-from replog.history.judge import judge
-from replog.history.lines import Append, Disk, Read
-from replog.history.reading import HistoryError
+from replog.history.parser import HistoryError
+from replog.history.records import Append, Disk, Read
 from tests.history.made import digest
 from tests.history.random_runs import RandomRun
 

@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from replog.history.judge import judge
-from replog.history.reading import HistoryError
+from replog.history.checker import judge
+from replog.history.parser import HistoryError
 from tests.history.made import S1, M, Made
 
 FIRST = json.dumps({"op": "nodes", "format": 1, "nodes": [M, S1]})

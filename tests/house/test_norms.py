@@ -137,18 +137,18 @@ TIMES.add("CLOCK_REALTIME")
 LOOKS = TIMES.union(*WALL_CLOCKS.values())
 
 MAY_LOOK = {
-    "replog.node.writer": "`time` of a batch's trailer: never before the batch before it, whatever "
+    "replog.node.disk_worker": "`time` of a batch's trailer: never before the batch before it, whatever "
     "the clock says, and nobody decides by it",
-    "replog.node.clients": "since when a node holds an entry, for people: made of ticks",
-    "replog.node.keeper": "how old entries are, for `keep_age`; a clock in doubt deletes nothing",
+    "replog.node.pending_requests": "since when a node holds an entry, for people: made of ticks",
+    "replog.node.retention": "how old entries are, for `keep_age`; a clock in doubt deletes nothing",
     "replog.node.timeline": "the time of an event and of a second, for people",
     "replog.notary.notary": "the time of a signature; and a doubt about clocks is said, no more",
     "replog.notary.proofs": "up to which hour a checkpoint may have been kept",
     "replog.notary.verify": "none: it writes down the time of a signature",
     "replog.observability": "the time of a line of the node's own log",
-    "replog.cli.stage": "when something was done to a node, beside the times in the nodes' logs",
-    "replog.cli.status": "the time in the head of the screen",
-    "replog.cli.entries": "what `--since 10m` counts back from; it chooses what is shown",
+    "replog.lesson.cluster_control": "when something was done to a node, beside the times in the nodes' logs",
+    "replog.cli.commands.status": "the time in the head of the screen",
+    "replog.cli.commands.read": "what `--since 10m` counts back from; it chooses what is shown",
 }
 
 

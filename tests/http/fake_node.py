@@ -16,8 +16,8 @@ from replog.core.events import RequestId
 from replog.core.membership import Member, Members
 from replog.core.types import GENESIS, NO_ENTRY, EntryId, Epoch, Head, LogId, NodeId, Tick
 from replog.core.write_concern import copies_needed
-from replog.node.clients import NodeFailedError
-from replog.node.serving import Feed, ReadInterruptedError
+from replog.node.pending_requests import NodeFailedError
+from replog.node.reads import CommitWatcher, ReadInterruptedError
 from replog.node.status import (
     ANY,
     BatchOfEntry,
@@ -32,12 +32,12 @@ from replog.node.status import (
 )
 from replog.node.timeline import Timeline
 from replog.node.topics import Topics
-from replog.replication.connection import ConnectionLostError, accept
-from replog.storage.batches import Place
+from replog.storage.batches import BatchBoundary
 from replog.storage.format import encode_message, entry_line
 from replog.storage.lookup import CommittedSegment
 from replog.storage.reader import Page
-from replog.storage.topics import Topic
+from replog.storage.topic_index import Topic
+from replog.transport.connection import ConnectionLostError, accept
 
 TIME_MS = 1_795_687_200_000
 """When every append was made, by this node's clock."""
@@ -146,7 +146,7 @@ class FakeNode:
         self.data_dir = str(DATA_DIR)
         self.written_bytes = 0
         self.stopping = asyncio.Event()
-        self.feed = Feed()
+        self.feed = CommitWatcher()
         self.log_id = HEALTH.log_id
         self.freshness = []
         self.is_fresh = True
@@ -414,7 +414,7 @@ class FakeNode:
         self._refuse_unreadable()
         if self.damaged_id is not None:
             raise DamagedLogError(f"id {self.damaged_id} does not verify")
-        end = Place(len(b"".join(self.lines)), self.head, b"")
+        end = BatchBoundary(len(b"".join(self.lines)), self.head, b"")
         return (CommittedSegment(EntryId(1), end, is_sealed=False),) if self.lines else ()
 
     async def segment(self, first, start, stop):

@@ -13,11 +13,11 @@ from unittest.mock import patch
 import httpx2
 import uvloop
 
-from replog.http import server
 from replog.http.app import create_app
-from replog.http.exchange import Exchange, NoAnswerError
 from replog.http.limits import Deadlines, Limits
-from replog.http.protocol import HeldBytes, Serving
+from replog.http.peer_client import NoAnswerError, PeerClient
+from replog.http.server import listener
+from replog.http.server.connection import HeldBytes, ServerState
 from replog.node.status import Role
 from tests.http.fake_node import FakeNode
 from tests.http.raw import Connection, request_bytes
@@ -28,7 +28,7 @@ PATIENT = Deadlines(headers_s=DEADLINE_S, body_s=DEADLINE_S, unread_s=DEADLINE_S
 """On a busy machine a test that has the client wait may take longer than a node allows."""
 
 
-class _Exchange(Exchange):
+class _Exchange(PeerClient):
     """Asks the nodes that this test started alone: the URLs of a fake node are nobody's."""
 
     def __init__(self, allowed):
@@ -223,9 +223,9 @@ class Server:
             default_timeout_s=self._default_timeout_s,
             exchange=self._exchange,
         )
-        with patch.object(server, "Serving", self._note_serving):
+        with patch.object(listener, "Serving", self._note_serving):
             serving = asyncio.ensure_future(
-                server.serve(
+                listener.serve(
                     self.app,
                     self.node,
                     port=0,
@@ -238,7 +238,7 @@ class Server:
         await serving
 
     def _note_serving(self, *given, **named):
-        self.serving = Serving(*given, **named)
+        self.serving = ServerState(*given, **named)
         return self.serving
 
     def _note_port(self, port):

@@ -6,14 +6,14 @@ from dataclasses import replace
 
 from replog.core.effects import InDoubtReason, RefusalReason, Refused
 from replog.core.types import EntryId
-from replog.http.access import Access
-from replog.http.append import Append, AppendRoute
-from replog.http.append_body import AppendRequest
-from replog.http.exchange import Exchange
+from replog.http.auth import Access
+from replog.http.forwarding import Forwarder
 from replog.http.limits import Limits
-from replog.http.pass_on import PassingOn
+from replog.http.peer_client import PeerClient
 from replog.http.problems import PROBLEMS
-from replog.node.clients import NodeFailedError
+from replog.http.routes.append import Append, AppendRoute
+from replog.http.routes.append_body import AppendRequest
+from replog.node.pending_requests import NodeFailedError
 from replog.storage.format import encode_message, entry_line
 from tests.http.each import each
 from tests.http.fake_node import FakeNode
@@ -292,7 +292,7 @@ async def test_an_append_that_has_ended_holds_no_message(hangs_up):
     request = AppendRequest((HELLO,), None, None)
     before = sys.getrefcount(request)
     finished = asyncio.Event()
-    route = AppendRoute(node, Limits(), None, PassingOn(node, Exchange(), Limits()), Access())
+    route = AppendRoute(node, Limits(), None, Forwarder(node, PeerClient(), Limits()), Access())
     one = Append(route, request, 9, lambda *_: finished.set(), may_go_on=True)
     assert (route.waiting.count, route.waiting.size) == (1, 9)
     one.begin(None)

@@ -9,11 +9,11 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from replog.core.types import GENESIS, EntryId, Epoch, Head
-from replog.http import append_body
-from replog.http.append_body import AppendRequest, parse_append
 from replog.http.json_body import BodyKind
 from replog.http.limits import BODY_SLACK_BYTES, ENTRY_GROWTH_BYTES, Limits
 from replog.http.problems import ProblemError
+from replog.http.routes import append_body
+from replog.http.routes.append_body import AppendRequest, parse_append
 from replog.storage.batches import encode_batch
 from replog.storage.format import KEY_BYTES_MAX, NUMBER_MAX
 from tests.http.each import each

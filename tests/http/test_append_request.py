@@ -8,12 +8,12 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from replog.core.errors import ConfigurationError
-from replog.http.append_body import FIELDS, AppendRequest, parse_append
-from replog.http.append_terms import KEY_HEADER
-from replog.http.description import QUERY_BYTES_MAX, parse_query
+from replog.http.api_schema import QUERY_BYTES_MAX, parse_query
 from replog.http.json_body import BodyKind, decode_object
 from replog.http.limits import MESSAGE_BYTES_MAX, Limits
 from replog.http.problems import PROBLEMS, ProblemError
+from replog.http.routes.append_body import FIELDS, AppendRequest, parse_append
+from replog.http.routes.append_options import KEY_HEADER
 from replog.storage.format import BATCH_BYTES_MAX, KEY_BYTES_MAX
 from tests.http.each import each
 

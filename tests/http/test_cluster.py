@@ -8,8 +8,8 @@ import threading
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler
 
-from replog.http.cluster import ClusterView, NodeView, ShownEntry, put_together, view_for
-from replog.http.openapi import schemas
+from replog.http.routes.cluster import ClusterView, NodeView, ShownEntry, put_together, view_for
+from replog.http.routes.openapi import schemas
 from replog.node.status import Happening, Role
 from replog.tokens import Holder, Right
 from tests.http.each import each

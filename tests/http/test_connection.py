@@ -8,11 +8,12 @@ from itertools import pairwise
 
 import pytest
 
-from replog.http import protocol, server
 from replog.http.limits import Deadlines
-from replog.http.protocol import HttpProtocol
-from replog.http.server import SWEEP_INTERVAL_S
-from replog.http.syntax import AT_ONCE
+from replog.http.server import connection as protocol
+from replog.http.server import listener
+from replog.http.server.connection import HttpProtocol
+from replog.http.server.listener import SWEEP_INTERVAL_S
+from replog.http.server.parser import AT_ONCE
 from tests.http.each import each
 from tests.http.raw import request_bytes
 from tests.http.served import Served
@@ -266,8 +267,8 @@ def test_the_loop_rests_between_sweeps(monkeypatch):
         swept_at.append(time.monotonic())
         sweep(self)
 
-    monkeypatch.setattr(server, "SWEPT_AT_ONCE", 1)
-    monkeypatch.setattr(server, "SWEEP_REST_S", 0.01)
+    monkeypatch.setattr(listener, "SWEPT_AT_ONCE", 1)
+    monkeypatch.setattr(listener, "SWEEP_REST_S", 0.01)
     monkeypatch.setattr(HttpProtocol, "sweep", note)
     with _served(headers_s=0.1) as served, ExitStack() as stack:
         idle = [stack.enter_context(served.connect()) for _ in range(7)]
@@ -278,8 +279,8 @@ def test_the_loop_rests_between_sweeps(monkeypatch):
 
 def test_a_stop_does_not_wait_for_a_sweep(monkeypatch):
     swept = threading.Event()
-    monkeypatch.setattr(server, "SWEPT_AT_ONCE", 1)
-    monkeypatch.setattr(server, "SWEEP_REST_S", PATIENT)
+    monkeypatch.setattr(listener, "SWEPT_AT_ONCE", 1)
+    monkeypatch.setattr(listener, "SWEEP_REST_S", PATIENT)
     monkeypatch.setattr(HttpProtocol, "sweep", lambda _: swept.set())
     with _served() as served, served.connect():
         assert swept.wait(DEADLINE_S)

@@ -4,7 +4,7 @@ import sys
 import threading
 from contextlib import contextmanager
 
-from replog.http.protocol import UNCOPIED_BYTES
+from replog.http.server.connection import UNCOPIED_BYTES
 from tests.http.each import each
 from tests.http.served import Served
 from tests.support.waiting import DEADLINE_S

@@ -3,10 +3,10 @@
 import re
 from pathlib import Path
 
-from replog.http.append_body import FIELDS
-from replog.http.openapi import LOG_PATHS, openapi_document
 from replog.http.problems import PROBLEMS
-from replog.http.read import PARAMETERS
+from replog.http.routes.append_body import FIELDS
+from replog.http.routes.openapi import LOG_PATHS, openapi_document
+from replog.http.routes.read import PARAMETERS
 from tests.http.fake_node import FakeNode
 from tests.http.raw import request_bytes
 
@@ -70,7 +70,7 @@ def test_the_document_and_its_page_are_made_once(master, monkeypatch):
         made.append(app)
         return openapi_document(app)
 
-    monkeypatch.setattr("replog.http.openapi.openapi_document", note)
+    monkeypatch.setattr("replog.http.routes.openapi.openapi_document", note)
     with master.connect() as connection:
         bodies = {connection.request("GET", path).body for path in ("/docs", "/openapi.json") * 3}
     assert (len(bodies), len(made)) == (2, 1)

@@ -13,8 +13,8 @@ import pytest
 from replog.config import load_settings
 from replog.core.effects import Pending, RefusalReason, Refused, Stored
 from replog.core.types import EntryId, ticks
-from replog.http.health import health_members
-from replog.http.openapi import schemas
+from replog.http.routes.health import health_members
+from replog.http.routes.openapi import schemas
 from replog.node.node import start_node
 from replog.node.status import Receipt, Role
 from replog.storage.format import encode_message
@@ -52,7 +52,7 @@ of_both = each("start", [_fake, _real])
 
 @pytest.fixture(autouse=True)
 def _slow_disks_are_no_hanging_ones(monkeypatch):
-    monkeypatch.setattr("replog.core.appends.LATE_AFTER", ticks(DEADLINE_S))
+    monkeypatch.setattr("replog.core.append.pipeline.LATE_AFTER", ticks(DEADLINE_S))
 
 
 async def _until_committed(node):

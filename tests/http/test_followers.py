@@ -9,8 +9,8 @@ from hypothesis import strategies as st
 
 from replog.core.errors import DamagedLogError
 from replog.core.types import EntryId
-from replog.http.follow import SENDING_BYTES_MAX, SLICE, Followers, StreamForm, events
 from replog.http.problems import ProblemError
+from replog.http.routes.stream import SENDING_BYTES_MAX, SLICE, StreamForm, Subscribers, events
 from replog.storage.format import encode_message, entry_line
 from tests.http.fake_node import FakeNode
 from tests.support.nodes import until
@@ -27,7 +27,7 @@ def _lines(messages, *, first=1):
 def _run(story, *messages):
     async def within_the_deadline():
         node = FakeNode()
-        followers = Followers(node, followers_max=200)
+        followers = Subscribers(node, followers_max=200)
         node.lines = _lines(list(messages))
         node.feed.show(node.head.last_id)
         async with asyncio.timeout(DEADLINE_S):

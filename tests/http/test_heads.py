@@ -3,15 +3,15 @@
 import pytest
 
 from replog.http.problems import ProblemError
-from replog.http.protocol import FREE_BYTES
-from replog.http.syntax import (
+from replog.http.server.connection import FREE_BYTES
+from replog.http.server.parser import (
     AT_ONCE,
     HEAD_BYTES_MAX,
     HEADERS_MAX,
     KNOWN_MAX,
     LINE_BYTES_MAX,
-    Chunks,
-    Heads,
+    ChunkedDecoder,
+    HeadParser,
     parse_head,
 )
 from tests.http.each import each
@@ -90,7 +90,7 @@ def test_a_connection_ends_where_its_client_says_so(head, *, is_last):
 
 
 def test_a_head_that_comes_again_is_the_same_and_few_are_remembered():
-    heads = Heads()
+    heads = HeadParser()
     first = heads.parse(_head())
     assert heads.parse(_head()) is first
     for number in range(KNOWN_MAX):
@@ -153,7 +153,7 @@ WHOLE = b"5;a=b\r\nhello\r\n00a \t;x\r\n\r\n world\r\n\r\n0\r\nA: b\r\n\r\n"
 
 def _taken(data, size):
     """Return the body, what was left over, and whether the body ended."""
-    chunks, body, held = Chunks(), b"", b""
+    chunks, body, held = ChunkedDecoder(), b"", b""
     for start in range(0, len(data), size):
         held += data[start : start + size]
         while not chunks.has_ended:
@@ -197,6 +197,6 @@ def test_what_is_no_body_in_chunks_is_refused(data):
 
 def test_so_many_chunks_are_taken_at_once_and_no_more():
     data = b"3\r\nabc\r\n" * 100 * AT_ONCE
-    body, stop = Chunks().take(data, 0)
+    body, stop = ChunkedDecoder().take(data, 0)
     assert 0 < len(body) <= 3 * AT_ONCE
     assert stop < len(data)

@@ -160,7 +160,7 @@ def test_a_node_leads_that_can(master, secondary, third):
 def test_a_change_waits_for_the_first_list(master, monkeypatch):
     node = master.node
     listed, node.listed, node.has_failover, node.will_elect = node.listed, None, False, True
-    monkeypatch.setattr("replog.http.pass_on.MASTER_WITHIN_S", 0.2)
+    monkeypatch.setattr("replog.http.forwarding.MASTER_WITHIN_S", 0.2)
     assert "who is missing" in refused(ask(master, "DELETE", f"/members?node={C}"), "not-ready")
     monkeypatch.undo()
     threading.Timer(0.1, setattr, (node, "listed", listed)).start()

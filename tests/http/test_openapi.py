@@ -15,10 +15,10 @@ from replog.core.failure_detector import Health as PeerHealth
 from replog.core.progress import LinkState
 from replog.core.state import LinkPhase
 from replog.http.app import create_app
-from replog.http.health import STATUSES
 from replog.http.limits import Deadlines, Limits
-from replog.http.openapi import LOG_PATHS, openapi_document
 from replog.http.problems import PROBLEMS
+from replog.http.routes.health import STATUSES
+from replog.http.routes.openapi import LOG_PATHS, openapi_document
 from replog.node.status import Role
 from tests.http import provoke
 from tests.http.each import each

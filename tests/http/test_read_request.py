@@ -5,12 +5,12 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from replog.core.types import EntryId
-from replog.http.append_terms import agreed_terms
 from replog.http.problems import ProblemError
-from replog.http.read import (
+from replog.http.routes.append_options import agreed_terms
+from replog.http.routes.read import (
     EVERYTHING,
     PLAIN,
-    Form,
+    ResponseFormat,
     parse_entry,
     parse_read,
     parse_wish,
@@ -203,15 +203,15 @@ def _form(accept):
 @each(
     ("accept", "form"),
     [
-        ("*/*", Form.JSON), ("", Form.JSON), ("application/json", Form.JSON),
-        ("application/*", Form.JSON), ("application/x-ndjson", Form.LINES),
-        ("application/jsonl", Form.LINES), ("application/ndjson", Form.LINES),
-        ("APPLICATION/X-NDJSON", Form.LINES),
-        ("application/json;q=0.5, application/x-ndjson", Form.LINES),
-        ("application/x-ndjson;q=0.5, */*;q=0.4", Form.LINES),
-        ("application/x-ndjson;q=0.5, */*;q=0.6", Form.JSON),
-        ("application/json;q=0, */*", Form.LINES),
-        ("text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8", Form.JSON),
+        ("*/*", ResponseFormat.JSON), ("", ResponseFormat.JSON), ("application/json", ResponseFormat.JSON),
+        ("application/*", ResponseFormat.JSON), ("application/x-ndjson", ResponseFormat.LINES),
+        ("application/jsonl", ResponseFormat.LINES), ("application/ndjson", ResponseFormat.LINES),
+        ("APPLICATION/X-NDJSON", ResponseFormat.LINES),
+        ("application/json;q=0.5, application/x-ndjson", ResponseFormat.LINES),
+        ("application/x-ndjson;q=0.5, */*;q=0.4", ResponseFormat.LINES),
+        ("application/x-ndjson;q=0.5, */*;q=0.6", ResponseFormat.JSON),
+        ("application/json;q=0, */*", ResponseFormat.LINES),
+        ("text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8", ResponseFormat.JSON),
         ("text/html", REFUSED), ("application/json;q=0", REFUSED), ("*/*;q=0", REFUSED),
         ("x", REFUSED),
     ],
@@ -247,7 +247,7 @@ def test_headers_may_come_in_several_lines():
             (b"if-none-match", b'"c"'),
         ]
     )
-    assert wish.form is Form.LINES
+    assert wish.form is ResponseFormat.LINES
     assert wish.may_gzip
     assert wish.known == (b'"a"', b'"b"', b'"c"')
     assert parse_wish([(b"if-none-match", b" * ")]).known == (b"*",)

@@ -13,8 +13,8 @@ import pytest
 
 from replog.core.errors import ConfigurationError
 from replog.http.app import create_app
-from replog.http.server import listen, port_of, serve
-from replog.replication.dial import dial
+from replog.http.server.listener import listen, port_of, serve
+from replog.transport.dialer import dial
 from tests.http.each import each
 from tests.http.fake_node import FakeNode
 from tests.http.raw import request_bytes

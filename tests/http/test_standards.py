@@ -5,9 +5,9 @@ from contextlib import nullcontext
 
 import pytest
 
-from replog.http.access import Access
+from replog.http.auth import Access
 from replog.http.problems import ProblemError
-from replog.http.syntax import Heads
+from replog.http.server.parser import HeadParser
 from tests.http.each import each
 from tests.http.raw import request_bytes
 
@@ -118,7 +118,7 @@ def test_a_proxy_may_ask_whether_a_server_is_there(master):
 def test_browsers_ask_an_open_node_of_this_machine_under_its_own_names(host, is_own):
     access = Access()
     access.names = frozenset({"localhost", "log.example.org"})
-    heads = Heads(access.check)
+    heads = HeadParser(access.check)
 
     def ask(header):
         heads.parse(b"\r\n".join([b"GET /logs HTTP/1.1", b"Host: " + host, header, b"", b""]))

@@ -8,11 +8,11 @@ from urllib.parse import quote
 
 import pytest
 
-from replog.http import follow
-from replog.http.append_body import parse_append
 from replog.http.json_body import BodyKind
 from replog.http.limits import Limits
 from replog.http.problems import ProblemError
+from replog.http.routes import stream as follow
+from replog.http.routes.append_body import parse_append
 from replog.node import topics as node_topics
 from tests.http.each import each
 from tests.support.following import Stream

@@ -11,7 +11,7 @@ import pytest
 
 from replog.core.types import EntryId
 from replog.http.limits import Deadlines
-from replog.http.protocol import FREE_BYTES, HttpProtocol
+from replog.http.server.connection import FREE_BYTES, HttpProtocol
 from replog.storage.format import encode_message, entry_line
 from tests.http.each import each
 from tests.http.raw import request_bytes

@@ -6,11 +6,11 @@ from contextlib import ExitStack
 
 from replog.core.effects import RefusalReason, Refused
 from replog.core.types import EntryId
-from replog.http.access import Access
-from replog.http.append import AppendRoute
-from replog.http.exchange import Exchange
+from replog.http.auth import Access
+from replog.http.forwarding import Forwarder
 from replog.http.limits import Limits
-from replog.http.pass_on import PassingOn
+from replog.http.peer_client import PeerClient
+from replog.http.routes.append import AppendRoute
 from replog.storage.format import entry_line
 from tests.http.each import each
 from tests.http.fake_node import FakeNode
@@ -171,7 +171,7 @@ async def test_a_client_that_does_not_take_its_answer_holds_no_bytes_in_flight(*
     node = FakeNode()
     if is_refused:
         node.refusal = Refused(RefusalReason.STOPPING, "The node stops.")
-    appends = AppendRoute(node, Limits(), None, PassingOn(node, Exchange(), Limits()), Access())
+    appends = AppendRoute(node, Limits(), None, Forwarder(node, PeerClient(), Limits()), Access())
     is_sending = asyncio.Event()
 
     async def receive():

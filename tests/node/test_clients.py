@@ -8,7 +8,7 @@ import pytest
 from replog.core.effects import AnswerRead, Pending, RefusalReason, Refused, Stored
 from replog.core.events import AppendRequested, AppendsRequested, ReadRequested, RequestAbandoned
 from replog.core.types import EntryId
-from replog.node.clients import GATHERED_ENTRIES_MAX, Clients, NodeFailedError
+from replog.node.pending_requests import GATHERED_ENTRIES_MAX, NodeFailedError, PendingRequests
 from replog.node.status import ANY, ReadPoint
 from tests.support.waiting import DEADLINE_S
 
@@ -19,7 +19,7 @@ class Core:
     def __init__(self, *, answers):
         self.answers = answers
         self.events = []
-        self.clients = Clients(self.handle, measured=lambda seconds, appends: None)
+        self.clients = PendingRequests(self.handle, measured=lambda seconds, appends: None)
 
     def handle(self, *events):
         self.events += events
@@ -97,7 +97,7 @@ def _run(story):
         asyncio.get_running_loop().time = lambda: next(looks) / 10_000
         heard = Heard()
         async with asyncio.timeout(DEADLINE_S):
-            await story(heard, Clients(heard.handle, measured=heard.take_measure))
+            await story(heard, PendingRequests(heard.handle, measured=heard.take_measure))
 
     asyncio.run(run())
 

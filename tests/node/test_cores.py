@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from replog.core.types import EntryId
-from replog.node.cores import shown_at_start
+from replog.node.bootstrap import shown_at_start
 from tests.simulator.disk import SimFilesystem
 from tests.storage.logs import append_durably, open_log
 

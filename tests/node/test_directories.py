@@ -18,7 +18,7 @@ from replog.core.errors import (
 from replog.core.membership import Members
 from replog.core.types import EntryId, Epoch, LogId, NodeId
 from replog.node.directory import open_directory
-from replog.node.restore import RestoreError, restore
+from replog.node.restore_from_peers import RestoreError, restore
 from replog.node.status import Role
 from replog.storage.files import PosixFilesystem
 from tests.simulator.disk import SimFilesystem

@@ -22,9 +22,9 @@ from replog.core.messages import (
     Welcome,
 )
 from replog.core.types import GENESIS, EntryId, Epoch, Head, LogId, NodeId, ticks
-from replog.replication import wire
-from replog.replication.connection import GREETING_FRAME_BYTES_MAX, ConnectionLostError
-from replog.replication.dial import dial
+from replog.transport import codec
+from replog.transport.connection import GREETING_FRAME_BYTES_MAX, ConnectionLostError
+from replog.transport.dialer import dial
 from tests.support.fake_master import LOG, TIME_MS, FakeMaster, batch
 from tests.support.nodes import Nodes, until
 from tests.support.waiting import DEADLINE_S
@@ -187,7 +187,7 @@ async def test_of_two_masters_that_name_each_other_the_second_begins_no_log(node
     first = await nodes.master(name="m1", urls=(nodes.url("m2"),))
     await first.ready()
     await first.stored("alone", w=1)
-    refusal = wire.Codec().decode(await (await dial(nodes.url("m1"))).receive())
+    refusal = codec.Codec().decode(await (await dial(nodes.url("m1"))).receive())
     assert isinstance(refusal, Refusal)
     assert refusal.kind is RefusalKind.NOT_A_SECONDARY
     second = await nodes.master(name="m2", urls=(nodes.url("m1"),))

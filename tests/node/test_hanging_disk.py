@@ -8,7 +8,7 @@ import pytest
 
 from replog.core.effects import InDoubtReason, Pending
 from replog.core.types import EntryId, ticks
-from replog.node.machine import Machine
+from replog.node.host_monitor import HostMonitor
 from tests.support.faulty_disk import FaultyFilesystem
 from tests.support.nodes import until
 
@@ -17,8 +17,8 @@ WRITE_OR_SYNC = pytest.mark.parametrize("call", ["write", "sync"])
 
 @pytest.fixture(autouse=True)
 def _soon(monkeypatch):
-    monkeypatch.setattr("replog.node.machine.HANGS_AFTER_S", 0.2)
-    monkeypatch.setattr("replog.core.appends.LATE_AFTER", ticks(0.2))
+    monkeypatch.setattr("replog.node.host_monitor.HANGS_AFTER_S", 0.2)
+    monkeypatch.setattr("replog.core.append.pipeline.LATE_AFTER", ticks(0.2))
     monkeypatch.setattr("replog.node.node.STOP_WITHIN_S", 0.2)
 
 
@@ -97,7 +97,7 @@ async def test_a_node_stops_without_its_disk_and_answers_who_waits(nodes):
 
 
 def test_a_node_that_can_open_no_more_files_says_so_once_and_that_it_is_over(caplog):
-    machine = Machine(lambda: 0.0)
+    machine = HostMonitor(lambda: 0.0)
     machine.look()
     assert machine.trouble is None
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)

@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from replog.replication.connection import Connection
-from replog.replication.link import REST_S
+from replog.transport.connection import Connection
+from replog.transport.link import REST_S
 from tests.support.nodes import until
 from tests.support.waiting import DEADLINE_S
 
@@ -42,7 +42,7 @@ async def test_what_a_secondary_missed_rests_while_appends_come(
     assert set(rests_s) <= {0.0}, "s1 keeps up"
     rests_s.clear()
     if is_busy:  # however slow the machine is
-        monkeypatch.setattr("replog.node.effects.APPENDS_COME_S", DEADLINE_S)
+        monkeypatch.setattr("replog.node.executor.APPENDS_COME_S", DEADLINE_S)
     else:  # nobody has appended since it started
         await nodes.stop("master")
         master = await nodes.master("s1", "s2")

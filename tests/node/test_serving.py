@@ -10,8 +10,8 @@ from random import Random
 import pytest
 
 from replog.core.types import EntryId
-from replog.node import serving
-from replog.node.serving import Entries
+from replog.node import reads
+from replog.node.reads import EntrySource
 from tests.simulator.disk import SimFilesystem
 from tests.storage.logs import append_durably, open_log
 
@@ -33,7 +33,7 @@ class Clock:
 @pytest.fixture
 def clock(monkeypatch):
     clock = Clock()
-    monkeypatch.setattr(serving, "time", clock)
+    monkeypatch.setattr(reads, "time", clock)
     return clock
 
 
@@ -47,7 +47,7 @@ def threads():
 def entries(threads):
     log = open_log(SimFilesystem(Random(0)))
     append_durably(log, "one", "two")
-    return Entries(log, threads, stopping=asyncio.Event())
+    return EntrySource(log, threads, stopping=asyncio.Event())
 
 
 def test_two_slow_reads_in_a_row_send_the_next_ones_to_the_threads(entries, clock):
@@ -76,5 +76,5 @@ def test_the_hash_behind_an_entry_is_read_and_its_batch_is_not_hashed_anew(threa
     log = open_log(SimFilesystem(Random(0)))
     append_durably(log, "one", "two")
     monkeypatch.setattr(log, "around", None)
-    entries = Entries(log, threads, stopping=asyncio.Event())
+    entries = EntrySource(log, threads, stopping=asyncio.Event())
     assert asyncio.run(entries.hash_at(FIRST)) == log.head.hash

@@ -9,15 +9,15 @@ import pytest
 from msgspec import structs
 
 from replog.core.types import EntryId, Epoch, Tick
-from replog.node.clients import CLOCK_WAS_SET_MS, TimesOfDay
+from replog.node.pending_requests import CLOCK_WAS_SET_MS, TickClock
 from replog.node.status import Role, SecondaryHealth, VotingHealth
 from replog.node.timeline import (
     BEHIND_AFTER_S,
     EVENTS_MAX,
     MARKS_MAX,
     SECONDS_MAX,
-    Durations,
     Growth,
+    LatencyHistogram,
     Timeline,
 )
 from tests.http.fake_node import HEALTH, URLS
@@ -166,7 +166,7 @@ def test_growth_is_remembered_from_the_start_in_bounded_memory():
 
 @pytest.mark.parametrize("seconds", [0.0, 0.000_02, 0.5, 3600.0, 1e9])
 def test_any_duration_has_a_class(seconds):
-    durations = Durations()
+    durations = LatencyHistogram()
     assert durations.percentiles() is None
     durations.add(seconds)
     found = durations.percentiles()
@@ -184,7 +184,7 @@ TICK = Tick(50)
 def times_told(looks):
     """Return what is told of `TICK` at some moments, each a tick and a time of day."""
     wall = iter([wall_ms for _, wall_ms in looks])
-    times = TimesOfDay(lambda: next(wall))
+    times = TickClock(lambda: next(wall))
     return [times.of(TICK, now=Tick(now)) for now, _ in looks]
 
 

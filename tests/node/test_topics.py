@@ -9,7 +9,7 @@ from replog.core.effects import RefusalReason, Refused, Stored
 from replog.core.types import EntryId, ticks
 from replog.node import topics as module
 from replog.storage.format import encode_message
-from replog.storage.topics import NAME, Topic, TopicIndex, TopicsNotReadyError
+from replog.storage.topic_index import NAME, Topic, TopicIndex, TopicsNotReadyError
 from tests.support.nodes import until
 from tests.support.waiting import DEADLINE_S
 
@@ -37,7 +37,7 @@ def hang(monkeypatch):
             return advance(index, last_id)
 
         monkeypatch.setattr(TopicIndex, "advance", hanging)
-        monkeypatch.setattr("replog.core.appends.LATE_AFTER", ticks(0.2))
+        monkeypatch.setattr("replog.core.append.pipeline.LATE_AFTER", ticks(0.2))
         return goes_on
 
     return start

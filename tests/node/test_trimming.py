@@ -8,7 +8,7 @@ from replog.core.errors import TrimmedError
 from replog.core.types import EntryId, ticks
 from replog.node import node as node_module
 from replog.node.directory import open_directory
-from replog.node.restore import restore
+from replog.node.restore_from_peers import restore
 from tests.support.nodes import until
 
 NAMES = ("master", "s1", "s2")

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import replog
 from replog.http.app import create_app
-from replog.http.server import listen, serve
+from replog.http.server.listener import listen, serve
 from tests.http.raw import request_bytes
 from tests.support.nodes import until
 from tests.support.waiting import DEADLINE_S

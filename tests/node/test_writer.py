@@ -30,13 +30,13 @@ from replog.core.membership import Members
 from replog.core.messages import Damage
 from replog.core.types import GENESIS, EntryId, Epoch, LogId, NodeId, Position
 from replog.node.directory import open_directory
+from replog.node.disk_worker import WRITTEN_AT_ONCE_BYTES, DiskWorker
 from replog.node.status import Role
-from replog.node.writer import WRITTEN_AT_ONCE_BYTES, Writer
 from tests.support.faulty_disk import FaultyFilesystem
 from tests.support.nodes import until
 
-QUICK_SYNC_S = "replog.node.writer.QUICK_SYNC_S"
-QUICK_FOR_S = "replog.node.writer.QUICK_FOR_S"
+QUICK_SYNC_S = "replog.node.disk_worker.QUICK_SYNC_S"
+QUICK_FOR_S = "replog.node.disk_worker.QUICK_FOR_S"
 
 
 @pytest.fixture(autouse=True)
@@ -63,7 +63,7 @@ class Bench:
         self.failures = []
 
     async def __aenter__(self):
-        self.writer = Writer(
+        self.writer = DiskWorker(
             self.directory,
             post=lambda *events: self.events.extend(events),
             rejected=self.failures.append,

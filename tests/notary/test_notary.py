@@ -19,7 +19,7 @@ from replog.notary import notary as module
 from replog.storage.batches import encode_batch, spans
 from replog.storage.files import PosixFilesystem
 from replog.storage.format import header_line, origin_in, parse_header, parse_time
-from replog.storage.state import Marks
+from replog.storage.node_state import Marks
 from replog.testing import free_ports
 from tests.cli.runner import invoke
 from tests.support.cluster import MASTER, S1, ProcessCluster, call, clean_environment, wait_live

@@ -6,9 +6,9 @@ from random import Random
 
 import pytest
 
-from replog.notary.notes import Signer
+from replog.notary.merkle import GrowingTree, MissingTileError, Tree, read_file, tile_path
 from replog.notary.proofs import prove
-from replog.notary.tree import GrowingTree, MissingTileError, Tree, read_file, tile_path
+from replog.notary.signing import Signer
 from replog.notary.verify import leaf_hash, node_hash
 from tests.support.tools import needs
 

@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from replog import Client
 from replog.notary.checkpoints import Checkpoint
-from replog.notary.notes import Signer, Verifier, signature_line
+from replog.notary.signing import Signer, Verifier, signature_line
 from replog.notary.verify import node_hash
 from tests.cli.runner import invoke
 from tests.support.cluster import ProcessCluster

@@ -15,7 +15,7 @@ from random import Random
 import httpx2
 import pytest
 
-from replog.storage.topics import NAME
+from replog.storage.topic_index import NAME
 from tests.support.cluster import MASTER, ProcessCluster, call, wait_live
 from tests.support.patched import patch
 from tests.support.waiting import wait_until

@@ -15,7 +15,7 @@ import httpx2
 import pytest
 
 from replog import Client, NotAllowedError
-from replog.storage.batches import BEGINNING, Walk
+from replog.storage.batches import BEGINNING, BatchWalker
 from replog.tokens import add_token
 from tests.support.cluster import MASTER, S1, S2, ProcessCluster
 from tests.support.waiting import DEADLINE_S, wait_until
@@ -166,7 +166,7 @@ def test_batches_have_a_salt_that_is_another_one_each_time(audited: Audited) -> 
     audited.append(0, "orders", {"message": "y"})
     [path] = audited.cluster.node[MASTER].data.glob("segments/*")
     data = path.read_bytes()
-    assert Walk(data, BEGINNING, log_id=None, strict=True).to_the_end().bad is None
+    assert BatchWalker(data, BEGINNING, log_id=None, strict=True).to_the_end().bad is None
     trailers = [json.loads(line)["batch"] for line in data.splitlines() if line[2:7] == b"batch"]
     salts = [trailer["salt"] for trailer in trailers if trailer["first"] <= trailer["last"]]
     assert len(set(salts)) == len(salts) > 1

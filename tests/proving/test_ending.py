@@ -13,7 +13,7 @@ import pytest
 from proving.ending import settle_and_judge
 from proving.harness import Violation
 from proving.recording import Clients, Recording, RecordingClient
-from replog.history.lines import Disk, Fault, Line
+from replog.history.records import Disk, Fault, Line
 from tests.support.cluster import MASTER, S1, S2, ProcessCluster
 from tests.support.patched import patch
 from tests.support.waiting import wait_until

@@ -12,7 +12,7 @@ import pytest
 from proving.harness import Violation
 from proving.judging import SHOWN, assert_holds, assert_no_defects
 from proving.recording import Recording, answered
-from replog.history.lines import Append
+from replog.history.records import Append
 from tests.history.made import Made
 
 

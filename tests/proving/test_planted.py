@@ -22,7 +22,7 @@ from proving.recording import Recording
 from proving.storm import Storm
 from replog.node.status import Role
 from replog.storage import lookup, recovery
-from replog.storage.batches import BatchSpan, Place, spans
+from replog.storage.batches import BatchBoundary, BatchSpan, spans
 from replog.storage.segments import Segment
 from tests.support.cluster import S1, ProcessCluster, wait_live
 from tests.support.needed import need
@@ -75,12 +75,14 @@ def test_a_master_that_denies_what_its_rotten_trailer_says_is_seen(
 ) -> None:
     """Where batch ends are not proven again, a secondary cuts off good entries."""
 
-    def believe(self: lookup.Opened, after: Place) -> Iterator[tuple[BatchSpan, Place]]:
+    def believe(
+        self: lookup.OpenSegment, after: BatchBoundary
+    ) -> Iterator[tuple[BatchSpan, BatchBoundary]]:
         stop = self.segment.stop.offset
         for batch in spans(self.file().read_at(after.offset, stop - after.offset)):
-            yield batch, Place(after.offset + batch.stop, batch.head, batch.time)
+            yield batch, BatchBoundary(after.offset + batch.stop, batch.head, batch.time)
 
-    monkeypatch.setattr(lookup.Opened, "batches", believe)
+    monkeypatch.setattr(lookup.OpenSegment, "batches", believe)
     with pytest.raises(Violation, match="made s2 cut what is good"):
         clusters.spoil_cluster(13, tmp_path)
 

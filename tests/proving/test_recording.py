@@ -15,7 +15,7 @@ from proving.disks import held_on_disk
 from proving.recording import Clients, Recording, RecordingClient
 from proving.sent import Sent
 from proving.storm import Storm
-from replog.history.lines import Append, Line, Nodes, Read
+from replog.history.records import Append, Line, Nodes, Read
 from tests.support.cluster import MASTER, S1, S2, ProcessCluster
 from tests.support.waiting import wait_until
 

@@ -7,8 +7,8 @@ import asyncio
 from contextlib import asynccontextmanager
 
 from replog.core.events import LinkId
-from replog.replication.connection import accept
-from replog.replication.dial import dial
+from replog.transport.connection import accept
+from replog.transport.dialer import dial
 from tests.support.accepting import accept_links, port_of
 
 

@@ -8,11 +8,11 @@ import pytest
 from replog.core.events import LinkId, PeerIndex
 from replog.core.messages import Heartbeat
 from replog.core.types import Epoch
-from replog.replication import dial as dial_module
-from replog.replication.connection import ConnectionLostError, accept
-from replog.replication.dial import Dialler, dial
-from replog.replication.link import Link
 from replog.testing import free_ports
+from replog.transport import dialer as dial_module
+from replog.transport.connection import ConnectionLostError, accept
+from replog.transport.dialer import Dialler, dial
+from replog.transport.link import Link
 from tests.http.each import each
 from tests.replication.linking import Owner
 from tests.support.accepting import accept_links, port_of

@@ -11,9 +11,10 @@ import uvloop
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from replog.replication import cables
-from replog.replication import connection as connection_module
-from replog.replication.connection import (
+from replog.transport import connection as connection_module
+from replog.transport import partitions
+from replog.transport.codec import FRAME_BYTES_MAX
+from replog.transport.connection import (
     AT_ONCE_BYTES,
     GREETING_FRAME_BYTES_MAX,
     PART_BYTES,
@@ -22,8 +23,7 @@ from replog.replication.connection import (
     ConnectionLostError,
     _parts_of,
 )
-from replog.replication.dial import dial
-from replog.replication.wire import FRAME_BYTES_MAX
+from replog.transport.dialer import dial
 from tests.http.each import each
 from tests.replication.linking import FakeTransport, linked
 from tests.support.nodes import until
@@ -291,10 +291,10 @@ async def test_a_connection_that_broke_off_has_no_reason():
 
 async def test_a_cut_cable_loses_the_rest_of_a_batch_and_tells_nobody():
     async with linked() as (master, secondary):
-        cables.lay(master, "there")
+        partitions.lay(master, "there")
         sending = asyncio.ensure_future(master.send(b"o" + bytes(5 * AT_ONCE_BYTES), rest_s=0.01))
         await until(lambda: secondary.received_bytes > PART_BYTES, "a part of it is there")
-        cables.cut(["there"])
+        partitions.cut(["there"])
         try:
             await sending
             await secondary.send(b"oanswer")
@@ -303,8 +303,8 @@ async def test_a_cut_cable_loses_the_rest_of_a_batch_and_tells_nobody():
             done, _ = await asyncio.wait(receiving, timeout=0.05)
             assert not done
         finally:
-            cables.cut([])
+            partitions.cut([])
         for one in receiving:  # bytes are missing: both ends begin anew
             with pytest.raises(ConnectionLostError):
                 await one
-    assert not cables.is_cut("there")
+    assert not partitions.is_cut("there")

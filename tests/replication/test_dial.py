@@ -9,8 +9,8 @@ from threading import Event
 import pytest
 
 from replog.core.errors import ConfigurationError
-from replog.replication.connection import ConnectionLostError
-from replog.replication.dial import NameLookup, back_off, dial
+from replog.transport.connection import ConnectionLostError
+from replog.transport.dialer import NameLookup, back_off, dial
 from tests.http.each import each
 from tests.support.accepting import port_of
 from tests.support.nodes import Nodes
@@ -77,7 +77,7 @@ def test_every_address_of_a_name_is_tried(monkeypatch):
         raise ConnectionRefusedError
 
     monkeypatch.setattr(NameLookup, "addresses", addresses)
-    monkeypatch.setattr("replog.replication.dial.connect", refuse)
+    monkeypatch.setattr("replog.transport.dialer.connect", refuse)
     with pytest.raises(ConnectionLostError, match="refused"):
         asyncio.run(dial("http://log.example:8001"))
     assert tried == ["127.0.0.2", "127.0.0.3"]

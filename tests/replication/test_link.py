@@ -15,10 +15,10 @@ from replog.core.messages import (
     RefusalKind,
 )
 from replog.core.types import GENESIS, EntryId, Epoch
-from replog.replication import link as link_module
-from replog.replication import wire
-from replog.replication.connection import ConnectionLostError
-from replog.replication.link import LONG_FRAME_BYTES, Link
+from replog.transport import codec
+from replog.transport import link as link_module
+from replog.transport.connection import ConnectionLostError
+from replog.transport.link import LONG_FRAME_BYTES, Link
 from tests.replication.linking import Owner
 from tests.support.nodes import until
 
@@ -39,7 +39,7 @@ class MemoryConnection:
         self.may_send.set()
         self.closed_with = None
         self.is_aborted = self.is_broken = False
-        self.peer = wire.Codec()
+        self.peer = codec.Codec()
 
     def try_send(self, frame):
         if self.takes_at_once:

@@ -1,7 +1,7 @@
 """Catching up makes way for appends, and gets there however fast they come."""
 
 from replog.core.events import RequestId
-from replog.replication.link import REST_S, Pace
+from replog.transport.link import REST_S, SendThrottle
 
 
 def rests(pace, *behind, appends_come=True, waiting=None):
@@ -14,26 +14,26 @@ def rests(pace, *behind, appends_come=True, waiting=None):
 
 
 def test_frames_rest_while_they_bring_the_other_end_nearer():
-    assert rests(Pace(), 100, 80, 79, 1) == [True] * 4
+    assert rests(SendThrottle(), 100, 80, 79, 1) == [True] * 4
 
 
 def test_nothing_rests_where_nobody_appends():
-    pace = Pace()
+    pace = SendThrottle()
     assert rests(pace, 100, 80, appends_come=False) == [False] * 2
     assert rests(pace, 80, 79) == [False, True]
 
 
 def test_none_rests_that_only_makes_good_what_was_lost_meanwhile():
     behind = (100, 100, 120, 110, 100, 99, 99, 150, 98)
-    assert rests(Pace(), *behind) == [bool(n) for n in (1, 0, 0, 0, 0, 1, 0, 0, 1)]
+    assert rests(SendThrottle(), *behind) == [bool(n) for n in (1, 0, 0, 0, 0, 1, 0, 0, 1)]
 
 
 def test_who_kept_up_once_is_never_held_back_again():
-    assert rests(Pace(), 0, 0, 5, 4, 3, 0, 1) == [False] * 7
+    assert rests(SendThrottle(), 0, 0, 5, 4, 3, 0, 1) == [False] * 7
 
 
 def test_nothing_rests_that_somebody_may_be_waiting_for():
-    pace = Pace()
+    pace = SendThrottle()
     assert rests(pace, 100, waiting=1) == [True]
     assert rests(pace, 90, waiting=2) == [True]
     assert rests(pace, 80, 70, waiting=2) == [False] * 2
@@ -43,7 +43,7 @@ def test_nothing_rests_that_somebody_may_be_waiting_for():
 
 def test_it_gets_there_where_appends_outrun_frames_that_rest():
     """A frame of 10 entries; 8 come while one is sent, 14 while one is that rests."""
-    pace, behind, steps = Pace(), 1000, 0
+    pace, behind, steps = SendThrottle(), 1000, 0
     while behind > 10:
         behind += (14 if rests(pace, behind) == [True] else 8) - 10
         steps += 1

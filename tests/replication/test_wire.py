@@ -40,8 +40,8 @@ from replog.core.messages import (
     Welcome,
 )
 from replog.core.types import GENESIS, EntryId, Epoch, Head, LogId, LogRecency, NodeId
-from replog.replication import wire
-from replog.replication.connection import Connection, _parts_of
+from replog.transport import codec as wire
+from replog.transport.connection import Connection, _parts_of
 from tests.http.each import each
 from tests.replication.linking import FakeTransport
 

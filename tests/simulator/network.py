@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from replog.core.events import LinkId, PeerIndex
 from replog.core.messages import Batches, Heartbeat, Message
-from replog.replication.wire import PASSING_MESSAGES
+from replog.transport.codec import PASSING_MESSAGES
 from tests.simulator.clock import Clock, seconds
 
 CONNECT_TIMEOUT = seconds(1.5)

@@ -14,11 +14,11 @@ from replog.core.errors import DamagedLogError, ReplogError, TrimmedError
 from replog.core.messages import Batches, Damage, FetchEnd, ProbeAnswer
 from replog.core.raft import Raft
 from replog.core.types import GENESIS, EntryId, Epoch, Head, Incarnation, LogId, NodeId, Tick
-from replog.node.cores import shown_at_start
+from replog.node.bootstrap import shown_at_start
 from replog.node.directory import DataDirectory, load_state, open_directory
 from replog.node.links import BatchVerifier
 from replog.node.status import Role
-from replog.storage.batches import BadBatch, LeadsElsewhere
+from replog.storage.batches import BadBatch, ChainDiverged
 from replog.storage.log import Log
 from tests.core.raft_node import Batch, Node
 from tests.core.raft_world import World
@@ -338,7 +338,7 @@ class StoredNode(Node):
         try:
             log.repair(damage, payload)
         except BadBatch as error:
-            reason, is_other = str(error), isinstance(error, LeadsElsewhere)
+            reason, is_other = str(error), isinstance(error, ChainDiverged)
         if log.lacks(damage):
             return events.RepairFailed(damage, reason, is_other)
         return events.DamageRepaired(damage, log.head)

@@ -197,7 +197,7 @@ def test_damage_that_a_repair_brings_to_light_stops_the_master_too(world: World)
     master.disk.flip_bit(f"{SEGMENTS}/{name}", content.rindex(b'"message":"') + 12, 1)
     begin(world, world.nodes)
     assert isinstance(master.core, Master)
-    assert [found.last_id for found in master.core.facts.damage] == [None]
+    assert [found.last_id for found in master.core.state.damage] == [None]
     outcome = append(world, 1)
     assert isinstance(outcome, Refused)
     assert outcome.reason is RefusalReason.DAMAGED

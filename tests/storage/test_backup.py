@@ -7,7 +7,7 @@ import pytest
 
 from replog.core.errors import StorageError
 from replog.core.types import EntryId
-from replog.storage.backup import Backup, CannotGoOnError, Listed, OtherHistoryError
+from replog.storage.backup import Backup, CannotResumeError, Listed, OtherHistoryError
 from tests.simulator.disk import NodeDied, SimFilesystem
 from tests.storage.faults import FaultyFilesystem
 from tests.storage.logs import DIRECTORY, LOG_ID, append, everything, files_of, new_log, open_log
@@ -102,11 +102,11 @@ def test_a_gap_and_another_log_are_refused_and_change_nothing(source, log, disk)
     source.remove(f"data/segments/{oldest}")
     source.remove(f"data/segments/{second}")
     log = open_log(source)
-    with pytest.raises(CannotGoOnError, match=f"entries 4 to {log.first_id - 1} are missing"):
+    with pytest.raises(CannotResumeError, match=f"entries 4 to {log.first_id - 1} are missing"):
         run(disk, log)
     assert everything(disk) == before
     copy = Backup(disk, DIRECTORY)
-    with pytest.raises(CannotGoOnError, match="log-1"):
+    with pytest.raises(CannotResumeError, match="log-1"):
         copy.extend("log-2", [], lambda first, start: b"")
     begun = SimFilesystem(Random(2))  # and a new folder begins where the log does
     assert run(begun, log).first_id == log.first_id > 1
@@ -144,7 +144,7 @@ def test_a_log_that_took_another_way_is_refused(log, disk, batches):
 def test_the_directory_of_a_node_is_refused(disk):
     disk.make_directory(DIRECTORY)
     disk.open(f"{DIRECTORY}/node.json", writable=True, create=True).close()
-    with pytest.raises(CannotGoOnError, match="data directory of a node"):
+    with pytest.raises(CannotResumeError, match="data directory of a node"):
         Backup(disk, DIRECTORY)
 
 

@@ -15,7 +15,7 @@ from replog.storage.batches import (
     BEGINNING,
     STRICT_ENTRY,
     BadBatch,
-    Walk,
+    BatchWalker,
     are_canonical,
     encode_batch,
     spans,
@@ -142,7 +142,7 @@ def test_any_batches_come_back(appends, seal, place, flips, turn_bytes):
 def in_turns(payload, at, flips, turn_bytes):
     """Assert that a walk that is taken in turns finds what one without a pause finds."""
     changed = payload[:at] + bytes([payload[at] ^ flips]) + payload[at + 1 :]
-    walk = Walk(changed, BEGINNING, log_id=LOG)
+    walk = BatchWalker(changed, BEGINNING, log_id=LOG)
     stop = -1
     while walk.go_on(turn_bytes):
         assert walk.stop > stop, "each turn takes a batch at least"
@@ -153,7 +153,7 @@ def in_turns(payload, at, flips, turn_bytes):
 
 def test_a_turn_takes_what_ends_within_its_size_and_one_batch_at_least():
     payload, heads = make([Append((text,)) for text in ("a", "b", "c" * 1000, "d")])
-    walk = Walk(payload, BEGINNING, log_id=LOG)
+    walk = BatchWalker(payload, BEGINNING, log_id=LOG)
     assert walk.go_on(1000)
     assert walk.run().stop.head == heads[2]
     assert not walk.has_batch_within(1000)

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from replog.core.consumers import Consumer
 from replog.core.types import EntryId, LogId
-from replog.storage.backup import Point, Renewal
+from replog.storage.backup import BackupRewriter, RestorePoint
 from replog.storage.consumers import StoredConsumers, behind
 from replog.storage.files import DataFiles
 from replog.storage.format import encode_message
@@ -130,7 +130,7 @@ def test_a_log_that_is_restored_has_the_places_of_its_last_entry_and_no_leases()
     tell(log, "a", mailer=MAILER)
     fill(disk, log, 2)
     tell(log, mailer=replace(MAILER, handled_id=EntryId(3)), other=Consumer(EntryId(2)))
-    renewal = Renewal(DataFiles(disk, DIRECTORY), LOG_ID, LogId("new"), Point())
+    renewal = BackupRewriter(DataFiles(disk, DIRECTORY), LOG_ID, LogId("new"), RestorePoint())
     restored = Log.open(SimFilesystem(Random(0)), DIRECTORY, log_id=LogId("new"))
     for batches in renewal.batches():
         restored.append_batches([batches])

@@ -12,7 +12,7 @@ import pytest
 
 from replog.core.errors import StorageError, SyncFailedError
 from replog.core.types import GENESIS, EntryId
-from replog.storage.state import Marks
+from replog.storage.node_state import Marks
 from tests.simulator.disk import NodeDied, SimFilesystem
 from tests.storage.faults import FaultyFilesystem
 from tests.storage.logs import (

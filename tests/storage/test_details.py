@@ -7,7 +7,7 @@ import pytest
 
 from replog.core.types import GENESIS, EntryId, Epoch
 from replog.storage.batches import encode_batch
-from replog.storage.details import LEAF, Details, detailed
+from replog.storage.entry_metadata import LEAF, MetadataFields, detailed
 from replog.storage.format import encode_message, header_line
 from tests.support.small_log import LOG, START_MS, verify
 
@@ -58,4 +58,4 @@ def test_the_leaf_of_an_older_entry_has_no_salt_and_one_author_stands_once_for_a
     ],
 )
 def test_a_message_that_is_an_array_or_an_object_comes_as_one(text, value):
-    assert shown(Details(json=True), text) == [f'{{"id":1,"message":{value}}}']
+    assert shown(MetadataFields(json=True), text) == [f'{{"id":1,"message":{value}}}']

@@ -7,7 +7,7 @@ import pytest
 from replog.core.errors import DamagedLogError
 from replog.core.types import EntryId
 from replog.storage.format import encode_message
-from replog.storage.lookup import Opened
+from replog.storage.lookup import OpenSegment
 from tests.simulator.disk import SimFilesystem
 from tests.storage.logs import SEGMENTS, append_durably, files_of, new_log, open_log
 
@@ -89,7 +89,7 @@ def test_what_was_stored_is_confirmed_where_it_stands_and_nothing_else():
 def test_a_retry_of_many_keys_reads_its_batch_once(monkeypatch):
     """Reading it for each key makes the cost quadratic (P8)."""
     reads = 0
-    read = Opened.read
+    read = OpenSegment.read
 
     def counting(self, start, stop):
         nonlocal reads
@@ -99,7 +99,7 @@ def test_a_retry_of_many_keys_reads_its_batch_once(monkeypatch):
     log = open_log(SimFilesystem(Random(0)))
     entries = [(f"message {number}", f"key {number}") for number in range(100)]
     keyed(log, *entries)
-    monkeypatch.setattr(Opened, "read", counting)
+    monkeypatch.setattr(OpenSegment, "read", counting)
     ids = [EntryId(at) for at in range(1, 101)]
     found = log.keys.confirm(
         keys=[key for _, key in entries],

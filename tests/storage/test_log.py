@@ -13,7 +13,7 @@ from replog.core.errors import DamagedLogError, StorageError, TrimmedError
 from replog.core.messages import Batches
 from replog.core.types import GENESIS, EntryId, Epoch, Head, LogId
 from replog.storage import batches as module
-from replog.storage import contents
+from replog.storage import segment_set
 from replog.storage.batches import BadBatch, spans
 from replog.storage.format import LimitError, parse_time
 from replog.storage.log import RECENT_BYTES_MAX, Log, RecentBatches
@@ -224,7 +224,7 @@ def test_only_so_many_recent_bytes_are_kept(monkeypatch):
 
 
 def test_indexes_are_freed_on_a_node_that_nobody_reads_from(monkeypatch):
-    monkeypatch.setattr(contents, "INDEXES_MAX", 4)
+    monkeypatch.setattr(segment_set, "INDEXES_MAX", 4)
     log = open_log(SimFilesystem(Random(0)))
     for number in range(60):
         append_durably(log, f"entry {number}")

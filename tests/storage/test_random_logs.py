@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from replog.core.types import EntryId, Head
-from replog.storage import keys, lookup, reader, segments, writer
+from replog.storage import idempotency_keys, lookup, reader, segments, writer
 from replog.storage.format import format_time, parse_time
 from replog.storage.reader import Page
 from tests.simulator.disk import SimFilesystem
@@ -34,7 +34,7 @@ def let_limits_be_met(random, monkeypatch):
     monkeypatch.setitem(segments.read_stretch.__kwdefaults__, "size", random.choice((100, 900)))
     monkeypatch.setattr(lookup, "_READ_BYTES", random.choice((100, 600, 5000)))
     monkeypatch.setattr(lookup, "_WINDOW_BYTES", random.choice((40, 5000)))
-    monkeypatch.setattr(keys, "_WINDOW_BYTES", random.choice((16, 5000)))
+    monkeypatch.setattr(idempotency_keys, "_WINDOW_BYTES", random.choice((16, 5000)))
     monkeypatch.setattr(reader, "CHUNK_BYTES", random.choice((50, 700, 5000)))
     monkeypatch.setattr(reader, "WINDOW_BYTES_MAX", 4 * reader.CHUNK_BYTES)
     near = random.choice((1, 64, 4096))

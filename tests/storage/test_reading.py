@@ -11,12 +11,12 @@ import pytest
 
 from replog.core.errors import DamagedLogError
 from replog.core.types import GENESIS, EntryId
-from replog.storage import contents, lookup, segments, writer
+from replog.storage import lookup, segment_set, segments, writer
 from replog.storage import reader as module
-from replog.storage.contents import OpenFiles
 from replog.storage.files import File, PosixFile, PosixFilesystem
 from replog.storage.format import TRAILER_BYTES_MIN, encode_message, format_time, parse_time
 from replog.storage.reader import Page
+from replog.storage.segment_set import OpenFiles
 from replog.storage.segments import Bounds
 from tests.simulator.disk import SimFilesystem
 from tests.simulator.file import SimFile
@@ -144,7 +144,7 @@ def test_an_entry_that_is_in_none_of_the_margins_is_not_at_hand(monkeypatch):
 
 
 def test_the_end_that_is_written_stays_at_hand_when_its_index_has_to_make_room(monkeypatch):
-    monkeypatch.setattr(contents, "INDEXES_MAX", 1)
+    monkeypatch.setattr(segment_set, "INDEXES_MAX", 1)
     log = long_log(700)
     while len(log._contents.segments) < 2:
         append_durably(log, "message")
@@ -174,7 +174,7 @@ def is_open(file):
 
 
 def test_so_many_files_are_open_and_the_least_used_is_closed(monkeypatch):
-    monkeypatch.setattr(contents, "OPEN_FILES_MAX", 2)
+    monkeypatch.setattr(segment_set, "OPEN_FILES_MAX", 2)
     log = long_log(300)
     ends_of_batches(log, 5)
     first, _, third = log._contents.segments[:3]

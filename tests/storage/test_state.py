@@ -10,9 +10,9 @@ from hypothesis import strategies as st
 
 from replog.core.errors import DiskFullError, FormatError, StorageError
 from replog.core.types import EntryId, Epoch, Head, LogId, NodeId, Position
-from replog.storage import state as module
+from replog.storage import node_state as module
 from replog.storage.files import PosixFile, PosixFilesystem
-from replog.storage.state import (
+from replog.storage.node_state import (
     BLOCK_BYTES,
     MARKS_BYTES,
     NO_MARK,

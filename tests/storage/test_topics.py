@@ -10,12 +10,12 @@ import pytest
 from replog.core.errors import DamagedLogError, StorageError
 from replog.core.membership import Members
 from replog.core.types import EntryId
-from replog.storage import topics as module
-from replog.storage.backup import Point, Renewal
-from replog.storage.details import TOPICS
+from replog.storage import topic_index as module
+from replog.storage.backup import BackupRewriter, RestorePoint
+from replog.storage.entry_metadata import TOPICS
 from replog.storage.files import DataFiles, PosixFilesystem
 from replog.storage.format import encode_message, parse_header
-from replog.storage.topics import NAME, Topic, TopicsNotReadyError
+from replog.storage.topic_index import NAME, Topic, TopicsNotReadyError
 from tests.storage.logs import LOG_ID, append, open_log
 from tests.support import format1
 from tests.support.small_log import Append, make, verify
@@ -299,7 +299,7 @@ def test_a_log_made_from_a_backup_has_the_same_topics(tmp_path):
     old.fill(Random(11), 60)
     old.log.close()
     disk = DataFiles(PosixFilesystem(), str(old.directory))
-    for batches in Renewal(disk, LOG_ID, LOG_ID, Point()).batches():
+    for batches in BackupRewriter(disk, LOG_ID, LOG_ID, RestorePoint()).batches():
         new.log.append_batches([batches])
     new.truth = old.truth
     new.check()

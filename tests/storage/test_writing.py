@@ -9,7 +9,7 @@ import pytest
 from replog.core.errors import DamagedLogError, DiskFullError, StorageError, SyncFailedError
 from replog.core.types import EntryId, Head
 from replog.storage import files
-from replog.storage.state import Marks
+from replog.storage.node_state import Marks
 from tests.simulator.disk import SimFilesystem
 from tests.storage.faults import FaultyFilesystem, never, nth
 from tests.storage.logs import (

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from replog.replication.connection import Headers
+from replog.transport.connection import Headers
 
 Upgrade = Callable[[asyncio.Transport, Headers, bytes], bool]
 

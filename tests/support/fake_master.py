@@ -22,11 +22,11 @@ from replog.core.messages import (
     Welcome,
 )
 from replog.core.types import GENESIS, EntryId, Epoch, Head, LogId, NodeId
-from replog.replication import wire
-from replog.replication.connection import Connection, ConnectionLostError
-from replog.replication.dial import dial
 from replog.storage.batches import encode_batch
 from replog.storage.format import encode_message, header_line
+from replog.transport import codec as wire
+from replog.transport.connection import Connection, ConnectionLostError
+from replog.transport.dialer import dial
 
 LOG = LogId("log-of-the-test")
 TIME_MS = 1_700_000_000_000

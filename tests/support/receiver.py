@@ -8,7 +8,7 @@ from __future__ import annotations
 import pytest
 
 from replog.core.types import EntryId, Epoch, Head, LogId
-from replog.storage.batches import BadBatch, Place, Run, Walk
+from replog.storage.batches import BadBatch, BatchBoundary, BatchWalker, Run
 from tests.support import format1
 from tests.support.format1 import NOON
 
@@ -21,7 +21,7 @@ PATHS = pytest.mark.parametrize("unknown", ["", ',"x":1'], ids=["plain", "unusua
 
 def scan_run(payload: bytes, *, after: Head, last_time: bytes, **given: object) -> Run:
     """Walk to the end or the first bad place; `given` is what `Walk` takes."""
-    return Walk(payload, Place(0, after, last_time), **given).to_the_end()
+    return BatchWalker(payload, BatchBoundary(0, after, last_time), **given).to_the_end()
 
 
 def verify_run(payload: bytes, **given: object) -> Run:

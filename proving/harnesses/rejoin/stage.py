@@ -16,11 +16,11 @@ from typing import Final
 from proving.harness import Violation
 from proving.recording import Recording, RecordingClient
 from replog.core.types import EntryId, LogId
-from replog.history.lines import Append
+from replog.history.records import Append
 from replog.storage.files import PosixFilesystem
 from replog.storage.format import encode_message
 from replog.storage.log import Log
-from replog.storage.state import load_node_state
+from replog.storage.node_state import load_node_state
 from tests.support.cluster import MASTER, S2, ProcessCluster, call, wait_live
 from tests.support.stories import is_ready, last_id
 from tests.support.waiting import wait_until

@@ -14,7 +14,7 @@ from proving.harnesses.rejoin.stage import FILLING, Stage
 from proving.harnesses.rot.written import copies
 from proving.recording import Clients
 from replog.core.types import EntryId
-from replog.history.lines import Append
+from replog.history.records import Append
 from replog.node.status import Role
 from tests.support.cluster import MASTER, S1, S2
 from tests.support.stories import last_id

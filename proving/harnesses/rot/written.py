@@ -16,7 +16,7 @@ from replog.node.directory import DataDirectory, open_directory
 from replog.node.status import Role
 from replog.storage.format import encode_message
 from replog.storage.log import Log
-from replog.storage.state import NodeState, store_node_state
+from replog.storage.node_state import NodeState, store_node_state
 from tests.simulator.disk import SimFilesystem
 from tests.storage.logs import DIRECTORY, LOG_ID, TIME_MS, Original, everything
 

@@ -31,7 +31,7 @@ from proving.harnesses.syscalls.last_calls import (
 from proving.harnesses.syscalls.nodes import assert_left_soon
 from proving.recording import Clients, Recording, RecordingClient
 from proving.strace import Strace
-from replog.history.reading import read_history
+from replog.history.parser import read_history
 from tests.support.cluster import MASTER, S1, S2, ProcessCluster, wait_live
 from tests.support.patched import patch
 from tests.support.waiting import wait_until

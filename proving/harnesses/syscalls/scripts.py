@@ -17,7 +17,7 @@ from proving.harnesses.syscalls.stories import (
     rot,
 )
 from replog.core.types import NodeId
-from replog.history.lines import Append
+from replog.history.records import Append
 from replog.node.status import Role
 from tests.support.cluster import MASTER, S1, S2, Node, ProcessCluster
 

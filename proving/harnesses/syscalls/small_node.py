@@ -16,7 +16,7 @@ from proving.strace import hold
 from replog.__main__ import main as run_command_line
 from replog.node import node
 from replog.node.directory import open_directory
-from replog.node.writer import Writer
+from replog.node.disk_worker import DiskWorker
 
 HOLDS = "PROVING_HOLDS"
 """Names a FIFO: the node stops itself at its start, and its writing thread reads the FIFO to
@@ -27,7 +27,7 @@ def thread_file(fifo: Path) -> Path:
     return fifo.with_suffix(".thread")
 
 
-class HeldWriter(Writer):
+class HeldWriter(DiskWorker):
     """A writer whose thread waits at its beginning."""
 
     def _run(self) -> None:

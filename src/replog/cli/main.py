@@ -18,25 +18,25 @@ from typing import Annotated, ParamSpec
 import typer
 
 from replog import __version__
-from replog.cli.acks import acks
-from replog.cli.append import append
-from replog.cli.audit import export, prove
-from replog.cli.backup import backup
-from replog.cli.bench import bench
-from replog.cli.cheat import cheat
-from replog.cli.consumers import consume, consumers
-from replog.cli.doctor import doctor
-from replog.cli.entries import get, tail, topics
-from replog.cli.members import members
-from replog.cli.mirror import mirror
-from replog.cli.notary import notary
+from replog.cli.commands.acks import acks
+from replog.cli.commands.append import append
+from replog.cli.commands.audit import export, prove
+from replog.cli.commands.backup import backup
+from replog.cli.commands.bench import bench
+from replog.cli.commands.cheat import cheat
+from replog.cli.commands.consumers import consume, consumers
+from replog.cli.commands.doctor import doctor
+from replog.cli.commands.members import members
+from replog.cli.commands.mirror import mirror
+from replog.cli.commands.notary import notary
+from replog.cli.commands.read import get, tail, topics
+from replog.cli.commands.restore import restore
+from replog.cli.commands.serve import serve, up
+from replog.cli.commands.status import status, top
+from replog.cli.commands.token import token
+from replog.cli.commands.trim import trim
+from replog.cli.commands.verify import check, verify
 from replog.cli.output import CommandError, ExitCode, drop_output, note
-from replog.cli.restore import restore
-from replog.cli.serve import serve, up
-from replog.cli.status import status, top
-from replog.cli.token import token
-from replog.cli.trim import trim
-from replog.cli.verify import check, verify
 from replog.config import UsageError
 from replog.core.errors import ReplogError
 

@@ -134,7 +134,7 @@ def _answering(given: str) -> str:
     """Return the one of several URLs whose node is to be asked."""
     if "," not in given:
         return given
-    from replog.cli.node import answering
+    from replog.cli.node_client import answering
 
     return answering([url.strip() for url in given.split(",")])
 

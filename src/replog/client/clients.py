@@ -31,8 +31,6 @@ from typing import Concatenate, ParamSpec, Self, TypeAlias, TypeVar
 
 import httpx2
 
-from replog.client.asking import Asking, Nodes
-from replog.client.calls import Calls
 from replog.client.connections import (
     Blocking,
     BlockingTransport,
@@ -40,9 +38,11 @@ from replog.client.connections import (
     logins_in,
     over_tcp,
 )
-from replog.client.consuming import Wanted, consume
+from replog.client.consumer import ConsumeOptions, consume
 from replog.client.errors import ClientError
-from replog.client.iterations import Entries, Topics
+from replog.client.operations import Operations
+from replog.client.pagination import Entries, Topics
+from replog.client.retry import NodePool, Retrier
 from replog.client.wire import DEFAULT_URL, Entry, Part, Topic, urls_of
 
 P = ParamSpec("P")
@@ -53,10 +53,12 @@ T = TypeVar("T")
 L = TypeVar("L")
 
 
-def _calls_of(urls: tuple[str, ...], connections: Connections, retry_for: float | None) -> Calls:
+def _calls_of(
+    urls: tuple[str, ...], connections: Connections, retry_for: float | None
+) -> Operations:
     first_to_read = secrets.randbelow(len(urls))
-    nodes = Nodes(urls, lock=threading.Lock(), first_to_read=first_to_read)
-    return Calls(Asking(nodes, connections, retry_for_s=retry_for))
+    nodes = NodePool(urls, lock=threading.Lock(), first_to_read=first_to_read)
+    return Operations(Retrier(nodes, connections, retry_for_s=retry_for))
 
 
 def _iterates(
@@ -127,7 +129,7 @@ def _holder() -> str:
 
 
 def _awaited(
-    call: Callable[Concatenate[Calls, P], Coroutine[object, None, T]],
+    call: Callable[Concatenate[Operations, P], Coroutine[object, None, T]],
 ) -> Callable[Concatenate[AsyncClient, P], Coroutine[object, None, T]]:
     @functools.wraps(call)
     async def method(client: AsyncClient, /, *args: P.args, **kwargs: P.kwargs) -> T:
@@ -137,7 +139,7 @@ def _awaited(
 
 
 def _awaited_each(
-    call: Callable[Concatenate[Calls, P], L],
+    call: Callable[Concatenate[Operations, P], L],
     kind: Callable[[L], R],
     returns: type | GenericAlias,
 ) -> Callable[Concatenate[AsyncClient, P], R]:
@@ -265,19 +267,19 @@ class AsyncClient:
             await self.before_close.pop()()
         await self.connections.close()
 
-    append = _awaited(Calls.append)
-    append_many = _awaited(Calls.append_many)
-    acks = _awaited(Calls.acks)
-    wait_for = _awaited(Calls.wait_for)
-    get = _awaited(Calls.get)
-    status = _awaited(Calls.status)
-    consumers = _awaited(Calls.consumers)
-    set_consumer = _awaited(Calls.set_consumer)
-    delete_consumer = _awaited(Calls.delete_consumer)
-    read = _awaited_each(Calls.read, AsyncReading, AsyncReading)
-    follow = _awaited_each(Calls.follow, AsyncReading, AsyncReading)
+    append = _awaited(Operations.append)
+    append_many = _awaited(Operations.append_many)
+    acks = _awaited(Operations.acks)
+    wait_for = _awaited(Operations.wait_for)
+    get = _awaited(Operations.get)
+    status = _awaited(Operations.status)
+    consumers = _awaited(Operations.consumers)
+    set_consumer = _awaited(Operations.set_consumer)
+    delete_consumer = _awaited(Operations.delete_consumer)
+    read = _awaited_each(Operations.read, AsyncReading, AsyncReading)
+    follow = _awaited_each(Operations.follow, AsyncReading, AsyncReading)
     topics = _awaited_each(
-        Calls.topics, _each_topic_awaited, GenericAlias(AsyncGenerator, (Topic, None))
+        Operations.topics, _each_topic_awaited, GenericAlias(AsyncGenerator, (Topic, None))
     )
 
     async def consume(
@@ -293,7 +295,9 @@ class AsyncClient:
         until_now: bool = False,
     ) -> None:
         """As `Client.consume`; `handle` and `after` are coroutine functions, workers are tasks."""
-        wanted = Wanted(name, handle, _holder(), topic, if_new, workers, tries, after, until_now)
+        wanted = ConsumeOptions(
+            name, handle, _holder(), topic, if_new, workers, tries, after, until_now
+        )
         await consume(self.calls.asking, wanted, _Tasks())
 
 
@@ -324,7 +328,7 @@ def lists_of(lists: AsyncGenerator[L, None]) -> Generator[L, None, None]:
 
 
 def _blocking(
-    call: Callable[Concatenate[Calls, P], Coroutine[object, None, T]],
+    call: Callable[Concatenate[Operations, P], Coroutine[object, None, T]],
 ) -> Callable[Concatenate[Client, P], T]:
     @functools.wraps(call)
     def method(client: Client, /, *args: P.args, **kwargs: P.kwargs) -> T:
@@ -334,7 +338,7 @@ def _blocking(
 
 
 def _blocking_each(
-    call: Callable[Concatenate[Calls, P], L],
+    call: Callable[Concatenate[Operations, P], L],
     kind: Callable[[L], R],
     returns: type | GenericAlias,
 ) -> Callable[Concatenate[Client, P], R]:
@@ -469,18 +473,20 @@ class Client:
             self.before_close.pop()()
         run(self.connections.close())
 
-    append = _blocking(Calls.append)
-    append_many = _blocking(Calls.append_many)
-    acks = _blocking(Calls.acks)
-    wait_for = _blocking(Calls.wait_for)
-    get = _blocking(Calls.get)
-    status = _blocking(Calls.status)
-    consumers = _blocking(Calls.consumers)
-    set_consumer = _blocking(Calls.set_consumer)
-    delete_consumer = _blocking(Calls.delete_consumer)
-    read = _blocking_each(Calls.read, Reading, Reading)
-    follow = _blocking_each(Calls.follow, Reading, Reading)
-    topics = _blocking_each(Calls.topics, _each_topic, GenericAlias(Generator, (Topic, None, None)))
+    append = _blocking(Operations.append)
+    append_many = _blocking(Operations.append_many)
+    acks = _blocking(Operations.acks)
+    wait_for = _blocking(Operations.wait_for)
+    get = _blocking(Operations.get)
+    status = _blocking(Operations.status)
+    consumers = _blocking(Operations.consumers)
+    set_consumer = _blocking(Operations.set_consumer)
+    delete_consumer = _blocking(Operations.delete_consumer)
+    read = _blocking_each(Operations.read, Reading, Reading)
+    follow = _blocking_each(Operations.follow, Reading, Reading)
+    topics = _blocking_each(
+        Operations.topics, _each_topic, GenericAlias(Generator, (Topic, None, None))
+    )
 
     def consume(
         self,
@@ -525,5 +531,7 @@ class Client:
             return after()
 
         own = None if after is None else handled
-        wanted = Wanted(name, call, _holder(), topic, if_new, workers, tries, own, until_now)
+        wanted = ConsumeOptions(
+            name, call, _holder(), topic, if_new, workers, tries, own, until_now
+        )
         run(consume(self.calls.asking, wanted, _Threads()))

@@ -29,9 +29,9 @@ from replog.client.wire import (
     NDJSON,
     Appended,
     AppendedMany,
+    AppendOptions,
     BatchEntry,
     Json,
-    Terms,
     WriteConcern,
     text_of,
     topic_of,
@@ -51,7 +51,7 @@ BATCH_BYTES = 1_000_000
 
 
 @dataclass(frozen=True, slots=True)
-class Bounds:
+class BatchLimits:
     """When a batch is full or due, and how much may wait in all."""
 
     batch_entries: int
@@ -128,7 +128,7 @@ class Batch(Generic[E]):
         )
 
 
-class Pile(Generic[E]):
+class BatchQueue(Generic[E]):
     """Batches in the order of their appends: the one that leaves, those that are full, the last.
 
     Args:
@@ -141,7 +141,7 @@ class Pile(Generic[E]):
 
     def __init__(
         self,
-        bounds: Bounds,
+        bounds: BatchLimits,
         *,
         clock: Callable[[], float],
         make_key: Callable[[], str],
@@ -347,7 +347,7 @@ os.register_at_fork(after_in_child=_unclosed.clear)  # their own process sends
 os.register_at_fork(after_in_child=_finish_behind_main.cache_clear)
 
 
-def _tell(producer: Producer | AsyncProducer, pile: Pile[E], urls: tuple[str, ...]) -> bool:
+def _tell(producer: Producer | AsyncProducer, pile: BatchQueue[E], urls: tuple[str, ...]) -> bool:
     """Say on stderr how much is not stored of a producer that nobody closed, if anything.
 
     Not by `logging`: a handler there may append to this very producer.
@@ -431,9 +431,9 @@ class Producer:
     ) -> None:
         self._client = client
         self._process = os.getpid()
-        self._terms = Terms(w, timeout)
-        self._pile: Pile[threading.Event] = Pile(
-            Bounds(batch_entries, batch_bytes, linger, buffer_bytes),
+        self._terms = AppendOptions(w, timeout)
+        self._pile: BatchQueue[threading.Event] = BatchQueue(
+            BatchLimits(batch_entries, batch_bytes, linger, buffer_bytes),
             clock=time.monotonic,
             make_key=client.calls.new_key,
             make_done=threading.Event,
@@ -622,9 +622,9 @@ class AsyncProducer:
     ) -> None:
         self._client = client
         self._process = os.getpid()
-        self._terms = Terms(w, timeout)
-        self._pile: Pile[asyncio.Event] = Pile(
-            Bounds(batch_entries, batch_bytes, linger, buffer_bytes),
+        self._terms = AppendOptions(w, timeout)
+        self._pile: BatchQueue[asyncio.Event] = BatchQueue(
+            BatchLimits(batch_entries, batch_bytes, linger, buffer_bytes),
             clock=time.monotonic,
             make_key=client.calls.new_key,
             make_done=asyncio.Event,

@@ -459,7 +459,7 @@ def path_of(path: str, query: Mapping[str, Value]) -> str:
 
 
 @dataclass(frozen=True, slots=True)
-class Terms:
+class AppendOptions:
     """On which terms an append is made: what goes beside the messages.
 
     Attributes:
@@ -509,7 +509,7 @@ def topic_of(topic: str) -> str:
     return topic
 
 
-def append_request(message: str, key: str, terms: Terms) -> Request:
+def append_request(message: str, key: str, terms: AppendOptions) -> Request:
     body: dict[str, Value] = {"message": message, "key": key}
     body |= {name: value for name, value in terms.query().items() if value is not None}
     query: dict[str, Value] = {}
@@ -538,7 +538,9 @@ def encode_batch(
     return msgspec.json.encode([*map(BatchEntry, messages, keys or none, topics or none)])
 
 
-def batch_request(body: bytes, *, media_type: str, key: str | None, terms: Terms) -> Request:
+def batch_request(
+    body: bytes, *, media_type: str, key: str | None, terms: AppendOptions
+) -> Request:
     """Return the append of a batch.
 
     Args:
@@ -613,7 +615,7 @@ def _is_replayed(answer: Answer) -> bool:
 
 
 @dataclass(frozen=True, slots=True)
-class Fresh:
+class Freshness:
     """How fresh a read must be; `timeout_s` is how long it may take until it is, None is 10."""
 
     min_id: Place | None = None

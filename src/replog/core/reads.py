@@ -30,16 +30,16 @@ class FollowerReads:
             where it never did since it started. In monotonic time (R11: no wall clock decides).
     """
 
-    def __init__(self, facts: RaftState, health: FailureDetector) -> None:
-        self._facts = facts
+    def __init__(self, state: RaftState, health: FailureDetector) -> None:
+        self._state = state
         self._health = health
         self._waiting = WaitingReads()
         self._fresh = FreshReads()
         self._has_targets = False
         self._barrier = 0
-        self._taken_up_at = facts.now
+        self._taken_up_at = state.now
         self._asked_at: Tick | None = None
-        self._ask_again_at = facts.now
+        self._ask_again_at = state.now
         self._heard: tuple[EntryId, Tick] | None = None
         self.level_at: Tick | None = None
 
@@ -50,39 +50,39 @@ class FollowerReads:
         One that does not take this log up, as it waits for an operator or for this node's disk,
         gives no news either, for however long it lives. A stopping node waits for none any more.
         """
-        facts = self._facts
-        is_alive = facts.link is not None and self._health.state is not Health.UNHEALTHY
-        gives_news = facts.now - self._taken_up_at < UNHEALTHY_AFTER
-        return is_alive and gives_news and not facts.is_stopping
+        state = self._state
+        is_alive = state.link is not None and self._health.state is not Health.UNHEALTHY
+        gives_news = state.now - self._taken_up_at < UNHEALTHY_AFTER
+        return is_alive and gives_news and not state.is_stopping
 
     @property
     def lag(self) -> Tick | None:
         """Ticks since this node was level with its master."""
-        return None if self.level_at is None else Tick(self._facts.now - self.level_at)
+        return None if self.level_at is None else Tick(self._state.now - self.level_at)
 
     def requested(self, event: ReadRequested, out: list[Effect]) -> None:
         """Show what is committed; wait while more may have been acknowledged (R7, P4)."""
-        facts = self._facts
+        state = self._state
         asks_more = event.min_id or event.is_linearizable or event.max_lag is not None
         if not asks_more:
-            if not self.has_master or self._facts.visible >= facts.good_id:
+            if not self.has_master or self._state.visible >= state.good_id:
                 self._answer(event.request, out)
             else:
-                self._waiting.add(event.request, facts.good_id, arrived=facts.now)
+                self._waiting.add(event.request, state.good_id, arrived=state.now)
             return
         is_late = self._is_late(event.max_lag)
         asks_master = event.is_linearizable or is_late
         if asks_master and not self._can_ask:
             self._answer(event.request, out, is_met=False)
             return
-        target = facts.good_id if self.has_master else NO_ENTRY
+        target = state.good_id if self.has_master else NO_ENTRY
         self._has_targets |= self.has_master
         read = FreshRead(
             event.request,
             event.min_id,
             max(target, event.min_id),
             self._ask(out) if asks_master else None,
-            earliest_deadline(facts.now, event.timeout, event.max_lag if is_late else None),
+            earliest_deadline(state.now, event.timeout, event.max_lag if is_late else None),
             event.max_lag,
             is_alone=not self.has_master,
         )
@@ -94,8 +94,8 @@ class FollowerReads:
     def _reached(self, read: FreshRead, out: list[Effect]) -> None:
         """Answer a read that shows what it waited for; it may have waited too long for its lag."""
         if read.is_alone and self.has_master:
-            read.is_alone, read.needed = False, max(read.needed, self._facts.good_id)
-            if read.needed > self._facts.visible:
+            read.is_alone, read.needed = False, max(read.needed, self._state.good_id)
+            if read.needed > self._state.visible:
                 self._has_targets = True
                 self._fresh.add(read)
                 return
@@ -106,14 +106,14 @@ class FollowerReads:
             self._answer(read.request, out, is_met=False)
             return
         assert read.max_lag is not None
-        soon = Tick(self._facts.now + read.max_lag)
+        soon = Tick(self._state.now + read.max_lag)
         read.deadline = soon if read.deadline is None else min(read.deadline, soon)
         read.barrier = self._ask(out)
         self._fresh.add(read)
 
     @property
     def _can_ask(self) -> bool:
-        return self.has_master and self._facts.phase is LinkPhase.STREAMING
+        return self.has_master and self._state.phase is LinkPhase.STREAMING
 
     def _ask(self, out: list[Effect]) -> int:
         """Ask the master what is committed; return the number of the question.
@@ -123,11 +123,11 @@ class FollowerReads:
         """
         if self._asked_at is not None:
             return self._barrier + 1
-        facts = self._facts
-        assert facts.link is not None
+        state = self._state
+        assert state.link is not None
         self._barrier += 1
-        self._asked_at = facts.now
-        out.append(Send(facts.link, ReadIndexRequest(facts.epoch, self._barrier)))
+        self._asked_at = state.now
+        out.append(Send(state.link, ReadIndexRequest(state.epoch, self._barrier)))
         return self._barrier
 
     def marked(self, mark: ReadIndexResponse, out: list[Effect]) -> None:
@@ -154,19 +154,19 @@ class FollowerReads:
 
     def advance(self, out: list[Effect]) -> None:
         """Let reads go on that may, after whatever happened."""
-        facts = self._facts
-        if facts.phase is LinkPhase.STREAMING:
-            self._taken_up_at = facts.now
-            if self._heard is not None and facts.visible >= self._heard[0]:
+        state = self._state
+        if state.phase is LinkPhase.STREAMING:
+            self._taken_up_at = state.now
+            if self._heard is not None and state.visible >= self._heard[0]:
                 self.level_at = max(self.level_at or self._heard[1], self._heard[1])
                 self._heard = None
         else:
-            if facts.phase not in {LinkPhase.JOINING, LinkPhase.PROVING}:
-                self._taken_up_at = facts.now
+            if state.phase not in {LinkPhase.JOINING, LinkPhase.PROVING}:
+                self._taken_up_at = state.now
             self._heard = self._asked_at = None
         if not (self._waiting.targets or self._fresh.waiting or self._has_targets):
             return
-        visible = facts.visible
+        visible = state.visible
         if self._waiting.targets:
             reached = self._waiting.reached(visible) if self.has_master else self._waiting.all()
             for request in reached:
@@ -177,13 +177,13 @@ class FollowerReads:
             self._has_targets = False
             self._fresh.clip(NO_ENTRY)
         if self._fresh.waiting:
-            if self._facts.phase is not LinkPhase.STREAMING or not self.has_master:
+            if self._state.phase is not LinkPhase.STREAMING or not self.has_master:
                 self._give_up(out)
             for read in self._fresh.reached(visible):
                 self._reached(read, out)
-            for request in self._fresh.expired(self._facts.now):
+            for request in self._fresh.expired(self._state.now):
                 self._answer(request, out, is_met=False)
-            if self._facts.is_stopping:
+            if self._state.is_stopping:
                 for request in self._fresh.all():
                     self._answer(request, out, is_met=False)
 
@@ -196,7 +196,7 @@ class FollowerReads:
         if self.level_at is not None:
             for request in self._waiting.arrived_before(self.level_at):
                 self._answer(request, out)
-        oldest, now = self._waiting.oldest, self._facts.now
+        oldest, now = self._waiting.oldest, self._state.now
         is_due = oldest is not None and now >= max(Tick(oldest + ASK_AFTER), self._ask_again_at)
         if is_due and self._can_ask and self._heard is None and self._asked_at is None:
             self._ask_again_at = Tick(now + ASK_AFTER)
@@ -210,7 +210,7 @@ class FollowerReads:
 
     def clip(self, good_id: EntryId) -> None:
         """The log goes no further than that now: nobody waits for what is gone (R3, R13)."""
-        if good_id < self._facts.shown:  # all was trimmed: it is level with nobody any more
+        if good_id < self._state.shown:  # all was trimmed: it is level with nobody any more
             self.level_at = None
         self._waiting.clip(good_id)
         self._fresh.clip(good_id)
@@ -226,8 +226,8 @@ class FollowerReads:
         self._fresh.abandon(request)
 
     def _answer(self, request: RequestId, out: list[Effect], *, is_met: bool = True) -> None:
-        has_master = self.has_master and self._facts.is_member
-        out.append(AnswerRead(request, self._facts.visible, has_master, is_met, self.lag))
+        has_master = self.has_master and self._state.is_member
+        out.append(AnswerRead(request, self._state.visible, has_master, is_met, self.lag))
 
 
 # --- reads that wait ---------------------------------------------------------------------------

@@ -67,13 +67,13 @@ class Replicator:
         listed: the nodes that count, where the log names them; who joins or leaves only follows.
     """
 
-    def __init__(self, facts: RaftState, urls: Iterable[str], *, elects: bool) -> None:
+    def __init__(self, state: RaftState, urls: Iterable[str], *, elects: bool) -> None:
         """Prepare for them; `elects`: the nodes elect their master, or will once all are level."""
-        self._facts, self._elects = facts, elects
+        self._state, self._elects = state, elects
         self.epoch = Epoch(0)
-        self.peers = [new_peer(index, url, facts.now) for index, url in enumerate(urls)]
+        self.peers = [new_peer(index, url, state.now) for index, url in enumerate(urls)]
         self._by_link: dict[LinkId, Peer] = {}
-        self._next_heartbeat = facts.now
+        self._next_heartbeat = state.now
         self.listed: frozenset[NodeId] | None = None
         self._urls: tuple[str, ...] = ()
 
@@ -81,11 +81,11 @@ class Replicator:
         """Count the nodes of a list from now on, and name them to others."""
         nodes = () if members is None else members.nodes
         self.listed = None if members is None else frozenset(node.node_id for node in nodes)
-        self._urls = tuple(node.url for node in nodes if node.node_id != self._facts.node_id)
+        self._urls = tuple(node.url for node in nodes if node.node_id != self._state.node_id)
 
     def add(self, url: str) -> None:
         """Take another secondary in, behind those that are known."""
-        self.peers.append(new_peer(len(self.peers), url, self._facts.now))
+        self.peers.append(new_peer(len(self.peers), url, self._state.now))
 
     # --- opening and closing ------------------------------------------------------------
 
@@ -97,7 +97,7 @@ class Replicator:
         peer = self.peers[index]
         if peer.link is not None:
             self.closed(peer.link, "replaced by a new connection", out)
-        peer.link_opened(link, self._facts.now)
+        peer.link_opened(link, self._state.now)
         self._by_link[link] = peer
 
     def closed(self, link: LinkId, reason: str, out: list[Effect]) -> None:
@@ -143,22 +143,22 @@ class Replicator:
 
     def greeted(self, peer: Peer, hello: Hello, out: list[Effect]) -> bool:
         """Take in a first word; return False where the link was refused for it (R2, R3)."""
-        facts = self._facts
+        state = self._state
         if hello.format != FORMAT:
             detail = f"{peer.url} writes format {hello.format}, this node format {FORMAT}"
             self.refuse(peer, Refusal(RefusalKind.FORMAT, detail), out, verdict=LinkState.REFUSED)
             return False
         same = [other.url for other in self.peers if other.node_id == hello.node_id]
-        if hello.node_id == facts.node_id:
-            same.append(f"this master ({facts.url}), or a copy of it")
+        if hello.node_id == state.node_id:
+            same.append(f"this master ({state.url}), or a copy of it")
         if same:
             detail = f"{peer.url} is the same node as {same[0]}: each node is given once"
             self.refuse(
                 peer, Refusal(RefusalKind.SAME_NODE, detail), out, verdict=LinkState.REFUSED
             )
             return False
-        if hello.log_id is not None and hello.log_id != facts.log_id:
-            detail = f"{peer.url} holds log {hello.log_id}, this master log {facts.log_id}"
+        if hello.log_id is not None and hello.log_id != state.log_id:
+            detail = f"{peer.url} holds log {hello.log_id}, this master log {state.log_id}"
             self.refuse(
                 peer, Refusal(RefusalKind.OTHER_LOG, detail), out, verdict=LinkState.DIVERGED
             )
@@ -170,14 +170,14 @@ class Replicator:
 
     def welcome(self, peer: Peer, accepted: Position | None, out: list[Effect]) -> None:
         """Tell a greeted secondary the epoch, which is durable here (R8)."""
-        facts = self._facts
+        state = self._state
         assert peer.link is not None
-        assert facts.log_id is not None
-        members = (facts.url, *(self._urls or (other.url for other in self.peers)))
+        assert state.log_id is not None
+        members = (state.url, *(self._urls or (other.url for other in self.peers)))
         peer.state = LinkState.PROVING
         self.contact(peer, out)
-        who = (facts.log_id, facts.node_id, self.epoch, facts.url, members, facts.incarnation)
-        out.append(Send(peer.link, Welcome(*who, accepted, facts.peer_url, self._elects)))
+        who = (state.log_id, state.node_id, self.epoch, state.url, members, state.incarnation)
+        out.append(Send(peer.link, Welcome(*who, accepted, state.peer_url, self._elects)))
 
     # --- proof --------------------------------------------------------------------------
 
@@ -188,12 +188,12 @@ class Replicator:
             return
         peer.restart_proof()
         peer.report = report
-        peer.searched_at = self._facts.durable
+        peer.searched_at = self._state.durable
         peer.last_known = report.head
         peer.state = LinkState.PROVING
         peer.damaged_from = report.damage[0].first_id if report.damage else None
         peer.missing_id = report.missing_id
-        if report.head in (GENESIS, self._facts.durable):
+        if report.head in (GENESIS, self._state.durable):
             self._start_stream(peer, report.head, out)
         else:
             out.append(FindHeads(peer.link, (report.head,)))
@@ -209,8 +209,8 @@ class Replicator:
             if event.present[0]:
                 self._start_stream(peer, report.head, out)
                 return
-            trimmed_id = EntryId(max(self._facts.retention.first_id - 1, 0))
-            floor = max(self._facts.repair.missing_id, trimmed_id)
+            trimmed_id = EntryId(max(self._state.retention.first_id - 1, 0))
+            floor = max(self._state.repair.missing_id, trimmed_id)
             peer.search = MatchSearch(report.head, floor=floor)
             self._probe(peer, out)
             return
@@ -225,7 +225,7 @@ class Replicator:
     def _probe(self, peer: Peer, out: list[Effect]) -> None:
         assert peer.link is not None
         assert peer.search is not None
-        probe = peer.search.next_probe(own_last_id=self._facts.durable.last_id)
+        probe = peer.search.next_probe(own_last_id=self._state.durable.last_id)
         out.append(Send(peer.link, Probe(probe)))
 
     def probe_answered(self, peer: Peer, answer: ProbeAnswer, out: list[Effect]) -> None:
@@ -238,24 +238,24 @@ class Replicator:
     def _part(self, peer: Peer, shared: Head, report: LogReport, out: list[Effect]) -> None:
         """The logs are common up to `shared` and differ after it: decide (R3, R8)."""
         assert peer.link is not None
-        facts = self._facts
+        state = self._state
         peer.search = None
         if shared == report.head:  # the own log grew up to there while the search went on
             self._start_stream(peer, shared, out)
             return
-        if facts.may_adopt and (facts.is_persisting or shared == facts.durable):
+        if state.may_adopt and (state.is_persisting or shared == state.durable):
             # It goes on where the own log ends, or will be proven anew when that has grown.
             peer.state = LinkState.AHEAD
             return
-        if facts.may_adopt and peer.searched_at != facts.durable:
+        if state.may_adopt and peer.searched_at != state.durable:
             self.reported(peer, report, out)
             return
-        if facts.damage and shared.last_id >= facts.good_id:
+        if state.damage and shared.last_id >= state.good_id:
             # R13: what is at or behind the own damage cannot be judged; its log may mend it.
             peer.state = LinkState.AHEAD
             return
-        if facts.retention.refills(shared, report):
-            first_id = facts.retention.logged_id
+        if state.retention.refills(shared, report):
+            first_id = state.retention.logged_id
             peer.state = LinkState.CUTTING
             text = (
                 f"{peer.url} ends before entry {first_id}, where this log begins: it is filled anew"
@@ -265,10 +265,10 @@ class Replicator:
                 Send(peer.link, Truncate(GENESIS, first_id)),
             ]
             return
-        if shared == GENESIS and facts.repair.missing is not None:
+        if shared == GENESIS and state.repair.missing is not None:
             detail = (
                 f"{peer.url} ends with entry {report.head.last_id} and shares nothing with this "
-                f"log, of which entries 1 to {facts.repair.missing_id} are missing: put them "
+                f"log, of which entries 1 to {state.repair.missing_id} are missing: put them "
                 "back, or move that node's directory away, and it is filled anew"
             )
             refusal = Refusal(RefusalKind.DIVERGED, detail)
@@ -279,7 +279,7 @@ class Replicator:
             detail = (
                 f"{peer.url} diverged: it knows entry {report.committed_id} to be committed, "
                 f"but the logs are equal only up to {shared}; its head is {report.head}, "
-                f"the master's {facts.durable}"
+                f"the master's {state.durable}"
             )
             refusal = Refusal(RefusalKind.DIVERGED, detail)
             self.refuse(peer, refusal, out, verdict=LinkState.DIVERGED)
@@ -308,8 +308,8 @@ class Replicator:
         assert peer.link is not None
         assert peer.report is not None
         peer.reported |= not peer.report.damage  # behind damage there may be more
-        committed = self._facts.committed_id
-        peer.start_stream(after, committed=committed, now=self._facts.now)
+        committed = self._state.committed_id
+        peer.start_stream(after, committed=committed, now=self._state.now)
         # A damaged secondary repairs itself first: its disk cannot take a stream yet (R13).
         peer.state = LinkState.REPAIRING if peer.report.damage else LinkState.STREAMING
         if not peer.problem:
@@ -318,7 +318,7 @@ class Replicator:
             Send(peer.link, StreamStart(after)),
             Send(peer.link, CommitUpdate(self.epoch, committed)),
         ]
-        if self._facts.retention.first_id:  # before it takes for missing what was trimmed
+        if self._state.retention.first_id:  # before it takes for missing what was trimmed
             out.append(Send(peer.link, self._heartbeat(peer, is_authoritative=False)))
         self.pump(peer, out)
 
@@ -330,11 +330,11 @@ class Replicator:
 
     def wrote(self, before: Head, written: Written, out: list[Effect]) -> None:
         """Send a batch that was written just now, as it is, to each one that has all before it."""
-        facts, committed = self._facts, self._facts.committed_id
+        state, committed = self._state, self._state.committed_id
         batch = Batches(self.epoch, before, written.head, committed, written.payload)
         for peer in self.peers:
             is_level = peer.sent is before and peer.state is LinkState.STREAMING
-            if not (is_level and written.payload and peer.room) or peer.is_sending or facts.damage:
+            if not (is_level and written.payload and peer.room) or peer.is_sending or state.damage:
                 self.pump(peer, out)
                 continue
             assert peer.link is not None
@@ -343,13 +343,13 @@ class Replicator:
 
     def pump(self, peer: Peer, out: list[Effect]) -> bool:
         """Send what was written and fits the window (R4); False where nothing is to be sent."""
-        facts = self._facts
+        state = self._state
         if (
-            peer.sent is facts.written  # as it is most of the time
+            peer.sent is state.written  # as it is most of the time
             or peer.state is not LinkState.STREAMING
-            or facts.holds_back
+            or state.holds_back
             or peer.is_sending
-            or not facts.goes_beyond(peer.sent)
+            or not state.goes_beyond(peer.sent)
             or not (room := peer.room)
         ):
             return False
@@ -359,10 +359,10 @@ class Replicator:
             SendBatches(
                 peer.link,
                 peer.sent,
-                facts.sendable_id,
+                state.sendable_id,
                 room,
                 self.epoch,
-                facts.committed_id,
+                state.committed_id,
             )
         )
         return True
@@ -386,10 +386,10 @@ class Replicator:
         peer.damaged_from = ack.damaged_from
         peer.missing_id = ack.missing_id
         try:
-            peer.acknowledge(ack.head, now=self._facts.now)
+            peer.acknowledge(ack.head, now=self._state.now)
         except ChainMismatchError as mismatch:
             detail = f"{peer.url} diverged: it {mismatch}; the master's head is "
-            detail += str(self._facts.written)
+            detail += str(self._state.written)
             self.refuse(
                 peer, Refusal(RefusalKind.DIVERGED, detail), out, verdict=LinkState.DIVERGED
             )
@@ -402,17 +402,17 @@ class Replicator:
 
         Where a batch follows at once it carries the news for free.
         """
-        facts = self._facts
+        state = self._state
         for peer in self.peers:
             if peer.state is not LinkState.STREAMING:
                 continue
-            is_level = peer.sent == facts.written and peer.room > 0
+            is_level = peer.sent == state.written and peer.room > 0
             if batch_follows and is_level:
                 continue
             self._tell(peer, out)
 
     def _tell(self, peer: Peer, out: list[Effect]) -> None:
-        committed = self._facts.committed_id
+        committed = self._state.committed_id
         if peer.sent_commit < min(peer.sent.last_id, committed):
             assert peer.link is not None
             peer.sent_commit = committed
@@ -421,7 +421,7 @@ class Replicator:
     # --- health -------------------------------------------------------------------------
 
     def contact(self, peer: Peer, out: list[Effect]) -> None:
-        if peer.health.contact(self._facts.now):
+        if peer.health.contact(self._state.now):
             self._say_health(peer, out)
 
     def tick(self, now: Tick, out: list[Effect], *, is_authoritative: bool) -> None:
@@ -445,8 +445,8 @@ class Replicator:
 
     def _heartbeat(self, peer: Peer, *, is_authoritative: bool) -> Heartbeat:
         at = peer.heard_at if is_authoritative else NO_TICK
-        first_id = self._facts.retention.first_id
-        return Heartbeat(self.epoch, committed_id=self._facts.visible, at=at, first_id=first_id)
+        first_id = self._state.retention.first_id
+        return Heartbeat(self.epoch, committed_id=self._state.visible, at=at, first_id=first_id)
 
     def _say_health(self, peer: Peer, out: list[Effect]) -> None:
         """Say a health that was not said last: who is refused comes and goes unsaid."""
@@ -463,7 +463,7 @@ class Replicator:
     def counted(self) -> list[EntryId]:
         """The durable ids that count for a write concern, the master's first (R10)."""
         counted = [peer.counted_id for peer in self._listed if peer.match_head is not None]
-        return [self._facts.good_id, *counted]
+        return [self._state.good_id, *counted]
 
     @property
     def _listed(self) -> list[Peer]:
@@ -474,20 +474,20 @@ class Replicator:
     @property
     def missing_id(self) -> EntryId:
         """Up to where some node may lack entries before the first one that it has."""
-        repair = self._facts.repair
+        repair = self._state.repair
         own = repair.missing_id if repair.missing else NO_ENTRY
         return max((own, *map(_missing_id, self._listed)))
 
     def lack(self, last_id: EntryId) -> int:
         """Return how many of the `counted` nodes lack an entry before the first one they have."""
-        is_own = self._facts.repair.missing_id >= last_id
+        is_own = self._state.repair.missing_id >= last_id
         lacking = (peer.missing_id >= last_id and peer.counted_id > 0 for peer in self._listed)
         return is_own + sum(lacking)
 
     def holders(self, last_id: EntryId) -> tuple[str, ...]:
         """URLs of the nodes that hold `last_id` durably, the master's first."""
-        is_here = self._facts.repair.missing_id < last_id <= self._facts.good_id
-        own = (self._facts.url,) if is_here else ()
+        is_here = self._state.repair.missing_id < last_id <= self._state.good_id
+        own = (self._state.url,) if is_here else ()
         return own + tuple(peer.url for peer in self._listed if peer.holds(last_id))
 
     def reachable(self) -> int:

@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 
-from replog.core.appends import KEY_WINDOW_ENTRIES
+from replog.core.append.deduplication import KEY_WINDOW_ENTRIES
 from replog.core.consumers import Consumers
 from replog.core.effects import (
     AnswerRead,
@@ -160,7 +160,7 @@ class SingleVoterLeader(Leader):
 
     def __init__(
         self,
-        facts: RaftState,
+        state: RaftState,
         replicas: Replicator,
         *,
         own: NodeId,
@@ -175,36 +175,36 @@ class SingleVoterLeader(Leader):
         key_window: int = KEY_WINDOW_ENTRIES,
     ) -> None:
         super().__init__(
-            facts,
+            state,
             replicas,
             members=members,
             consumers=consumers,
             default_concern=default_concern,
             key_window=key_window,
         )
-        owner = self._owner = facts.epoch_owner or None
+        owner = self._owner = state.epoch_owner or None
         self.own, self.accepted = own, terms.accepted
-        self._fresh_log_id, self._is_fresh = fresh_log_id, facts.log_id is None
+        self._fresh_log_id, self._is_fresh = fresh_log_id, state.log_id is None
         self._takes_over, self._accepts_loss = takes_over, accepts_loss
         self._requires_quorum = terms.requires_quorum
         self._is_serving = True  # it needs no batch of its epoch to know what is committed
-        facts.commits_alone = not terms.follows
-        is_anothers = owner is not None and node_of(owner) != facts.node_id
+        state.commits_alone = not terms.follows
+        is_anothers = owner is not None and node_of(owner) != state.node_id
         self._ends_another = takes_over and not self._is_fresh
         self.must_hear_all = self._is_noted = (
             has_lost_tail or self._ends_another
         ) and not accepts_loss
         self.heard: dict[PeerIndex, tuple[Epoch, NodeId] | None] = {}
         self._stood_above: set[PeerIndex] = set()
-        self._began = self._until = facts.now
-        self._intake = ReceiveBuffer(expected=facts.durable)
+        self._began = self._until = state.now
+        self._intake = ReceiveBuffer(expected=state.durable)
         if is_anothers and not self._ends_another:
             self.superseded = f"this directory follows epoch {self.epoch} of another master"
 
     def begin_alone(self, out: list[Effect]) -> None:
         """Do what a sole master does before its first event."""
         if not self._commit(out):
-            out.append(MakeVisible(self.facts.visible))  # as each master says at its start
+            out.append(MakeVisible(self.state.visible))  # as each master says at its start
         self._say_deposed(out)
         self._maybe_open(out)
 
@@ -222,7 +222,7 @@ class SingleVoterLeader(Leader):
 
     def deposed(self) -> Refused | None:
         if self.foreign and self._lost_its_log:
-            detail = other_log(self.foreign, has_log=self.facts.log_id is not None)
+            detail = other_log(self.foreign, has_log=self.state.log_id is not None)
         elif self.superseded:
             detail = superseded_by(self.superseded, is_own_node=self._is_own_rival)
             return Refused(RefusalReason.SUPERSEDED, detail)
@@ -236,12 +236,12 @@ class SingleVoterLeader(Leader):
 
     def blocked(self) -> Refused | None:
         refused = self._ended or self.deposed()
-        if refused is None and (self.incomplete or self.facts.repair.damage):
+        if refused is None and (self.incomplete or self.state.repair.damage):
             refused = self._lack()
         return refused or super().blocked()
 
     def _lack(self) -> Refused:
-        detail, repair = self.incomplete, self.facts.repair
+        detail, repair = self.incomplete, self.state.repair
         if repair.damage:
             detail = damaged_log(repair.damage[0], self.replicas.peers)
             if repair.last_said:
@@ -277,7 +277,7 @@ class SingleVoterLeader(Leader):
             case BytesReceived():
                 super()._handle_rare_event(event, out)
                 if event.link == self._donor_link and event.size > BEATS_BYTES:
-                    self._asked_at = self.facts.now
+                    self._asked_at = self.state.now
             case PersistFailed():
                 super()._handle_rare_event(
                     event, out
@@ -314,7 +314,7 @@ class SingleVoterLeader(Leader):
                 super()._received(peer, message, out)
 
     def tick(self, now: Tick, out: list[Effect]) -> None:
-        self.facts.now = now
+        self.state.now = now
         self._maybe_open(out)
         self._store(out)
         self._go_on(out)
@@ -338,7 +338,7 @@ class SingleVoterLeader(Leader):
         detail = "this node is a master; it takes no links"
         if self.phase in {StartupPhase.GATHERING, StartupPhase.OPENING} or self.superseded:
             return Refusal(RefusalKind.NOT_A_SECONDARY, detail)
-        who = (self.epoch, self.own, self.facts.log_id)
+        who = (self.epoch, self.own, self.state.log_id)
         return Refusal(RefusalKind.NOT_A_SECONDARY, detail, *who)
 
     def greeted(self, link: LinkId, index: PeerIndex, hello: Hello, out: list[Effect]) -> None:
@@ -353,7 +353,7 @@ class SingleVoterLeader(Leader):
             self.replicas.opened(link, index, out)
         self.replicas.contact(peer, out)
         self.heard[index] = NO_EPOCH, hello.node_id
-        if hello.log_id is not None and hello.log_id != self.facts.log_id:
+        if hello.log_id is not None and hello.log_id != self.state.log_id:
             self._meet_foreign(peer, f"{peer.url} holds a log already ({hello.log_id})", out)
         else:
             if self._foreign_at == index:
@@ -383,7 +383,7 @@ class SingleVoterLeader(Leader):
             refusal = Refusal(RefusalKind.SAME_NODE, detail)
             peer.is_this_master = True
         elif refusal.epoch_owner is not None:
-            if refusal.log_id in {None, self.facts.log_id}:
+            if refusal.log_id in {None, self.state.log_id}:
                 self._meet(peer, refusal.epoch, refusal.epoch_owner, out)
             else:
                 self._meet_foreign(peer, f"{peer.url} is the master of log {refusal.log_id}", out)
@@ -410,9 +410,9 @@ class SingleVoterLeader(Leader):
             self.superseded = ""
         if self.superseded or epoch < known[0] or (epoch, owner) == known or self._is_fresh_start:
             return
-        is_own = node_of(owner) == self.facts.node_id
+        is_own = node_of(owner) == self.state.node_id
         may_stand = is_own or (self._takes_over and not self.has_served)
-        if may_stand and not self.facts.has_first_batch and peer.index not in self._stood_above:
+        if may_stand and not self.state.has_first_batch and peer.index not in self._stood_above:
             if is_own and self._accepts_loss and not self.has_served:
                 self._accepts_loss = False  # a flag that was used up since looks like a new one
                 text = "this directory is from a backup: it is asked first what is missing, and "
@@ -454,7 +454,7 @@ class SingleVoterLeader(Leader):
 
         Or it learnt that in an earlier run, and no operator has decided since.
         """
-        is_settled = self.facts.members or self._accepts_loss or self.accepted is not None
+        is_settled = self.state.members or self._accepts_loss or self.accepted is not None
         return self._is_fresh or self.must_hear_all or not is_settled
 
     # --- the epoch ------------------------------------------------------------------------
@@ -468,10 +468,10 @@ class SingleVoterLeader(Leader):
         within = Tick(0) if have_answered else GATHER_MAX
         if self._is_fresh and have_answered and None in self.heard.values():
             within = FRESH_GATHER_MIN  # they could still speak, and have a log
-        if self.facts.now - self._began < within:
+        if self.state.now - self._began < within:
             return
-        if self.facts.log_id is None:
-            self.facts.log_id = self._fresh_log_id
+        if self.state.log_id is None:
+            self.state.log_id = self._fresh_log_id
             out.append(StoreLogId(self._fresh_log_id))
         self._claim(out)
 
@@ -482,7 +482,7 @@ class SingleVoterLeader(Leader):
         self.claimed = epoch_above(known, takes_over=self._ends_another)
         self._is_noted |= self.must_hear_all
         if self._accepts_loss:
-            self.accepted = Position(self.claimed, self.facts.durable.last_id)
+            self.accepted = Position(self.claimed, self.state.durable.last_id)
         accepted = self.accepted if self._accepts_loss else None
         out.append(StoreEpoch(self.claimed, self.own, self.must_hear_all, accepted))
 
@@ -493,7 +493,7 @@ class SingleVoterLeader(Leader):
             peer.reported = False
             if peer.state in WELCOMED:
                 self.replicas.drop(peer, "a new epoch is opened", out)
-        self.facts.has_first_batch = False
+        self.state.has_first_batch = False
         self._claim(out)
 
     def _epoch_stored(self, epoch: Epoch, out: list[Effect]) -> None:
@@ -515,7 +515,7 @@ class SingleVoterLeader(Leader):
     def _look_again(self) -> None:
         """Give no ids until what a copy spoke of is here, or an operator has decided."""
         self.phase = StartupPhase.FILLING
-        self._until = Tick(self.facts.now + GATHER_MAX)
+        self._until = Tick(self.state.now + GATHER_MAX)
 
     def _mark_tail_lost(self, out: list[Effect]) -> None:
         """This log was longer once: hear all who may know what followed, at the next start too."""
@@ -529,7 +529,7 @@ class SingleVoterLeader(Leader):
         """A copy knows so much to be committed; what was known before a settled loss is void."""
         if self.accepted is None or epoch >= self.accepted.epoch:
             peer.told_id = max(peer.told_id, committed_id)
-            if committed_id > self.facts.durable.last_id and not self.facts.damage:
+            if committed_id > self.state.durable.last_id and not self.state.damage:
                 self._mark_tail_lost(out)
 
     def _is_settled(self, parted_at: Position) -> bool:
@@ -543,9 +543,9 @@ class SingleVoterLeader(Leader):
     def _moved(self, peer: Peer, out: list[Effect]) -> None:
         """A copy's log was proven, or found to differ."""
         if peer.state in {LinkState.STREAMING, LinkState.REPAIRING}:
-            urls = (self.facts.url, *(other.url for other in self.replicas.peers))
-            if self.facts.members != urls:
-                self.facts.members = urls
+            urls = (self.state.url, *(other.url for other in self.replicas.peers))
+            if self.state.members != urls:
+                self.state.members = urls
                 out.append(StoreMembers(urls))
         if peer.state is LinkState.AHEAD and peer.report is not None:  # it is not lost after all
             peer.told_id = max(peer.told_id, min(peer.report.committed_id, reach(peer)))
@@ -553,14 +553,14 @@ class SingleVoterLeader(Leader):
 
     def _missing(self, out: list[Effect]) -> str:
         """Return what this log lacks, or may lack, "" for nothing."""
-        peers, own = self.replicas.peers, self.facts.durable
+        peers, own = self.replicas.peers, self.state.durable
         if disputed(peers, self._is_settled):
             self._mark_tail_lost(out)
         beyond = lacking(peers, own, is_shorter=self.must_hear_all)
         if self._accepts_loss and beyond:
             is_mending = any(claim(one, own, is_shorter=False) > own.last_id for one in peers)
             until = self._began + MENDED_WITHIN if is_mending else self._until
-            beyond = beyond if self.facts.now < until else ""
+            beyond = beyond if self.state.now < until else ""
         silent = unheard(peers) if self.must_hear_all else ""
         has_more = any(peer.state is LinkState.AHEAD for peer in peers)  # so another one is missed
         if (deposed := self.deposed()) is not None:
@@ -569,25 +569,25 @@ class SingleVoterLeader(Leader):
 
     def _go_on(self, out: list[Effect]) -> None:
         """Take over what is missing; take appends while nothing is."""
-        facts, peers = self.facts, self.replicas.peers
+        state, peers = self.state, self.replicas.peers
         if (
             self.phase in {StartupPhase.GATHERING, StartupPhase.OPENING}
             or self.has_other_voters
             or self._donor
         ):
             return
-        if facts.damage:
-            self._maybe_cut(facts.damage[0], out)
+        if state.damage:
+            self._maybe_cut(state.damage[0], out)
             return
         missing = self._missing(out)
         # A copy may be ahead of this disk with what it was sent: that is nobody else's.
-        next_id = EntryId(facts.durable.last_id + 1)
-        giver = self._best(Position(NO_EPOCH, next_id)) if facts.may_adopt else None
+        next_id = EntryId(state.durable.last_id + 1)
+        giver = self._best(Position(NO_EPOCH, next_id)) if state.may_adopt else None
         if self.phase is StartupPhase.SERVING and (missing or giver):
             self._look_again()
         if self.phase is StartupPhase.SERVING or self.superseded:
             return
-        is_late = facts.now >= self._until
+        is_late = state.now >= self._until
         if not is_late and any(peer.state in NOT_PROVEN for peer in peers):
             return
         if giver is not None and not (self.must_hear_all and unheard(peers)):
@@ -600,29 +600,29 @@ class SingleVoterLeader(Leader):
             self.incomplete = missing
 
     def _serve(self, out: list[Effect]) -> None:
-        facts = self.facts
+        state = self.state
         self.incomplete, self.phase, self.must_hear_all = "", StartupPhase.SERVING, False
-        if not facts.commits_alone:  # all of a secondary's log counts from now on
-            facts.commits_alone = True
+        if not state.commits_alone:  # all of a secondary's log counts from now on
+            state.commits_alone = True
             self._is_noted = True  # by that word its directory becomes a master's
             self._commit(out)
         is_decided = (self._takes_over or self._accepts_loss) and not self.has_served
         if is_decided or self._is_noted:
             # Who was heard has no more; who was left out is not believed when he comes back.
             self._is_noted = False
-            self.accepted = Position(self.epoch, facts.durable.last_id)
+            self.accepted = Position(self.epoch, state.durable.last_id)
             out.append(StoreTailLoss(is_settled=True, accepted=self.accepted))
         # R8: after a take-over, a restore or a loss, and at each start from then on.
         since = NO_EPOCH if self.accepted is None else self.accepted.epoch
         self.offsets.end_leases(before=max(since, Epoch(self.epoch - TAKE_OVER_STEP + 1)))
         self.has_served = True
-        out.append(LogMessage(LogLevel.INFO, f"serving; the last entry is {facts.durable.last_id}"))
+        out.append(LogMessage(LogLevel.INFO, f"serving; the last entry is {state.durable.last_id}"))
 
     # --- taking over ----------------------------------------------------------------------
 
     def _best(self, above: Position) -> Peer | None:
         """Return the copy that goes furthest, if that is above `above` and it can be asked."""
-        now, peers = self.facts.now, self.replicas.peers
+        now, peers = self.state.now, self.replicas.peers
         willing = [one for one in peers if one.no_donor_until is None or now >= one.no_donor_until]
         ends = {one.index: end for one in willing if (end := end_of(one)) is not None}
         able = [at for at, end in ends.items() if end.last_id >= above.last_id and end >= above]
@@ -631,10 +631,10 @@ class SingleVoterLeader(Leader):
     def _fetch_from_donor(self, giver: Peer, out: list[Effect]) -> None:
         """Ask the copy that goes furthest for what follows on this log."""
         assert giver.link is not None, "it is proven on its link"
-        own = self.facts.durable
+        own = self.state.durable
         if giver.no_donor_until is None:
             self.incomplete = ""  # it comes in a moment; from who failed, when it is here
-        self._donor, self._donor_link, self._asked_at = giver, giver.link, self.facts.now
+        self._donor, self._donor_link, self._asked_at = giver, giver.link, self.state.now
         self._intake.restart(own)
         self._asked_after = own
         text = f"{giver.url} holds entries after {own.last_id} that this master lost: adopting them"
@@ -642,7 +642,7 @@ class SingleVoterLeader(Leader):
 
     def _handle_fetched(self, peer: Peer, message: Batches | FetchEnd, out: list[Effect]) -> None:
         """The giver answers, window by window; after each it is seen anew who goes furthest."""
-        intake, now = self._intake, self.facts.now
+        intake, now = self._intake, self.state.now
         if peer is not self._donor or peer.link != self._donor_link:
             return
         if isinstance(message, Batches):
@@ -664,12 +664,12 @@ class SingleVoterLeader(Leader):
 
     def _store(self, out: list[Effect]) -> None:
         """Have the disk take what came; go on when it has all."""
-        giver, intake, now = self._donor, self._intake, self.facts.now
+        giver, intake, now = self._donor, self._intake, self.state.now
         if giver is None:
             return
-        if not self.facts.is_persisting:
+        if not self.state.is_persisting:
             intake.store(now, out)
-            self.facts.is_persisting = intake.is_storing
+            self.state.is_persisting = intake.is_storing
         is_asking = self._donor_link is not None and giver.link == self._donor_link
         if is_asking and now - self._asked_at >= SILENT_AFTER:
             out.append(LogMessage(LogLevel.WARNING, f"{giver.url} gives nothing of what it holds"))
@@ -679,14 +679,14 @@ class SingleVoterLeader(Leader):
 
     def _give_up(self, peer: Peer, out: list[Effect]) -> None:
         """Leave a copy alone for a while that could not give what it was asked for."""
-        peer.no_donor_until = Tick(self.facts.now + DONOR_BACKOFF)
+        peer.no_donor_until = Tick(self.state.now + DONOR_BACKOFF)
         self._donor_link = None
         self._store(out)
 
     def _finish(self, out: list[Effect]) -> None:
         """See anew who goes beyond this log; each has as long for its proof as at the start."""
         self._donor = None
-        self._until = Tick(self.facts.now + GATHER_MAX)
+        self._until = Tick(self.state.now + GATHER_MAX)
         self.replicas.reconsider(out)
         self._go_on(out)
 
@@ -699,7 +699,7 @@ class SingleVoterLeader(Leader):
             return  # it is mended as on any node
         if unheard(self.replicas.peers) and not self._accepts_loss:
             return
-        own = self.facts.durable
+        own = self.state.durable
         is_known = own.last_id >= damage.first_id
         wanted = max(damage.first_id, damage.claimed_id)
         end = own.position if is_known else Position(NO_EPOCH, EntryId(wanted))
@@ -710,10 +710,10 @@ class SingleVoterLeader(Leader):
 
     def _end_lost(self, head: Head, out: list[Effect]) -> None:
         """The rotten end is gone: take over the right one as after a start."""
-        facts = self.facts
+        state = self.state
         self._is_cutting = False
-        facts.written = facts.durable = head
-        facts.repair.forget_from(head)
+        state.written = state.durable = head
+        state.repair.forget_from(head)
         self.appending.adopted(out)
         self._open_anew(f"the end of the log is lost behind {head.last_id}: asking for it", out)
 
@@ -724,9 +724,9 @@ class SingleVoterLeader(Leader):
 
     def repaired(self, head: Head, out: list[Effect]) -> None:
         """A damaged range verifies again; the log may go further now (R13)."""
-        facts = self.facts
-        if head.last_id > facts.written.last_id:
-            facts.written = head
+        state = self.state
+        if head.last_id > state.written.last_id:
+            state.written = head
         for peer in self.replicas.peers:
             if peer.state is LinkState.PROVING and peer.report is not None:
                 # What was looked up for it may still come, and be of the damaged log.
@@ -744,10 +744,10 @@ class SingleVoterLeader(Leader):
             if self._ended is not None and not self.has_other_voters:
                 self.appending.answers.all_pending(out)
             return
-        facts = self.facts
-        self.disk_refuses, facts.is_persisting = "", False
+        state = self.state
+        self.disk_refuses, state.is_persisting = "", False
         self._intake.stored()
-        facts.written = facts.durable = head
+        state.written = state.durable = head
         self._commit(out)
         self.appending.adopted(out)
         self.replicas.broadcast_commit(out, batch_follows=False)
@@ -755,9 +755,9 @@ class SingleVoterLeader(Leader):
 
     def _persist_refused(self, event: PersistRefused, out: list[Effect]) -> None:
         if self._intake.is_storing:
-            self._intake.refused(self.facts.now, is_same_stream=True)
+            self._intake.refused(self.state.now, is_same_stream=True)
         # R8: until one is in the log, what a copy holds beyond it is still taken over.
-        self.facts.has_first_batch &= self.facts.durable.epoch == self.epoch
+        self.state.has_first_batch &= self.state.durable.epoch == self.epoch
         super()._persist_refused(event, out)
 
     # --- what it shows ----------------------------------------------------------------------
@@ -770,7 +770,7 @@ class SingleVoterLeader(Leader):
         """
         if self.has_other_voters:
             return super().is_authoritative
-        is_whole = self.is_serving and not self.facts.damage
+        is_whole = self.is_serving and not self.state.damage
         return is_whole and self.deposed() is None and not self._missed_quorum()
 
     def _commit(self, out: list[Effect]) -> bool:
@@ -780,13 +780,13 @@ class SingleVoterLeader(Leader):
         """
         if self.has_other_voters:
             return super()._commit(out)
-        facts = self.facts
-        facts.known_committed = max(facts.known_committed, facts.committed_id)
-        committed_id = facts.below_damage(facts.committed_id)
-        if committed_id == facts.shown:
+        state = self.state
+        state.known_committed = max(state.known_committed, state.committed_id)
+        committed_id = state.below_damage(state.committed_id)
+        if committed_id == state.shown:
             return False
-        facts.shown = committed_id
-        if not facts.damage:
+        state.shown = committed_id
+        if not state.damage:
             out.append(StoreCommitId(committed_id))
         out.append(MakeVisible(committed_id))
         return True
@@ -797,9 +797,9 @@ class SingleVoterLeader(Leader):
             return
         # P4: who takes over shows no more at first than was known to him, as if he were cut off.
         is_authoritative = self.is_authoritative
-        has_master = self.facts.commits_alone and (is_authoritative or self.deposed() is None)
+        has_master = self.state.commits_alone and (is_authoritative or self.deposed() is None)
         lag = NO_LAG if is_authoritative else None
-        out.append(AnswerRead(request, self.facts.visible, has_master, is_met, lag))
+        out.append(AnswerRead(request, self.state.visible, has_master, is_met, lag))
 
 
 # --- how far a copy goes ------------------------------------------------------------------------

@@ -19,9 +19,16 @@ from nats.js.api import PersistMode, RetentionPolicy, StorageType, StreamInfo
 
 import replog
 from replog.core.types import EntryId
-from replog.mirror.committed import CommittedLog, DoesNotVerifyError
-from replog.mirror.jetstream import AwayError, End, MovedError, RefusedError, Stream, subjects_of
+from replog.mirror.jetstream import (
+    End,
+    MovedError,
+    RefusedError,
+    Stream,
+    TransientError,
+    subjects_of,
+)
 from replog.storage.backup import Listing
+from replog.verified_reader import DoesNotVerifyError, VerifiedReader
 
 PAUSE_S = 0.2
 PAUSE_S_MAX = 5.0
@@ -37,7 +44,7 @@ LATE = (
 
 
 @dataclass(frozen=True, slots=True)
-class Terms:
+class ServerRequirements:
     """What must be known of the NATS servers.
 
     Attributes:
@@ -49,7 +56,7 @@ class Terms:
     accepts_late_sync: bool = False
 
 
-class Audience(Protocol):
+class ProgressListener(Protocol):
     """Who is told how it goes."""
 
     def say(self, text: str) -> None:
@@ -73,11 +80,11 @@ class Copier:
         client: replog.AsyncClient,
         servers: Sequence[str],
         stream: str,
-        terms: Terms,
-        audience: Audience,
+        terms: ServerRequirements,
+        audience: ProgressListener,
     ) -> None:
         """Args: servers: URLs of NATS servers; the others are learned from them."""
-        self.log = CommittedLog(client)
+        self.log = VerifiedReader(client)
         self.stored_id = 0
         self.is_away = False
         self._servers, self._name = tuple(servers), stream
@@ -101,7 +108,7 @@ class Copier:
                     await self._copy()
                 except MovedError:
                     pass  # whoever was first sent the same entries
-                except (AwayError, DoesNotVerifyError, replog.TrimmedError) as error:
+                except (TransientError, DoesNotVerifyError, replog.TrimmedError) as error:
                     self.miss(str(error))
                 if self.stored_id > before:
                     pause_s = PAUSE_S
@@ -134,7 +141,7 @@ class Copier:
         """Copy over one connection. Raises: as `run`; AwayError, DoesNotVerifyError: begin anew."""
         listing = await self.log.look()
         if listing.log_id is None:
-            raise AwayError("the nodes hold no log yet")
+            raise TransientError("the nodes hold no log yet")
         stream = await Stream.open(self._servers, self._name)
         self._servers = tuple(dict.fromkeys((*self._servers, *stream.servers)))
         try:
@@ -321,4 +328,4 @@ async def _monitored(url: str) -> _Server:
             answer = await client.get(f"{url.rstrip('/')}/varz")
         return msgspec.json.decode(answer.content, type=_Server)
     except (httpx2.HTTPError, httpx2.InvalidURL, msgspec.DecodeError) as error:
-        raise AwayError(f"the monitoring port {url} does not answer: {error}") from error
+        raise TransientError(f"the monitoring port {url} does not answer: {error}") from error

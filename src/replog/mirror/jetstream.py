@@ -30,7 +30,7 @@ from replog.mirror.publisher import Publisher, message
 if TYPE_CHECKING:
     from nats.aio.client import Client
 
-    from replog.mirror.committed import Entry
+    from replog.verified_reader import Entry
 
 ID: Final = "Replog-Id"
 LOG: Final = "Replog-Log"
@@ -66,11 +66,11 @@ _FULL = frozenset({10002, 10023, 10028, 10047, 10077, 10122})
 """The stream, its account or the disk takes no more; room may be made."""
 
 
-class AwayError(Exception):
+class TransientError(Exception):
     """It may work later: no server answers, or the stream has no leader. The text is for people."""
 
 
-class MovedError(AwayError):
+class MovedError(TransientError):
     """The stream has another end than it had: an older connection, or another mirror, was first."""
 
 
@@ -194,7 +194,7 @@ class Stream:
                 text = f"NATS at {hosts} does not accept the login: --to nats://USER:PASSWORD@…"
                 raise RefusedError(text) from error
             told = "" if isinstance(error, NoServersError) else f" as it should: {error}"
-            raise AwayError(f"NATS does not answer at {hosts}{told}") from error
+            raise TransientError(f"NATS does not answer at {hosts}{told}") from error
         return cls(connection, login, name, changed, refusals)
 
     async def close(self) -> None:
@@ -289,7 +289,7 @@ class Stream:
             async with asyncio.timeout(None) as patience:
                 await self._publish(log_id, entries, patience)
         except TimeoutError as error:
-            raise AwayError(_SILENT) from error
+            raise TransientError(_SILENT) from error
         except (nats.errors.Error, OSError) as error:
             raise self._away(error) from error
 
@@ -331,7 +331,7 @@ class Stream:
         """Publish to the server that `nats-py` has found."""
         server = self._nats.connected_url
         if server is None:
-            raise AwayError(_BROKEN_OFF)
+            raise TransientError(_BROKEN_OFF)
         try:
             return await Publisher.connect(
                 server,
@@ -360,20 +360,20 @@ class Stream:
     async def _settle(self, under_way: int) -> None:
         while self._failure is None:
             if self._nats.is_closed or (self._publisher and self._publisher.is_closed):
-                raise AwayError(_BROKEN_OFF)
+                raise TransientError(_BROKEN_OFF)
             if len(self._asked) <= under_way:
                 return
             self._changed.clear()
             try:
                 await asyncio.wait_for(self._changed.wait(), ANSWER_WITHIN_S)
             except TimeoutError:
-                raise AwayError(_SILENT) from None
+                raise TransientError(_SILENT) from None
         raise self._failure
 
     def _hear(self, data: bytes) -> None:
         """Take an acknowledgement, or a refusal: what was sent behind it is refused as well."""
         if not data:  # nobody takes the subject: the server says so at once
-            self._fail(AwayError(f"no stream takes the subject {self._name} now"))
+            self._fail(TransientError(f"no stream takes the subject {self._name} now"))
             return
         answer = msgspec.json.decode(data, type=_Answer)
         if answer.error is not None:
@@ -386,26 +386,26 @@ class Stream:
 
     def _hear_refusal(self, text: str) -> None:
         self._refusals.append(text)
-        self._fail(AwayError(f"NATS refuses: {text}"))
+        self._fail(TransientError(f"NATS refuses: {text}"))
 
-    def _away(self, error: Exception) -> AwayError:
+    def _away(self, error: Exception) -> TransientError:
         """Return why JetStream did not do what it was asked."""
         if isinstance(error, APIError) and error.err_code in _FULL:
-            return AwayError(_NO_ROOM.format(error.description))
+            return TransientError(_NO_ROOM.format(error.description))
         if self._refusals:
-            return AwayError(f"NATS refuses: {self._refusals.pop()}")
+            return TransientError(f"NATS refuses: {self._refusals.pop()}")
         told = str(error) or type(error).__name__
-        return AwayError(f"JetStream does not answer as it should: {told}")
+        return TransientError(f"JetStream does not answer as it should: {told}")
 
     def _refused(self, error: _Error) -> Exception:
         if error.err_code == _TOO_LARGE:
             edit = f"`nats stream edit {self._name} --max-msg-size=-1`"
             return RefusedError(f"the stream does not take an entry that is so large: {edit}")
         if error.err_code in _FULL:
-            return AwayError(_NO_ROOM.format(error.description))
+            return TransientError(_NO_ROOM.format(error.description))
         if error.err_code == _WRONG_LAST_SEQUENCE:
             return MovedError("the stream has another end than it had")
-        return AwayError(f"JetStream refuses: {error.description}")
+        return TransientError(f"JetStream refuses: {error.description}")
 
     def _fail(self, error: Exception) -> None:
         self._failure = self._failure or error

@@ -21,14 +21,14 @@ from replog.core.types import NO_ENTRY, EntryId, Epoch, LogId, NodeId, Position,
 from replog.node.status import Role
 from replog.storage.files import DataFiles, File, Filesystem, refused_by_disk
 from replog.storage.log import SEGMENT_BYTES_MAX, Log
-from replog.storage.recovery import are_marks_lost
-from replog.storage.state import (
-    Beginning,
+from replog.storage.node_state import (
     Decision,
     NodeState,
+    TrimPoint,
     load_node_state,
     store_node_state,
 )
+from replog.storage.recovery import are_marks_lost
 
 LOCK_NAME: Final = "lock"
 STATE_NAME: Final = "node.json"
@@ -139,7 +139,7 @@ class DataDirectory:
         accepted: Position | None = None,
         spent: tuple[Decision, ...] | None = None,
         list_number: int | None = None,
-        beginning: Beginning | None = None,
+        beginning: TrimPoint | None = None,
     ) -> None:
         """Change node.json durably; what is None stays as it is. Raises: as `store_node_state`.
 
@@ -193,7 +193,7 @@ class DataDirectory:
         start = self.log.start_of(first_id)
         if start is not None and start.last_id:
             with suppress(DiskFullError):  # the oldest files go first: there is more space then
-                self.store(beginning=Beginning(start.last_id, start.epoch, start.hash.hex()))
+                self.store(beginning=TrimPoint(start.last_id, start.epoch, start.hash.hex()))
             self.log.trim(start)
         self.log.trimmed_id = max(self.log.trimmed_id, EntryId(first_id - 1))
 

@@ -34,11 +34,11 @@ from replog.core.messages import (
     Welcome,
 )
 from replog.core.types import GENESIS, EntryId, LogId, Tick, ticks
-from replog.node import keeper
-from replog.replication.connection import Headers, accept, asked_for, other_version
-from replog.replication.link import Link
-from replog.storage.batches import BadBatch, Place, Run, Walk, beginning_in
+from replog.node import retention
+from replog.storage.batches import BadBatch, BatchBoundary, BatchWalker, Run, beginning_in
 from replog.storage.log import Log
+from replog.transport.connection import Headers, accept, asked_for, other_version
+from replog.transport.link import Link
 
 _log = logging.getLogger("replog.link")
 
@@ -180,7 +180,7 @@ class NodeLinks:
             self._note_copies(link, message.head.last_id)
         elif isinstance(message, Heartbeat):
             link.heard_keeps = message.keeps
-            link.clock_ahead_ms = message.time_ms - keeper.now_ms()
+            link.clock_ahead_ms = message.time_ms - retention.now_ms()
         elif isinstance(message, Welcome):
             # Until now it was the ephemeral port from which the master had dialled.
             link.name = message.url
@@ -275,22 +275,22 @@ class BatchVerifier:
                 has_more = await loop.run_in_executor(threads, walk.go_on, 1)
         self._keep(walk, batches)
 
-    def _walk(self, batches: Batches, log_id: LogId | None) -> Walk:
+    def _walk(self, batches: Batches, log_id: LogId | None) -> BatchWalker:
         if log_id is None:
             raise BadBatch(0, "this node has no log yet to which it could belong")
         after = batches.after
         if after == GENESIS:
             after = beginning_in(batches.payload).head  # older ones may be missing over there
         last = self._last if self._last is not None and self._last.stop.head == after else None
-        return Walk(
+        return BatchWalker(
             batches.payload,
-            Place(0, after, b"" if last is None else last.stop.time),
+            BatchBoundary(0, after, b"" if last is None else last.stop.time),
             log_id=log_id,
             starts_segment=None if last is None else last.seals,
             strict=True,
         )
 
-    def _keep(self, walk: Walk, batches: Batches) -> None:
+    def _keep(self, walk: BatchWalker, batches: Batches) -> None:
         run = walk.run().whole()
         if run.stop.head != batches.head:
             raise BadBatch(0, f"it leads to {run.stop.head}, not to {batches.head}")

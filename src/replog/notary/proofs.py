@@ -18,7 +18,7 @@ import httpx2
 
 from replog.notary import verify
 from replog.notary.checkpoints import KEPT, Checkpoint
-from replog.notary.tree import MissingTileError, Read, Tree, read_file
+from replog.notary.merkle import MissingTileError, Read, Tree, read_file
 
 ANSWER_WITHIN_S: Final = 30.0
 

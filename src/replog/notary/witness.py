@@ -12,8 +12,8 @@ from typing import Final
 import httpx2
 
 from replog.notary.checkpoints import Checkpoint
-from replog.notary.notary import AwayError, ForkedError, Notary
-from replog.notary.notes import Verifier
+from replog.notary.notary import ForkedError, Notary, TransientError
+from replog.notary.signing import Verifier
 
 ANSWER_WITHIN_S: Final = 5.0
 
@@ -40,7 +40,7 @@ class Witness:
         if answer.status_code == HTTPStatus.CONFLICT and answer.text.strip().isdigit():
             self._seen = int(answer.text)
             if self._seen > checkpoint.size:
-                raise AwayError(
+                raise TransientError(
                     f"the witness {self._verifier.name} has seen {self._seen} entries, and "
                     f"{checkpoint.size} are signed here: is this an old copy of the folder?"
                 )
@@ -49,7 +49,7 @@ class Witness:
             raise ForkedError(f"the witness {self._verifier.name} knows another tree")
         lines = self._verifier.cosignatures(answer.text, checkpoint) if answer.is_success else []
         if not lines:
-            raise AwayError(
+            raise TransientError(
                 f"the witness {self._verifier.name} did not sign: it answered {answer.status_code}"
             )
         self._seen = self._signed = checkpoint.size
@@ -64,4 +64,4 @@ class Witness:
             async with httpx2.AsyncClient(timeout=ANSWER_WITHIN_S) as client:
                 return await client.post(f"{self._url}/add-checkpoint", content=body.encode())
         except (httpx2.HTTPError, httpx2.InvalidURL) as error:
-            raise AwayError(f"the witness {self._verifier.name} is away: {error}") from error
+            raise TransientError(f"the witness {self._verifier.name} is away: {error}") from error

@@ -14,11 +14,11 @@ import msgspec
 from replog.core.consumers import NO_CONSUMERS, Changes, Consumer, Consumers, Failed
 from replog.core.errors import StorageError
 from replog.core.types import EntryId
-from replog.storage.contents import Contents
-from replog.storage.lookup import Opened, again
-from replog.storage.recovery import read_header_line
+from replog.storage.lookup import OpenSegment, again
+from replog.storage.scan import read_header_line
+from replog.storage.segment_set import SegmentSet
 from replog.storage.segments import Segment
-from replog.storage.topics import STEP_BYTES, batches_from
+from replog.storage.topic_index import STEP_BYTES, batches_from
 
 _MARK: Final = b',"consumers":{'
 """Stands in trailers and headers alone: a quotation mark in a message or a key is escaped there."""
@@ -115,7 +115,7 @@ def behind(lines: bytes, known: Consumers | None) -> Consumers | None:
 class StoredConsumers:
     """What the log says of its consumers, up to its end."""
 
-    def __init__(self, contents: Contents) -> None:
+    def __init__(self, contents: SegmentSet) -> None:
         self._contents = contents
         self._is_known = False
         self._known: Consumers | None = None
@@ -153,7 +153,7 @@ class StoredConsumers:
         segments = self._contents.segments
         known: Consumers | None = None
         for segment in segments[self._newest_with_all(segments) :]:
-            with Opened(self._contents, segment) as opened:
+            with OpenSegment(self._contents, segment) as opened:
                 place = segment.start
                 while place.offset < segment.stop.offset:
                     payload, place = batches_from(opened, place, STEP_BYTES)

@@ -17,10 +17,10 @@ import msgspec
 
 from replog.core.errors import DamagedLogError, StorageError, TrimmedError
 from replog.core.types import GENESIS, EntryId, Head
-from replog.storage.batches import BatchSpan, Place, Walk
-from replog.storage.contents import Contents
+from replog.storage.batches import BatchBoundary, BatchSpan, BatchWalker
 from replog.storage.files import File
 from replog.storage.format import LINE_END, format_time
+from replog.storage.segment_set import SegmentSet
 from replog.storage.segments import Segment, read_stretch
 
 TIME_MS_MAX = 253_402_300_799_999
@@ -36,7 +36,7 @@ _LINE_BEGINNING_BYTES = 32
 _Found = TypeVar("_Found")
 
 
-class Retired(Exception):
+class SegmentReplaced(Exception):
     """The segment was cut or replaced meanwhile: look it up again."""
 
 
@@ -45,11 +45,11 @@ def again(look: Callable[[], _Found]) -> _Found:
     while True:
         try:
             return look()
-        except Retired:
+        except SegmentReplaced:
             continue
 
 
-def missing(contents: Contents, id: EntryId) -> DamagedLogError:
+def missing(contents: SegmentSet, id: EntryId) -> DamagedLogError:
     """Return what to raise where `id` is asked for, and the good part does not have it."""
     if id < contents.first_id:
         return TrimmedError(contents.first_id)
@@ -61,10 +61,10 @@ def missing(contents: Contents, id: EntryId) -> DamagedLogError:
     return DamagedLogError(f"id {id} is not in the log, which ends at {contents.head.last_id}")
 
 
-class Opened:
+class OpenSegment:
     """A segment's file open for reading; what cannot be found in it is damage, or a cut."""
 
-    def __init__(self, contents: Contents, segment: Segment) -> None:
+    def __init__(self, contents: SegmentSet, segment: Segment) -> None:
         self.contents = contents
         self.segment = segment
         self._file: File | None = None
@@ -95,7 +95,7 @@ class Opened:
                 raise self._unread(error) from error
             raise self.rotten() from error
         if segment.is_retired:
-            raise Retired
+            raise SegmentReplaced
         if len(data) != stop - start:
             raise self.rotten()
         return data
@@ -111,24 +111,24 @@ class Opened:
             except OSError as error:
                 raise self._unread(error) from error
             if segment.is_retired:
-                raise Retired
+                raise SegmentReplaced
             if stretch is not None and stretch.bad is not None:
                 raise self.contents.found_bad(segment)
 
-    def point_before(self, id: EntryId) -> Place:
+    def point_before(self, id: EntryId) -> BatchBoundary:
         """Return a batch end below `id`, or the segment's start; all up to `id` is verified."""
         assert id <= self.segment.stop.head.last_id, (id, self.segment.name)
         while self.segment.verified.head.last_id < id:
             self.verify(self.segment.verified.offset + 1)
         return self.segment.index.before(id)
 
-    def known_end(self, stop: int) -> Place:
+    def known_end(self, stop: int) -> BatchBoundary:
         """Return the last batch end that is known and not beyond the offset `stop`."""
         self.verify(stop)
         end = self.segment.stop
         return end if end.offset <= stop else self.segment.index.within(stop)
 
-    def batches(self, after: Place) -> Iterator[tuple[BatchSpan, Place]]:
+    def batches(self, after: BatchBoundary) -> Iterator[tuple[BatchSpan, BatchBoundary]]:
         """Yield the batches behind a batch end, and where each ends, verified now.
 
         Raises: as `read`.
@@ -146,9 +146,9 @@ class Opened:
             except OSError as error:
                 raise self._unread(error) from error
             if segment.is_retired:
-                raise Retired
+                raise SegmentReplaced
             for batch in run.batches:
-                yield batch, Place(after.offset + batch.stop, batch.head, batch.time)
+                yield batch, BatchBoundary(after.offset + batch.stop, batch.head, batch.time)
             if run.bad is not None:
                 raise self.rotten()
             after = run.stop
@@ -188,14 +188,14 @@ class Opened:
     def rotten(self) -> Exception:
         """Return what to raise for bytes that are not what they were when verified."""
         if self.segment.is_retired:
-            return Retired()
+            return SegmentReplaced()
         return self.contents.found_bad(self.segment)
 
     def _unread(self, error: OSError) -> StorageError:
         return StorageError(f"cannot read {self.segment.name}: {error}")
 
 
-def batch_of(contents: Contents, id: EntryId) -> BatchSpan:
+def batch_of(contents: SegmentSet, id: EntryId) -> BatchSpan:
     """Return the batch that holds `id`: its range, its time, its keys and its hash.
 
     Raises:
@@ -206,13 +206,13 @@ def batch_of(contents: Contents, id: EntryId) -> BatchSpan:
         segment = contents.holding(id)
         if segment is None:
             raise missing(contents, id)
-        with Opened(contents, segment) as opened:
+        with OpenSegment(contents, segment) as opened:
             return opened.batch_of(id)
 
     return again(look)
 
 
-def first_since(contents: Contents, time_ms: int) -> EntryId:
+def first_since(contents: SegmentSet, time_ms: int) -> EntryId:
     """Return the first id whose batch was made at or after `time_ms`.
 
     Where there is none it is the id that follows on the head. Of all segments one is read,
@@ -230,7 +230,7 @@ def first_since(contents: Contents, time_ms: int) -> EntryId:
         if at == len(segments):
             return EntryId(head.last_id + 1)
         segment = segments[at]
-        with Opened(contents, segment) as opened:
+        with OpenSegment(contents, segment) as opened:
             while (verified := segment.verified).time < time:
                 opened.verify(verified.offset + 1)
             for batch, _ in opened.batches(segment.index.before_time(time_ms)):
@@ -241,7 +241,7 @@ def first_since(contents: Contents, time_ms: int) -> EntryId:
     return again(look)
 
 
-def end_of(contents: Contents, head: Head) -> tuple[Segment, Place] | None:
+def end_of(contents: SegmentSet, head: Head) -> tuple[Segment, BatchBoundary] | None:
     """Return the segment and place of the batch that follows on `head`, if it is a batch end.
 
     For an end between two segments it is the beginning of the later one; at the end of
@@ -250,7 +250,7 @@ def end_of(contents: Contents, head: Head) -> tuple[Segment, Place] | None:
     return again(lambda: _end_of(contents, head))
 
 
-def _end_of(contents: Contents, head: Head) -> tuple[Segment, Place] | None:
+def _end_of(contents: SegmentSet, head: Head) -> tuple[Segment, BatchBoundary] | None:
     behind = contents.beginning_behind(head.last_id)
     if behind is not None and behind.start.head == head:
         return behind, behind.start
@@ -265,7 +265,7 @@ def _end_of(contents: Contents, head: Head) -> tuple[Segment, Place] | None:
     return None
 
 
-def _ends_from(contents: Contents, id: EntryId) -> Iterator[tuple[Segment, Place]]:
+def _ends_from(contents: SegmentSet, id: EntryId) -> Iterator[tuple[Segment, BatchBoundary]]:
     """Yield batch ends in order, from one at or before the first that has `id` as its last on.
 
     Batches without entries share the last id of the batch before them, and may stand on both
@@ -275,7 +275,7 @@ def _ends_from(contents: Contents, id: EntryId) -> Iterator[tuple[Segment, Place
     for segment in (contents.holding(id), behind):
         if segment is None:
             continue
-        with Opened(contents, segment) as opened:
+        with OpenSegment(contents, segment) as opened:
             start = segment.start if segment is behind else opened.point_before(id)
             yield segment, start
             for batch, place in opened.batches(start):
@@ -284,7 +284,7 @@ def _ends_from(contents: Contents, id: EntryId) -> Iterator[tuple[Segment, Place
                     return
 
 
-def contains(contents: Contents, head: Head) -> bool:
+def contains(contents: SegmentSet, head: Head) -> bool:
     """Say whether `head` is a batch end of the good part of the log; `GENESIS` always is.
 
     Raises:
@@ -295,7 +295,7 @@ def contains(contents: Contents, head: Head) -> bool:
     return head in (GENESIS, contents.head) or end_of(contents, head) is not None
 
 
-def level_with(contents: Contents, head: Head) -> tuple[Head, ...]:
+def level_with(contents: SegmentSet, head: Head) -> tuple[Head, ...]:
     """Return the batch ends before `head` that share its last id, in order.
 
     Batches without entries have the id of the entry before them. Raises: as `contains`.
@@ -313,7 +313,7 @@ def level_with(contents: Contents, head: Head) -> tuple[Head, ...]:
     return again(look)
 
 
-def around(contents: Contents, id: EntryId) -> tuple[Head, Head | None]:
+def around(contents: SegmentSet, id: EntryId) -> tuple[Head, Head | None]:
     """Return the batch ends around `id`: `below.last_id <= id < above.last_id`.
 
     `above` is None, and `below` the head, where `id` is at or beyond it. Where the log begins
@@ -328,7 +328,7 @@ def around(contents: Contents, id: EntryId) -> tuple[Head, Head | None]:
         segment = contents.holding(next_id)
         if id >= head.last_id or segment is None:
             return head, None
-        with Opened(contents, segment) as opened:
+        with OpenSegment(contents, segment) as opened:
             point = opened.point_before(next_id)
             below = point.head
             for batch, _ in opened.batches(point):
@@ -341,7 +341,7 @@ def around(contents: Contents, id: EntryId) -> tuple[Head, Head | None]:
 
 
 def read_batches(
-    contents: Contents, after: Head, *, through: EntryId, size_max: int
+    contents: SegmentSet, after: Head, *, through: EntryId, size_max: int
 ) -> tuple[Head, bytes] | None:
     """Return whole verified batches of one segment that follow on `after`, and their end.
 
@@ -356,7 +356,7 @@ def read_batches(
 
 
 def _read_batches(
-    contents: Contents, after: Head, *, through: EntryId, size_max: int
+    contents: SegmentSet, after: Head, *, through: EntryId, size_max: int
 ) -> tuple[Head, bytes] | None:
     if after == GENESIS:
         contents.notice_removed()
@@ -367,7 +367,7 @@ def _read_batches(
     if found is None:
         return None
     segment, start = found
-    with Opened(contents, segment) as opened:
+    with OpenSegment(contents, segment) as opened:
         opened.verify(start.offset + size_max)
         stop, is_known = segment.index.within(start.offset + size_max), True
         if stop.offset <= start.offset:  # the next batch is long, or the segment's end near
@@ -381,11 +381,11 @@ def _read_batches(
 
 
 def _batches_in(
-    opened: Opened, payload: bytes, start: Place, *, through: EntryId, size_max: int
+    opened: OpenSegment, payload: bytes, start: BatchBoundary, *, through: EntryId, size_max: int
 ) -> tuple[Head, bytes] | None:
     """Return what `_read_batches` is to return of bytes that may hold more than that."""
     is_first = start.offset == 0
-    walk = Walk(payload, start, log_id=opened.contents.log_id, starts_segment=is_first)
+    walk = BatchWalker(payload, start, log_id=opened.contents.log_id, starts_segment=is_first)
     run = walk.to_the_end()
     if run.bad is not None:
         raise opened.rotten()
@@ -401,11 +401,11 @@ class CommittedSegment(msgspec.Struct, frozen=True, gc=False):
     """The committed batches of one segment: its file up to `end`; all of it where it is sealed."""
 
     first_id: EntryId
-    end: Place
+    end: BatchBoundary
     is_sealed: bool
 
 
-def committed_segments(contents: Contents, committed_id: EntryId) -> tuple[CommittedSegment, ...]:
+def committed_segments(contents: SegmentSet, committed_id: EntryId) -> tuple[CommittedSegment, ...]:
     """Return the segments that hold committed entries, in order.
 
     Batches without entries behind the last of these are left out: another master may still put
@@ -421,7 +421,7 @@ def committed_segments(contents: Contents, committed_id: EntryId) -> tuple[Commi
             if segment.first_id > committed_id:
                 break
             is_sealed = segment.is_sealed  # before `stop`: the writer moves that one first
-            end: Place | None = segment.stop
+            end: BatchBoundary | None = segment.stop
             if not is_sealed or segment.stop.head.last_id >= committed_id:
                 end = _end_of_entries(contents, segment, committed_id)
                 is_sealed &= end == segment.stop  # else what sealed it has no entries
@@ -432,12 +432,14 @@ def committed_segments(contents: Contents, committed_id: EntryId) -> tuple[Commi
     return again(look)
 
 
-def _end_of_entries(contents: Contents, segment: Segment, last_id: EntryId) -> Place | None:
+def _end_of_entries(
+    contents: SegmentSet, segment: Segment, last_id: EntryId
+) -> BatchBoundary | None:
     """Return the end of the last batch with entries up to `last_id` alone."""
     last_id = min(last_id, segment.stop.head.last_id)
     if last_id < segment.first_id:
         return None
-    with Opened(contents, segment) as opened:
+    with OpenSegment(contents, segment) as opened:
         point = opened.point_before(last_id)
         end = point if point.offset else None
         for batch, place in opened.batches(point):
@@ -448,7 +450,7 @@ def _end_of_entries(contents: Contents, segment: Segment, last_id: EntryId) -> P
         return end
 
 
-def read_segment(contents: Contents, first_id: EntryId, start: int, stop: int) -> bytes:
+def read_segment(contents: SegmentSet, first_id: EntryId, start: int, stop: int) -> bytes:
     """Return the bytes `[start, stop)` of the segment that begins with `first_id`, all committed.
 
     Raises:
@@ -461,13 +463,13 @@ def read_segment(contents: Contents, first_id: EntryId, start: int, stop: int) -
             raise missing(contents, first_id)
         if segment.stop.offset < stop:
             raise missing(contents, EntryId(segment.stop.head.last_id + 1))
-        with Opened(contents, segment) as opened:
+        with OpenSegment(contents, segment) as opened:
             return opened.read(start, stop)
 
     return again(look)
 
 
-def _indexed_end(contents: Contents, head: Head) -> tuple[Segment, Place] | None:
+def _indexed_end(contents: SegmentSet, head: Head) -> tuple[Segment, BatchBoundary] | None:
     """Return where `head` is a batch end if the index knows: without a look at the file."""
     segment = contents.holding(EntryId(head.last_id + 1))
     if segment is None:

@@ -13,7 +13,6 @@ import msgspec
 
 from replog.core.types import EntryId
 from replog.storage.batches import NEXT_TRAILER, TRAILER_LINE
-from replog.storage.contents import Contents
 from replog.storage.files import File
 from replog.storage.format import (
     HEADER_BEGINNING,
@@ -22,7 +21,8 @@ from replog.storage.format import (
     LineError,
     parse_trailer,
 )
-from replog.storage.lookup import Opened, Retired, missing
+from replog.storage.lookup import OpenSegment, SegmentReplaced, missing
+from replog.storage.segment_set import SegmentSet
 from replog.storage.segments import Bounds
 
 # --- small pages at hand ----------------------------------------------------------------
@@ -48,7 +48,7 @@ class Page(msgspec.Struct, frozen=True, gc=False):
     hash: bytes
 
 
-def page_at_hand(contents: Contents, first: EntryId, last: EntryId) -> Page | None:
+def page_at_hand(contents: SegmentSet, first: EntryId, last: EntryId) -> Page | None:
     """Return the entries `first` to `last`, at least one, where small reads give them.
 
     None where it would take more than that: a segment's border, bytes that are not verified
@@ -183,12 +183,12 @@ class EntryReader:
     `last` must be committed: what is cut or repaired while it runs does not concern it.
     """
 
-    def __init__(self, contents: Contents, *, first: EntryId, last: EntryId) -> None:
+    def __init__(self, contents: SegmentSet, *, first: EntryId, last: EntryId) -> None:
         assert first >= 1, first
         self._contents = contents
         self._next_id = first
         self._last_id = last
-        self._opened: Opened | None = None
+        self._opened: OpenSegment | None = None
         self._offset = 0
         self._window_bytes = CHUNK_BYTES
 
@@ -201,7 +201,7 @@ class EntryReader:
         while self._next_id <= self._last_id:
             try:
                 lines = self._read_lines()
-            except Retired:
+            except SegmentReplaced:
                 self.close()
                 continue
             if lines:
@@ -232,12 +232,12 @@ class EntryReader:
         self._window_bytes = min(window_bytes, WINDOW_BYTES_MAX)
         return self._checked(opened, lines)
 
-    def _open(self) -> Opened:
+    def _open(self) -> OpenSegment:
         """Find the segment of the next entry, and where in it to begin."""
         segment = self._contents.holding(self._next_id)
         if segment is None:
             raise missing(self._contents, self._next_id)
-        opened = Opened(self._contents, segment).__enter__()
+        opened = OpenSegment(self._contents, segment).__enter__()
         if self._next_id == segment.first_id:
             self._offset = 0
         else:
@@ -249,7 +249,7 @@ class EntryReader:
         self._opened = opened
         return opened
 
-    def _read_whole_lines(self, opened: Opened) -> bytes:
+    def _read_whole_lines(self, opened: OpenSegment) -> bytes:
         start, size = self._offset, self._window_bytes
         while True:
             # What is read up to a batch end holds whole lines, and need not be copied to be cut.
@@ -262,7 +262,7 @@ class EntryReader:
                 raise opened.rotten()  # the last line ends there, or did
             size *= 2
 
-    def _checked(self, opened: Opened, lines: bytes) -> bytes:
+    def _checked(self, opened: OpenSegment, lines: bytes) -> bytes:
         """Check by its first id and the number of lines that a chunk is what should follow.
 
         Where it ends at a known batch end, none may be missing: a disk that lost a write gives

@@ -10,8 +10,11 @@ from collections.abc import Iterable
 import pytest
 from msgspec.structs import replace
 
-from replog.core import appends, write_concern
-from replog.core.appends import AckTracker, Append, AppendPipeline
+from replog.core import write_concern
+from replog.core.append import pipeline
+from replog.core.append.acks import AckTracker
+from replog.core.append.pipeline import AppendPipeline
+from replog.core.append.request import Append
 from replog.core.effects import AnswerAppend, Effect, RefusalReason, Refused
 from replog.core.events import AcksAwaited
 from replog.core.progress import Peer
@@ -60,7 +63,7 @@ def count_one_too_few(patch: pytest.MonkeyPatch) -> None:
     def off_by_one(durable: Iterable[EntryId], *, copies: int) -> EntryId:
         return count(durable, copies=max(1, copies - 1))
 
-    patch.setattr(appends, "acknowledged_id", off_by_one)
+    patch.setattr(pipeline, "acknowledged_id", off_by_one)
 
 
 def count_the_master_twice(patch: pytest.MonkeyPatch) -> None:
@@ -119,7 +122,7 @@ def name_who_does_not_hold_it(patch: pytest.MonkeyPatch) -> None:
     """A pending answer names every linked node."""
 
     def all_linked(self: Replicator, last_id: EntryId) -> tuple[str, ...]:
-        return (self._facts.url, *(peer.url for peer in self.peers if peer.link is not None))
+        return (self._state.url, *(peer.url for peer in self.peers if peer.link is not None))
 
     patch.setattr(Replicator, "holders", all_linked)
 

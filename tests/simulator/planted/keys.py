@@ -10,7 +10,9 @@ from collections.abc import Iterable, Sequence
 import pytest
 from msgspec.structs import replace
 
-from replog.core.appends import Append, AppendLookup, AppendPipeline, KeyWindow
+from replog.core.append.deduplication import KeyWindow
+from replog.core.append.pipeline import AppendLookup, AppendPipeline
+from replog.core.append.request import Append
 from replog.core.effects import (
     AnswerAppend,
     Effect,
@@ -23,7 +25,7 @@ from replog.core.events import AppendRequested, RequestId
 from replog.core.types import NO_ENTRY, EntryId
 from replog.storage import log
 from replog.storage.batches import EncodedBatch
-from replog.storage.keys import StoredKeys
+from replog.storage.idempotency_keys import StoredKeys
 from replog.storage.log import Log
 from tests.simulator.planted.bug import Planted
 
@@ -37,7 +39,7 @@ def keep_the_window_over_an_adoption(patch: pytest.MonkeyPatch) -> None:
     """The window is read as soon as somebody needs it, and not again after an adoption."""
 
     def early(self: AppendPipeline, out: list[Effect]) -> None:
-        window, last_id = self._window, self._facts.durable.last_id
+        window, last_id = self._window, self._state.durable.last_id
         if self._asking[AppendLookup.ALL_KEYS] and not window.is_loading:
             window.is_loading = True
             out.append(LoadKeys(window.first_id(last_id), last_id, window.number))

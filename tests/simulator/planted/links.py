@@ -11,7 +11,8 @@ import pytest
 
 from replog.core.effects import Effect, Send
 from replog.core.events import HeadsFound, LinkId
-from replog.core.follower import Follower, Handshake
+from replog.core.follower import Follower
+from replog.core.handshake import Handshake
 from replog.core.messages import Acknowledgement, Batches, Hello, LogReport
 from replog.core.progress import MatchSearch, Peer
 from replog.core.receive_buffer import ReceiveBuffer
@@ -26,7 +27,7 @@ def acknowledge_what_comes_twice(patch: pytest.MonkeyPatch) -> None:
     looked_up = Follower._looked_up
 
     def hasty(self: Follower, event: HeadsFound, out: list[Effect]) -> None:
-        if event.link == self.facts.link and event.present[0]:
+        if event.link == self.state.link and event.present[0]:
             out.append(Send(event.link, Acknowledgement(event.heads[0])))
         else:
             looked_up(self, event, out)
@@ -55,9 +56,9 @@ def report_while_a_write_runs(patch: pytest.MonkeyPatch) -> None:
     report = Handshake.maybe_report
 
     def hasty(self: Handshake, out: list[Effect]) -> None:
-        storing, self._facts.receive_buffer.storing = self._facts.receive_buffer.storing, ()
+        storing, self._state.receive_buffer.storing = self._state.receive_buffer.storing, ()
         report(self, out)
-        self._facts.receive_buffer.storing = storing
+        self._state.receive_buffer.storing = storing
 
     patch.setattr(Handshake, "maybe_report", hasty)
 
@@ -106,7 +107,7 @@ def believe_the_length(patch: pytest.MonkeyPatch) -> None:
     reported = Replicator.reported
 
     def trusting(self: Replicator, peer: Peer, report: LogReport, out: list[Effect]) -> None:
-        durable = self._facts.durable
+        durable = self._state.durable
         if report.head.last_id == durable.last_id and report.head != durable:
             peer.restart_proof()
             peer.report = report
@@ -122,7 +123,7 @@ def cut_what_was_committed(patch: pytest.MonkeyPatch) -> None:
     cut, part = Handshake.cut, Replicator._part
 
     def obedient(self: Handshake, link: LinkId, to: Head, out: list[Effect]) -> None:
-        self._facts.known_committed = EntryId(0)
+        self._state.known_committed = EntryId(0)
         cut(self, link, to, out)
 
     def commanding(
@@ -139,7 +140,7 @@ def store_what_does_not_follow(patch: pytest.MonkeyPatch) -> None:
     batches_came = Follower._batches
 
     def careless(self: Follower, link: LinkId, batches: Batches, out: list[Effect]) -> None:
-        self.facts.receive_buffer.expected = batches.after
+        self.state.receive_buffer.expected = batches.after
         batches_came(self, link, batches, out)
 
     patch.setattr(Follower, "_batches", careless)

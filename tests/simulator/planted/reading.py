@@ -12,15 +12,16 @@ from msgspec.structs import replace
 
 from replog.core.effects import Effect, Send
 from replog.core.events import ReadRequested
-from replog.core.follower import Follower, Handshake
+from replog.core.follower import Follower
+from replog.core.handshake import Handshake
 from replog.core.messages import NO_TICK, CommitUpdate, Heartbeat
 from replog.core.progress import Peer
 from replog.core.reads import FollowerReads
 from replog.core.replication import Replicator
 from replog.core.state import RaftState
 from replog.core.types import NO_ENTRY, EntryId, Head, Position, Tick
-from replog.node import cores
-from replog.node.effects import Performer
+from replog.node import bootstrap
+from replog.node.executor import EffectExecutor
 from replog.storage import batches
 from replog.storage.log import Log
 from tests.simulator.planted.bug import Planted
@@ -38,10 +39,10 @@ def apply_news_beyond_what_is_proven(patch: pytest.MonkeyPatch) -> None:
     ) -> None:
         welcome(self, peer, accepted, out)
         assert peer.link is not None
-        out.append(Send(peer.link, CommitUpdate(self.epoch, self._facts.committed_id)))
+        out.append(Send(peer.link, CommitUpdate(self.epoch, self._state.committed_id)))
 
     def gullible(self: Follower, out: list[Effect]) -> None:
-        self.facts.verified_id = self.facts.durable.last_id
+        self.state.verified_id = self.state.durable.last_id
         advance(self, out)
 
     patch.setattr(Replicator, "welcome", talkative)
@@ -51,7 +52,7 @@ def apply_news_beyond_what_is_proven(patch: pytest.MonkeyPatch) -> None:
 def show_what_was_not_noted(patch: pytest.MonkeyPatch) -> None:
     """What the disk refused to note as committed is shown all the same, until the node ends."""
     always = property(lambda self: True, lambda self, value: None)
-    patch.setattr(Performer, "_may_show", always, raising=False)
+    patch.setattr(EffectExecutor, "_may_show", always, raising=False)
 
 
 def leave_what_was_cut_shown(patch: pytest.MonkeyPatch) -> None:
@@ -59,9 +60,9 @@ def leave_what_was_cut_shown(patch: pytest.MonkeyPatch) -> None:
     cut_done = Handshake.cut_done
 
     def forgetful(self: Handshake, head: Head, out: list[Effect]) -> None:
-        shown = self._facts.shown
+        shown = self._state.shown
         cut_done(self, head, out)
-        self._facts.shown = shown
+        self._state.shown = shown
 
     patch.setattr(Handshake, "cut_done", forgetful)
 
@@ -72,7 +73,7 @@ def show_a_part_of_a_batch(patch: pytest.MonkeyPatch) -> None:
     def careless(log: Log) -> EntryId:
         return EntryId(min(log.known_committed, log.durable.last_id))
 
-    patch.setattr(cores, "shown_at_start", careless)
+    patch.setattr(bootstrap, "shown_at_start", careless)
 
 
 def ignore_min_id(patch: pytest.MonkeyPatch) -> None:
@@ -110,7 +111,7 @@ def count_lag_from_when_the_word_came(patch: pytest.MonkeyPatch) -> None:
     heard = FollowerReads.heard
 
     def late(self: FollowerReads, committed_id: EntryId, *, at: Tick) -> None:
-        heard(self, committed_id, at=self._facts.now)
+        heard(self, committed_id, at=self._state.now)
 
     patch.setattr(FollowerReads, "heard", late)
 
@@ -120,7 +121,7 @@ def show_what_is_not_committed(patch: pytest.MonkeyPatch) -> None:
     advance = Follower._advance
 
     def hasty(self: Follower, out: list[Effect]) -> None:
-        self.facts.leader_commit = self.facts.durable.last_id
+        self.state.leader_commit = self.state.durable.last_id
         advance(self, out)
 
     patch.setattr(Follower, "_advance", hasty)

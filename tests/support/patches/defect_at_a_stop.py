@@ -10,7 +10,7 @@ import signal
 import time
 from types import FrameType
 
-from replog.cli.process import end_process
+from replog.cli.run.process import end_process
 from replog.storage.log import Log
 
 _log = logging.getLogger("replog.node")

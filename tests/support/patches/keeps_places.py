@@ -5,7 +5,7 @@ SHELL.
 
 from __future__ import annotations
 
-from replog.http.append import Append
+from replog.http.routes.append import Append
 
 
 def _hung_up(append: Append) -> None:

@@ -5,7 +5,7 @@ SHELL.
 
 from __future__ import annotations
 
-from replog.core.appends import AckTracker
+from replog.core.append.acks import AckTracker
 from replog.core.effects import AnswerAppend, Effect, RefusalReason, Refused
 
 

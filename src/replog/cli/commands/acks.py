@@ -1,0 +1,242 @@
+"""Which nodes hold an entry: `replog acks`, and what an append that waits says of it.
+
+SHELL.
+"""
+
+from __future__ import annotations
+
+import sys
+import threading
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from itertools import chain, repeat
+from math import inf
+from typing import Annotated
+
+import typer
+
+import replog
+from replog.cli.commands.status import ENDED_LINKS, health_of, state_of
+from replog.cli.node_client import NodeClient
+from replog.cli.output import (
+    DEFAULT_URL,
+    ExitCode,
+    Format,
+    JsonOption,
+    OutputOption,
+    UrlOption,
+    at_url,
+    chosen,
+    count,
+    duration,
+    entry_from,
+    note_open,
+    own_command,
+    parse_concern,
+    print_table,
+    taking,
+)
+from replog.config import seconds
+
+HEADER = ("NODE", "HOLDS IT SINCE", "LAST", "HEAD")
+NUMBERS = frozenset({"LAST"})
+HASH_DIGITS = 12
+
+
+def acks(
+    asked: Annotated[
+        str, typer.Argument(metavar="ID", parser=entry_from(1), help="the id of the entry")
+    ],
+    concern: Annotated[
+        str | None,
+        typer.Option(
+            "-w", "--write-concern", metavar="W", help="wait for so many: 1, 2 …, majority, all"
+        ),
+    ] = None,
+    wait: Annotated[
+        float | None,
+        typer.Option(
+            "--wait",
+            metavar="SECONDS",
+            parser=taking(seconds(0, inf), "seconds like 1.5 or 500ms"),
+            help="wait so long for them [no limit]",
+        ),
+    ] = None,
+    url: UrlOption = DEFAULT_URL,
+    output: OutputOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Show which nodes hold an entry, or wait until enough do.
+
+    \b
+    replog acks 1043                              who holds it now; exit code 4 if not all do
+    replog acks 1043 -w all                       waits until all do
+    replog acks 1043 -w majority --wait 10        the same, for ten seconds at the most
+
+    It appends nothing: after exit code 4 of an append, or after an answer that got lost, it
+    tells what became of the entry. Exit code 3: there is no such entry.
+    """
+    form = chosen(output, as_json=as_json)
+    w = parse_concern(concern)
+    is_waiting = wait is not None or concern is not None
+
+    def look() -> replog.Acks:
+        if not is_waiting:
+            return node.client.acks(asked)
+        with explained(node.url):
+            return node.client.wait_for(asked, w=w, timeout=wait)
+
+    with NodeClient(url) as node:
+        found = node.or_beside(look)
+    _print(found, form)
+    if not found.is_met:
+        id_, held, still = found.id, len(found.nodes), count(found.required, "node")
+        hint = "" if is_waiting else f"\n  wait for it:  replog acks {id_} -w all{at_url(url)}"
+        note_open(f"{id_} is on {held} of {still} asked for{not_yet_on(url, id_)}{hint}")
+        raise typer.Exit(ExitCode.WRITE_CONCERN_NOT_MET)
+
+
+def _print(found: replog.Acks, form: Format) -> None:
+    if form.is_json:
+        import msgspec
+
+        print(msgspec.json.encode(found).decode(), flush=True)
+        return
+    rows = [
+        (
+            one.url,
+            one.since or "-",
+            "-" if one.last_id is None else str(one.last_id),
+            one.head[:HASH_DIGITS] if one.head else "-",
+        )
+        for one in found.nodes
+    ]
+    print_table(HEADER, rows, numbers=NUMBERS, has_header=form is not Format.RAW)
+    sys.stdout.flush()
+
+
+# --- what is waited for ---------------------------------------------------------------------------
+
+LOOKS_S = (0.8, 0.2)
+"""Pauses before the first two looks. The first one learns how far the log goes by now, which
+is as far as the entry can stand; a node that is not there at the second one is waited for."""
+LOOK_AGAIN_S = 3.0
+ENDS_WITHIN_S = 1.0
+"""How long the look that is under way is waited for at the end; most take milliseconds."""
+
+THREAD_NAME = "replog-waiting"
+
+
+@dataclass(frozen=True, slots=True)
+class _Picture:
+    """What is waited for; the same key is no news, since a lag alone changes all the time."""
+
+    key: tuple[str, ...]
+    text: str
+
+
+STARTING = _Picture(
+    ("starting",),
+    "waiting: the master is starting, and asks its secondaries what they hold before it stores",
+)
+
+
+@contextmanager
+def explained(url: str) -> Iterator[None]:
+    """Say on stderr what is waited for at the node `url`, until the block ends.
+
+    Once about a second has passed, and again when other nodes are missing, or for another reason.
+    """
+    over = threading.Event()
+    saying = threading.Lock()
+    watcher = threading.Thread(
+        target=_watch, args=(url, over, saying), name=THREAD_NAME, daemon=True
+    )
+    watcher.start()
+    try:
+        yield
+    finally:
+        with saying:  # what is half said is said first, and nothing is said afterwards
+            over.set()
+        watcher.join(ENDS_WITHIN_S)  # a thread that decodes while the interpreter ends crashes it
+
+
+def _watch(url: str, over: threading.Event, saying: threading.Lock) -> None:
+    told: tuple[str, ...] = ()
+    goal: int | None = None
+    pauses = chain(LOOKS_S, repeat(LOOK_AGAIN_S))
+    while not over.wait(next(pauses)):
+        health = health_of(url)
+        if health is None:
+            continue
+        if health.status == "starting":
+            goal, picture = None, STARTING
+        elif goal is None:
+            goal, picture = health.last_id, None
+        else:
+            picture = _picture(health, goal)
+        if picture is None or picture.key == told:
+            continue
+        told = picture.key
+        with saying:
+            if not over.is_set():
+                note_open(picture.text)
+
+
+def _picture(health: replog.NodeStatus, goal: int) -> _Picture | None:
+    """Return who does not hold the log up to id `goal`; None where nobody can be named."""
+    missing = _lacking(health, goal)
+    if not missing:
+        return None
+    nodes = 1 + len(health.secondaries)
+    is_on_majority = nodes - len(missing) > nodes // 2
+    less = " With -w majority it would be answered by now." if is_on_majority else ""
+    # Not "it is stored": nobody has said so yet, and the disk may be what hangs.
+    return _Picture(
+        tuple(f"{one.url} {one.link}" for one in missing),
+        f"waiting: not yet on {listed(missing)}. What the master has stored "
+        f"{gets_there(missing, health.url)}; Ctrl-C only ends the waiting.{less}",
+    )
+
+
+def _lacking(health: replog.NodeStatus, id_: int) -> list[replog.SecondaryStatus]:
+    """Return the secondaries that do not hold the log up to `id_`, as their master sees them."""
+    # Without a link a node counts for nothing, however far it came (R6).
+    return [
+        one
+        for one in health.secondaries
+        if one.last_id is None or one.last_id < id_ or one.link == "down"
+    ]
+
+
+def not_yet_on(url: str, id_: int) -> str:
+    """Return who lacks the stored entry `id_` by what the master at `url` sees, to end a line."""
+    health = health_of(url)
+    missing = [] if health is None else _lacking(health, id_)
+    return f", not yet on {listed(missing)}: it {gets_there(missing, url)}" if missing else ""
+
+
+def gets_there(missing: Iterable[replog.SecondaryStatus], url: str) -> str:
+    """Return how what the master at `url` has stored comes to nodes that miss it."""
+    doctor = f"`{own_command()} doctor{at_url(url)}` says what to do"
+    links = {one.link for one in missing}
+    if "down" in links:
+        return f"gets there once it can be reached ({doctor})"
+    if links & ENDED_LINKS:
+        return f"does not get there by itself: {doctor}"
+    return "gets there by itself"
+
+
+def listed(secondaries: Iterable[replog.SecondaryStatus]) -> str:
+    """Return secondaries with their state: `http://b (away, 12 entries behind)`."""
+    return ", ".join(f"{one.url} ({_details(one)})" for one in secondaries)
+
+
+def _details(one: replog.SecondaryStatus) -> str:
+    words = [state_of(one)]
+    if one.lag is not None:
+        words.append(f"{count(one.lag, 'entry')} behind")
+    if one.delay_s:
+        words.append(f"with a delay of {duration(one.delay_s)}")
+    return ", ".join(words)

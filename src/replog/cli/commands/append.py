@@ -1,0 +1,629 @@
+"""`replog append`: one entry from the command line, or one for each line of standard input.
+
+SHELL. The client finds the master, and stores nothing twice; here is what a person is told.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import select
+import stat
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import nullcontext
+from math import inf
+from typing import Annotated, BinaryIO
+
+import typer
+
+import replog
+from replog.cli.commands.acks import explained, gets_there, listed, not_yet_on
+from replog.cli.node_client import NodeClient
+from replog.cli.output import (
+    DEFAULT_URL,
+    CommandError,
+    ExitCode,
+    Format,
+    InDoubtError,
+    JsonOption,
+    OutputOption,
+    ProgressLine,
+    UrlOption,
+    at_url,
+    chosen,
+    count,
+    drop_output,
+    duration,
+    entry_from,
+    fail,
+    note,
+    note_open,
+    of_topic,
+    own_command,
+    parse_concern,
+    parse_topic,
+    style_of,
+    taking,
+)
+from replog.config import seconds
+from replog.core.text import BYTE_ORDER_MARK, wide_encoding_of
+
+EXPLAIN_TIMEOUT_S_MIN = 5.0
+KEY_BYTES_MAX = 255
+RETRY_FOR_S = 30.0
+"""How long an append with a key is sent again, once it may be stored."""
+BAR_WIDTH = 24
+
+
+ExpectOption = Annotated[
+    str | None,
+    typer.Option(
+        "--expect",
+        metavar="ID",
+        parser=entry_from(0),
+        help="only if this is the last id; 0: none",
+    ),
+]
+
+
+def append(
+    text: Annotated[
+        str, typer.Argument(metavar="TEXT", help="the message, or - for a message a line of stdin")
+    ],
+    concern: Annotated[
+        str | None,
+        typer.Option(
+            "-w",
+            "--write-concern",
+            metavar="W",
+            help="nodes that must hold it before the answer: 1, 2 …, majority, all",
+        ),
+    ] = None,
+    timeout: Annotated[
+        float | None,
+        typer.Option(
+            "--timeout",
+            metavar="SECONDS",
+            parser=taking(seconds(0, inf), "seconds like 1.5 or 500ms"),
+            help="stop waiting then; the entry stays stored",
+        ),
+    ] = None,
+    key: Annotated[
+        str | None,
+        typer.Option("--key", metavar="KEY", help="the same key is stored once, however often"),
+    ] = None,
+    expect: ExpectOption = None,
+    topic: Annotated[
+        str | None,
+        typer.Option("--topic", metavar="TOPIC", help="what it belongs to, such as order-17"),
+    ] = None,
+    exact: Annotated[
+        bool,
+        typer.Option(
+            "--exact", help="with -: messages keep their line ends, and a byte order mark"
+        ),
+    ] = False,
+    url: UrlOption = DEFAULT_URL,
+    output: OutputOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Append an entry, and wait until enough nodes hold it.
+
+    \b
+    replog append "order 17 paid"                 waits for all nodes (or what the node says)
+    replog append "order 17 paid" -w majority     waits for a majority of them
+    replog append x -w all --timeout 1            exit code 4 where it is stored, not yet on all
+    replog append "order 17 paid" --key order-17  stored once, also when this is run again
+    replog append x --expect 41                   exit code 6 where the log does not end at 41
+    replog append paid --topic order-17           an entry of a topic; --expect is about that then
+    seq 100000 | replog append -                  a line is an entry; -- before a TEXT with dashes
+    replog append - --exact < notes.txt           `replog get --exact` gives the same file back
+
+    Piped, it prints the id alone. When it has waited for a second it says for which nodes.
+    Where no answer came (Ctrl-C, a connection that broke off) it says what may be stored and
+    how to see it: look before you append it again.
+    """
+    form = chosen(output, as_json=as_json)
+    if form is Format.JSON and text == "-":
+        fail("-o json is one document: the answers of many batches are -o jsonl", ExitCode.USAGE)
+    if exact and text != "-":
+        fail("--exact is for -: a TEXT is always taken as it is", ExitCode.USAGE)
+    w, key, topic = parse_concern(concern), _checked_key(key, text), parse_topic(topic)
+    with NodeClient(url) as node:
+        if text == "-":
+            given = Input(sys.stdin.buffer, is_exact=exact)
+            lines = Lines(node, form, given, w=w, timeout=timeout, expect=expect, topic=topic)
+            lines.append()
+        else:
+            _append_one(node, text, form, w=w, timeout=timeout, key=key, expect=expect, topic=topic)
+
+
+def _checked_key(key: str | None, text: str) -> str | None:
+    if key is None:
+        return None
+    if text == "-":
+        fail("--key is for one TEXT: what comes from stdin gets keys of its own", ExitCode.USAGE)
+    try:
+        size = len(key.encode())
+    except UnicodeEncodeError:
+        fail("--key: is not UTF-8", ExitCode.USAGE)
+    if not 1 <= size <= KEY_BYTES_MAX:
+        fail(f"--key: has {size} bytes, expected 1 to {KEY_BYTES_MAX}", ExitCode.USAGE)
+    return key
+
+
+def _failed(node: NodeClient, error: replog.ClientError, *, doubt: str) -> CommandError:
+    """Return what an error of an append means: it was refused, or `doubt` says what may be."""
+    if isinstance(error, replog.TrimmedError):  # the topic is known up to an entry that is gone
+        return CommandError(str(node.explained(error)), ExitCode.PRECONDITION_FAILED)
+    if not isinstance(error, replog.InDoubtError):
+        return node.explained(error)
+    cause = error.__cause__
+    if isinstance(cause, replog.UnreachableError) and cause.reason is not None:
+        text = f"the connection to {cause.url} broke off ({cause.reason}): {doubt}, which it can"
+        return InDoubtError(f"{text} tell once it answers", ExitCode.NO_NODE_REACHABLE)
+    if not isinstance(cause, replog.ClientError):
+        return InDoubtError(f"{error.reason}; {doubt}", ExitCode.NO_NODE_REACHABLE)
+    told = node.explained(cause)
+    if isinstance(cause, replog.ProblemError) and cause.problem.name == "outcome-unknown":
+        return InDoubtError(str(told), told.code, says_where=True)
+    return InDoubtError(f"{told}; {doubt}", told.code)
+
+
+def _say_again(what: object) -> None:
+    note_open(f"{what}; sending again, with the same key: it is stored once")
+
+
+def _how_to_see(node: NodeClient, topic: str | None, *, after: int = 0) -> str:
+    """Return the way to learn of an entry without an answer.
+
+    Args:
+        topic: of the entry.
+        after: the last id that is known to stand before the entry; 0 for none.
+    """
+    first = f" --from {after + 1}" if after else " --last 10"
+    where = f"{first}{of_topic(topic)} --url {node.url}"
+    return f"look before you append it again:\n  {own_command()} get{where}"
+
+
+def _as_json(
+    stored: replog.Appended | replog.AppendedMany, message: str = "", topic: str | None = None
+) -> str:
+    """Return what the node answered."""
+    import msgspec
+
+    told: dict[str, object] = {"status": "pending" if stored.is_pending else "success"}
+    if isinstance(stored, replog.Appended):
+        told["log"] = replog.Entry(stored.id, message, topic)
+    else:
+        told |= {"first": stored.first, "last": stored.last, "count": len(stored.ids)}
+    if stored.is_pending:
+        told |= {"required": stored.required, "acks": stored.holders}
+    return msgspec.json.encode(told).decode()
+
+
+# --- one entry ----------------------------------------------------------------------------------
+
+
+def _append_one(
+    node: NodeClient,
+    text: str,
+    form: Format,
+    *,
+    w: replog.WriteConcern | None,
+    timeout: float | None,
+    key: str | None,
+    expect: str | None,
+    topic: str | None,
+) -> None:
+    try:
+        text.encode()
+    except UnicodeEncodeError:
+        fail("TEXT is not UTF-8: a log holds text", ExitCode.USAGE)
+    started = time.monotonic()
+    # For other nodes, and beyond what the answer after a short timeout explains anyway.
+    may_wait_long = w != 1 and (timeout is None or timeout >= EXPLAIN_TIMEOUT_S_MIN)
+    node.on_retry = _say_again
+
+    def send() -> replog.Appended:
+        with explained(node.url) if may_wait_long else nullcontext():
+            return node.client.append(
+                text,
+                w=w,
+                timeout=timeout,
+                key=key,
+                expect=expect,
+                topic=topic,
+                retry_for=None if key is None else RETRY_FOR_S,
+            )
+
+    try:
+        stored = node.or_beside(send)
+    except KeyboardInterrupt:  # P3: it has left, and nobody takes it back
+        note(f"stopped: the entry was under way and may be stored; {_what_to_do(node, key, topic)}")
+        raise
+    except replog.ClientError as error:
+        failed = _failed(node, error, doubt="the entry may be stored or not")
+        if isinstance(failed, InDoubtError) and not failed.says_where:
+            failed = CommandError(f"{failed}; {_what_to_do(node, key, topic)}", failed.code)
+        raise failed from error
+    try:
+        _print(stored, text, topic, form, took_s=time.monotonic() - started)
+    except BrokenPipeError:
+        raise
+    except OSError:
+        note(f"entry {stored.id} is stored")
+        raise
+    if stored.is_pending:
+        note_open(_explain_pending(node, stored, w))
+        raise typer.Exit(ExitCode.WRITE_CONCERN_NOT_MET)
+
+
+def _what_to_do(node: NodeClient, key: str | None, topic: str | None) -> str:
+    """Return what a person does where nobody knows whether an entry is stored."""
+    if key is None:
+        return _how_to_see(node, topic)
+    return f'append it again with --key "{key}"{at_url(node.url)}: it is stored once'
+
+
+def _print(
+    stored: replog.Appended, text: str, topic: str | None, form: Format, *, took_s: float
+) -> None:
+    if form.is_json:
+        print(_as_json(stored, text, topic), flush=True)
+    elif form is Format.RAW or not sys.stdout.isatty():
+        print(stored.id, flush=True)
+    elif not stored.is_pending:
+        sign = style_of(sys.stdout).green("✓")
+        of = "" if stored.nodes is None else f"{stored.held} of "
+        nodes = f"on {of}{count(stored.nodes or stored.held, 'node')}"
+        before = "   stored before, with this key" if stored.is_replayed else ""
+        print(f"{sign} {stored.id}   {nodes}   {duration(took_s)}{before}")
+
+
+def _explain_pending(
+    node: NodeClient, stored: replog.Appended, w: replog.WriteConcern | None
+) -> str:
+    """Say who does not hold the entry yet, in which state they are, and how to wait for them."""
+    try:
+        others = node.health().secondaries
+    except CommandError:
+        others = ()
+    missing = [one for one in others if one.url not in stored.holders]
+    nodes = f"{stored.held} of {1 + len(others)} nodes" if others else count(stored.held, "node")
+    where = f", not yet on {listed(missing)}" if missing else ""
+    return (
+        f"{stored.id} is stored on {nodes}{where}. It {gets_there(missing, node.url)}.\n"
+        f"  wait for it:  replog acks {stored.id} -w {w or stored.required or 'all'}"
+        f"{at_url(node.url)}"
+    )
+
+
+# --- many lines ---------------------------------------------------------------------------------
+
+
+class Lines:
+    """Appends the lines of an input in their order, one batch after the other.
+
+    No pipelining: the next batch goes out when the last one is answered, so the entries stand
+    in the log as the lines stand in the file, and where it breaks off exactly one batch can be
+    in doubt.
+    """
+
+    def __init__(
+        self,
+        node: NodeClient,
+        form: Format,
+        given: Input,
+        *,
+        w: replog.WriteConcern | None = None,
+        timeout: float | None = None,
+        expect: str | None = None,
+        topic: str | None = None,
+    ) -> None:
+        self._node = node
+        self._form = form
+        self._given = given
+        self._w = w
+        self._timeout = timeout
+        self._expect: str | int | None = expect
+        self._topic = topic
+        self._progress = ProgressLine()
+        self._started = time.monotonic()
+        self._lines = 0
+        self._pending = 0
+        self._first_id = self._last_id = 0
+        self._under_way = 0
+
+    def append(self) -> None:
+        """Append them all.
+
+        Raises:
+            CommandError: what it met, in which line, and how to go on behind what is stored.
+            typer.Exit: the last ones are not on as many nodes as asked for.
+        """
+        try:
+            self._given.look_through()
+            for batch in self._given.batches():
+                self._append(batch)
+                self._progress.show(self._so_far)
+        except KeyboardInterrupt:
+            self._progress.end()
+            note(f"stopped: {self._stored_so_far()}")
+            raise
+        except (CommandError, replog.ClientError) as error:
+            self._progress.end()
+            raise self._explained(error) from error
+        self._progress.end()
+        self._summary()
+
+    def _append(self, batch: list[str]) -> None:
+        self._under_way = len(batch)
+        self._node.on_retry = self._lost
+        stored = self._node.or_beside(
+            lambda: self._node.client.append_many(
+                batch,
+                w=self._w,
+                timeout=self._timeout,
+                expect=self._expect,
+                topic=self._topic,
+                retry_for=RETRY_FOR_S,
+            )
+        )
+        self._under_way = 0
+        if self._expect is not None:  # nobody comes between two batches either
+            self._expect = stored.last
+        self._lines += len(batch)
+        # Who has a batch has what stands before it: one that is met answers for those too.
+        self._pending = self._pending + len(batch) if stored.is_pending else 0
+        self._first_id = self._first_id or stored.first
+        self._last_id = stored.last
+        try:
+            self._print(stored)
+        except BrokenPipeError:  # `| head -1` has enough of the ids; the lines are still to store
+            drop_output()
+        except OSError:
+            self._progress.end()
+            note(f"stopped: {self._stored_so_far()}")
+            raise
+
+    def _print(self, stored: replog.AppendedMany) -> None:
+        if self._form.is_json:
+            print(_as_json(stored), flush=True)
+        elif self._form is Format.RAW or not sys.stdout.isatty():
+            print("\n".join(map(str, stored.ids)), flush=True)
+
+    def _so_far(self) -> str:
+        rate = self._lines / (time.monotonic() - self._started)
+        lines = count(self._lines, "line")
+        return f"{bar(self._given)}{lines}   id {self._last_id}   {rate:,.0f}/s"
+
+    def _lost(self, error: replog.ClientError) -> None:
+        self._progress.end()
+        _say_again(f"{_span(self._lines + 1, self._under_way)}: {error}")
+
+    def _explained(self, error: CommandError | replog.ClientError) -> CommandError:
+        """Return an error with the lines that it is about, and how to go on behind what is stored.
+
+        A node counts the lines of a batch; here they are counted from the beginning.
+        """
+        where, encoding = _span(self._lines + 1, max(1, self._under_way)), None
+        if isinstance(error, CommandError):
+            failed = error
+            if isinstance(error, BadLineError):
+                where, encoding = f"line {error.line}", error.encoding
+        else:
+            lines = "the line" if self._under_way == 1 else "the lines"
+            failed = _failed(self._node, error, doubt=f"{lines} may be stored or not")
+        if isinstance(failed, InDoubtError):
+            return CommandError(f"{where}: {failed}\n  {self._stored_so_far()}", failed.code)
+        text = str(failed)
+        if isinstance(error, replog.ProblemError) and isinstance(
+            line := error.problem.members.get("line"), int
+        ):
+            where = f"line {self._lines + line}"
+            text = text.replace(f"In entry {line}: ", "", 1)
+        self._under_way = 0
+        text = f"{where}: {text}\n  {self._stored_so_far()}"
+        return CommandError(text + self._how_to_go_on(encoding), failed.code)
+
+    def _how_to_go_on(self, encoding: str | None) -> str:
+        """Return the command that appends the rest, converted where that is why it is refused."""
+        steps = [f"tail -n +{self._lines + 1}"] if self._lines else []
+        if encoding is not None:
+            steps.append(f"iconv -f {encoding} -t UTF-8")
+        if not steps:
+            return ""
+        steps[0] += " FILE"
+        exact = " --exact" if self._given.is_exact else ""
+        steps.append(
+            f"{own_command()} append -{exact}{of_topic(self._topic)}{at_url(self._node.url)}"
+        )
+        what = "to go on behind it" if self._lines else "to convert it first"
+        return f"; {what}:\n  {' | '.join(steps)}"
+
+    def _stored_so_far(self) -> str:
+        known = "no line was stored before it"
+        if self._lines:
+            known = f"stored last: line {self._lines}, as id {self._last_id}"
+        if not self._under_way:
+            return known
+        verb = "was" if self._under_way == 1 else "were"
+        doubt = f"{_span(self._lines + 1, self._under_way)} {verb} under way and may be stored"
+        return f"{known}; {doubt}: {_how_to_see(self._node, self._topic, after=self._last_id)}"
+
+    def _summary(self) -> None:
+        took_s = time.monotonic() - self._started
+        if self._pending:
+            verb = "is" if self._pending == 1 else "are"
+            note_open(
+                f"{count(self._lines, 'line')} stored up to id {self._last_id}; "
+                f"{self._pending} of them {verb} not on all nodes asked for"
+                f"{not_yet_on(self._node.url, self._last_id)}"
+            )
+            raise typer.Exit(ExitCode.WRITE_CONCERN_NOT_MET)
+        if sys.stdout.isatty() and self._form is Format.TABLE and self._lines:
+            sign = style_of(sys.stdout).green("✓")
+            ids, lines = f"{self._first_id}…{self._last_id}", count(self._lines, "line")
+            print(f"{sign} {ids}   {lines}   {duration(took_s)}")
+
+
+def _span(first: int, size: int) -> str:
+    return f"line {first}" if size == 1 else f"lines {first} to {first + size - 1}"
+
+
+def bar(given: Input) -> str:
+    """Return how far a file is read; nothing where nobody knows the end."""
+    size = given.size
+    if not size:
+        return ""
+    part = min(1.0, given.read_bytes / size)
+    return f"{'━' * round(part * BAR_WIDTH):<{BAR_WIDTH}} {part:4.0%}   "
+
+
+# --- standard input -------------------------------------------------------------------------------
+
+BATCH_LINES_MAX = 1000
+LINE_BYTES_MAX = 16 << 20
+"""More than a node takes in any configuration worth having: input without line ends."""
+
+READ_BYTES = 1 << 20
+
+WAIT_S = 0.5
+"""How long one wait for lines takes: a Ctrl-C that came right before it is noticed at its end."""
+
+_LINE = re.compile(rb"[^\n]*\n")
+
+
+class BadLineError(CommandError):
+    """A line that is no message.
+
+    Attributes:
+        line: its number, from 1.
+        encoding: what the input may be written in, as iconv names it; None where it is UTF-8.
+    """
+
+    def __init__(self, text: str, line: int, *, encoding: str | None = None) -> None:
+        super().__init__(text, ExitCode.USAGE)
+        self.line = line
+        self.encoding = encoding
+
+
+class Input:
+    """Lines of UTF-8 as messages, cut into batches of what is there: it never waits to fill one.
+
+    Args:
+        is_exact: the messages keep their line ends, and the first one a byte order mark: together
+            they are the input. Else both are left out, those of Windows too.
+    """
+
+    def __init__(self, stream: BinaryIO, *, is_exact: bool = False) -> None:
+        self._stream = stream
+        self.is_exact = is_exact
+        self._rest = b""
+        self._is_over = False
+        self._given = 0
+        self.read_bytes = 0
+        try:
+            self._descriptor: int | None = stream.fileno()
+        except OSError:
+            self._descriptor = None
+
+    @property
+    def size(self) -> int | None:
+        """Of a file; None where nobody knows how much there will be."""
+        if self._descriptor is None:
+            return None
+        status = os.fstat(self._descriptor)
+        return status.st_size if stat.S_ISREG(status.st_mode) else None
+
+    def look_through(self) -> None:
+        """Read a file to its end and return to where it was, before anything of it is stored.
+
+        A pipe may never end: each batch of it is looked through before it is sent.
+
+        Raises:
+            BadLineError: as `batches` would.
+        """
+        if self.size is None:
+            return
+        start = self._stream.tell()
+        for _ in Input(self._stream, is_exact=self.is_exact).batches():
+            pass
+        self._stream.seek(start)
+
+    def batches(self) -> Iterator[list[str]]:
+        """Yield the messages, a batch at a time.
+
+        Raises:
+            BadLineError: at the first line that is none; those of its batch are not given.
+        """
+        from replog.client.producers import AROUND_BYTES, BATCH_BYTES, encode
+
+        batch: list[str] = []
+        size = 0
+        for line in self._lines():
+            message = "" if line is None else self._message(line)
+            length = len(encode(message)) + AROUND_BYTES
+            is_full = len(batch) == BATCH_LINES_MAX or size + length > BATCH_BYTES
+            if batch and (is_full or line is None):
+                yield batch
+                batch, size = [], 0
+            if line is not None:
+                batch.append(message)
+                size += length
+        if batch:
+            yield batch
+
+    def _message(self, line: bytes) -> str:
+        self._given += 1
+        if not self.is_exact:
+            line = line.removesuffix(b"\n").removesuffix(b"\r")
+            if self._given == 1:
+                line = line.removeprefix(BYTE_ORDER_MARK)
+        try:
+            return line.decode()
+        except UnicodeDecodeError as error:
+            text = f"is not UTF-8 at its byte {error.start}; from Windows it is often WINDOWS-1252"
+            raise BadLineError(text, self._given, encoding="WINDOWS-1252") from None
+
+    def _lines(self) -> Iterator[bytes | None]:
+        """Yield lines with their ends; None before it would have to wait for the next one."""
+        while not self._is_over:
+            if not self._is_more_there():
+                yield None
+                while not self._is_more_there(within_s=WAIT_S):
+                    pass
+            yield from _LINE.findall(self._read())
+        if self._rest:
+            if not (self._given or self.is_exact) and b"\r" in self._rest.rstrip(b"\r"):
+                text = (
+                    "all lines end in \\r alone, as on old Macs: convert them with tr '\\r' '\\n'"
+                )
+                raise BadLineError(text, 1)
+            yield self._rest
+
+    def _read(self) -> bytes:
+        """Return what came of whole lines."""
+        data = self._stream.read1(READ_BYTES)  # type: ignore[attr-defined]  # of buffers
+        assert isinstance(data, bytes)
+        self._is_over = not data
+        self.read_bytes += len(data)
+        encoding = wide_encoding_of(data)
+        if encoding is not None:
+            raise BadLineError(f"is {encoding}, not UTF-8", self._given + 1, encoding=encoding)
+        head, newline, tail = data.rpartition(b"\n")
+        if newline:
+            whole, self._rest = self._rest + head + newline, tail
+            return whole
+        self._rest += tail
+        if len(self._rest) > LINE_BYTES_MAX:
+            raise BadLineError(f"is longer than {LINE_BYTES_MAX:,} bytes", self._given + 1)
+        return b""
+
+    def _is_more_there(self, *, within_s: float = 0.0) -> bool:
+        if self._descriptor is None:
+            return True
+        return bool(select.select([self._descriptor], [], [], within_s)[0])

@@ -1,0 +1,100 @@
+"""`replog cheat`: lines for curl that work at this server as they stand.
+
+SHELL.
+"""
+
+from __future__ import annotations
+
+import re
+import sys
+
+import replog
+from replog.cli.node_client import ask_any
+from replog.cli.output import DEFAULT_URL, CommandError, UrlOption, note, style_of
+from replog.core.text import without_login
+
+SHEET = """\
+# Append, at the master
+  # only if nobody appended since id {last}
+  curl -H 'If-Match: "{last}"' -d '{"message":"next"}' {master}/logs
+  # one entry, held by all nodes
+  curl -d '{"message":"hello"}' {master}/logs
+  # held by a majority, waiting 5 s at the most
+  curl -d '{"message":"hello","w":"majority","timeout":5}' {master}/logs
+  # stored once, however often it is sent
+  curl -H 'Idempotency-Key: order-17' -d '{"message":"paid"}' {master}/logs
+  # an entry of a topic, which its first entry makes
+  curl -d '{"message":"paid","topic":"order-17"}' {master}/logs
+  # several at once, all or none
+  curl -H 'Content-Type: application/json' -d '[{"message":"a"},{"message":"b"}]' {master}/logs
+  # a file, a line an entry: {"message":"…"}
+  curl -H 'Content-Type: application/x-ndjson' --data-binary @FILE {master}/logs
+  # who holds it
+  curl {master}/logs/{entry}/acks
+  # wait until all do, 10 s at the most
+  curl '{master}/logs/{entry}/acks?w=all&wait=10'
+
+# Read, at any node
+  # everything
+  curl {reader}/logs
+  # a page
+  curl '{reader}/logs?from=1&limit=10'
+  # the last three, a line each
+  curl -H 'Accept: application/x-ndjson' '{reader}/logs?last=3'
+  # one entry
+  curl {reader}/logs/{entry}
+  # the entries of one topic
+  curl '{reader}/logs?topic=order-17'
+  # which topics there are
+  curl {reader}/topics
+  # what you have just written, wherever you ask
+  curl '{reader}/logs?min_id={entry}&last=1'
+  # checked with the master at this moment
+  curl '{reader}/logs?level=master&last=1'
+  # follow it, a line each
+  curl -N -H 'Accept: application/x-ndjson' {reader}/logs/stream
+
+# Look after it
+  # how the cluster is
+  curl {master}/health
+  # ready to serve?
+  curl {reader}/readyz
+"""
+SHEET_OF_SECONDARIES = """\
+  # slow a secondary down; 0 undoes it
+  curl -X PUT -d '{"seconds":0.5}' {reader}/delay
+"""
+OF_AN_ENTRY = re.compile(r"^  #.*\n.*\{entry\}.*\n", re.MULTILINE)
+"""What asks for an entry by its id: an empty log has none."""
+
+
+def cheat(url: UrlOption = DEFAULT_URL) -> None:
+    """Print lines for curl that work at this server as they stand.
+
+    \b
+    replog cheat                                  for the cluster at the usual place
+    replog cheat --url http://10.0.0.5:8000       for yours
+    """
+    shown = without_login(url.rstrip("/"))
+    places = {"master": shown, "reader": shown, "last": "1", "entry": "1"}
+    try:
+        places |= ask_any(url, lambda node: _places(node.health()))
+    except CommandError as error:
+        note(f"replog: {error}")
+    style = style_of(sys.stdout)
+    sheet = SHEET + (SHEET_OF_SECONDARIES if places["reader"] != places["master"] else "")
+    if places["entry"] == "0":
+        sheet = OF_AN_ENTRY.sub("", sheet)
+    for name, value in places.items():
+        sheet = sheet.replace(f"{{{name}}}", value)
+    for line in sheet.splitlines():
+        print(style.green(line) if line.startswith("#") else line)
+
+
+def _places(health: replog.NodeStatus) -> dict[str, str]:
+    """Return where to append, where to read, the end of the log, and an id that is shown."""
+    readers = [one.url for one in health.secondaries] or [health.url]
+    found = {"last": health.last_id, "entry": health.committed_id, "reader": readers[0]}
+    if health.master is not None and health.master.url is not None:
+        found["master"] = health.master.url
+    return {name: str(value) for name, value in found.items()}

@@ -1,0 +1,693 @@
+"""`replog doctor`: asks all nodes, compares their logs, and says what to do.
+
+SHELL. The entity tag of an entry holds the hash of the log at its end, which covers every byte
+before it: so a tag that is the same on two nodes says that all before it is, and halving finds the
+place in a log of a billion entries with thirty questions to each node.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from functools import partial
+from urllib.parse import urlsplit
+
+import typer
+
+import replog
+from replog.cli.commands.consumers import consumers_of
+from replog.cli.commands.status import AWAY, ENDED_LINKS, master_in, urls_of, voters_line
+from replog.cli.node_client import NodeClient, NoNodeError, ask_any, master_of
+from replog.cli.output import (
+    DEFAULT_DATA_DIR,
+    DEFAULT_URL,
+    CommandError,
+    ExitCode,
+    Format,
+    InDoubtError,
+    JsonOption,
+    OutputOption,
+    UrlOption,
+    chosen,
+    count,
+    duration,
+    print_table,
+    style_of,
+)
+from replog.config import is_loopback
+from replog.core.errors import StorageError
+from replog.core.text import printable
+
+HEADER = ("NODE", "ROLE", "STATE", "LAST", "COMMITTED", "HEAD", "LOG")
+NUMBERS = frozenset({"LAST", "COMMITTED"})
+HASH_DIGITS = 12
+LINE_LENGTH_MAX = 300
+
+
+def doctor(
+    url: UrlOption = DEFAULT_URL,
+    output: OutputOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Ask all nodes, compare their logs, and say what to do.
+
+    \b
+    replog doctor                                 the cluster that a node belongs to
+    replog doctor --json | jq .findings           what is wrong, for programs
+
+    It changes nothing. Where two nodes differ it finds the first entry in which they do, shows
+    it from both, and ends with exit code 7; with 1 where something else needs a person.
+    """
+    form = chosen(output, as_json=as_json)
+    members = ask_any(url, survey)
+    reference = reference_of(members)
+    found = [
+        replace(
+            compare(reference.health, member.health), url=member.url, reference_url=reference.url
+        )
+        for member in members
+        if member is not reference and member.is_there
+    ]
+    findings = [*examine(members), *open_nodes(members), *examine_consumers(reference)]
+    differing = [one for one in found if one.is_different]
+    if form.is_json:
+        print(json.dumps(_as_json(members, found, findings), ensure_ascii=False), flush=True)
+    else:
+        _print(members, found, findings, form)
+    if differing or any(finding.is_damage for finding in findings):
+        raise typer.Exit(ExitCode.VERIFICATION_FAILED)
+    if not _is_well(found, findings):
+        raise typer.Exit(ExitCode.ENVIRONMENT)
+
+
+def _print(
+    members: list[Member], found: list[Comparison], findings: list[Finding], form: Format
+) -> None:
+    relations = {one.url: one.relation for one in found}
+    rows = [
+        (
+            member.url,
+            member.health.role,
+            member.health.status,
+            str(member.health.last_id) if member.is_there else "-",
+            str(member.health.committed_id) if member.is_there else "-",
+            (member.health.head or "-")[:HASH_DIGITS],
+            relations.get(member.url, "what the others are compared with")
+            if member.is_there
+            else "-",
+        )
+        for member in members
+    ]
+    print_table(HEADER, rows, numbers=NUMBERS, has_header=form is not Format.RAW)
+    for one in found:
+        if one.lines is not None:
+            ours, theirs = one.lines
+            print(f"  {one.reference_url}  {_shown(ours)}")
+            print(f"  {one.url}  {_shown(theirs)}")
+    stream = sys.stderr if form is Format.RAW else sys.stdout
+    sys.stdout.flush()
+    style = style_of(stream)
+    for one in found:
+        if one.is_different:
+            print(f"{style.red('✗')} {one.url}: {one.relation}\n  {one.advice}", file=stream)
+        if one.is_broken_off:
+            advice = "mend that, or run this again: by then it may say itself what is wrong"
+            print(f"{style.yellow('!')} {one.url}: {one.relation}\n  {advice}", file=stream)
+    for finding in findings:
+        sign = style.red("✗") if finding.is_damage else style.yellow("!")
+        print(f"{sign} {finding.url}: {finding.text}\n  {finding.advice}", file=stream)
+    if _is_well(found, findings):
+        compared = sum(member.is_there for member in members)
+        nothing = "nothing else" if findings else "nothing"
+        what = f"{count(compared, 'node')}, one log, {nothing} to do"
+        print(f"{style.green('✓')} {what}", file=stream)
+
+
+def _is_well(found: list[Comparison], findings: list[Finding]) -> bool:
+    is_same = not any(one.is_different or one.is_broken_off for one in found)
+    return is_same and all(finding.is_passing for finding in findings)
+
+
+def _shown(line: str) -> str:
+    text = printable(line)
+    return text if len(text) <= LINE_LENGTH_MAX else f"{text[:LINE_LENGTH_MAX]}…"
+
+
+def _as_json(
+    members: list[Member], found: list[Comparison], findings: list[Finding]
+) -> dict[str, object]:
+    return {
+        "ok": _is_well(found, findings),
+        "nodes": [
+            {"url": member.url, "reachable": member.is_there, "health": json.loads(member.told)}
+            for member in members
+        ],
+        "comparisons": [
+            {
+                "url": one.url,
+                "with": one.reference_url,
+                "relation": one.relation,
+                "same_up_to": one.same_up_to,
+                "first_difference": one.first_difference,
+                "lines": list(one.lines) if one.lines is not None else None,
+                "advice": one.advice if one.is_different else None,
+            }
+            for one in found
+        ],
+        "findings": [
+            {"url": one.url, "text": one.text, "advice": one.advice, "damage": one.is_damage}
+            for one in findings
+        ],
+    }
+
+
+# --- all nodes, and what is wrong by their own word -----------------------------------------------
+
+ANSWER_WITHIN_S = 3.0
+MOVES_WITHIN_S = 1.0
+"""A consumer whose place does not move for so long may stand still."""
+
+_ADVICE_OF_STATUS = {
+    "starting": "wait: a master asks its secondaries what they hold before it takes appends",
+    "no-master": "start the master; one that runs does not know this node: name it there with "
+    "--secondary or, with failover, let it join with `replog members add`",
+    "no-quorum": "bring nodes back; it resumes by itself",
+    "superseded": "stop it, or the other master; the right one starts with --take-over",
+    "log-found-elsewhere": "put its directory back, or fill it: replog restore --from URL DATA_DIR",
+    "disk-full": "free space; it resumes by itself. `replog trim --to ID` deletes the oldest "
+    "entries, in whole files of 16 MiB",
+    "stopping": "it was told to stop: start it again",
+}
+_ADVICE_OF_LOST = {
+    True: "it is the master: start it again on its data directory. Until then reads go on, and no "
+    "append is taken",
+    False: "start it again: it catches up by itself, and appends with w=all wait for it",
+}
+_ADVICE_OF_SILENT = (
+    "its process is there: it was paused (`kill -CONT PID` lets it go on), is stopping, or hangs "
+    "on its disk; where it stays so, end it with `kill -9 PID` and start it again"
+)
+_ADVICE_OF_HIDDEN = (
+    "nothing is wrong with it: its master reaches it, and calls it healthy. To compare its log as "
+    "well, run this where the master runs"
+)
+_ADVICE_OF_ELECTED = (
+    "its master dials it: look at the network between both, and at the URL in `replog members`"
+)
+_ADVICE_OF_UNREACHED = (
+    "let each node reach every other one at its --peer-url: else nobody may be able to take over "
+    "when the master falls"
+)
+_ADVICE_OF_LINK = {
+    "diverged": "keep both directories, and decide which log is the right one; then empty the "
+    "other node's directory and let it refill",
+    "refused": "mend that: the master dials it again by itself",
+}
+_REIGNS = frozenset({"ok", "no-quorum", "disk-full", "disk-hangs", "out-of-files"})
+"""What a master says that gives the next ids, now or soon."""
+
+_DEPOSED = frozenset({"log-found-elsewhere", "superseded"})
+"""What a master says that may be the wrong one: what it refuses is no fault of the others."""
+
+
+@dataclass(frozen=True, slots=True)
+class Member:
+    """One node of the cluster.
+
+    Attributes:
+        url: where clients reach it, as the others tell it.
+        health: what it says of itself, at the URL where it answered; of one that does not answer,
+            what the others say.
+        told: its answer to `GET /health`; null where there is none.
+        reason: why it did not answer.
+        is_silent: something took the connection there, and did not answer.
+        is_hidden: only from here it cannot be reached; its master does, and calls it healthy.
+        start_line: starts it again, on a line of its own; "" where that is not known here.
+    """
+
+    url: str
+    health: replog.NodeStatus
+    told: bytes = b"null"
+    reason: str = ""
+    is_silent: bool = False
+    is_hidden: bool = False
+    start_line: str = ""
+
+    @property
+    def is_there(self) -> bool:
+        return self.told != b"null"
+
+    @property
+    def is_master(self) -> bool:
+        """Whether it says so itself."""
+        return self.is_there and self.health.role == "master"
+
+    @property
+    def is_reigning(self) -> bool:
+        return self.is_master and self.health.status in _REIGNS
+
+    @property
+    def is_deposed(self) -> bool:
+        return self.is_master and self.health.status in _DEPOSED
+
+
+@dataclass(frozen=True, slots=True)
+class Finding:
+    """What a person should know of one node, and do.
+
+    Attributes:
+        is_passing: it needs nobody, or goes by itself.
+    """
+
+    url: str
+    text: str
+    advice: str
+    is_damage: bool = False
+    is_passing: bool = False
+
+
+def survey(node: NodeClient) -> list[Member]:
+    """Return every node of the cluster, the master first where it is known.
+
+    Raises:
+        CommandError: the asked node does not answer.
+    """
+    answer = node.health_as_told()
+    asked = Member(node.url, node.read_health(answer), answer.body)
+    ask = partial(_ask, told_by=node.url)
+    master = _master_of(asked)
+    known: dict[str, Member] = {}
+    if master is not None and master != asked.url:
+        known[master] = ask(master, role="master")
+    known[asked.url] = asked
+    urls = [seen.url for member in known.values() for seen in member.health.secondaries]
+    if not any(member.is_master for member in known.values()):
+        urls += asked.health.members  # as a master told it that may be gone for long
+    others = [url for url in dict.fromkeys(urls) if url not in known]
+    if others:
+        with ThreadPoolExecutor(max_workers=min(16, len(others))) as pool:
+            known |= {
+                member.url: member
+                for member in pool.map(ask, others)
+                # The asked node may be known to others under another URL.
+                if member.health.node_id is None or member.health.node_id != asked.health.node_id
+            }
+    healthy = {
+        seen.url
+        for member in known.values()
+        for seen in member.health.secondaries
+        if seen.link == "streaming" and seen.health == "HEALTHY"
+    }
+    is_any_away = not all(member.is_there for member in known.values())
+    lines = start_lines(asked.health.log_id) if is_any_away else {}
+    return [
+        member
+        if member.is_there or member.is_silent
+        else replace(member, is_hidden=member.url in healthy, start_line=lines.get(member.url, ""))
+        for member in known.values()
+    ]
+
+
+def start_lines(log_id: str | None) -> dict[str, str]:
+    """Return what starts each node of a log again, by its URL, where `replog up` ran it here."""
+    from replog.cli.run.supervisor import noted_nodes
+
+    with suppress(OSError, StorageError):  # there is none, or it is not for this user
+        names = os.listdir(DEFAULT_DATA_DIR)
+        nodes = noted_nodes(DEFAULT_DATA_DIR, names, log_id=log_id) if log_id else ()
+        return {node.url: f"\n    {node.command_for_people()}" for node in nodes}
+    return {}
+
+
+def _ask(url: str, role: str = "secondary", *, told_by: str) -> Member:
+    """Args: role: what the others take it for; told_by: the URL of a node that knows it."""
+    lost = Member(url, replog.NodeStatus(url=url, role=role, status=AWAY))
+    for one in urls_of(url, told_by=told_by):
+        try:
+            with NodeClient(one, timeout_s=ANSWER_WITHIN_S) as node:
+                answer = node.health_as_told()
+                return Member(url, node.read_health(answer), answer.body)
+        except NoNodeError as error:
+            lost = replace(lost, reason=lost.reason or error.reason)
+        except InDoubtError:
+            reason = "it took the connection, and gave no answer"
+            return replace(lost, reason=reason, is_silent=True)
+        except CommandError as error:
+            return replace(lost, reason=str(error))
+    return lost
+
+
+def reigning_beside(url: str) -> str | None:
+    """Return the URL of a master that is well, of the cluster of the node at `url`."""
+    try:
+        with NodeClient(url, timeout_s=ANSWER_WITHIN_S) as node:
+            return next((member.url for member in survey(node) if member.is_reigning), None)
+    except CommandError:
+        return None  # who asks it next says why
+
+
+def reference_of(members: list[Member]) -> Member:
+    """Return the node that others are compared with: a master before the furthest one.
+
+    A master that was replaced comes last: by its log the good copies would be the wrong ones.
+    """
+    return max(
+        members,
+        key=lambda one: (
+            one.is_there, not one.is_deposed, one.is_master, one.health.committed_id,
+        ),
+    )  # fmt: skip
+
+
+def examine(members: list[Member]) -> list[Finding]:
+    """Return what needs somebody, node by node."""
+    electing = _with_the_only_log(members) or _without_master(members)
+    if electing is not None:
+        said = {"no-master", AWAY}
+        rest = [one for one in members if one.is_silent or one.health.status not in said]
+        return [electing, *_examine(rest)]
+    return _examine(members)
+
+
+def _with_the_only_log(members: list[Member]) -> Finding | None:
+    """Return what to do where all nodes run, and most came back with empty disks."""
+    holding = [one for one in members if one.health.log_id is not None]
+    empty = [one.url for one in members if one.health.log_id is None]
+    if not (holding and empty) or any(one.is_master or not one.is_there for one in members):
+        return None
+    last = max(holding, key=lambda one: (one.health.epoch or 0, one.health.last_id))
+    voting = last.health.voting
+    if voting is not None and len(holding) >= (voting.required or 0):
+        return None  # they elect one
+    text = f"it has the log, and {' and '.join(empty)} came back without theirs: nobody can lead"
+    advice = (
+        "let it go on alone, and the others get the log from it: stop it, and start it again with "
+        "--role master --take-over"
+    )
+    return Finding(last.url, text, advice)
+
+
+def _without_master(members: list[Member]) -> Finding | None:
+    """Return what to do where the nodes elect a master, and there is none."""
+    voters = [one for one in members if one.health.voting is not None]
+    if not voters or any(one.is_master for one in members):
+        return None
+    url, voting = max(
+        ((one.url, one.health.voting) for one in voters if one.health.voting is not None),
+        key=lambda one: one[1].reachable,
+    )
+    missing = (voting.required or 0) - voting.reachable
+    text = f"there is no master: {voters_line(voting)}"
+    if missing <= 0:
+        said = [reason for one in voters for reason in one.health.reasons[-1:]]
+        return Finding(url, text, (*said, "they elect one: run this again in a moment")[0])
+    away = [one for one in members if not one.is_there]
+    urls = [one.url for one in away]
+    which = " or ".join(urls) if missing == 1 else f"{missing} of {', '.join(urls)}"
+    lines = "".join(one.start_line for one in away)
+    return Finding(url, text, f"start {which} again; reads go on meanwhile{lines}")
+
+
+def _examine(members: list[Member]) -> list[Finding]:
+    there = {member.url for member in members if member.is_there}
+    named = {_master_of(member) for member in members}
+    ended = {
+        seen.url
+        for member in members
+        for seen in member.health.secondaries
+        if seen.link in ENDED_LINKS
+    }
+    has_lost_master = any(not member.is_there and member.url in named for member in members)
+    found = [
+        finding
+        for member in members
+        # It is said of the master, or of the link between both.
+        if not (member.health.status == "no-master" and (has_lost_master or member.url in ended))
+        for finding in _findings(member, there, is_master=member.url in named)
+    ]
+    masters = [member for member in members if member.is_master]
+    found += [
+        Finding(one.url, "a second master", _ADVICE_OF_STATUS["superseded"])
+        for one in masters
+        if one is not reference_of(masters) and one.health.voting is None  # it steps down by itself
+    ]
+    return found
+
+
+def _findings(member: Member, there: set[str], *, is_master: bool) -> Iterator[Finding]:
+    """`is_master`: some node says so; one that does not answer cannot."""
+    url, health = member.url, member.health
+    if member.is_hidden:
+        text = f"cannot be reached from here: {member.reason}"
+        yield Finding(url, text, _ADVICE_OF_HIDDEN, is_passing=True)
+        return
+    if not member.is_there:
+        advice = _ADVICE_OF_SILENT if member.is_silent else _ADVICE_OF_LOST[is_master]
+        advice += member.start_line
+        yield Finding(url, f"{AWAY}: {member.reason}", advice)
+        return
+    if health.status != "ok" and not health.damage:
+        is_lone = health.status == "no-master" and health.voting is not None
+        advice = _ADVICE_OF_STATUS.get(health.status, "see its log")
+        advice = "; ".join(health.reasons) or (_ADVICE_OF_ELECTED if is_lone else advice)
+        yield Finding(url, health.status, advice)
+    for damage in health.damage:
+        yield Finding(
+            url,
+            f"damage from id {damage.first_id} on: {damage.segment} at byte {damage.offset}: "
+            f"{damage.reason}",
+            "with another node reachable it is repaired by itself; look at the disk",
+            is_damage=True,
+        )
+    if health.damage and len(health.reasons) > len(health.damage):
+        yield Finding(url, "it is not repaired yet", health.reasons[-1])
+    if health.missing_id:
+        yield Finding(
+            url,
+            f"entries up to {health.missing_id} are missing here: reads begin with "
+            f"{health.first_id}, and the idempotency keys of the missing ones are forgotten",
+            "nothing else is wrong. Put their files back into segments/ and start the node again, "
+            "or a node that has them: each gives them to the others by itself. To do without them: "
+            f"replog trim --to {health.first_id}",
+            is_passing=True,
+        )
+    if health.trim_paused:
+        from replog.core.retention import ONLY_WHOLE_FILES
+
+        is_well = health.trim_paused.startswith(ONLY_WHOLE_FILES)
+        advice = "mend that: the node looks again every few seconds"
+        advice = "nothing is wrong: they go with their file, once it is full" if is_well else advice
+        text = f"old entries stay: {health.trim_paused}"
+        yield Finding(url, text, advice, is_passing=is_well)
+    if health.status not in _DEPOSED:
+        for seen in health.secondaries:
+            yield from _seen(seen, is_there=seen.url in there)
+
+
+def _seen(seen: replog.SecondaryStatus, *, is_there: bool) -> Iterator[Finding]:
+    """What a master says of one of its secondaries."""
+    url, link = seen.url, seen.link or ""
+    if link in _ADVICE_OF_LINK:
+        problem = f": {seen.problem}" if seen.problem else ""
+        yield Finding(url, f"its link to the master is {link}{problem}", _ADVICE_OF_LINK[link])
+    elif link != "streaming" and is_there:
+        text = f"it answers here, and its link to the master is {seen.link}"
+        advice = "wait a moment; then look at the network between both, and at the master's log"
+        yield Finding(url, text, advice)
+    elif link == "streaming" and seen.lag:
+        advice = "it catches up by itself; run this again to see it get less"
+        yield Finding(url, f"{count(seen.lag, 'entry')} behind", advice, is_passing=True)
+    if seen.unreached:
+        text = f"does not reach {', '.join(seen.unreached)}"
+        yield Finding(url, text, _ADVICE_OF_UNREACHED)
+    if seen.delay_s:
+        advice = f"""curl -X PUT -d '{{"seconds":0}}' {url}/delay"""
+        yield Finding(url, f"an injected delay of {duration(seen.delay_s)}", advice)
+
+
+def open_nodes(members: list[Member]) -> Iterator[Finding]:
+    """Ask each node without a token; it should answer only where nobody else can reach it."""
+    for member in members:
+        if member.is_there and not is_loopback(
+            _told_without_token(member.health.url) or "localhost"
+        ):
+            text = "whoever reaches it may do everything there"
+            advice = "let the nodes want tokens (--tokens), unless their network is your own"
+            yield Finding(member.url, text, advice, is_passing=True)
+
+
+def examine_consumers(member: Member) -> Iterator[Finding]:
+    """Ask the master, or the furthest node, for consumers that need somebody."""
+    before = _consumers_at(member)
+    if any(one.holder and one.lag and not one.is_silent for one in before.values()):
+        time.sleep(MOVES_WITHIN_S)
+    for one in _consumers_at(member).values():
+        found = partial(Finding, member.url)
+        name, lacks = f"the consumer {one.name}", f"{count(one.lag, 'entry')} to go"
+        if one.handled_id + 1 < member.health.first_id:
+            ids = f"entries {one.handled_id + 1} to {member.health.first_id - 1}"
+            advice = f"to go on without them: replog consumers set {one.name} --from start"
+            yield found(f"{name} has not handled {ids}, and they are deleted", advice)
+        if one.failed:
+            told = ": ".join(map(str, filter(None, min(one.failed.items()))))  # "" for some tokens
+            text = f"{name} has set {count(len(one.failed), 'entry')} aside: {told}"
+            advice = "mend its program and start it again: it tries them once more. All errors: "
+            yield found(text, f"{advice}replog consumers --json")
+        if one.lag and (one.is_silent or not one.holder):
+            advice = f"start it, or forget it: replog consumers delete {one.name}"
+            last = f" since {one.holder} fell silent" if one.is_silent else ""
+            yield found(f"nobody runs {name}{last}, with {lacks}", advice, is_passing=True)
+        elif one.lag and one.name in before and before[one.name].handled_id == one.handled_id:
+            advice = f"look what {one.holder} says: it may try one entry again and again"
+            yield found(f"{name} stands still, with {lacks}", advice, is_passing=True)
+
+
+def _consumers_at(member: Member) -> dict[str, replog.Consumer]:
+    with suppress(CommandError), NodeClient(member.health.url, timeout_s=ANSWER_WITHIN_S) as node:
+        return {one.name: one for one in consumers_of(node)}
+    return {}
+
+
+def _told_without_token(url: str) -> str | None:
+    """Return the host under which clients reach a node; None where it keeps that to itself."""
+    with suppress(CommandError), NodeClient(url, timeout_s=ANSWER_WITHIN_S, token="") as node:
+        match node.ask_object("GET", "/cluster?last=0&self=1"):  # which begins with the node itself
+            case {"nodes": [{"url": str(own)}, *_]}:
+                return urlsplit(own).hostname
+            case _:
+                return None
+    return None
+
+
+def _master_of(member: Member) -> str | None:
+    if member.is_master:
+        return member.url
+    if member.health.voting is not None:
+        master = master_in(member.health)
+        return None if master is None else master.url
+    return master_of(member.health)
+
+
+# --- whether two nodes hold one log ---------------------------------------------------------------
+
+PAGE = 1000
+
+ADVICE = (
+    "keep both directories, and decide which log is the right one; then stop the other node, "
+    "empty its directory and start it again as a secondary: it refills"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Comparison:
+    """How the committed log of one node stands to that of another, the reference.
+
+    Attributes:
+        relation: in words.
+        same_up_to: the last id up to which they are known to be the same.
+        first_difference: the first id in which they differ; None where they do not.
+        lines: the reference's entry there, and this node's; None where they are alike.
+        is_broken_off: one of them did not tell; `relation` says why.
+    """
+
+    url: str
+    reference_url: str
+    relation: str
+    same_up_to: int
+    first_difference: int | None = None
+    lines: tuple[str, str] | None = None
+    is_different: bool = False
+    is_broken_off: bool = False
+    advice: str = ADVICE
+
+
+def compare(reference: replog.NodeStatus, other: replog.NodeStatus) -> Comparison:
+    """Compare what both nodes show; nothing is said about what is not committed yet."""
+    common = min(reference.committed_id, other.committed_id)
+    is_other_log = None not in (ids := {reference.log_id, other.log_id}) and len(ids) == 2
+    same = partial(Comparison, other.url, reference.url)
+    try:
+        with NodeClient(reference.url) as one, NodeClient(other.url) as two:
+            pair = _Pair(one, two, max(reference.first_id, other.first_id))
+            if is_other_log:
+                return _other_log(pair, common)
+            if common < pair.first_id:
+                return same("nothing to compare", 0)
+            if not pair.is_same(common):
+                return _divergence(pair, common)
+    except CommandError as error:
+        return same(f"not compared: {error}", 0, is_broken_off=True)
+    if other.head == reference.head:
+        return same("identical", common)
+    its = "its " if common < reference.committed_id else ""
+    return same(f"the same up to {its}{common}", common)
+
+
+@dataclass(frozen=True, slots=True)
+class _Pair:
+    one: NodeClient
+    two: NodeClient
+    first_id: int
+
+    def is_same(self, id_: int) -> bool:
+        """Return whether everything up to the batch that holds an entry is the same."""
+        return _tag(self.one, id_) == _tag(self.two, id_)
+
+    def difference(self, first: int, last: int) -> tuple[int, str, str] | None:
+        """Return the first entry from `first` to `last` that differs, from both."""
+        while first <= last:
+            size = min(PAGE, last - first + 1)
+            ours, theirs = _page(self.one, first, size), _page(self.two, first, size)
+            for at, (line, other) in enumerate(zip(ours, theirs, strict=True)):
+                if line != other:
+                    return first + at, line, other
+            first += size
+        return None
+
+
+def _divergence(pair: _Pair, common: int) -> Comparison:
+    """Return the comparison of two logs of one id that are not the same at `common`."""
+    same, different = pair.first_id - 1, common  # Invariant: the same at `same`, not at `different`
+    while different - same > 1:
+        middle = (same + different) // 2
+        if pair.is_same(middle):
+            same = middle
+        else:
+            different = middle
+    found = pair.difference(different, common)
+    if found is None:
+        text = (
+            f"its entries are alike, and their batches (epoch, time, keys) differ from {different}"
+        )
+        return _different(pair, f"{text} on", same, different, None)
+    id_, ours, theirs = found
+    return _different(pair, f"differs from id {id_} on", same, id_, (ours, theirs))
+
+
+def _other_log(pair: _Pair, common: int) -> Comparison:
+    found = pair.difference(pair.first_id, common)
+    if found is None:
+        return _different(pair, f"another log, with the same entries up to {common}", 0, None, None)
+    id_, ours, theirs = found
+    return _different(pair, f"another log; differs from id {id_} on", 0, id_, (ours, theirs))
+
+
+def _different(
+    pair: _Pair, relation: str, same: int, first: int | None, lines: tuple[str, str] | None
+) -> Comparison:
+    return Comparison(pair.two.url, pair.one.url, relation, same, first, lines, is_different=True)
+
+
+def _tag(node: NodeClient, id_: int) -> str:
+    return node.ask("HEAD", f"/logs/{id_}").headers.get("etag", "")
+
+
+def _page(node: NodeClient, first: int, size: int) -> list[str]:
+    path = f"/logs?from={first}&limit={size}"
+    return node.ask("GET", path, accept="application/x-ndjson").body.decode().splitlines()

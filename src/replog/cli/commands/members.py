@@ -1,0 +1,234 @@
+"""`replog members`: the nodes that share a log; lets nodes join, leave and lead.
+
+SHELL. A node passes a change on to the master. Which nodes there are is looked up again and again
+until the change is through: the asked node may be the one that leaves, and a master may fall with
+what it was asked for, so that the next one must be asked again.
+"""
+
+from __future__ import annotations
+
+import json
+import sys
+import time
+from collections.abc import Mapping
+from enum import StrEnum
+from functools import partial
+from typing import Annotated
+from urllib.parse import quote
+
+import typer
+
+from replog.cli.commands.status import health_in_words, members_of, text
+from replog.cli.node_client import NodeClient, NoNodeError, ask_any
+from replog.cli.output import (
+    DEFAULT_URL,
+    CommandError,
+    ExitCode,
+    Format,
+    InDoubtError,
+    JsonOption,
+    OutputOption,
+    ProgressLine,
+    UrlOption,
+    chosen,
+    count,
+    fail,
+    note,
+    own_command,
+    print_table,
+    style_of,
+)
+from replog.config import node_url
+
+HEADER = ("NODE", "ROLE", "VOTE", "HEALTH", "LAG")
+NUMBERS = frozenset({"LAG"})
+
+LOOK_EVERY_S = 0.2
+PATH = "/members"
+
+Row = Mapping[str, object]
+
+
+class Change(StrEnum):
+    """What is to become of a node; the value is the word on the command line."""
+
+    ADD = "add"
+    REMOVE = "remove"
+    LEAD = "lead"
+
+
+def members(
+    change: Annotated[
+        Change | None, typer.Argument(metavar="add|remove|lead", help="what is to change")
+    ] = None,
+    name: Annotated[
+        str | None, typer.Argument(metavar="URL", help="of the node that it is about")
+    ] = None,
+    url: UrlOption = DEFAULT_URL,
+    output: OutputOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """List the nodes that share the log, or change them.
+
+    \b
+    replog members                                who has a vote, and who only copies
+    replog members add http://10.0.0.8:8000       returns once the node has its vote
+    replog members remove http://10.0.0.5:8000    the master as well: another one takes over
+    replog members lead http://10.0.0.6:8000      makes this node the master
+
+    Appends go on meanwhile. The nodes must elect their master: `replog serve --failover on`.
+    """
+    form = chosen(output, as_json=as_json)
+    if change is not None and name is None:
+        fail(f"say which node: replog members {change} http://127.0.0.1:8003", ExitCode.USAGE)
+    nodes, told = ask_any(url, lambda node: _begin(node.url))
+    if change is not None and name is not None:
+        told = _carry_out(nodes, told, change, _spelt(name))
+    if form.is_json:
+        print(json.dumps(told, ensure_ascii=False), flush=True)
+        return
+    rows = members_of(told.get("nodes"))
+    is_raw = form is Format.RAW
+    cells = (_cells(row, is_raw=is_raw) for row in rows)
+    print_table(HEADER, cells, numbers=NUMBERS, has_header=not is_raw)
+    sys.stdout.flush()
+    voters = sum(row.get("vote") is True for row in rows)
+    if told.get("number") is None:
+        note("the master is fixed: `replog serve --failover on` lets others take over")
+    elif voters == 2:
+        note("of two voters both must answer: add a third one, so that appends go on without one")
+
+
+def _cells(row: Row, *, is_raw: bool) -> tuple[str, ...]:
+    return (
+        text(row.get("url")),
+        "master" if row.get("master") else "secondary",
+        "voter" if row.get("vote") else "copy",
+        health_in_words(row.get("health"), is_raw=is_raw),
+        text(row.get("lag")),
+    )
+
+
+class _Nodes:
+    """The nodes of a cluster, as many as are known, any of which answers for all."""
+
+    def __init__(self, url: str) -> None:
+        self._urls = [url]
+
+    def look(self) -> Row:
+        """Return what `GET /members` tells, at a node that has a master if there is one.
+
+        Raises:
+            CommandError: no node answers, or one refuses.
+        """
+        found: Row | None = None
+        lost: CommandError | None = None
+        for url in self._urls:  # which grows meanwhile
+            try:
+                told = self._ask(url, "GET", PATH)
+            except (NoNodeError, InDoubtError) as error:
+                lost = lost or error
+                continue
+            urls = [str(row.get("url")) for row in members_of(told.get("nodes"))]
+            self._urls += [one for one in urls if one not in self._urls]
+            if _master_in(told) is not None:
+                self._urls.remove(url)
+                self._urls.insert(0, url)
+                return told
+            found = found or told
+        if found is None:
+            assert lost is not None, "one URL is always known"
+            raise lost
+        return found
+
+    def change(self, change: Change, name: str) -> None:
+        """Ask for a change at the node that last told of a master. Raises: CommandError."""
+        url = self._urls[0]
+        match change:
+            case Change.ADD:
+                self._ask(url, "POST", PATH, {"node": name})
+            case Change.REMOVE:
+                self._ask(url, "DELETE", f"{PATH}?node={quote(name, safe='')}")
+            case Change.LEAD:
+                self._ask(url, "PUT", f"{PATH}/master", {"node": name})
+
+    def _ask(self, url: str, method: str, path: str, body: object = None) -> Row:
+        with NodeClient(url) as node:
+            return node.ask_object(method, path, body=body)
+
+
+def _begin(url: str) -> tuple[_Nodes, Row]:
+    nodes = _Nodes(url)
+    return nodes, nodes.look()
+
+
+def _spelt(name: str) -> str:
+    """Return a URL as nodes spell it, and a node_id as it is."""
+    try:
+        return node_url(name)
+    except ValueError:
+        return name
+
+
+def _carry_out(nodes: _Nodes, told: Row, change: Change, name: str) -> Row:
+    """Ask for a change, and each next master again, until it is through; return the nodes then.
+
+    Raises:
+        CommandError: it was refused.
+    """
+    line = ProgressLine()
+    asked: str | None = None
+    try:
+        while asked is None or not _is_done(told, change, name):
+            master, row = _master_in(told), _row_of(told, name)
+            is_joining = change is Change.ADD and row is not None and not row.get("vote")
+            if (asked is None or master not in {None, asked}) and not is_joining:
+                nodes.change(change, name)
+            else:
+                line.show(partial(_progress, told, change, name))
+                time.sleep(LOOK_EVERY_S)
+            asked = master or asked or ""
+            told = nodes.look()
+    except KeyboardInterrupt:
+        line.end()
+        note(f"it may go on without this command: `{own_command()} members` shows {name}")
+        raise
+    line.end()
+    done = {Change.ADD: "has a vote", Change.REMOVE: "has left: stop it", Change.LEAD: "leads"}
+    note(f"{style_of(sys.stderr).green('✓')} {name} {done[change]}")
+    return told
+
+
+def _is_done(told: Row, change: Change, name: str) -> bool:
+    row = _row_of(told, name)
+    if _master_in(told) is None:
+        return False  # what a node without one knows may be old
+    if change is Change.REMOVE:
+        return row is None
+    return row is not None and row.get("vote" if change is Change.ADD else "master") is True
+
+
+def _progress(told: Row, change: Change, name: str) -> str:
+    if _master_in(told) is None:
+        return "there is no master now: waiting for an election"
+    if change is not Change.ADD:
+        return f"waiting: {name} is to {'leave' if change is Change.REMOVE else 'lead'}"
+    row = _row_of(told, name)
+    if row is None:
+        return f"waiting: the master connects to {name}"
+    lag = row.get("lag")
+    behind = f" {count(lag, 'entry')} to go" if isinstance(lag, int) else ""
+    return f"{name} copies the log, and gets its vote then:{behind or ' it has just begun'}"
+
+
+def _master_in(told: Row) -> str | None:
+    """Return the URL of the master; None while there is none."""
+    rows = members_of(told.get("nodes"))
+    return next((str(row.get("url")) for row in rows if row.get("master")), None)
+
+
+def _row_of(told: Row, name: str) -> Row | None:
+    """Return the node that has a URL or a node_id."""
+    rows = members_of(told.get("nodes"))
+    names = ("url", "peer_url", "node_id")
+    return next((row for row in rows if name in [row.get(one) for one in names]), None)

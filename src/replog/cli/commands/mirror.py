@@ -1,0 +1,213 @@
+"""`replog mirror`: copy the log into a NATS JetStream stream, and keep up with it.
+
+SHELL. How that is done is `replog.mirror`'s, which is imported when the command runs.
+"""
+
+from __future__ import annotations
+
+import re
+import sys
+import time
+from typing import TYPE_CHECKING, Annotated, Final
+from urllib.parse import urlsplit
+
+import typer
+
+import replog
+from replog.cli.output import (
+    DEFAULT_URL,
+    ExitCode,
+    ProgressLine,
+    UrlOption,
+    at_url,
+    count,
+    fail,
+    note,
+    own_command,
+)
+from replog.cli.run.process import end_signals
+from replog.core.text import without_login
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from prometheus_client.core import Metric
+
+    from replog.mirror.copier import Copier, ServerRequirements
+
+STREAM: Final = re.compile(r"/([0-9A-Za-z_-]{1,255})")
+SAY_EVERY_S = 30.0
+"""Where no terminal shows the progress."""
+
+
+def mirror(
+    to: Annotated[
+        str,
+        typer.Option(
+            "--to",
+            envvar="REPLOG_MIRROR_TO",
+            metavar="nats://HOST:4222/STREAM",
+            help="the stream; it is made if missing",
+            show_envvar=True,
+        ),
+    ],
+    url: UrlOption = DEFAULT_URL,
+    monitor: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--monitor",
+            metavar="URL",
+            help="the monitoring port of a NATS server, which says when it syncs; can be repeated",
+        ),
+    ] = None,
+    accept_late_sync: Annotated[
+        bool,
+        typer.Option(
+            "--accept-late-sync", help="NATS may acknowledge what is not on its disks yet"
+        ),
+    ] = False,
+    metrics_port: Annotated[
+        int | None,
+        typer.Option(
+            "--metrics-port", metavar="PORT", min=1, max=65535, help="figures for Prometheus"
+        ),
+    ] = None,
+    metrics_host: Annotated[
+        str, typer.Option("--metrics-host", metavar="HOST", help="the address of that port")
+    ] = "127.0.0.1",
+) -> None:
+    """Copy the log into a NATS JetStream stream, live.
+
+    \b
+    replog mirror --to nats://127.0.0.1:4222/orders --accept-late-sync
+
+    Each entry becomes one message, in order and once, whatever is killed meanwhile; the stream
+    itself says where to go on. Ctrl-C ends it. Needs nats-py: pip install 'replog[nats]'.
+    """
+    from replog.mirror.copier import ServerRequirements, UselessStreamError
+    from replog.mirror.jetstream import RefusedError
+
+    terms = ServerRequirements(tuple(monitor or ()), accepts_late_sync=accept_late_sync)
+    metrics = None if metrics_port is None else (metrics_host, metrics_port)
+    try:
+        _copy_until_signal(url, to, terms, metrics)
+    except UselessStreamError as error:
+        options = " --accept-late-sync" if accept_late_sync else ""
+        options += "".join(f" --monitor {one}" for one in monitor or ())
+        fail(
+            f"{error}. Keep it, and begin a new one:\n"
+            f"  {own_command()} mirror --to {without_login(to)}-new{at_url(url)}{options}",
+            ExitCode.ENVIRONMENT,
+        )
+    except (RefusedError, replog.ClientError) as error:
+        fail(str(error), ExitCode.ENVIRONMENT)
+
+
+def _copy_until_signal(
+    url: str, to: str, terms: ServerRequirements, metrics: tuple[str, int] | None
+) -> None:
+    """Raises: RefusedError, replog.ClientError, CommandError."""
+    import asyncio
+
+    from replog.mirror.copier import Copier
+
+    servers, stream = parse_target(to)
+    progress = _Progress()
+
+    async def copy() -> None:
+        try:
+            client = replog.AsyncClient(url, on_retry=progress.hear)
+        except ValueError as error:
+            fail(f"--url: {error}", ExitCode.USAGE)
+        async with client:
+            copier = progress.copier = Copier(client, servers, stream, terms, progress)
+            if metrics is not None:
+                serve_metrics(copier, *metrics)
+            copying = asyncio.create_task(copier.run())
+            for number in end_signals():
+                asyncio.get_running_loop().add_signal_handler(number, copying.cancel)
+            try:
+                await copying
+            except asyncio.CancelledError:
+                progress.say(f"ended: the stream {stream} has entry {copier.stored_id}")
+
+    asyncio.run(copy())
+
+
+def parse_target(text: str) -> tuple[list[str], str]:
+    """Return the URLs of the servers and the name of the stream. Raises: CommandError."""
+    parts = urlsplit(text)
+    found = STREAM.fullmatch(parts.path)
+    if parts.scheme not in {"nats", "tls"} or found is None or not parts.netloc:
+        text = (
+            f'--to: got "{without_login(text)}", expected nats://HOST:4222/STREAM, also tls:// '
+            "and several hosts with commas between; a stream's name has letters, digits, - and _"
+        )
+        fail(text, ExitCode.USAGE)
+    login, at, hosts = parts.netloc.rpartition("@")
+    return [f"{parts.scheme}://{login}{at}{host}" for host in hosts.split(",")], found[1]
+
+
+class _Progress:
+    """What the command says meanwhile: a line on a terminal, else a note now and then."""
+
+    def __init__(self) -> None:
+        self.copier: Copier | None = None
+        self._line = ProgressLine()
+        self._has_caught_up = False
+        self._said_at = self._shown_at = time.monotonic()
+        self._before = 0
+
+    def hear(self, error: replog.ClientError) -> None:
+        """Take what the nodes answered, before they are asked again."""
+        if self.copier is not None:
+            self.copier.miss(f"no node gives the log: {error}")
+
+    def say(self, text: str) -> None:
+        self._line.end()
+        note(f"replog mirror: {text}")
+
+    def show(self, stored_id: int, last_id: int) -> None:
+        now, lag = time.monotonic(), max(0, last_id - stored_id)
+        speed = (stored_id - self._before) / max(0.001, now - self._shown_at)
+        self._shown_at, self._before = now, stored_id
+        text = f"entry {stored_id} of {last_id}, {count(lag, 'entry')} behind, {speed:,.0f}/s"
+        if last_id and not lag and not self._has_caught_up:
+            self._has_caught_up = True
+            self.say(f"caught up: the stream has entry {stored_id}, and gets what comes")
+        elif lag and now - self._said_at >= SAY_EVERY_S and not sys.stderr.isatty():
+            self._said_at = now
+            self.say(text)
+        else:
+            self._line.show(lambda: text)
+
+
+def serve_metrics(copier: Copier, host: str, port: int) -> None:
+    """Serve `GET /metrics` in a thread. Raises: CommandError: the port is taken."""
+    from prometheus_client import CollectorRegistry, ProcessCollector, start_http_server
+    from prometheus_client.core import GaugeMetricFamily
+    from prometheus_client.registry import Collector
+
+    class Told(Collector):
+        def collect(self) -> Iterator[Metric]:
+            stored, last = copier.stored_id, copier.log.last_id
+            for name, meaning, value in (
+                ("last_id", "The last entry that the stream has acknowledged.", stored),
+                ("committed_id", "The last entry that the nodes show.", last),
+                ("lag_entries", "How many entries the stream lacks.", max(0, last - stored)),
+                (
+                    "up",
+                    "0 while a node or NATS is away, or the stream is full.",
+                    not copier.is_away,
+                ),
+            ):
+                yield GaugeMetricFamily(f"replog_mirror_{name}", meaning, float(value))
+
+    registry = CollectorRegistry()
+    registry.register(Told())
+    ProcessCollector(registry=registry)
+    try:
+        start_http_server(port, host, registry)
+    except OSError as error:
+        text = f"--metrics-port: {host}:{port} cannot be used: {error.strerror}"
+        fail(text, ExitCode.ENVIRONMENT)

@@ -1,0 +1,454 @@
+"""`replog get`, `replog tail` and `replog topics`: what the log holds, or what comes.
+
+SHELL. Memory holds one piece of the log.
+"""
+
+from __future__ import annotations
+
+import re
+import sys
+from contextlib import closing
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime, timedelta
+from functools import partial
+from types import TracebackType
+from typing import TYPE_CHECKING, Annotated, Self
+
+import typer
+
+import replog
+from replog.cli.node_client import NodeClient, ask_any
+from replog.cli.output import (
+    DEFAULT_URL,
+    CommandError,
+    ExitCode,
+    Format,
+    JsonOption,
+    OutputOption,
+    UrlOption,
+    at_url,
+    chosen,
+    entry_from,
+    fail,
+    note,
+    note_open,
+    of_topic,
+    own_command,
+    parse_topic,
+    print_table,
+    require_reader,
+)
+from replog.core.text import printable
+
+if TYPE_CHECKING:
+    from replog.client.wire import Part
+
+_AGO = re.compile(r"([0-9]{1,5})([smhdw])")
+_UNITS = {"s": "seconds", "m": "minutes", "h": "hours", "d": "days", "w": "weeks"}
+
+TopicOption = Annotated[
+    str | None,
+    typer.Option(
+        "--topic", metavar="TOPIC", help="only its entries; '*' is all entries with their topics"
+    ),
+]
+TimeOption = Annotated[
+    bool, typer.Option("--time", help="show when each entry was stored, as on a terminal")
+]
+
+
+def get(
+    first: Annotated[
+        str | None,
+        typer.Option("--from", metavar="ID", parser=entry_from(1), help="first id to print"),
+    ] = None,
+    limit: Annotated[
+        int | None, typer.Option("--limit", metavar="N", min=1, help="print N entries at the most")
+    ] = None,
+    last: Annotated[
+        int | None, typer.Option("--last", metavar="N", min=1, help="print the last N entries")
+    ] = None,
+    since: Annotated[
+        str | None,
+        typer.Option("--since", metavar="TIME", help="print what was stored then or later"),
+    ] = None,
+    until: Annotated[
+        str | None,
+        typer.Option("--until", metavar="TIME", help="print what was stored before that time"),
+    ] = None,
+    topic: TopicOption = None,
+    has_times: TimeOption = False,
+    exact: Annotated[
+        bool,
+        typer.Option("--exact", help="print the messages alone, and no line end of ours"),
+    ] = False,
+    url: UrlOption = DEFAULT_URL,
+    output: OutputOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Print the entries of the log, oldest first, an entry a line.
+
+    \b
+    replog get                                    everything that is committed
+    replog get --from 100 --limit 10              ten entries from id 100 on
+    replog get --last 3                           the last three
+    replog get --since 10m                        what was stored in the last ten minutes
+    replog get --since 2026-11-22T08:00:00Z       or since a time; a day alone begins in UTC
+    replog get --since 2026-11-22 --until 1w      from that day to a week ago
+    replog get --topic order-17                   the entries of one topic
+    replog get --url http://127.0.0.1:8001        the same, from a secondary
+    replog get --json | jq -r .message            exact messages
+    replog get -o raw > messages.txt              the messages alone, a line each
+    replog get --exact > notes.txt                what `replog append - --exact` took
+
+    A line is the id, a tab, and the message; what is not printable in a message (line ends
+    too) is written as an escape, so that a line stays a line. On a terminal the time, in your
+    time zone, stands between the two; with --topic '*' the topic does. --json keeps the message
+    exact, and has the topic, the time, and the name of the token that appended it.
+    """
+    if sum(one is not None for one in (first, last, since)) > 1:
+        fail("give one of --from, --last and --since", ExitCode.USAGE)
+    form = chosen(Format.RAW if exact and output is None else output, as_json=as_json)
+    if exact and form is not Format.RAW:
+        fail(f"--exact prints messages alone, and -o {form} asks for more", ExitCode.USAGE)
+
+    where = _Where(
+        first,
+        last,
+        since and moment_of(since),
+        until and moment_of(until),
+        parse_topic(topic, may_be_all=True),
+    )
+    printer = Printer(
+        form,
+        limit=limit or last,
+        is_exact=exact,
+        has_topics=topic == "*",
+        has_times=has_times or sys.stdout.isatty(),
+    )
+    with printer:
+        ask_any(url, lambda node: _read(node, printer, where))
+    if not printer.written and where.topic not in {None, "*"}:
+        ask_any(url, partial(_say_if_missing, where.topic))
+
+
+def _say_if_missing(topic: str, node: NodeClient) -> None:
+    """Tell a topic that nobody has used, maybe a slip, from one without such entries."""
+    if next((one.topic for one in node.client.topics(topic)), None) != topic:
+        note(f'no entry has the topic "{printable(topic)}"; `{own_command()} topics` lists all')
+
+
+@dataclass(frozen=True)
+class _Where:
+    """What `get` asks for."""
+
+    first: str | None
+    last: int | None
+    since: str | None
+    until: str | None
+    topic: str | None
+
+
+def _read(node: NodeClient, printer: Printer, where: _Where) -> None:
+    """Print what is committed, as long as something comes: a node may restart meanwhile.
+
+    Raises:
+        ClientError: refused, and nothing was printed.
+        CommandError: broken off; it names where to go on.
+    """
+    from replog.client.clients import lists_of
+
+    while not printer.is_full:
+        before = printer.written
+        wanted = node.client.calls.read(
+            where.first,
+            printer.left,
+            last=where.last,
+            since=where.since,
+            until=where.until,
+            topic=where.topic,
+            details=printer.has_details,
+        )
+        try:
+            for some in lists_of(wanted):
+                printer.write(some)
+        except replog.ClientError as error:
+            if printer.goes_without_details(error):
+                continue
+            if not printer.written:
+                raise
+            if printer.written == before:
+                text = f"the answer broke off behind entry {printer.last_id}, and then:"
+                behind = f"--from {printer.place}{of_topic(where.topic)}{at_url(node.url)}"
+                go_on = f"{own_command()} get {behind}"
+                raise CommandError(
+                    f"{text} {node.explained(error)}\n  {go_on}", ExitCode.NO_NODE_REACHABLE
+                ) from error
+            where = replace(where, first=printer.place, last=None, since=None)
+        else:
+            return
+
+
+def moment_of(since: str) -> str:
+    """Return a time as a node takes it: `10m` and its like count back from this machine's clock."""
+    ago = _AGO.fullmatch(since)
+    if ago is None:
+        return since
+    length = timedelta(**{_UNITS[ago[2]]: int(ago[1])})
+    return (datetime.now(UTC) - length).isoformat()
+
+
+_PLACE = re.compile(r"start|now|-?[1-9][0-9]{0,14}|[1-9][0-9]{0,14}-[0-9a-f]{8}")
+
+
+def tail(
+    place: Annotated[
+        str,
+        typer.Option(
+            "--from", metavar="PLACE", help="start, now, the first id, or -N for the last N"
+        ),
+    ] = "-10",
+    limit: Annotated[
+        int | None, typer.Option("--limit", metavar="N", min=1, help="end after N entries")
+    ] = None,
+    topic: TopicOption = None,
+    has_times: TimeOption = False,
+    url: UrlOption = DEFAULT_URL,
+    output: OutputOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Print entries as they come, until Ctrl-C.
+
+    \b
+    replog tail                                   the last ten, and what comes from now on
+    replog tail --from now                        only what comes
+    replog tail --from start                      everything, and what comes
+    replog tail --from 100                        from id 100 on
+    replog tail --from 101-1f3a9c2b               where another one ended, in the same log
+    replog tail --topic order-17                  the same of one topic
+    replog tail --json | jq -r .message           each entry at once, also through a pipe
+    replog tail --from now --limit 1              wait for the next entry
+
+    When the node restarts it goes on behind the last entry by itself, and says so on stderr:
+    nothing is missed and nothing comes twice. At its end it says on a terminal where to go on.
+    """
+    if not _PLACE.fullmatch(place):
+        expected = "start, now, an id, a place such as 43-1f3a9c2b, or -10"
+        fail(f'--from: got "{place}", expected {expected}', ExitCode.USAGE)
+    topic = parse_topic(topic, may_be_all=True)
+
+    def print_what_it_has(node: NodeClient) -> None:
+        try:
+            _follow(node, printer, place=place, topic=topic)
+        except replog.ClientError as error:
+            if not printer.goes_without_details(error):
+                raise
+            _follow(node, printer, place=place, topic=topic)
+
+    form, has_times = chosen(output, as_json=as_json), has_times or sys.stdout.isatty()
+    with Printer(form, limit=limit, has_topics=topic == "*", has_times=has_times) as printer:
+        try:
+            ask_any(url, print_what_it_has)
+        finally:
+            if printer.written and sys.stderr.isatty():
+                where = f"{printer.place}{of_topic(topic)}{at_url(url)}"
+                note(f"go on with `{own_command()} tail --from {where}`")
+
+
+def _follow(node: NodeClient, printer: Printer, *, place: str, topic: str | None) -> None:
+    """Print what comes from `place` on, until the printer is full."""
+    from replog.client.clients import lists_of
+
+    def say_lost(error: replog.ClientError) -> None:
+        if printer.written:
+            lost = f"the connection to {node.url} ended"
+            note_open(f"{lost}; reconnecting, and going on behind entry {printer.last_id}")
+        else:
+            note_open(f"{error}; trying again")
+
+    node.on_retry = say_lost
+    following = node.client.calls.follow(
+        _first(node, place, topic), topic=topic, details=printer.has_details
+    )
+    with closing(lists_of(following)) as lists:
+        for some in lists:
+            printer.write(some)
+            if printer.is_full:
+                break
+            if some:
+                node.on_retry = say_lost
+            else:  # a sign of life: nothing was printed that would tell it
+                require_reader()
+
+
+def _first(node: NodeClient, place: str, topic: str | None) -> str | int | None:
+    """Return the entry to begin with; None is behind what is committed now."""
+    if place == "now":
+        return None
+    if place == "start":
+        return 1
+    if not place.startswith("-"):
+        return place
+    held = node.held()
+    if topic is None:
+        return max(held.start, held.stop + int(place))
+    last = node.client.read(limit=1, last=-int(place), topic=topic)
+    first = next((entry.id for entry in last), None)
+    if first is None:
+        note_open(f'no entry has the topic "{printable(topic)}" yet: waiting for the first')
+    return held.stop if first is None else first
+
+
+def topics(
+    prefix: Annotated[
+        str, typer.Argument(metavar="PREFIX", help="how their names begin", show_default=False)
+    ] = "",
+    url: UrlOption = DEFAULT_URL,
+    output: OutputOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """List the topics, with the entries and the last id of each.
+
+    \b
+    replog topics                                 all, in the order of their names
+    replog topics order-                          those that begin so
+    replog topics --json | jq -r .topic           the names alone
+
+    The last id is what `replog append --topic … --expect` takes.
+    """
+    import msgspec
+
+    form = chosen(output, as_json=as_json)
+    parse_topic(prefix or None, "PREFIX")
+    found = ask_any(url, lambda node: list(node.client.topics(prefix)))
+    encode = msgspec.json.Encoder().encode
+    if form is Format.JSON:
+        print(encode(found).decode())
+    elif form is Format.JSONL:
+        sys.stdout.write(b"".join(encode(one) + b"\n" for one in found).decode())
+    else:
+        rows = ((printable(one.topic), str(one.count), str(one.last_id)) for one in found)
+        header = ("TOPIC", "ENTRIES", "LAST ID")
+        numbers = frozenset(header[1:])
+        print_table(header, rows, numbers=numbers, has_header=form is not Format.RAW)
+    sys.stdout.flush()
+    if not found and form is Format.TABLE:
+        note(f"there is none; `{own_command()} append TEXT --topic NAME` makes one")
+
+
+def written_time(time: datetime) -> str:
+    """Return a time as nodes write it."""
+    return time.astimezone(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+
+
+class Printer:
+    """Writes entries in one format, and everything of a chunk before it returns.
+
+    Attributes:
+        place: behind the last entry that it wrote.
+
+    Args:
+        limit: how many entries to write; `is_full` then.
+        is_exact: of raw messages, write no line end that is not theirs.
+        has_topics: entries for people show their topics.
+        has_times: … and when they were stored.
+    """
+
+    def __init__(
+        self,
+        form: Format,
+        *,
+        limit: int | None = None,
+        is_exact: bool = False,
+        has_topics: bool = False,
+        has_times: bool = False,
+    ) -> None:
+        import msgspec
+
+        self._form = form
+        self._is_exact = is_exact
+        self._has_topics = has_topics
+        self.has_details = form in {Format.JSON, Format.JSONL} or (
+            has_times and form is Format.TABLE
+        )
+        self.left = limit
+        self._encode = msgspec.json.Encoder().encode
+        self.last_id = 0
+        self.place = ""
+        self.written = 0
+
+    def __enter__(self) -> Self:
+        if self._form is Format.JSON:
+            sys.stdout.write("[")
+        return self
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        """An array that broke off stays open: what reads it must not take it for whole."""
+        if self._form is Format.JSON and kind is None:
+            sys.stdout.write("]\n")
+            sys.stdout.flush()
+
+    @property
+    def is_full(self) -> bool:
+        return self.left == 0
+
+    def goes_without_details(self, error: replog.ClientError) -> bool:
+        """Return whether a node refused because it is of a version that knows no details."""
+        is_old = (
+            self.has_details
+            and not self.written
+            and isinstance(error, replog.RequestError)
+            and error.problem.members.get("parameter") == "with"
+        )
+        self.has_details = self.has_details and not is_old
+        return is_old
+
+    def write(self, part: Part) -> None:
+        entries = part[: self.left]
+        if not entries:
+            return
+        sys.stdout.write(self._text(entries))
+        sys.stdout.flush()
+        self.last_id = entries[-1].id
+        self.place = part.place_behind(len(entries))
+        self.written += len(entries)
+        if self.left is not None:
+            self.left -= len(entries)
+
+    def _text(self, entries: list[replog.Entry]) -> str:
+        match self._form:
+            case Format.TABLE:
+                return "".join(map(self._row, entries))
+            case Format.RAW:
+                return "".join(map(self._line, entries))
+            case Format.JSONL:
+                return "".join(f"{self._object(one)}\n" for one in entries)
+            case Format.JSON:
+                objects = ",".join(map(self._object, entries))
+                return f",{objects}" if self.written else objects
+
+    def _object(self, entry: replog.Entry) -> str:
+        if entry.time is None:
+            return str(self._encode(entry).decode())
+        members = {"id": entry.id, "message": entry.message, "topic": entry.topic}
+        members |= {"time": written_time(entry.time), "by": entry.by}
+        given = {name: value for name, value in members.items() if value is not None}
+        return str(self._encode(given).decode())
+
+    def _row(self, entry: replog.Entry) -> str:
+        time = ""
+        if entry.time is not None:
+            is_read = sys.stdout.isatty()
+            time = f"{entry.time.astimezone():%F %T}" if is_read else written_time(entry.time)
+            time += "\t"
+        topic = f"{printable(entry.topic or '')}\t" if self._has_topics else ""
+        return f"{entry.id}\t{time}{topic}{printable(entry.message)}\n"
+
+    def _line(self, entry: replog.Entry) -> str:
+        message = entry.message
+        return message if self._is_exact or message.endswith("\n") else f"{message}\n"

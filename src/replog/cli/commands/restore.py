@@ -1,0 +1,235 @@
+"""`replog restore`: fill an empty data directory from other nodes (R9), or from a backup.
+
+SHELL.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+from datetime import UTC, datetime, timedelta
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from replog.cli.commands.doctor import reigning_beside
+from replog.cli.commands.read import moment_of
+from replog.cli.output import (
+    ExitCode,
+    Format,
+    JsonOption,
+    OutputOption,
+    ProgressLine,
+    chosen,
+    entry_from,
+    fail,
+    note,
+    style_of,
+)
+from replog.core.text import without_login
+
+if TYPE_CHECKING:
+    from replog.cli.directory_check import VerifiedDirectory
+    from replog.core.types import Head
+    from replog.node.restore_from_peers import RestoreProgress
+    from replog.storage.backup import RestorePoint
+
+_UNIX_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+
+
+def restore(
+    data_dir: Annotated[str, typer.Argument(metavar="DATA_DIR", help="an empty directory")],
+    source: Annotated[
+        str,
+        typer.Option(
+            "--from", metavar="URL|DIR", help="any node that still holds the log, or a backup"
+        ),
+    ],
+    to_id: Annotated[
+        str | None,
+        typer.Option(
+            "--to-id", metavar="ID", parser=entry_from(1), help="of a backup: up to this entry"
+        ),
+    ] = None,
+    to_time: Annotated[
+        str | None,
+        typer.Option("--to-time", metavar="TIME", help="of a backup: what was stored by then"),
+    ] = None,
+    force: Annotated[
+        bool,
+        typer.Option("--force", help="go on although a node cannot be asked, or a master is well"),
+    ] = False,
+    output: OutputOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Bring a log back into an empty data directory.
+
+    \b
+    replog restore --from http://127.0.0.1:8001 replog-data/master
+    replog restore --from /backup/orders replog-data/master
+    replog restore --from /backup/orders --to-id 1042 replog-data/master
+    replog restore --from /backup/orders --to-time 2026-11-22T08:00:00Z replog-data/master
+
+    From a node: for a master that lost its disk; beside one that is well it does nothing. All nodes
+    that the named one knows are asked how far they hold the log, and the furthest one gives it.
+    Then start the master on that directory with its usual flags. A node that cannot be asked may
+    hold more than the others: --force goes on without it.
+
+    From a backup: when all nodes are lost, or to go back in time. The result is a new log. Start
+    the master on it, and the other nodes with empty directories.
+    """
+    form = chosen(output, as_json=as_json)
+    if os.path.isdir(source):
+        if force:
+            fail("--force is for --from URL: a backup is restored whole or not", ExitCode.USAGE)
+        from replog.client.wire import id_and_log
+
+        last_id, of_log = (None, "") if to_id is None else id_and_log(to_id)
+        _restore_backup(source, data_dir, _point(last_id, to_time), form, of_log=of_log)
+        return
+    if to_id is not None or to_time is not None:
+        fail(f"--to-id and --to-time need a backup: {source} is no folder", ExitCode.USAGE)
+    head = _restore_from_nodes(source, data_dir, force=force)
+    if form.is_json:
+        print(json.dumps({"head": {"last_id": head.last_id, "hash": head.hash.hex()}}))
+    else:
+        _tell(data_dir, head, form, "the log", "start the master on it")
+
+
+def _tell(data_dir: str, head: Head, form: Format, what: str, next_step: str) -> None:
+    if form is Format.TABLE and sys.stdout.isatty():
+        sign = style_of(sys.stdout).green("✓")
+        print(f"{sign} {data_dir} holds {what} up to id {head.last_id}: {next_step}")
+    else:
+        print(head.last_id)
+
+
+def _restore_from_nodes(source: str, data_dir: str, *, force: bool) -> Head:
+    import asyncio
+
+    from replog.client.connections import pasted
+    from replog.config import SECONDARIES
+    from replog.node import restore_from_peers as restoring
+
+    try:
+        [url] = SECONDARIES.parse(source)
+    except ValueError:
+        expected = "a URL like http://127.0.0.1:8001, or the folder of a backup"
+        fail(f'--from: got "{without_login(source)}", expected {expected}', ExitCode.USAGE)
+    master = None if force else reigning_beside(url)
+    if master is not None:
+        fail(
+            f"{master} is this log's master, and well: one that starts on a copy would give its "
+            "ids again. Stop it first, or give --force for a copy that no node starts on",
+            ExitCode.ENVIRONMENT,
+        )
+    line = ProgressLine()
+
+    def show(progress: RestoreProgress) -> None:
+        line.show(lambda: f"{progress.last_id} of {progress.of_id} from {progress.url}")
+
+    token = pasted(os.environ.get("REPLOG_TOKEN", "")) or None
+    try:
+        return asyncio.run(
+            restoring.restore(url, data_dir, force=force, token=token, progress=show)
+        )
+    finally:
+        line.end()
+
+
+# --- from a backup ------------------------------------------------------------------------------
+
+
+def _point(to_id: int | None, to_time: str | None) -> RestorePoint:
+    """Return where to end. A time without its offset could be any."""
+    from replog.core.types import EntryId
+    from replog.storage.backup import RestorePoint
+
+    if to_time is None:
+        return RestorePoint(None if to_id is None else EntryId(to_id))
+    if to_id is not None:
+        fail("give one of --to-id and --to-time", ExitCode.USAGE)
+    text = moment_of(to_time)
+    try:
+        moment = datetime.fromisoformat(text)
+    except ValueError:
+        moment = None
+    if moment is not None and moment.tzinfo is None and len(text) == len("2026-11-22"):
+        moment = moment.replace(tzinfo=UTC)
+    if moment is None or moment.tzinfo is None:
+        expected = "2026-11-22T08:00:00Z, a day (its beginning in UTC), or 90s, 10m, 2h, 3d ago"
+        fail(f'--to-time: got "{to_time}", expected a time such as {expected}', ExitCode.USAGE)
+    return RestorePoint(time_ms=(moment - _UNIX_EPOCH) // timedelta(milliseconds=1))
+
+
+def _restore_backup(
+    source: str, data_dir: str, point: RestorePoint, form: Format, *, of_log: str
+) -> None:
+    """Make a new log of what was verified, and say what of it is not there.
+
+    Args:
+        of_log: how the id of the log begins that the point is in.
+    """
+    from replog.cli.directory_check import verify_directory
+    from replog.client.wire import LOG_DIGITS
+    from replog.node.restore_from_backup import new_log
+    from replog.storage.files import PosixFilesystem
+
+    found = verify_directory(source)
+    _refuse_damage(found, point)
+    assert found.log_id is not None, "what holds entries has a name"
+    if not found.log_id.startswith(of_log):
+        fail(f"{source} holds another log than {of_log}", ExitCode.NOT_FOUND)
+    line = ProgressLine()
+    try:
+        made = new_log(
+            PosixFilesystem(),
+            source,
+            data_dir,
+            old_id=found.log_id,
+            end=found.head,
+            point=point,
+            progress=lambda last_id: line.show(lambda: f"{last_id} of {found.head.last_id}"),
+        )
+    finally:
+        line.end()
+    if made.first_id > 1:
+        note(f"entries 1 to {made.first_id - 1} are not in {source}: the log begins behind them")
+    if made.left_out:
+        first_id, last_id = made.left_out[0], made.left_out[-1]
+        note(
+            f"entries {first_id} to {last_id} are left out: they were stored together with what is "
+            "behind them, whole or not at all"
+        )
+    place = f"{made.head.last_id + 1}-{made.log_id[:LOG_DIGITS]}"
+    if form.is_json:
+        members = {
+            "head": {"last_id": made.head.last_id, "hash": made.head.hash.hex()},
+            "log_id": made.log_id,
+            "first_id": made.first_id,
+            "left_out": len(made.left_out),
+            "place": place,
+        }
+        print(json.dumps(members))
+    else:
+        next_step = "start the master on it, and the other nodes with empty directories"
+        _tell(data_dir, made.head, form, "a new log", next_step)
+        note(f"a consumer of the old log goes on with the place {place}")
+
+
+def _refuse_damage(found: VerifiedDirectory, point: RestorePoint) -> None:
+    """Refuse a backup that does not verify up to the point, or does not go so far."""
+    from replog.cli.directory_check import explain
+
+    last_id = found.head.last_id
+    if found.damage and (point.last_id is None or point.last_id > last_id):
+        damage = "\n".join(f"  {explain(one)}" for one in found.damage)
+        way = f"; --to-id {last_id} restores what stands before that" if last_id else ""
+        text = f"{found.path} does not verify, and nothing was restored{way}:\n{damage}"
+        fail(text, ExitCode.VERIFICATION_FAILED)
+    if last_id < found.first_id:
+        fail(f"{found.path} holds no entries", ExitCode.ENVIRONMENT)
+    if point.last_id is not None and not found.first_id <= point.last_id <= last_id:
+        text = f"{found.path} holds entries {found.first_id} to {last_id}"
+        fail(f"{text}, and not {point.last_id}", ExitCode.NOT_FOUND)

@@ -1,0 +1,280 @@
+"""`replog serve` and `replog up`: one node, or a cluster on this machine, until a signal ends it.
+
+SHELL.
+"""
+
+from __future__ import annotations
+
+import gc
+import os
+from inspect import Parameter, Signature
+from typing import Annotated
+
+import typer
+
+from replog.cli.output import (
+    DEFAULT_DATA_DIR,
+    DEFAULT_PORT,
+    DEFAULT_SECONDARIES,
+    ExitCode,
+    fail,
+    note,
+    taking,
+)
+from replog.config import (
+    ACCEPT_LOSS,
+    DELAY,
+    DELAY_S_MAX,
+    FAILOVER,
+    LOG_LEVEL,
+    SECONDARIES,
+    TABLE,
+    TAKE_OVER,
+    Setting,
+    in_home,
+    load_settings,
+    warning_of_tilde,
+    whole_number,
+)
+
+METAVARS = {
+    "data_dir": "DIR",
+    "secondaries": "URL",
+    "write_concern": "W",
+    "advertise_url": "URL",
+    "peer_url": "URL",
+    "delay": "SECONDS",
+    "default_timeout": "SECONDS",
+    "message_bytes_max": "BYTES",
+    "waiting_appends_max": "N",
+    "key_window": "N",
+    "keep_age": "SECONDS",
+    "keep_bytes": "BYTES",
+    "keep_entries": "N",
+    "request_bytes_in_flight_max": "BYTES",
+    "batch_entries_max": "N",
+    "batch_bytes_max": "BYTES",
+    "followers_max": "N",
+}
+SWITCHES = {TAKE_OVER, ACCEPT_LOSS}
+
+
+def _flag(setting: Setting[object]) -> Parameter:
+    """Flags are texts: `load_settings` reads all sources alike, with one kind of error."""
+    default = "" if setting.default in {None, (), False} else f", default {setting.default}"
+    option: object = typer.Option(
+        setting.flag,
+        metavar=METAVARS.get(setting.name, setting.name.upper()),
+        help=f"{setting.help} [{setting.variable}{default}]",
+    )
+    kind: object = str | None
+    if setting is SECONDARIES:
+        kind = list[str] | None
+    elif setting in SWITCHES:
+        kind = bool
+    return _parameter(setting.name, Annotated[kind, option], default=kind is not bool and None)
+
+
+def _parameter(name: str, annotation: object, *, default: object) -> Parameter:
+    return Parameter(name, Parameter.KEYWORD_ONLY, annotation=annotation, default=default)
+
+
+CONFIG = typer.Option(
+    "--config",
+    metavar="FILE",
+    envvar="REPLOG_CONFIG",
+    help="TOML file of settings; their names there are small and without REPLOG_",
+)
+
+
+def _signature() -> Signature:
+    """A flag for each setting of the table, and what only serve takes."""
+    until_stdin_ends = typer.Option("--until-stdin-ends", hidden=True)
+    listen_fd = typer.Option("--listen-fd", hidden=True)
+    parameters = [
+        *(_flag(setting) for setting in TABLE),
+        _parameter("config", Annotated[str | None, CONFIG], default=None),
+        _parameter("until_stdin_ends", Annotated[bool, until_stdin_ends], default=False),
+        _parameter("listen_fd", Annotated[int | None, listen_fd], default=None),
+    ]
+    return Signature(parameters)
+
+
+def serve(
+    config: str | None,
+    until_stdin_ends: bool,
+    listen_fd: int | None,
+    **given: str | list[str] | bool | None,
+) -> None:
+    """Run one node until Ctrl-C or SIGTERM.
+
+    \b
+    replog serve --role secondary --port 8001 --data-dir data-1
+    replog serve --role secondary --port 8002 --data-dir data-2 --delay 1.5
+    replog serve --role master --port 8000 --data-dir data-0 --failover new \\
+        --secondary http://127.0.0.1:8001 --secondary http://127.0.0.1:8002
+
+    Start them in any order. A setting is taken from its flag, else from its variable in the
+    environment, else from the --config file.
+    """
+    flags = {setting: _text(value) for setting, value in given.items()}
+    settings = load_settings(flags=flags, environment=os.environ, config_path=config)
+    gc.disable()  # importing makes no garbage; `run` enables it again
+    from replog.cli.run.node_process import Parent, run
+
+    parent = Parent(until_stdin_ends=until_stdin_ends, listen_fd=listen_fd)
+    run(settings, parent=parent)
+
+
+# typer reads a signature as `inspect` does, so that a new row of the table is a new flag.
+setattr(serve, "__signature__", _signature())  # noqa: B010 - functions have no such attribute
+
+
+def _text(value: str | list[str] | bool | None) -> str | None:
+    if isinstance(value, list):
+        return ",".join(value) or None
+    if isinstance(value, bool):
+        return "true" if value else None
+    return value
+
+
+# --- replog up ------------------------------------------------------------------------------------
+
+PortOption = Annotated[
+    int,
+    typer.Option(
+        "--port",
+        metavar="PORT",
+        min=1,
+        max=65535,
+        help="the master's; the secondaries take the next ones",
+    ),
+]
+FailoverOption = Annotated[
+    str,
+    typer.Option(
+        "--failover",
+        metavar="WHEN",
+        parser=taking(FAILOVER.parse, FAILOVER.expects),
+        help=f"{FAILOVER.help}; on: for every log",
+    ),
+]
+LabOption = Annotated[
+    bool,
+    typer.Option("--lab", help="play a lesson in the browser, which writes entries and ends nodes"),
+]
+RoomOption = Annotated[
+    str,
+    typer.Option(
+        "--room", metavar="ADDRESS", help="with --lab: this machine's, where others may watch"
+    ),
+]
+LogLevelOption = Annotated[
+    str,
+    typer.Option(
+        "--log-level",
+        metavar="LEVEL",
+        parser=taking(LOG_LEVEL.parse, LOG_LEVEL.expects),
+        help=f"of the nodes: {LOG_LEVEL.expects}",
+    ),
+]
+
+
+def up(
+    secondaries: Annotated[
+        int,
+        typer.Option(
+            "--secondaries", metavar="N", min=0, max=99, help="how many, besides the master"
+        ),
+    ] = DEFAULT_SECONDARIES,
+    port: PortOption = DEFAULT_PORT,
+    data_dir: Annotated[
+        str, typer.Option("--data-dir", metavar="DIR", help="holds a directory for each node")
+    ] = DEFAULT_DATA_DIR,
+    delay: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--delay", metavar="N=SECONDS", help="inject latency into secondary N; can be repeated"
+        ),
+    ] = None,
+    failover: FailoverOption = FAILOVER.default,
+    fresh: Annotated[
+        bool, typer.Option("--fresh", help="delete the data of the last run first")
+    ] = False,
+    open_console: Annotated[
+        bool, typer.Option("--open", help="show the console in the browser")
+    ] = False,
+    lab: LabOption = False,
+    room: RoomOption = "",
+    log_level: LogLevelOption = "warning",
+) -> None:
+    """Start a cluster on this machine; Ctrl-C ends it.
+
+    \b
+    replog up --failover new                      a master on 8000, secondaries on 8001 and 8002
+    replog up --failover new --fresh              an empty log
+    replog up --failover new --secondaries 4      five nodes, on 8000 to 8004
+    replog up --failover new --delay 1=2.0        secondary 1 answers two seconds late
+    replog up --failover new --lab --open         with a lesson to play in the browser
+
+    With --failover another node takes over when the master dies; `on` switches it on for a log that
+    is there already. A node that dies is started again. Data is kept between runs. Settings in
+    REPLOG_… variables do not reach these nodes.
+    """
+    from replog.cli.run.supervisor import LESSON_AT, Supervisor, plan_nodes
+
+    if lab and not _has_roles(secondaries):
+        lab, room = False, ""
+    elif room and not lab:
+        fail("--room is for those who watch the lesson: add --lab", ExitCode.USAGE)
+    if (last := port + (LESSON_AT + 1 if lab else secondaries)) > 65535:
+        fail(f"--port: the ports would end at {last}, beyond 65535", ExitCode.USAGE)
+    if room in {"0.0.0.0", "::"}:  # noqa: S104 - it is refused
+        fail("--room: give the address that phones can reach, as in 192.168.1.7", ExitCode.USAGE)
+    data_dir = in_home(data_dir)
+    if warning := warning_of_tilde(data_dir):
+        note(warning)
+    failover = "new" if lab and failover == "off" else failover  # the lesson is about that
+    nodes = plan_nodes(
+        secondaries=secondaries,
+        port=port,
+        data_dir=data_dir,
+        delays=parse_delays(delay or [], secondaries=secondaries),
+        log_level=log_level,
+        failover=failover,
+    )
+    cluster = Supervisor(
+        nodes,
+        data_dir=data_dir,
+        failover=failover,
+        is_fresh=fresh,
+        is_opened=open_console,
+        is_lab=lab,
+        room=room,
+    )
+    raise typer.Exit(cluster.run())
+
+
+def _has_roles(secondaries: int) -> bool:
+    """Return whether the lesson can be played with so many; say so if not."""
+    if 2 <= secondaries <= 6:
+        return True
+    note("without the lesson: it takes three nodes to seven, --secondaries 2 to 6")
+    return False
+
+
+def parse_delays(texts: list[str], *, secondaries: int) -> dict[int, float]:
+    """Return seconds by the secondary's number, from 1 on."""
+    delays: dict[int, float] = {}
+    for text in texts:
+        number, _, seconds = text.partition("=")
+        try:
+            key = whole_number(1, secondaries)(number)
+            delays[key] = DELAY.parse(seconds)
+        except ValueError:
+            fail(
+                f'--delay: got "{text}", expected N=SECONDS like 1=2.0, with N from 1 to '
+                f"{secondaries} and SECONDS up to {DELAY_S_MAX}",
+                ExitCode.USAGE,
+            )
+    return delays

@@ -1,0 +1,97 @@
+"""`replog trim`: deletes the oldest entries on all nodes.
+
+SHELL.
+"""
+
+from __future__ import annotations
+
+import sys
+from typing import Annotated
+
+import typer
+
+from replog.cli.commands.consumers import consumers_of
+from replog.cli.node_client import NodeClient
+from replog.cli.output import (
+    DEFAULT_URL,
+    ExitCode,
+    UrlOption,
+    count,
+    entry_from,
+    fail,
+    note,
+    style_of,
+)
+
+Row = dict[str, object]
+
+
+def trim(
+    to: Annotated[
+        str,
+        typer.Option(
+            "--to", metavar="ID", parser=entry_from(1), help="the first entry that is to stay"
+        ),
+    ],
+    *,
+    yes: Annotated[bool, typer.Option("--yes", help="do not ask")] = False,
+    url: UrlOption = DEFAULT_URL,
+) -> None:
+    """Delete the oldest entries, on all nodes and for good.
+
+    \b
+    replog trim --to 250000                       shows what goes, and asks
+
+    Whole files go: some entries before ID may stay. Any node can be asked.
+    """
+    from replog.client.wire import id_and_log
+
+    to_id, of_log = id_and_log(to)
+    with NodeClient(url) as node:
+        held = node.or_beside(lambda: node.ask_object("GET", "/segments"))
+        if not str(held.get("log_id")).startswith(of_log):
+            fail(f"{node.url} holds another log than {of_log}", ExitCode.ENVIRONMENT)
+        rows = held.get("segments")
+        segments = [row for row in rows if isinstance(row, dict)] if isinstance(rows, list) else []
+        if not segments:
+            fail("the log is empty: there is nothing to delete", ExitCode.NOT_FOUND)
+        last_id = _number(segments[-1], "last")
+        if to_id > last_id:
+            fail(f"the log ends with entry {last_id}: nothing was deleted", ExitCode.NOT_FOUND)
+        first = max(
+            (_number(row, "first") for row in segments if _number(row, "first") <= to_id), default=1
+        )
+        gone = [row for row in segments if _number(row, "first") < first]
+        _say(gone, first, segments[0])
+        for one in consumers_of(node) if gone else ():
+            if one.handled_id + 1 < first:
+                ids = f"entries {one.handled_id + 1} to {first - 1}"
+                note(f"the consumer {one.name} has not handled {ids}, and would lose them")
+        if gone and not yes:
+            _ask()
+        told = node.ask_object("POST", "/trim", body={"to": to_id})
+    done = f"the log begins with entry {told.get('first')}"
+    note(f"{style_of(sys.stderr).green('✓')} {done}")
+
+
+def _say(gone: list[Row], first: int, oldest: Row) -> None:
+    if not gone:
+        ids = f"entries {_number(oldest, 'first')} to {_number(oldest, 'last')}"
+        note(f"nothing goes: only whole files do, of up to 16 MiB, and the oldest one has {ids}")
+        return
+    size = sum(_number(row, "bytes") for row in gone)
+    ids = f"entries {_number(gone[0], 'first')} to {_number(gone[-1], 'last')}"
+    files = f"{count(len(gone), 'file')}, {size / 1e6:,.1f} MB on each node"
+    note(f"{ids} go ({files}); the log then begins with entry {first}")
+
+
+def _ask() -> None:
+    """Return if a person wants it. Raises: CommandError, typer.Abort."""
+    if not sys.stdin.isatty():
+        fail("nobody is there to be asked: give --yes to delete them", ExitCode.USAGE)
+    typer.confirm("Delete them?", abort=True, err=True)
+
+
+def _number(row: Row, name: str) -> int:
+    value = row.get(name)
+    return value if isinstance(value, int) else 0

@@ -1,0 +1,185 @@
+"""`replog verify` and `replog check`: are disks one log, and did a run keep its promises?
+
+SHELL.
+"""
+
+from __future__ import annotations
+
+import gc
+import json
+import os
+import sys
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Annotated
+
+import typer
+
+from replog.cli.output import (
+    CommandError,
+    ExitCode,
+    Format,
+    JsonOption,
+    OutputOption,
+    chosen,
+    count,
+    fail,
+    note,
+    style_of,
+)
+
+SHOWN = 10
+"""Findings of each kind that are printed for people: one fault can break thousands of lines."""
+
+
+@dataclass(frozen=True, slots=True)
+class CheckResult:
+    """What is said of one thing that was checked.
+
+    Attributes:
+        cells: of its row in a table, its name first.
+        remarks: a line each, beside the table.
+        members: all of it, as JSON.
+    """
+
+    cells: Sequence[str]
+    summary: str
+    is_good: bool
+    remarks: Sequence[str]
+    members: dict[str, object]
+
+
+def verify(
+    directories: Annotated[
+        list[str],
+        typer.Argument(metavar="PATH", help="data directories, copies of them, proofs or extracts"),
+    ],
+    key: Annotated[
+        str | None,
+        typer.Option("--key", metavar="KEY", help="the notary's, for proofs and extracts"),
+    ] = None,
+    head: Annotated[
+        str | None,
+        typer.Option(
+            "--head", metavar="ID:HASH", help="a head that was noted down: is it still in there?"
+        ),
+    ] = None,
+    is_wide: Annotated[bool, typer.Option("--wide", help="print whole hashes")] = False,
+    output: OutputOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Check all hashes of data directories, and that they agree.
+
+    Also the proofs and extracts of a notary.
+
+    \b
+    replog verify replog-data/*                   all nodes of this machine
+    replog verify /backup/2026-11-22              a copy
+    replog verify data --head 1043:9c2a41d0       is what stood there then still in it?
+    replog verify entry-17.tlog-proof --key KEY   the proof of an entry
+    replog verify audit-2026-12 --key KEY         an extract for an auditor
+
+    It only reads, offline or beside a running node. Exit code 7 says that something does not
+    verify: in a data directory it is named by segment, id and byte offset.
+    """
+    from replog.cli.commands.audit import is_extract, verify_extract
+    from replog.cli.directory_check import judge_directories, parse_head
+
+    form = chosen(output, as_json=as_json)
+    if any(map(is_extract, directories)):
+        if key is None:
+            fail("--key is missing: the line that the notary's keeper gave you", ExitCode.USAGE)
+        for path in directories:
+            print(verify_extract(path, key))
+        return
+    missing = [path for path in directories if not os.path.isdir(path)]
+    if missing:
+        fail(f"{missing[0]} is no directory", ExitCode.ENVIRONMENT)
+    paths = [path.rstrip("/") or "/" for path in directories]
+    noted = None if head is None else parse_head(head)
+    _tell(judge_directories(paths, noted=noted, is_wide=is_wide), form)
+
+
+def check(
+    histories: Annotated[
+        list[str],
+        typer.Argument(metavar="RUN.jsonl", help="histories; - is standard input"),
+    ],
+    output: OutputOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Judge what clients recorded: was anything lost, or wrong?
+
+    \b
+    replog check run.jsonl                        one run
+    replog check runs/*.jsonl --json              many, an object for each
+    zcat run.jsonl.gz | replog check -            standard input
+
+    docs/histories.md says what to record, in any language, and what each finding means. No node
+    is asked. Exit code 7 says that a promise was broken: which, by what, and in which line.
+    """
+    form = chosen(output, as_json=as_json)
+    gc.disable()  # a history is many small objects, none of them garbage: a third of the time
+    try:
+        judged = [_judge_history(path) for path in histories]
+    finally:
+        gc.enable()
+    _tell(judged, form)
+
+
+def _judge_history(path: str) -> CheckResult:
+    from replog.history.checker import judge
+    from replog.history.findings import first_of_each
+    from replog.history.parser import HistoryError
+
+    try:
+        if path == "-":
+            verdict = judge(sys.stdin.buffer)
+        else:
+            with open(path, "rb") as file:
+                verdict = judge(file)
+    except HistoryError as error:
+        raise CommandError(f"{path}: {error}", ExitCode.ENVIRONMENT) from None
+    except OSError as error:
+        fail(f"{path} cannot be read: {error.strerror}", ExitCode.ENVIRONMENT)
+    found, counts = verdict.findings, verdict.counts
+    kinds = Counter(finding.kind for finding in found)
+    summary = ", ".join(f"{number} {kind}" for kind, number in kinds.items())
+    asked = [count(counts[f"{noun}s"], noun) for noun in ("append", "read", "disk")]
+    findings = [{"kind": one.kind, "line": one.line or None, "text": one.text} for one in found]
+    return CheckResult(
+        cells=[path, *asked, count(counts["entries"], "entry")],
+        summary=f"FAILED: {summary}" if found else "ok",
+        is_good=not found,
+        remarks=list(first_of_each(found, SHOWN)),
+        members={"history": path, "ok": not found, **counts, "findings": findings},
+    )
+
+
+def _tell(judged: Sequence[CheckResult], form: Format) -> None:
+    """Print what was found. Raises: typer.Exit: something is not good."""
+    if form is Format.JSON:
+        print(json.dumps([one.members for one in judged], ensure_ascii=False))
+    elif form is Format.JSONL:
+        for one in judged:
+            print(json.dumps(one.members, ensure_ascii=False))
+    else:
+        _print_table(judged, is_aligned=form is Format.TABLE and sys.stdout.isatty())
+    if not all(one.is_good for one in judged):
+        raise typer.Exit(ExitCode.VERIFICATION_FAILED)
+
+
+def _print_table(judged: Sequence[CheckResult], *, is_aligned: bool) -> None:
+    style = style_of(sys.stdout)
+    widths = [max(map(len, column)) for column in zip(*(one.cells for one in judged), strict=True)]
+    for one in judged:
+        if is_aligned:
+            cells = [cell.ljust(width) for cell, width in zip(one.cells, widths, strict=True)]
+            paint = style.green if one.is_good else style.red
+            print("  " + "   ".join([*cells, paint(one.summary)]))
+        else:
+            print("\t".join([*one.cells, one.summary]))
+        for remark in one.remarks:
+            sys.stdout.flush()
+            note(f"    {one.cells[0]}: {remark}")

@@ -1,0 +1,289 @@
+"""One node as the client commands ask it, and what failures mean for a person at a shell.
+
+NETWORK. All HTTP is `replog.client`'s, which is imported when a node is asked: `--help` is fast.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from types import TracebackType
+from typing import TYPE_CHECKING, Self, TypeVar
+from urllib.parse import urlsplit
+
+import replog
+from replog.cli.output import (
+    DEFAULT_URL,
+    CommandError,
+    ExitCode,
+    InDoubtError,
+    at_url,
+    fail,
+    note,
+    own_command,
+)
+from replog.core.text import printable, without_login
+
+if TYPE_CHECKING:
+    from replog.client.wire import Answer
+
+
+CONNECT_TIMEOUT_S = 5.0
+ANSWER_WITHIN_S = 30.0
+SECONDARIES_ASKED = 2
+SECONDARY_WITHIN_S = 2.0
+
+_CODE_OF_STATUS = {
+    400: ExitCode.USAGE,
+    404: ExitCode.NOT_FOUND,
+    405: ExitCode.USAGE,
+    406: ExitCode.USAGE,
+    412: ExitCode.PRECONDITION_FAILED,
+    413: ExitCode.USAGE,
+    415: ExitCode.USAGE,
+    421: ExitCode.USAGE,
+    422: ExitCode.USAGE,
+}
+"""Everything else is the node's environment: exit 1."""
+
+T = TypeVar("T")
+
+
+class NoNodeError(CommandError):
+    """No node answers there.
+
+    Attributes:
+        reason: why not, in a few words.
+    """
+
+    def __init__(self, url: str, reason: str) -> None:
+        self._what = f"no node answers at {url} ({reason})"
+        super().__init__(
+            f"{self._what}; is it running? `{own_command()} up --failover new` starts a cluster, "
+            f"`{own_command()} serve` one node; --url asks another one",
+            ExitCode.NO_NODE_REACHABLE,
+        )
+        self.url = url
+        self.reason = reason
+
+    def for_people(self) -> str:
+        """Return the line; a secondary that answers beside it is named."""
+        other = secondary_of(self.url)
+        if other is None:
+            return str(self)
+        advice = f"`{own_command()} doctor{at_url(other.url)}` says what to do"
+        return f"{self._what}, but another node does at {other.url}: {advice}"
+
+
+class NodeClient:
+    """A node, asked once each time: what fails is told at once, with its exit code.
+
+    An error of the client that leaves the `with` block becomes a `CommandError` for a person.
+
+    Attributes:
+        client: knows this node alone, and learns the others from it.
+        on_retry: is told once what a call of `client` met that goes on all the same.
+    """
+
+    def __init__(
+        self, url: str, *, timeout_s: float = CONNECT_TIMEOUT_S, token: str | None = None
+    ) -> None:
+        """Args: token: as `replog.Client` takes it."""
+        from replog.client.wire import url_of
+
+        asked = url_of(url)
+        if asked is None:
+            shown = printable(without_login(url))
+            text = f'--url: got "{shown}", which is no URL of a node: one looks like {DEFAULT_URL}'
+            fail(text, ExitCode.USAGE)
+        self.on_retry: Callable[[replog.ClientError], object] | None = None
+        self._client_of = partial(
+            replog.Client,
+            retry_for=0,
+            connect_timeout=timeout_s,
+            on_retry=self._goes_on,
+            token=token,
+        )
+        self._timeout_s = timeout_s
+        try:
+            self.client = self._client_of(asked)
+        except ValueError as error:  # the token is none
+            fail(str(error), ExitCode.USAGE)
+        self.url = self.client.urls[0]
+
+    def _goes_on(self, error: replog.ClientError) -> None:
+        tell, self.on_retry = self.on_retry, None
+        if tell is not None:
+            tell(error)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        self.client.close()
+        if isinstance(error, replog.ClientError):
+            raise self.explained(error) from error
+
+    def or_beside(self, change: Callable[[], T]) -> T:
+        """Return what `change` does at this node, or at another one where this one is gone.
+
+        That is another node of the same `replog up`, whose nodes elect their master; it is said,
+        and the calls that follow go there. A change that may have left is not repeated.
+        """
+        try:
+            return change()
+        except (NoNodeError, replog.UnreachableError):
+            other = secondary_of(self.url)
+            if other is None or other.voting is None:
+                raise
+        note(f"{self.url} is away: going on at {other.url}")
+        self.client.close()
+        self.url, self.client = other.url, self._client_of(other.url)
+        return change()
+
+    def ask(
+        self,
+        method: str,
+        path: str,
+        *,
+        accept: str | None = None,
+        range_: str | None = None,
+        body: object = None,
+        within_s: float | None = ANSWER_WITHIN_S,
+    ) -> Answer:
+        """Return the good answer to one request; `body` goes out as JSON.
+
+        Raises:
+            InDoubtError: the connection broke off before the answer.
+            CommandError: refused, or no node was reached.
+        """
+        from replog.client.clients import run
+        from replog.client.retry import RetryLater, judge
+        from replog.client.wire import JSON, Answer, Call, Request
+
+        headers = [] if accept is None else [("Accept", accept)]
+        headers += [] if range_ is None else [("Range", range_)]
+        content = None if body is None else json.dumps(body).encode()
+        headers += [] if body is None else [("Content-Type", JSON)]
+        request = Request(method, path, tuple(headers), content)
+        outcome = run(self.client.connections.ask(Call(self.url, request, within_s)))
+        verdict = judge(outcome)
+        if isinstance(verdict, Answer):
+            return verdict
+        if (
+            isinstance(verdict, RetryLater)
+            and verdict.may_be_stored
+            and not isinstance(outcome, Answer)
+        ):
+            text = f"the connection to {self.url} broke off ({outcome.reason})"
+            raise InDoubtError(f"{text}: try again in a moment", ExitCode.NO_NODE_REACHABLE)
+        raise self.explained(verdict.error) from verdict.error
+
+    def ask_object(
+        self, method: str, path: str, *, body: object = None, within_s: float = ANSWER_WITHIN_S
+    ) -> dict[str, object]:
+        """Return the JSON object that is answered; raises as `ask`."""
+        content = self.ask(method, path, body=body, within_s=within_s).body
+        try:
+            value: object = json.loads(content)
+        except ValueError:
+            value = None
+        if not isinstance(value, dict):
+            fail("the answer is no JSON object: is this a node?", ExitCode.ENVIRONMENT)
+        return value
+
+    def health(self) -> replog.NodeStatus:
+        """Return how the node is. Raises: CommandError: it does not tell."""
+        return self.read_health(self.health_as_told())
+
+    def read_health(self, answer: Answer) -> replog.NodeStatus:
+        from replog.client.wire import decode_status
+
+        try:
+            return decode_status(answer)
+        except replog.ClientError as error:
+            raise self.explained(error) from error
+
+    def health_as_told(self) -> Answer:
+        return self.ask("GET", "/health", within_s=self._timeout_s)
+
+    def held(self) -> range:
+        """Return the ids that the node shows."""
+        from replog.client.wire import committed_of
+
+        answer = self.ask("GET", "/logs?limit=0")  # not HEAD: it leaves out a problem
+        return range(int(answer.headers.get("log-first", "1")), committed_of(answer) + 1)
+
+    def explained(self, error: replog.ClientError) -> CommandError:
+        """Return what an error of the client means for a person."""
+        if isinstance(error, replog.ProblemError):
+            problem = error.problem
+            title = f"{problem.title}: " if problem.title not in {"", problem.detail} else ""
+            code = _CODE_OF_STATUS.get(problem.status, ExitCode.ENVIRONMENT)
+            return CommandError(f"{title}{problem.detail} (HTTP {problem.status})", code)
+        if isinstance(error, replog.UnreachableError) and error.reason is not None:
+            return NoNodeError(error.url or self.url, error.reason)
+        return CommandError(str(error), ExitCode.ENVIRONMENT)
+
+
+# --- a node beside a master that is away --------------------------------------------------------
+
+
+def answering(urls: Sequence[str]) -> str:
+    """Return the first one whose node answers, or the first one of all where none does."""
+    for url in urls:
+        with suppress(CommandError), NodeClient(url, timeout_s=SECONDARY_WITHIN_S) as node:
+            node.health()
+            return url
+    return urls[0]
+
+
+def ask_any(url: str, question: Callable[[NodeClient], T]) -> T:
+    """Return what the node at `url` is asked; a master of `replog up` that is away is not alone.
+
+    A secondary of it is asked instead, and that is said.
+    """
+    try:
+        with NodeClient(url) as node:
+            return question(node)
+    except (NoNodeError, InDoubtError):
+        other = secondary_of(url.rstrip("/"))
+        if other is None:
+            raise
+    note(f"{without_login(url)} is away: this is what {other.url} knows")
+    with NodeClient(other.url) as node:
+        return question(node)
+
+
+def secondary_of(master: str) -> replog.NodeStatus | None:
+    """Return a node that answers, where `master` is the first one of a `replog up`."""
+    for url in secondaries_beside(master):
+        with NodeClient(url, timeout_s=SECONDARY_WITHIN_S) as node, suppress(CommandError):
+            health = node.health()
+            named = (master_of(health), *health.members, *(one.url for one in health.secondaries))
+            if master.replace("localhost", "127.0.0.1") in named:
+                return health
+    return None
+
+
+def secondaries_beside(url: str) -> list[str]:
+    """Return where `replog up` puts the first secondaries of a master at `url`."""
+    parts = urlsplit(url)
+    if parts.hostname not in {"127.0.0.1", "localhost"} or parts.port is None:
+        return []
+    ports = range(parts.port + 1, min(parts.port + SECONDARIES_ASKED, 65535) + 1)
+    return [f"http://127.0.0.1:{port}" for port in ports]
+
+
+def master_of(health: replog.NodeStatus) -> str | None:
+    """Return the URL of the master that a secondary has, or had when it last heard of one."""
+    if health.master is not None and health.master.url is not None:
+        return health.master.url
+    return health.members[0] if health.members else None

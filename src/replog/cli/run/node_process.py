@@ -1,0 +1,339 @@
+"""One node as a process: here the parts are put together, run, and ended by a signal.
+
+SHELL.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import logging
+import os
+import resource
+import shlex
+import signal
+import socket
+import sqlite3
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from fcntl import F_DUPFD_CLOEXEC, fcntl
+from threading import Thread
+from typing import NoReturn
+from urllib.parse import urlsplit
+
+import uvloop
+
+from replog.cli.output import ExitCode, count
+from replog.cli.run.process import end_process, end_signals, write_in_background
+from replog.config import Settings, ignored_variables, is_loopback, warning_of_tilde
+from replog.core.errors import DirectoryLockedError, FormatError, StorageError
+from replog.http.app import create_app
+from replog.http.auth import Access
+from replog.http.limits import Limits
+from replog.http.server.listener import listen, serve
+from replog.node.directory import SEGMENTS_NAME, STATE_NAME
+from replog.node.node import Node, start_node
+from replog.observability import set_up_logging
+from replog.storage.files import PosixFilesystem
+from replog.storage.node_state import load_node_state
+from replog.storage.topic_index import SQLITE_MIN
+from replog.tls import Certificate
+from replog.tokens import TokensFile
+from replog.transport import partitions
+
+STOP_TIMEOUT_S = 5.0
+LOOK_EVERY_S = 5.0
+"""A new file of tokens, or a certificate, counts so soon."""
+HAND_OVER_WITHIN_S = 0.3
+"""An election takes some 20 ms. Where all nodes end together nobody can take over."""
+
+FILES_BESIDE = 1024
+"""Open files beside followers and waiting appends: reads, segments, links."""
+
+GC_THRESHOLDS = (700, 10, 100)
+"""Python's own, but for the last: a look at all objects is ten times as rare. With 10,000
+connections it takes the loop for 0.1 to 0.3 s, and finds next to nothing."""
+
+FREED_AT_START_BYTES = 16 * 1024 * 1024
+"""glibc gives the kernel back what a batch used, and asks for it anew for the next one, until it
+has seen a block of this size freed. Batches of 1,000 entries are 1.15 times as fast so."""
+
+_log = logging.getLogger("replog.serve")
+
+
+@dataclass(frozen=True, slots=True)
+class Parent:
+    """What ties a node to the `replog up` that started it; nothing where a person did.
+
+    Attributes:
+        until_stdin_ends: stop when stdin does, which is when the parent is gone.
+        listen_fd: an inherited socket that listens at the node's port already.
+    """
+
+    until_stdin_ends: bool
+    listen_fd: int | None
+
+
+def run(settings: Settings, *, parent: Parent) -> NoReturn:
+    """Run the node that `settings` describe until a signal, or until it cannot go on.
+
+    Its end is the end of the process: with status 0 after a signal, with 1 where it could not
+    go on and has said why in its log.
+
+    Raises:
+        ReplogError: it could not start.
+    """
+    waiting_max = settings.waiting_appends_max * (1 + len(settings.secondaries))
+    allow_open_files(settings.followers_max + waiting_max + FILES_BESIDE)
+    write_in_background(
+        lambda lines: _log.warning("%s left out here: nobody read on", count(lines, "line"))
+    )
+    set_up_logging(
+        level=logging.getLevelNamesMapping()[settings.log_level.upper()],
+        is_json=settings.log_format == "json",
+        node=settings.advertise_url.partition("://")[2],  # its role may change
+        url=settings.advertise_url,
+    )
+    if ignored := ignored_variables(os.environ):
+        _log.warning("ignored in the environment, being no settings: %s", ", ".join(ignored))
+    if sqlite3.sqlite_version_info < SQLITE_MIN:
+        needed = ".".join(map(str, SQLITE_MIN))
+        _log.error(
+            "Python has SQLite %s here, and topics need %s: no call with a topic will be answered",
+            sqlite3.sqlite_version,
+            needed,
+        )
+    if warning := warning_of_tilde(settings.data_dir):
+        _log.warning("%s", warning)
+    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+        if parent.until_stdin_ends:
+            Thread(target=_heed_parent, args=(runner.get_loop(),), daemon=True).start()
+        has_failed = runner.run(_serve(settings, parent))
+        # Not behind the loop's end, nor the interpreter's: both wait for threads, of which one may
+        # be looking up a name, another reading from a disk that does not answer. The log is closed.
+        end_process(ExitCode.ENVIRONMENT if has_failed else ExitCode.OK)
+
+
+async def _serve(settings: Settings, parent: Parent) -> bool:
+    """Return whether the node ended because it could not go on."""
+    limits = Limits(
+        message_bytes_max=settings.message_bytes_max,
+        waiting_appends_max=settings.waiting_appends_max,
+        request_bytes_max=settings.request_bytes_in_flight_max,
+        batch_entries_max=settings.batch_entries_max,
+        batch_bytes_max=settings.batch_bytes_max,
+        followers_max=settings.followers_max,
+    )
+    access = Access(None if settings.tokens is None else TokensFile(settings.tokens))
+    cert, key = settings.tls_cert, settings.tls_key
+    certificate = None if cert is None else Certificate(cert, key)
+    # The port first: a second node of the same command must not touch the data directory.
+    listeners = _listeners(settings, parent)
+    _bound(access, listeners, settings.advertise_url)
+    try:
+        node = await _start(settings, access)
+    except BaseException:
+        for listener in listeners:
+            listener.close()
+        raise
+    stop, told = asyncio.Event(), asyncio.Event()
+
+    async def end_when_told() -> None:
+        await told.wait()
+        try:
+            await node.hand_over(within_s=HAND_OVER_WITHIN_S)
+            node.request_stop()  # whoever waits is answered before the server closes
+        finally:
+            stop.set()
+
+    loop = asyncio.get_running_loop()
+    for number in end_signals():
+        loop.add_signal_handler(number, told.set)
+    changed = asyncio.Event()
+    if settings.tokens is not None or certificate is not None:
+        loop.add_signal_handler(signal.SIGHUP, changed.set)
+    _settle_memory()
+    ending = asyncio.create_task(_stop_when_fatal(node.fatal, stop))
+    handing_over = asyncio.create_task(end_when_told())
+    watching = asyncio.create_task(_watch(changed, access, certificate))
+    for task in (ending, handing_over, watching):
+        task.add_done_callback(_tell_defect)
+    try:
+        app = create_app(
+            node,
+            limits=limits,
+            default_timeout_s=settings.default_timeout,
+            access=access,
+            certificate=certificate,
+        )
+        await serve(
+            app, node, stop=stop, listeners=listeners, access=access, certificate=certificate
+        )
+    finally:
+        watching.cancel()
+        ending.cancel()
+        handing_over.cancel()
+        await node.stop()
+    return node.fatal.is_set()
+
+
+def _bound(access: Access, listeners: Sequence[socket.socket], url: str) -> None:
+    """Let browsers ask a node of this machine alone under its names, or say who reaches it."""
+    if all(is_loopback(one.getsockname()[0]) for one in listeners):
+        machine = socket.gethostname().lower()
+        own = urlsplit(url).hostname or ""
+        names = {"localhost", own, machine, f"{machine.partition('.')[0]}.local"}
+        access.names = frozenset(names)
+    elif access.is_open:
+        _log.warning(
+            "whoever reaches this node may read, append and change the nodes: see --tokens"
+        )
+
+
+def _listeners(settings: Settings, parent: Parent) -> list[socket.socket]:
+    if parent.listen_fd is None:
+        return listen(settings.host, settings.port)
+    inherited = socket.socket(fileno=parent.listen_fd)
+    inherited.setblocking(False)
+    return [inherited]
+
+
+def _settle_memory() -> None:
+    # What was imported stays: no collection need look at it again, nor the end of the process.
+    gc.freeze()
+    gc.set_threshold(*GC_THRESHOLDS)
+    gc.enable()
+    bytes(FREED_AT_START_BYTES)  # never touched, so it costs no memory
+
+
+async def _watch(is_told: asyncio.Event, access: Access, certificate: Certificate | None) -> None:
+    """Look at the files again and again, and at once where `is_told` is set."""
+    while True:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(LOOK_EVERY_S):
+                await is_told.wait()
+        is_told.clear()
+        await asyncio.to_thread(access.look)
+        if certificate is not None:
+            await asyncio.to_thread(certificate.look)
+
+
+async def _start(settings: Settings, access: Access) -> Node:
+    try:
+        return await start_node(settings, token=lambda: access.node_token)
+    except StorageError as error:
+        raise with_way_out(error, settings) from error
+
+
+def _tell_defect(task: asyncio.Task[None]) -> None:
+    """Log what ended a task for which nobody waits: the process ends without a word of asyncio."""
+    if not task.cancelled() and (defect := task.exception()) is not None:
+        _log.error("a defect in the program", exc_info=defect)
+
+
+async def _stop_when_fatal(fatal: asyncio.Event, stop: asyncio.Event) -> None:
+    await fatal.wait()
+    stop.set()
+
+
+def _heed_parent(loop: asyncio.AbstractEventLoop) -> None:
+    """Stop once the parent's end of stdin is closed, by it or by its death.
+
+    Until then a line there names the nodes whose cables are cut: see `replog.cli.lesson`.
+    """
+    with open(0, closefd=False) as told:
+        for line in told:
+            loop.call_soon_threadsafe(partitions.cut, line.split())
+    os.kill(os.getpid(), signal.SIGTERM)
+    time.sleep(STOP_TIMEOUT_S)
+    os._exit(ExitCode.ENVIRONMENT)  # it hangs, and nobody is left who could kill it
+
+
+# --- how many connections the system lets it have -------------------------------------------------
+
+
+def allow_open_files(count: int) -> None:
+    """Raise this process's limit of open files to `count`, or as far as the system lets it.
+
+    Shells begin with 1,024 (256 on macOS), which is less than a node's own limit of followers:
+    clients beyond it would wait for an answer for ever. A higher limit stays as it is.
+
+    To be called while the process has one thread: the kernel's table of its files becomes that
+    long now. Where threads share the table, each time that it doubles holds up who opens a file,
+    the event loop say, for 10 to 20 ms (the kernel waits for all of its processors).
+    """
+    _raise_limit(count)
+    soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    longest = count if soft == resource.RLIM_INFINITY else min(count, soft)
+    file = os.open(os.devnull, os.O_RDONLY)
+    with suppress(OSError):
+        os.close(fcntl(file, F_DUPFD_CLOEXEC, longest - 1))
+    os.close(file)
+
+
+def _raise_limit(count: int) -> None:
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    wanted = count if hard == resource.RLIM_INFINITY else min(count, hard)
+    if soft in (resource.RLIM_INFINITY, wanted) or soft > wanted:
+        return
+    with suppress(ValueError, OSError):  # macOS has a limit of its own below its "infinity"
+        resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+
+
+# --- where its directory does not say any more whose log it holds ---------------------------------
+
+
+def with_way_out(error: StorageError, settings: Settings) -> StorageError:
+    """Return what to say in place of `error`; `error` itself where it is about something else."""
+    directory = settings.data_dir
+    if isinstance(error, DirectoryLockedError) or not _holds_segments(directory):
+        return error
+    fault = _fault_of_identity(directory)
+    if not fault:
+        return error
+    return StorageError(
+        f"{directory} holds segments of a log, but its {STATE_NAME} {fault}. {_way_out(settings)}"
+    )
+
+
+def _fault_of_identity(directory: str) -> str:
+    """Return what is wrong with node.json; "" where it names a log, or its format is newer."""
+    try:
+        state = load_node_state(PosixFilesystem(), os.path.join(directory, STATE_NAME))
+    except FormatError:
+        return ""
+    except StorageError:
+        return "is damaged"
+    except OSError:
+        return ""
+    is_named = state is not None and state.log_id is not None
+    return "" if is_named else "names no log: it was lost, or a restore did not finish"
+
+
+def _holds_segments(directory: str) -> bool:
+    try:
+        return bool(os.listdir(os.path.join(directory, SEGMENTS_NAME)))
+    except OSError:
+        return False
+
+
+def _way_out(settings: Settings) -> str:
+    """A secondary refills by itself; a master begins no new log over one that others hold (R9)."""
+    if settings.role == "secondary":
+        return (
+            "Move the directory away and start this node again: it fills an empty one from its "
+            "master"
+        )
+    if settings.secondaries:
+        words = ["replog", "restore", "--from", settings.secondaries[0], settings.data_dir]
+        return (
+            "Move the directory away, bring the log back from the secondaries with: "
+            f"{shlex.join(words)}  and start this node again. Keep what you moved away: entries "
+            "that no secondary has yet are in its segments alone, as text"
+        )
+    return (
+        "This master has no secondary that could hold the log too: put the whole directory back "
+        "from a backup"
+    )

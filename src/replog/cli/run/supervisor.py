@@ -1,0 +1,711 @@
+"""The nodes of `replog up`: planned, started, watched, and ended together.
+
+SHELL. Each node is a process of its own with its stdin on a pipe whose other end only this
+process holds: it ends when that pipe does, so no node outlives its parent, however the parent
+dies. That works alike on Linux and macOS, and needs no cooperation of a dying parent.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import logging
+import os
+import re
+import shlex
+import shutil
+import signal
+import socket
+import sys
+import time
+import webbrowser
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from threading import Thread
+from typing import TYPE_CHECKING
+from urllib.parse import urlsplit
+
+from replog.cli.output import (
+    DEFAULT_PORT,
+    DEFAULT_SECONDARIES,
+    CommandError,
+    ExitCode,
+    count,
+    fail,
+    in_data_dir,
+    note,
+    own_command,
+    print_table,
+    style_of,
+)
+from replog.cli.run.process import end_signals, write_in_background
+from replog.config import ENVIRONMENT_PREFIX
+from replog.core.errors import DirectoryLockedError
+from replog.core.text import printable
+from replog.http.local_client import HOST, request
+from replog.storage.files import PosixFilesystem
+
+if TYPE_CHECKING:  # without a lesson nobody waits for its modules
+    from replog.lesson.player import Lesson
+    from replog.lesson.server import LessonServer
+
+# --- before any process: planned, found running, their data deleted -------------------------------
+
+NODE_NAME = re.compile(r"master|secondary-[1-9][0-9]*")
+LOCK_FILE = "lock"
+SEGMENTS = "segments"
+NODE_FILE = "node.json"
+"""What makes a directory a node's: nothing else is ever deleted."""
+
+
+@dataclass(frozen=True, slots=True)
+class PlannedNode:
+    """One node to start; `arguments` follow `replog serve`.
+
+    Attributes:
+        name: its directory's. The node `master` need not be the master: people are told URLs.
+        log_level: beside the others. A node that a person starts again says that it is up.
+    """
+
+    name: str
+    port: int
+    data_dir: str
+    arguments: tuple[str, ...]
+    log_level: str = "warning"
+
+    @property
+    def role(self) -> str:
+        return self.name.partition("-")[0]
+
+    @property
+    def url(self) -> str:
+        return f"http://{HOST}:{self.port}"
+
+    def command_for_people(self) -> str:
+        return shlex.join([own_command(), "serve", *self.arguments])
+
+
+def plan_nodes(
+    *,
+    secondaries: int,
+    port: int,
+    data_dir: str,
+    delays: Mapping[int, float],
+    log_level: str,
+    failover: str = "off",
+) -> list[PlannedNode]:
+    """Return the nodes in the order of their start: the secondaries, then the first master."""
+
+    def node(name: str, offset: int, *more: str) -> PlannedNode:
+        directory = os.path.join(data_dir, name)
+        role = name.partition("-")[0]
+        arguments = ["--role", role, "--port", str(port + offset), "--data-dir", directory]
+        return PlannedNode(name, port + offset, directory, (*arguments, *more), log_level)
+
+    numbers = range(1, secondaries + 1)
+    nodes = [
+        node(f"secondary-{n}", n, *(["--delay", str(delays[n])] if n in delays else []))
+        for n in numbers
+    ]
+    links = [word for n in numbers for word in ("--secondary", f"http://{HOST}:{port + n}")]
+    switch = [] if failover == "off" else ["--failover", failover]
+    return [*nodes, node("master", 0, *links, *switch)]
+
+
+def refuse_running(nodes: Sequence[PlannedNode], data_dir: str) -> None:
+    """End the command where nodes of `data_dir` run already: nothing is started beside them."""
+    running = running_locks(nodes)
+    if not running:
+        return
+    # Those of this call are others where it was given other options. A node that is started on them
+    # finds nobody, and a master takes appends alone.
+    nodes = noted_nodes(data_dir, running) or nodes
+    running = running_locks(nodes)
+    missing = [node for node in nodes if node.name not in running]
+    if missing:
+        lines = "".join(f"\n    {node.command_for_people()}" for node in missing)
+        text = (
+            f"{names_of(running)} of {data_dir} run{'s' * (len(running) == 1)} already, and "
+            f"{names_of(node.name for node in missing)} not. Start what is missing with:{lines}\n"
+            f"  or end what runs, to start all of them here: {end_line(running)}"
+        )
+    else:
+        text = (
+            f"the cluster in {data_dir} runs already: end that with Ctrl-C where it runs, or start "
+            f"another one beside it: {own_command()} up --failover new --port PORT --data-dir DIR"
+        )
+    fail(text, ExitCode.ENVIRONMENT)
+
+
+def noted_nodes(
+    data_dir: str, names: Iterable[str], *, log_id: str | None = None
+) -> Sequence[PlannedNode]:
+    """Return the nodes of `data_dir`, on the ports that one of those called `names` has noted.
+
+    There are none where `replog up` did not start them, or where they have not this `log_id`.
+    """
+    from replog.storage.node_state import load_node_state
+
+    for name in names:
+        state = load_node_state(PosixFilesystem(), os.path.join(data_dir, name, NODE_FILE))
+        if state is None or log_id not in (None, state.log_id):
+            continue
+        port = min((urlsplit(url).port or 0 for url in state.members), default=0)
+        if not port:
+            continue
+        noted = plan_nodes(
+            secondaries=len(state.members) - 1,
+            port=port,
+            data_dir=data_dir,
+            delays={},
+            log_level="warning",
+        )
+        if set(state.members) == {node.url for node in noted}:
+            return noted
+    return ()
+
+
+def running_locks(nodes: Sequence[PlannedNode]) -> dict[str, str]:
+    """Return the lock files of those of `nodes` that run, by their names."""
+    locks = {node.name: os.path.join(node.data_dir, LOCK_FILE) for node in nodes}
+    return {name: lock for name, lock in locks.items() if _is_held(lock)}
+
+
+def has_log(nodes: Sequence[PlannedNode]) -> bool:
+    """Return whether any of `nodes` has a log, of an earlier run."""
+    segments = [os.path.join(node.data_dir, SEGMENTS) for node in nodes]
+    return any(os.path.isdir(path) and os.listdir(path) for path in segments)
+
+
+def names_of(names: Iterable[str]) -> str:
+    return " and ".join(names)
+
+
+def end_line(running: Mapping[str, str]) -> str:
+    """Args: running: lock files, as `running_locks` returns them."""
+    return f"kill $(lsof -t {shlex.join(running.values())})"
+
+
+def _is_held(lock: str) -> bool:
+    if not os.path.exists(lock):
+        return False
+    try:
+        PosixFilesystem().lock(lock).close()
+    except DirectoryLockedError:
+        return True
+    except OSError:
+        return False  # the node that may not open it says so
+    return False
+
+
+def remove_data(data_dir: str) -> int:
+    """Delete the nodes' directories of earlier runs, and nothing that is not one.
+
+    Returns:
+        how many there were.
+
+    Raises:
+        DirectoryLockedError: a node that runs has one of them open; nothing was deleted.
+        CommandError: one of them cannot be deleted; nothing was, where it is a link or a mount.
+    """
+    names = os.listdir(data_dir) if os.path.isdir(data_dir) else []
+    ours = [os.path.join(data_dir, name) for name in sorted(names) if NODE_NAME.fullmatch(name)]
+    found = [path for path in ours if os.path.exists(os.path.join(path, NODE_FILE))]
+    for path in found:
+        if os.path.islink(path) or os.path.ismount(path):  # whatever else may be on that disk
+            fail(
+                f"--fresh: {path} leads to {os.path.realpath(path)}, a place of its own. Nothing "
+                "was deleted: empty that directory yourself, and run this again",
+                ExitCode.ENVIRONMENT,
+            )
+    with contextlib.ExitStack() as locks:
+        try:
+            for path in found:
+                lock = PosixFilesystem().lock(os.path.join(path, LOCK_FILE))
+                locks.callback(lock.close)
+            for path in found:
+                shutil.rmtree(path)
+        except OSError as error:
+            fail(
+                f"--fresh: {error.filename} cannot be deleted: {error.strerror}",
+                ExitCode.ENVIRONMENT,
+            )
+    return len(found)
+
+
+# --- the processes --------------------------------------------------------------------------------
+
+POLL_INTERVAL_S = 0.02
+LOOK_EVERY_S = 0.2
+"""For a node that is away: a person may start it again after hours."""
+BACKLOG = 2048
+LESSON_AT = 90
+"""How far the port of the lesson is from the first node's; the next one is for those who watch."""
+EXPLAIN_AFTER_S = 5.0
+RESTART_AFTER_S = (5.0, 10.0, 20.0)
+"""Pauses before a node that died is started again: long enough to see another one take over. A node
+that lives no longer than that gets the next pause, and after the last one it takes a person."""
+WITHOUT_MASTER = "until then appends are refused after some seconds, and reads go on"
+FAILOVER_TAKES = 3
+"""Nodes: of two, each would stop the other."""
+STOP_WITHIN_S = 0.85
+"""A node gives its streams 0.4 s, its links 0.2 s and its disk 0.2 s, and the whole cluster is to
+be gone within one second. A node that is killed loses nothing: it is made for that."""
+SCREEN_VARIABLES = ("DISPLAY", "WAYLAND_DISPLAY", "BROWSER")
+LOG_LINE = re.compile(r"\S+ (DEBUG|INFO|WARNING|ERROR|CRITICAL) +\S+  (.*)")
+NEW_MASTER = "this node is the master in epoch "
+OF_ANOTHER_NODE = re.compile(r"(link to|cannot reach|refused) |\S+ (is|may be) (away|back)$")
+"""What the others say of a node that ended. `replog up` says so itself, and that it is back."""
+LOG_LINE_BYTES_MAX = 1024 * 1024
+
+
+def environment_of_nodes(environment: Mapping[str, str]) -> dict[str, str]:
+    """What is set for one node on this machine is not meant for three others."""
+    return {
+        name: value
+        for name, value in environment.items()
+        if not name.startswith(ENVIRONMENT_PREFIX)
+    }
+
+
+def listen(nodes: Sequence[PlannedNode], elsewhere: str) -> dict[str, socket.socket]:
+    """Take the port of every node before any of them starts; `elsewhere` is what to type if not.
+
+    The sockets go to the nodes: what comes before a node is up waits for it, so a master
+    that starts faster than its secondaries is not refused, and a taken port is found here.
+    """
+    listeners: dict[str, socket.socket] = {}
+    try:
+        for node in nodes:
+            listeners[node.name] = take_port(HOST, node.port, elsewhere)
+    except CommandError:
+        for taken in listeners.values():
+            taken.close()
+        raise
+    return listeners
+
+
+def take_port(host: str, port: int, elsewhere: str) -> socket.socket:
+    """Return a socket that listens there. Raises: CommandError."""
+    listener = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
+    listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    # Accepted sockets inherit it: answers leave at once.
+    listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    try:
+        listener.bind((host, port))
+        listener.listen(BACKLOG)
+    except OSError as error:
+        listener.close()
+        fail(
+            f"port {port} on {host} cannot be taken ({error.strerror}): stop what "
+            f"listens there, or choose others: {elsewhere}",
+            ExitCode.ENVIRONMENT,
+        )
+    return listener
+
+
+class Supervisor:
+    """Runs planned nodes until a signal ends them, or until none is left."""
+
+    def __init__(
+        self,
+        nodes: Sequence[PlannedNode],
+        *,
+        data_dir: str,
+        is_fresh: bool,
+        failover: str = "off",
+        is_opened: bool = False,
+        is_lab: bool = False,
+        room: str = "",
+    ) -> None:
+        """Args: is_lab, room: play a lesson on the nodes, and let others watch it there."""
+        self._nodes = nodes
+        self._data_dir = data_dir
+        self._is_fresh = is_fresh
+        self._is_opened = is_opened
+        self._lesson: Lesson | None = None
+        if is_lab:
+            from replog.lesson.cluster_control import ClusterControl
+            from replog.lesson.player import Lesson
+
+            self._lesson = Lesson(ClusterControl({node.url: node.port for node in nodes}, self))
+        self._room = room
+        self._pages: list[LessonServer] = []
+        self._returns: dict[str, asyncio.Event] = {}
+        self._started = time.monotonic()
+        self._processes: dict[str, asyncio.subprocess.Process] = {}
+        self._listeners: dict[str, socket.socket] = {}
+        self._relays: list[asyncio.Task[None]] = []
+        self._missing: dict[str, asyncio.Task[None]] = {}
+        """The nodes that ended, by their names, and what waits for their return."""
+        self._is_ending = False
+        self._is_ready = False
+        self._is_any_lost = False
+        self._failover = failover
+        self._has_failover = False
+
+    def _command(self, *, port: str = "", failover: str = "") -> str:
+        """Return what to type for this cluster, with another port, or with failover."""
+        first = min(node.port for node in self._nodes)
+        options = {
+            "--failover": (failover or self._failover, "off"),
+            "--port": (port or str(first), str(DEFAULT_PORT)),
+            "--secondaries": (str(len(self._nodes) - 1), str(DEFAULT_SECONDARIES)),
+        }
+        given = [f" {name} {value}" for name, (value, usual) in options.items() if value != usual]
+        given += [" --lab"] if self._lesson else []
+        return f"{own_command()} up{''.join(given)}{in_data_dir(self._data_dir)}"
+
+    def run(self) -> int:
+        """Return the exit code: 0 after Ctrl-C or SIGTERM."""
+        refuse_running(self._nodes, self._data_dir)
+        self._listeners = listen(self._nodes, self._command(port="PORT"))
+        if self._lesson is not None:
+            self._pages = self._open_pages(self._lesson)
+        if self._is_fresh and (nodes := remove_data(self._data_dir)):
+            print(f"deleted the data of {nodes} nodes in {self._data_dir}", flush=True)
+        if self._failover == "new" and has_log(self._nodes):
+            self._failover = "off"  # what began without goes on so
+        # The nodes' logs are read on, and signals heard, also while nobody reads what this prints.
+        write_in_background(
+            lambda lines: note(f"replog: {count(lines, 'line')} left out here: nobody read on")
+        )
+        return asyncio.run(self._run())
+
+    async def _run(self) -> int:
+        stop = asyncio.Event()
+        for number in end_signals():
+            asyncio.get_running_loop().add_signal_handler(number, stop.set)
+        stopping = asyncio.create_task(stop.wait())
+        working = asyncio.create_task(self._start_and_watch())
+        try:
+            await asyncio.wait({stopping, working}, return_when=asyncio.FIRST_COMPLETED)
+            if working.done():
+                return working.result()
+        finally:
+            working.cancel()
+            stopping.cancel()
+            with contextlib.suppress(asyncio.CancelledError, CommandError):
+                await working
+            await self._end_all()
+        print(f"stopped · data is in {self._data_dir}")
+        self._say_running()
+        return ExitCode.OK
+
+    async def _start_and_watch(self) -> int:
+        for node in self._nodes:
+            await self._start(node)
+        ends = {asyncio.create_task(self._watch(node)) for node in self._nodes}
+        teaching: set[asyncio.Task[object]] = set()
+        try:
+            ready = asyncio.create_task(self._wait_until_ready())
+            await asyncio.wait({ready, *ends}, return_when=asyncio.FIRST_COMPLETED)
+            if not ready.done():
+                ready.cancel()
+                return ExitCode.ENVIRONMENT  # a node could not start, and has said why
+            self._is_ready = True
+            if self._pages and not self._has_failover:
+                note("without the lesson: this log began without failover")
+                for page in self._pages:
+                    page.close()
+                self._pages = []
+            self._greet(ready.result(), time.monotonic() - self._started)
+            if self._lesson is not None and self._pages:
+                from replog.lesson.cluster_control import begin
+
+                teaching = {begin(self._lesson.run()), *(begin(page.run()) for page in self._pages)}
+            await asyncio.wait(ends)
+        finally:
+            for task in (*ends, *teaching):
+                task.cancel()
+        note("replog: no node that it started is left")
+        self._say_running()
+        return ExitCode.ENVIRONMENT
+
+    def _say_running(self) -> None:
+        """Name the nodes that were started again by hand: this command does not end them."""
+        running = running_locks(self._nodes)
+        if running:
+            end = end_line(running)
+            note(f"started by hand, and still running: {names_of(running)}. End with: {end}")
+
+    async def _start(self, node: PlannedNode) -> None:
+        listener = self._listeners[node.name]
+        is_told = self._lesson is not None or node.log_level == "debug"
+        self._processes[node.name] = await asyncio.create_subprocess_exec(
+            sys.executable,
+            *("-m", "replog", "serve", *node.arguments),
+            *("--log-level", "debug" if is_told else "info"),
+            *("--log-format", "plain" if self._lesson is None else "json"),
+            *("--until-stdin-ends", "--listen-fd", str(listener.fileno())),
+            pass_fds=(listener.fileno(),),
+            env=environment_of_nodes(os.environ),
+            stdin=asyncio.subprocess.PIPE,
+            stderr=asyncio.subprocess.PIPE,
+            limit=LOG_LINE_BYTES_MAX,
+            start_new_session=True,  # Ctrl-C comes to this process, which ends the nodes
+        )
+        listener.close()  # it is the node's alone now: its port must close when it dies
+        self._relays.append(asyncio.create_task(self._relay(node, self._processes[node.name])))
+
+    async def _relay(self, node: PlannedNode, process: asyncio.subprocess.Process) -> None:
+        """Pass on what a node says, from its log level on, and who is the master from now on."""
+        assert process.stderr is not None
+        style = style_of(sys.stderr)
+        async for line in process.stderr:
+            text = line.decode(errors="replace").rstrip("\n")
+            if self._lesson is not None:
+                self._lesson.hear(text)
+                text = plain_line(text)
+            found = LOG_LINE.match(text)  # else it is a trace, or why the node did not start
+            said = "" if found is None else found[2]
+            if OF_ANOTHER_NODE.match(said) and self._lesson is None:  # which hears all at once
+                await asyncio.sleep(LOOK_EVERY_S)  # that one's end may be known a moment later
+            if said.startswith(NEW_MASTER) and self._is_ready and not self._is_ending:
+                note(f"{style.green('✓')} {node.url} is the master now")
+            if found is None or self._is_news(node, level=found[1], said=said):
+                note(text.replace(" WARNING ", f" {style.yellow('WARNING')} ", 1))
+
+    def _is_news(self, node: PlannedNode, *, level: str, said: str) -> bool:
+        levels = logging.getLevelNamesMapping()
+        if self._is_ending:
+            return levels[level] > logging.WARNING
+        is_known = bool(self._missing) and OF_ANOTHER_NODE.match(said) is not None
+        return levels[level] >= levels[node.log_level.upper()] and not is_known
+
+    # --- what the lesson does to them: see `Processes` in `replog.cli.stage` ----------------------
+
+    def _named(self, url: str) -> str:
+        return next(node.name for node in self._nodes if node.url == url)
+
+    def end(self, url: str) -> None:
+        """Kill a node's process; it stays away until `bring_back`."""
+        name = self._named(url)
+        if name not in self._returns and self._processes[name].returncode is None:
+            self._returns[name] = asyncio.Event()
+            tell(self._processes[name], signal.SIGKILL)
+
+    def bring_back(self, url: str) -> None:
+        """Start a node again that `end` ended."""
+        if (away := self._returns.get(self._named(url))) is not None:
+            away.set()
+
+    def cut(self, url: str, others: Iterable[str]) -> None:
+        """Tell a node to which others its cables are cut; it hears that on its stdin."""
+        name = self._named(url)
+        process = self._processes[name]
+        if process.stdin is not None and process.returncode is None and name not in self._returns:
+            process.stdin.write(f"{' '.join(others)}\n".encode())
+
+    def _open_pages(self, lesson: Lesson) -> list[LessonServer]:
+        from replog.lesson.server import LessonServer
+
+        port = min(node.port for node in self._nodes) + LESSON_AT
+        elsewhere = self._command(port="PORT")
+        pages = [LessonServer(lesson, take_port(HOST, port, elsewhere), plays=True)]
+        if self._room:
+            listener = take_port(self._room, port + 1, elsewhere)
+            pages.append(LessonServer(lesson, listener, plays=False))
+            pages[0].room = pages[1].url
+        return pages
+
+    async def _watch(self, node: PlannedNode) -> None:
+        """Start a node again that dies. Return when it was told to stop, or dies each time."""
+        deaths = 0
+        while True:
+            began = time.monotonic()
+            status = await self._processes[node.name].wait()
+            if node.name not in self._missing:
+                self._missing[node.name] = asyncio.create_task(self._say_return(node))
+            if deaths and time.monotonic() - began > RESTART_AFTER_S[deaths - 1]:
+                deaths = 0
+            if node.name in self._returns:
+                note(f"{node.url} was ended by the lesson, and will return")
+                await self._returns[node.name].wait()
+            elif status and self._is_ready and deaths < len(RESTART_AFTER_S):
+                await self._pause(node, status, RESTART_AFTER_S[deaths])
+                deaths += 1
+            else:
+                self._say_end(node, status)
+                return
+            try:
+                self._listeners |= listen([node], self._command(port="PORT"))
+            except CommandError as error:  # somebody was faster
+                note(f"{node.url} is not started again: {error}")
+                return
+            self._returns.pop(node.name, None)
+            await self._start(node)
+
+    async def _pause(self, node: PlannedNode, status: int, seconds: float) -> None:
+        """Say who died, what becomes of appends, and when the node comes back; wait for that."""
+        left = len(self._nodes) - len(self._missing)
+        takes_appends = 2 * left > len(self._nodes) if self._has_failover else node.role != "master"
+        then = "" if takes_appends else f"; {WITHOUT_MASTER}"
+        note(f"{_death(node, status)}, and is started again in {seconds:.0f} s{then}")
+        await asyncio.sleep(seconds)
+
+    async def _say_return(self, node: PlannedNode) -> None:
+        """Say when a node that ended has the whole log again, whoever started it."""
+        has_all = False
+        while not has_all:
+            await asyncio.sleep(LOOK_EVERY_S)
+            answer = await ask(node, "/readyz?caught_up=1")
+            has_all = answer is not None and answer[0]
+        role = (await self._roles()).get(node.name)
+        role = "the master" if role == "master" else "a secondary"
+        note(f"{style_of(sys.stderr).green('✓')} {node.url} is back, as {role}")
+        del self._missing[node.name]
+
+    async def _roles(self) -> dict[str, str]:
+        """Return what each node is now, by its name; those that do not answer are left out."""
+        answers = await asyncio.gather(*(ask(node, "/health") for node in self._nodes))
+        told = {
+            node.name: answer[1]
+            for node, answer in zip(self._nodes, answers, strict=True)
+            if answer is not None
+        }
+        self._has_failover = any(health.get("voting") for health in told.values())
+        return {name: str(health.get("role")) for name, health in told.items()}
+
+    async def _first_roles(self) -> dict[str, str]:
+        """Return what each node is, once one is the master, and others can take its place."""
+        awaits_others = self._failover != "off" and len(self._nodes) >= FAILOVER_TAKES
+        until = time.monotonic() + EXPLAIN_AFTER_S
+        while True:
+            roles = await self._roles()
+            is_whole = "master" in roles.values() and (self._has_failover or not awaits_others)
+            if is_whole or time.monotonic() > until:
+                return roles
+            await asyncio.sleep(POLL_INTERVAL_S)
+
+    def _say_end(self, node: PlannedNode, status: int) -> None:
+        what = _death(node, status)
+        if self._is_ready:
+            again = f"Start it again, in another terminal, with:\n    {node.command_for_people()}"
+            note(f"{what}. {again}")
+        else:
+            note(f"{what} before all nodes were ready: the others are stopped as well")
+            if not self._is_any_lost:
+                note("Start one alone to see its message:")
+                note("\n".join(f"    {one.command_for_people()}" for one in self._nodes))
+            self._is_any_lost = True
+
+    async def _wait_until_ready(self) -> dict[str, str]:
+        """Return the nodes' roles once all of them are ready."""
+        told = ""
+        waiting = list(self._nodes)
+        while waiting:
+            answers = [(node, await reasons_not_ready(node)) for node in waiting]
+            waiting = [node for node, reasons in answers if reasons]
+            text = "; ".join(f"{node.url}: {reasons}" for node, reasons in answers if reasons)
+            is_long = time.monotonic() - self._started > EXPLAIN_AFTER_S
+            if is_long and text not in {told, ""}:
+                told = text
+                note(f"not ready yet: {text}")
+            if waiting:
+                await asyncio.sleep(POLL_INTERVAL_S)
+        return await self._first_roles()
+
+    def _greet(self, roles: Mapping[str, str], took_s: float) -> None:
+        nodes = sorted(self._nodes, key=lambda node: node.port)
+        rows = [(roles.get(node.name, "-"), node.url, node.data_dir) for node in nodes]
+        url = nodes[0].url
+        print_table(("ROLE", "URL", "DATA"), rows)
+        if not self._has_failover and len(nodes) >= FAILOVER_TAKES:
+            again = self._command(failover="on")
+            print(f"while the master is down, appends are refused; failover:  {again}")
+        page = f"{url}/console"
+        print(f"see it:  {page}")
+        for server in self._pages:
+            print(server.greeting)
+        if self._pages:
+            page = self._pages[0].url
+        print(f"""ready in {took_s:.1f} s · try:  curl -d '{{"message":"hello"}}' {url}/logs""")
+        # Without a screen, Python would start a browser for text in this terminal.
+        has_screen = sys.platform == "darwin" or any(map(os.environ.get, SCREEN_VARIABLES))
+        if self._is_opened and has_screen:
+            Thread(target=webbrowser.open, args=(page,), daemon=True).start()
+
+    async def _end_all(self) -> None:
+        self._is_ending = True
+        for task in self._missing.values():
+            task.cancel()
+        urls = {node.name: node.url for node in self._nodes}
+        processes = {urls[name]: process for name, process in self._processes.items()}
+        await end_processes(processes, within_s=STOP_WITHIN_S)
+        await asyncio.gather(*self._relays)
+
+
+def tell(process: asyncio.subprocess.Process, number: signal.Signals) -> None:
+    """Send a signal to a process that may have ended.
+
+    Not by asyncio's own `send_signal`: that polls first, and where the process has just ended
+    takes its exit status away from the watcher, which then reports 255.
+    """
+    if process.returncode is None:
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(process.pid, number)
+
+
+async def end_processes(
+    processes: Mapping[str, asyncio.subprocess.Process], *, within_s: float
+) -> None:
+    """End every process that runs: asked first, all at once; killed where it does not listen."""
+    running = {name: process for name, process in processes.items() if process.returncode is None}
+    ends = {asyncio.create_task(process.wait()) for process in running.values()}
+    for process in running.values():
+        tell(process, signal.SIGTERM)
+        tell(process, signal.SIGCONT)  # one that was halted with SIGSTOP hears it then
+    if ends:
+        await asyncio.wait(ends, timeout=within_s)
+    for name, process in running.items():
+        if process.returncode is None:
+            note(f"{name} did not end within {within_s:g} s: killed")
+            tell(process, signal.SIGKILL)
+    await asyncio.gather(*ends)
+
+
+async def ask(node: PlannedNode, path: str) -> tuple[bool, dict[str, object]] | None:
+    """Return whether a node says 200, and the object in its answer; None where none comes."""
+    status, members = await request(node.port, "GET", path)
+    return (status == 200, members if isinstance(members, dict) else {}) if status else None
+
+
+async def reasons_not_ready(node: PlannedNode) -> str:
+    """Ask a node's /readyz: "" is ready."""
+    answer = await ask(node, "/readyz")
+    if answer is None:
+        return "away"
+    is_ready, members = answer
+    if is_ready:
+        return ""
+    reasons = members.get("reasons")
+    if isinstance(reasons, list):
+        return ", ".join(str(reason) for reason in reasons)
+    return str(members.get("detail") or "is not ready")
+
+
+def plain_line(line: str) -> str:
+    """Return a line of a node's log in JSON in plain text; another one as it is."""
+    try:
+        said = json.loads(line)
+        clock = datetime.fromisoformat(said["time"]).astimezone().strftime("%H:%M:%S.%f")[:-3]
+        return f"{clock} {said['level'].upper():<7} {said['node']}  {printable(said['message'])}"
+    except (ValueError, KeyError, TypeError):
+        return line
+
+
+def _death(node: PlannedNode, status: int) -> str:
+    how = f"ended with exit status {status}" if status else "was stopped"
+    if status < 0:
+        how = f"was ended by {_name(-status)}"
+    return f"{style_of(sys.stderr).red('✗')} {node.url} {how}"
+
+
+def _name(number: int) -> str:
+    try:
+        return signal.Signals(number).name
+    except ValueError:
+        return f"signal {number}"

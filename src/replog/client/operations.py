@@ -1,0 +1,598 @@
+"""What a client can be asked, each call once, for `AsyncClient` and `Client` alike.
+
+PURE. Both take their methods, signatures and docstrings from here.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field, replace
+from math import inf
+from typing import Generic, TypeVar
+
+from replog.client.errors import (
+    ClientError,
+    ClosedError,
+    InDoubtError,
+    NotANodeError,
+    PreconditionFailedError,
+)
+from replog.client.pagination import (
+    Entries,
+    ReadRange,
+    Topics,
+    ask,
+    first_id,
+    follow_log,
+    list_topics,
+    read_pages,
+)
+from replog.client.retry import Doubt, Retrier, RetryBudget, is_forgotten
+from replog.client.wire import (
+    ANSWER_WITHIN_S,
+    CONSUMERS,
+    HEALTH,
+    JSON,
+    STATUS_WITHIN_S,
+    WITH_DETAILS,
+    Acks,
+    Answer,
+    Appended,
+    AppendedMany,
+    AppendOptions,
+    Call,
+    Consumer,
+    Entry,
+    Freshness,
+    Json,
+    Level,
+    NodeStatus,
+    Place,
+    Request,
+    Status,
+    WriteConcern,
+    acks_request,
+    append_request,
+    appended,
+    appended_many,
+    batch_request,
+    consumer_request,
+    decode_acks,
+    decode_status,
+    decoded,
+    encode_batch,
+    id_and_log,
+    path_of,
+    text_of,
+    topic_of,
+)
+
+
+class Operations:
+    """The calls of one client. `asking`: how it asks its nodes."""
+
+    def __init__(self, asking: Retrier) -> None:
+        self.asking = asking
+        self.nodes = asking.nodes
+        self._surroundings = asking.surroundings
+
+    # --- appending ------------------------------------------------------------------------------
+
+    async def append(
+        self,
+        message: Json,
+        *,
+        w: WriteConcern | None = None,
+        timeout: float | None = None,
+        key: str | None = None,
+        expect: Place | None = None,
+        topic: str | None = None,
+        retry_for: float | None = None,
+    ) -> Appended:
+        """Append one entry and wait until `w` nodes hold it on disk.
+
+        Safe to call with retries: every append carries a key, so it is stored once.
+
+        Args:
+            message: a string, or a dict or a list, which is stored as its compact JSON.
+            w: 1, 2 …, "majority" or "all"; None leaves it to the node ("all" by default).
+            timeout: seconds after which it comes back, pending, or with an error where no node
+                was reached; None waits for `w` as long as it takes.
+            key: your own idempotency key, 1 to 255 bytes; None makes one.
+            expect: store it only if this is the last id of the log; with a topic, only if that has
+                no entry behind this id. 0 means none at all.
+            topic: what the entry belongs to, 1 to 255 bytes; the first entry makes it.
+            retry_for: how many seconds to go on after a failure once something that this client
+                appended may be stored, in place of the client's own, and also when `timeout` has
+                passed: that is for `w` alone then.
+
+        Raises:
+            InDoubtError: it may be stored; append it again with the error's `key`. Every other
+                error says that nothing was stored.
+            UnreachableError: no node was there.
+            NotANodeError: what answered is no node.
+            ProblemError: refused, in one of its kinds.
+        """
+        key, text = self._key(key), text_of(message)
+        result = await self._append(
+            lambda terms: append_request(text, key, terms),
+            lambda answer: appended(answer, key),
+            AppendOptions(w, timeout, expect, _topic(topic)),
+            key,
+            retry_for,
+        )
+        self.nodes.appended(result.id)
+        return result
+
+    async def append_many(
+        self,
+        messages: Iterable[Json],
+        *,
+        w: WriteConcern | None = None,
+        timeout: float | None = None,
+        key: str | None = None,
+        keys: Iterable[str] | None = None,
+        expect: Place | None = None,
+        topic: str | None = None,
+        topics: Iterable[str | None] | None = None,
+        retry_for: float | None = None,
+    ) -> AppendedMany:
+        """Append a batch: all of it with consecutive ids, or nothing.
+
+        A node takes up to 10,000 entries and 16 MiB at once; a `Producer` makes batches of
+        any number of appends. Arguments and errors are those of `append`.
+
+        Args:
+            key: of the whole batch.
+            keys: in place of `key`, one for each message.
+            topic: of the whole batch.
+            topics: in place of `topic`, one for each message, or None for it. With `expect` they
+                must all be the same.
+        """
+        listed = [text_of(message) for message in messages]
+        own_keys = None if keys is None else list(keys)
+        own_topics = None if topics is None else [_topic(one) for one in topics]
+        if not listed:
+            raise ValueError("append_many needs at least one message")
+        if own_keys is not None and (key is not None or len(own_keys) != len(listed)):
+            raise ValueError("give one key for the batch, or as many keys as messages")
+        if own_topics is not None and (topic is not None or len(own_topics) != len(listed)):
+            raise ValueError("give one topic for the batch, or as many topics as messages")
+        batch_key = None if own_keys is not None else self._key(key)
+        body = encode_batch(listed, own_keys, own_topics)
+        terms = AppendOptions(
+            w, timeout, expect, _topic(topic), has_own_topics=own_topics is not None
+        )
+        return await self.append_encoded(
+            body, JSON, key=batch_key, terms=terms, retry_for=retry_for
+        )
+
+    async def append_encoded(
+        self,
+        body: bytes,
+        media_type: str,
+        *,
+        key: str | None,
+        terms: AppendOptions,
+        retry_for: float | None = None,
+    ) -> AppendedMany:
+        """Append a batch that is encoded already."""
+        result = await self._append(
+            lambda terms: batch_request(body, media_type=media_type, key=key, terms=terms),
+            lambda answer: appended_many(answer, key),
+            terms,
+            key,
+            retry_for,
+        )
+        self.nodes.appended(result.last)
+        return result
+
+    def new_key(self) -> str:
+        return self._surroundings.new_key()
+
+    def _key(self, given: str | None) -> str:
+        if given is None:
+            return self.new_key()
+        if not 1 <= len(given.encode()) <= 255:
+            raise ValueError(
+                f"an idempotency key has {len(given.encode())} bytes, expected 1 to 255"
+            )
+        return given
+
+    async def _append(
+        self,
+        make: Callable[[AppendOptions], Request],
+        decode: Callable[[Answer], A],
+        terms: AppendOptions,
+        key: str | None,
+        retry_for: float | None,
+    ) -> A:
+        started = self._surroundings.clock()
+        appending = AppendOperation(self.asking, make, decode, terms, key, started, retry_for)
+        return await appending.until_held()
+
+    # --- receipts -------------------------------------------------------------------------------
+
+    async def acks(self, id: Place, *, w: WriteConcern | None = None) -> Acks:
+        """Return which nodes hold the entry now, and whether `w` (default: all) is met."""
+        request = acks_request(id, w=w, wait_s=None)
+        return await self.asking.master(
+            lambda url: Call(url, request, ANSWER_WITHIN_S),
+            decode_acks,
+            within_s=None,
+        )
+
+    async def wait_for(
+        self, id: Place, *, w: WriteConcern | None = None, timeout: float | None = None
+    ) -> Acks:
+        """Wait until `w` nodes (default: all) hold a stored entry: appends nothing.
+
+        It comes back with `is_met` False when `timeout` seconds have passed, or raises what it
+        met where no node told then; None waits as long as it takes.
+        """
+        clock = self._surroundings.clock
+        ends_at = inf if timeout is None else clock() + timeout
+
+        def make_call(url: str) -> Call:
+            left_s = max(0.0, round(ends_at - clock(), 3))
+            wait_s = min(ACKS_WAIT_S, left_s)
+            silence_s = self.asking.silence_s(wait_s, left_s=None if timeout is None else left_s)
+            return Call(url, acks_request(id, w=w, wait_s=wait_s), silence_s)
+
+        while True:
+            left_s = None if timeout is None else max(0.0, ends_at - clock())
+            acks = await self.asking.master(make_call, decode_acks, within_s=left_s)
+            if acks.is_met or clock() >= ends_at:
+                return acks
+
+    # --- reading --------------------------------------------------------------------------------
+
+    async def get(
+        self,
+        id: Place,
+        *,
+        details: bool = False,
+        min_id: Place | None = None,
+        max_lag: float | None = None,
+        level: Level | None = None,
+        timeout: float | None = None,
+    ) -> Entry:
+        """Return one entry, from any node. What this client appended is found at once.
+
+        Args:
+            details: with its topic, time and author.
+            min_id: the node must show the log up to here.
+            max_lag: seconds; the node must have been level with its master since.
+            level: "master" checks with the master at that moment: linearizable.
+            timeout: how many seconds it may take until a node is so fresh, 10 by default.
+
+        Raises:
+            UnknownIdError: there is no such entry.
+            NotFreshError: no node was so fresh in time.
+        """
+        known = min(id_and_log(id)[0], self.nodes.seen_id)
+        fresh = self._fresh(known if min_id is None else min_id, max_lag, level, timeout)
+        shown = {"with": WITH_DETAILS} if details else {}
+        answer = await ask(
+            self.asking,
+            lambda query: Request("GET", path_of(f"/logs/{id}", {**shown, **query})),
+            fresh,
+        )
+        entry = decoded(answer, Entry)
+        self.nodes.saw(entry.id)
+        return entry
+
+    def read(
+        self,
+        from_: Place | None = None,
+        limit: int | None = None,
+        *,
+        last: int | None = None,
+        since: str | None = None,
+        until: str | None = None,
+        topic: str | None = None,
+        details: bool = False,
+        min_id: Place | None = None,
+        max_lag: float | None = None,
+        level: Level | None = None,
+        timeout: float | None = None,
+        page: int | None = None,
+    ) -> Entries:
+        """Iterate over the entries that were committed when the iteration began, in order.
+
+        Pages are fetched as they are needed, each from a node that is well. It shows at least
+        what this client appended or read before. The other arguments are those of `get`.
+
+        Args:
+            from_: the first id, or the `place` of an earlier iteration; None is the beginning.
+            limit: how many entries at the most.
+            last: the last so many entries, in place of `from_`.
+            since: an RFC 3339 time, in place of `from_`: what was stored then or later.
+            until: an RFC 3339 time: only what was stored before it.
+            topic: only its entries, which `limit` and `last` count then; "*" is all entries, each
+                with its topic.
+            details: each with its topic, time and author.
+            page: how many entries a request fetches; None makes pages of about 2 MiB.
+        """
+        fresh = self._fresh(
+            self.nodes.seen_id if min_id is None else min_id, max_lag, level, timeout
+        )
+        where = ReadRange(from_, limit, last, since, page, topic, until, details)
+        return read_pages(self.asking, where, fresh)
+
+    def follow(
+        self,
+        from_: Place | None = None,
+        *,
+        topic: str | None = None,
+        details: bool = False,
+        retry_for: float | None = None,
+    ) -> Entries:
+        """Iterate over the log and wait for what comes: each entry once, in order, for ever.
+
+        A node that restarts or goes away is replaced by another one, and the iteration goes on
+        behind the last entry. Close the iterator, or leave the loop, to end it. Its `place` is a
+        text to store: given as `from_`, it goes on behind the last entry, and in no other log.
+
+        Args:
+            from_: the first id, 1 for everything, or the `place` of an earlier iteration; None
+                begins with what comes once the iteration has begun, which is when the first entry
+                is asked for.
+            topic: only its entries; "*" is all entries, each with its topic.
+            details: each with its topic, time and author.
+            retry_for: seconds without any node after which it raises; None is never, once a
+                node was reached.
+        """
+        return follow_log(self.asking, from_, topic=topic, details=details, retry_for_s=retry_for)
+
+    def topics(self, prefix: str = "") -> Topics:
+        """Iterate over the topics that begin with `prefix`, in the byte order of their names.
+
+        Pages are fetched as they are needed. They show at least what this client appended.
+        """
+        return list_topics(self.asking, prefix)
+
+    # --- consumers ------------------------------------------------------------------------------
+
+    async def consumers(self) -> list[Consumer]:
+        """Return all consumers of the log, by name, as the master knows them if there is one."""
+        return await self.asking.master(
+            lambda url: Call(url, CONSUMERS, ANSWER_WITHIN_S),
+            lambda answer: decoded(answer, list[Consumer]),
+            within_s=None,
+        )
+
+    async def set_consumer(self, name: str, from_: int | str) -> None:
+        """Let a consumer go on with an entry, whether it runs or not; a new name makes one.
+
+        What it has set aside stays so.
+
+        Args:
+            from_: the entry: its id, a place, "start", "now", or an RFC 3339 time.
+        """
+        handled_id = max(await first_id(self.asking, from_) - 1, 0)
+        await self._change(consumer_request("PUT", name, {"handled_id": handled_id}))
+
+    async def delete_consumer(self, name: str) -> None:
+        """Forget a consumer and its place."""
+        await self._change(consumer_request("DELETE", name))
+
+    async def _change(self, request: Request) -> None:
+        await self.asking.master(
+            lambda url: Call(url, request, ANSWER_WITHIN_S), lambda _: None, within_s=None
+        )
+
+    # --- inside ---------------------------------------------------------------------------------
+
+    def _fresh(
+        self, min_id: Place, max_lag: float | None, level: Level | None, timeout: float | None
+    ) -> Freshness:
+        return Freshness(min_id or None, max_lag, level, timeout)
+
+    # --- the cluster ----------------------------------------------------------------------------
+
+    async def status(self) -> Status:
+        """Ask every node of this client how it is, and those that they name."""
+        nodes: list[NodeStatus] = []
+        unreachable: dict[str, str] = {}
+        queue = list(self.nodes.urls)
+        for url in queue:
+            verdict = await self.asking.ask(Call(url, HEALTH, STATUS_WITHIN_S))
+            if isinstance(verdict, Answer):
+                try:
+                    node = decode_status(verdict)
+                except NotANodeError as error:
+                    unreachable[url] = str(error)
+                    continue
+                if node.node_id in {other.node_id for other in nodes if other.node_id is not None}:
+                    continue  # its URL can be spelt in several ways
+                nodes.append(node)
+                named = (*node.members, *(other.url for other in node.secondaries))
+                queue += [other for other in named if other not in queue]
+            else:
+                unreachable[url] = str(verdict.error)
+        return Status(tuple(nodes), unreachable)
+
+
+def _topic(given: str | None) -> str | None:
+    return None if given is None else topic_of(given)
+
+
+# --- appending until enough nodes hold it -------------------------------------------------------
+
+STORED_WITHIN_S = 1.0
+"""How long the request of an append itself waits for `w`; then the node tells the id.
+
+What waits for long is cut somewhere, and sent again it is stored again, where the nodes forgot its
+key meanwhile: a busy log needs a second for that.
+"""
+FIRST_ACKS_WAIT_S = 1.0
+"""The first question for who holds an entry, which also tells what node answers at that URL."""
+ACKS_WAIT_S = 30.0
+"""Each further one; proxies often cut what takes 60 s."""
+
+A = TypeVar("A", Appended, AppendedMany)
+
+
+@dataclass(slots=True)
+class AcceptingMaster:
+    """The master that stored an append: at any other one its id may be another entry's.
+
+    Attributes:
+        node_id: None until it has told who holds the entry.
+        is_gone: another node answers at its URL.
+    """
+
+    url: str
+    node_id: str | None = None
+    is_gone: bool = False
+
+    def has_told(self, acks: Acks) -> bool:
+        """Return whether it was this node that said `acks`."""
+        node_id = acks.nodes[0].node_id if acks.nodes else None
+        self.is_gone = self.node_id is not None and node_id != self.node_id
+        if not self.is_gone:
+            self.node_id = node_id
+        return not self.is_gone
+
+
+@dataclass(slots=True)
+class AppendOperation(Generic[A]):
+    """One append, from its first request until `terms` are met.
+
+    Attributes:
+        make: its request on certain terms.
+        started: when the call of the user began.
+        retry_for_s: as `Asking.master` takes it.
+    """
+
+    asking: Retrier
+    make: Callable[[AppendOptions], Request]
+    decode: Callable[[Answer], A]
+    terms: AppendOptions
+    key: str | None
+    started: float
+    retry_for_s: float | None = None
+    _keeper: AcceptingMaster = field(default_factory=lambda: AcceptingMaster(""))
+
+    async def until_held(self) -> A:
+        """Store it, and wait until `w` nodes hold it, or the time is up.
+
+        Raises:
+            ClientError: as `Asking.master`; once it was stored, an `InDoubtError` alone.
+        """
+        pauses = RetryBudget(self.asking.surroundings, retry_for_s=None)
+        stored = await self._store(self.terms, self._doubt())
+        while stored.is_pending and self._left_s() > 0:
+            acks = await self._wait(stored)
+            if acks is not None and self._keeper.has_told(acks):
+                pauses.restore()
+                stored = replace(
+                    stored,
+                    is_pending=not acks.is_met,
+                    held=len(acks.nodes),
+                    required=acks.required,
+                    holders=tuple(node.url for node in acks.nodes),
+                )
+            elif self._left_s() > 0:
+                await self.asking.surroundings.pause(min(pauses.pause_s() or 0.0, self._left_s()))
+                stored = await self._find_again(stored)
+        return stored
+
+    def _left_s(self) -> float:
+        if self.terms.timeout_s is None:
+            return inf
+        return max(0.0, self.terms.timeout_s - self.asking.surroundings.clock() + self.started)
+
+    def _call(self, url: str, request: Request, wait_s: float) -> Call:
+        left_s = None if self.terms.timeout_s is None else self._left_s()
+        silence_s = self.asking.silence_s(wait_s, left_s=left_s)
+        return Call(url, request, silence_s)
+
+    def _doubt(self) -> Doubt:
+        return Doubt(
+            can_store=True,
+            key=self.key,
+            log_at=self.asking.nodes.log_at,
+            is_of_topics=self.terms.is_of_topics,
+        )
+
+    async def _store(self, terms: AppendOptions, doubt: Doubt, *, is_stored: bool = False) -> A:
+        def make_call(url: str) -> Call:
+            wait_s = round(min(STORED_WITHIN_S, self._left_s()), 3)
+            return self._call(url, self.make(replace(terms, timeout_s=wait_s)), wait_s)
+
+        def decode(answer: Answer) -> A:
+            result = self.decode(answer)
+            self._keeper = AcceptingMaster(answer.url)
+            return result
+
+        within_s = None if terms.timeout_s is None else self._left_s()
+        return await self.asking.master(
+            make_call,
+            decode,
+            within_s=within_s,
+            doubt=doubt,
+            retry_for_s=self.retry_for_s,
+            is_stored=is_stored,
+        )
+
+    async def _wait(self, stored: A) -> Acks | None:
+        """Ask the node that stored it who holds it; None where it does not tell."""
+        longest_s = FIRST_ACKS_WAIT_S if self._keeper.node_id is None else ACKS_WAIT_S
+        wait_s = round(min(longest_s, self._left_s()), 3)
+        request = acks_request(_ids(stored)[-1], w=self.terms.w, wait_s=wait_s)
+        try:
+            verdict = await self.asking.ask(self._call(self._keeper.url, request, wait_s))
+            return decode_acks(verdict) if isinstance(verdict, Answer) else None
+        except NotANodeError:
+            return None
+        except ClosedError as error:
+            raise InDoubtError(str(error), self.key) from error
+
+    async def _find_again(self, stored: A) -> A:
+        """Return where it is in the log of the master that is there now.
+
+        That one may have begun without it, and given its id to another entry. So it is asked by the
+        key, and told to store it only where the log ends right before it: never a second time.
+
+        What has topics cannot say so: a condition is about the end of one topic. It is sent again
+        as it was, while no node can have forgotten its key.
+        """
+        ids = _ids(stored)
+        terms, doubt = replace(self.terms, expect=ids[0] - 1), self._doubt()
+        try:
+            if self.terms.is_of_topics:
+                if await self._is_keeper_there():
+                    return stored
+                terms, doubt = self.terms, replace(doubt, log_at=ids[0] - 1, is_there=True)
+            return await self._store(terms, doubt, is_stored=True)
+        except PreconditionFailedError as error:
+            if not is_forgotten(ids[-1], error.last_id):
+                raise InDoubtError(f"another master lacks it: {error}", self.key) from error
+            if self._keeper.is_gone or error.problem.url != self._keeper.url:
+                raise InDoubtError(
+                    f"it was entry {ids[-1]} of a master that is gone, and its key is forgotten "
+                    f"so far behind the end of the log: look whether it is there ({error})",
+                    self.key,
+                ) from error
+            return stored  # the key is forgotten, and the id holds
+        except InDoubtError:
+            if self._left_s() > 0:
+                raise
+        except ClientError as error:
+            if self._left_s() > 0:
+                raise InDoubtError(str(error), self.key) from error
+        return stored
+
+    async def _is_keeper_there(self) -> bool:
+        """Return whether the master that stored it is still there, so that its id holds."""
+        node_id = self._keeper.node_id
+        if node_id is None:
+            return False
+        node = await self.asking.status(self._keeper.url)
+        return node is not None and node.role == "master" and node.node_id == node_id
+
+
+def _ids(stored: Appended | AppendedMany) -> range:
+    return stored.ids if isinstance(stored, AppendedMany) else range(stored.id, stored.id + 1)

@@ -1,0 +1,433 @@
+"""Iterations over the log: page by page up to its end, or following it for ever.
+
+PURE. Each goes on at another node where one fails, and gives entries once, in order, in lists.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Callable, Mapping
+from contextlib import aclosing
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import TypeAlias
+
+from replog.client.errors import NotANodeError, OtherLogError, UnavailableError, UnreachableError
+from replog.client.retry import (
+    Failures,
+    Retrier,
+    RetryBudget,
+    RetryLater,
+    Stream,
+    TryOtherNode,
+    judge,
+)
+from replog.client.wire import (
+    ANSWER_WITHIN_S,
+    HEALTH,
+    LOG_DIGITS,
+    WITH_DETAILS,
+    Answer,
+    Call,
+    Entry,
+    Failed,
+    Freshness,
+    Lines,
+    NodeStatus,
+    Part,
+    Place,
+    Request,
+    Topic,
+    Value,
+    committed_of,
+    decode_page,
+    decode_status,
+    decoded,
+    has_more,
+    id_and_log,
+    is_place,
+    log_of,
+    page_request,
+    stream_request,
+    topics_request,
+)
+
+Entries: TypeAlias = AsyncGenerator[Part, None]
+Topics: TypeAlias = AsyncGenerator[list[Topic], None]
+
+# --- page by page -------------------------------------------------------------------------------
+
+FRESH_WITHIN_S = 10.0
+
+FIRST_PAGE = 100
+PAGE_MAX = 10_000
+PAGE_BYTES = 2 << 20
+"""Pages grow to this size: entries are from 30 bytes to 1 MiB, and a page is held in memory."""
+PAGE_BYTES_MAX = 8 << 20
+"""Where a page is cut that came out larger, because entries are larger from there on."""
+
+MakeRequest = Callable[[Mapping[str, Value]], Request]
+
+
+@dataclass(frozen=True, slots=True)
+class ReadRange:
+    """Which part of the log to read; `from_`, `last` and `since` exclude each other.
+
+    Attributes:
+        until: what was stored before this time alone.
+        details: each entry comes with its topic, time and author.
+    """
+
+    from_: Place | None
+    limit: int | None
+    last: int | None
+    since: str | None
+    page: int | None
+    topic: str | None
+    until: str | None = None
+    details: bool = False
+
+    def __post_init__(self) -> None:
+        if sum(value is not None for value in (self.from_, self.last, self.since)) > 1:
+            raise ValueError("give one of from_, last and since")
+        if self.from_ is not None and id_and_log(self.from_)[0] < 1:
+            raise ValueError(f"ids begin with 1, got from_={self.from_}")
+        if self.page is not None and self.page < 1:
+            raise ValueError(f"a page has at least one entry, got page={self.page}")
+
+
+async def ask(
+    asking: Retrier, make: MakeRequest, fresh: Freshness, *, bytes_max: int | None = None
+) -> Answer:
+    """Ask any node that is as fresh as `fresh` says."""
+    fresh_within_s = FRESH_WITHIN_S if fresh.timeout_s is None else fresh.timeout_s
+
+    def make_call(url: str, wait_s: float) -> Call:
+        silence_s = asking.silence_s(wait_s, left_s=fresh.timeout_s)
+        return Call(url, make(fresh.query(wait_s)), silence_s, bytes_max)
+
+    return await asking.any_node(make_call, within_s=fresh.timeout_s, fresh_within_s=fresh_within_s)
+
+
+async def read_pages(asking: Retrier, where: ReadRange, fresh: Freshness) -> Entries:
+    """Give the entries that were committed when the first page was asked for."""
+    counts = [count for count in (where.limit, where.last) if count is not None]
+    left = min(counts, default=None)
+    start: dict[str, Value]  # without any of these, the first entry that is there
+    start = {"from": where.from_, "last": where.last, "since": where.since}
+    kept: dict[str, Value]
+    kept = {"until": where.until, "topic": where.topic}
+    kept["with"] = WITH_DETAILS if where.details else None
+    page = where.page or FIRST_PAGE
+    end, next_id = None, 0
+    while left is None or left > 0:
+        size = page if left is None else min(page, left)
+        if end is not None:
+            size = min(size, end - next_id + 1)
+        if size <= 0:
+            return
+        wanted = partial(_page, {**start, "limit": size, **kept})
+        answer = await ask(asking, wanted, fresh, bytes_max=PAGE_BYTES_MAX if size > 1 else None)
+        entries = decode_page(answer)
+        if not entries and answer.is_cut:
+            page = 1  # an entry that is larger than a page: alone it is taken whole
+            continue
+        if end is None:
+            # Later pages may come from a node that is behind: it waits until it shows as much.
+            end = committed_of(answer)
+            fresh = replace(fresh, min_id=end or None, max_lag_s=None, level=None)
+        while entries and entries[-1].id > end:
+            entries.pop()  # of a topic, whose entries may be anywhere up to the end and behind it
+        if not entries:
+            return
+        next_id = entries[-1].id + 1
+        start = {"from": next_id}
+        if where.page is None:
+            page = max(1, min(PAGE_MAX, PAGE_BYTES * len(entries) // len(answer.body)))
+        if left is not None:
+            left -= len(entries)
+        asking.nodes.saw(entries[-1].id)
+        yield Part(entries, log_of(answer))
+        is_all = where.topic is None and where.until is None
+        if not is_all and not answer.is_cut and not has_more(answer):
+            return  # what was asked for ends here, though the log may not
+
+
+def _page(where: Mapping[str, Value], query: Mapping[str, Value]) -> Request:
+    return page_request({**where, **query})
+
+
+async def committed(asking: Retrier, fresh: Freshness) -> int:
+    """Return up to where a node shows the log."""
+    # Not HEAD: a refusal would come without the problem that says why.
+    answer = await ask(asking, partial(_page, {"limit": 0}), fresh)
+    return committed_of(answer)
+
+
+async def list_topics(asking: Retrier, prefix: str) -> Topics:
+    """Give the topics that begin with `prefix`, each once."""
+    if asking.nodes.seen_id:
+        # A list of topics waits for nothing. So a node is found first that shows as much as this
+        # client knows of, and is the next to be asked.
+        await committed(asking, Freshness(asking.nodes.seen_id))
+    after: str | None = None
+    while True:
+        answer = await ask(asking, partial(topics_request, prefix, after), Freshness())
+        topics = decoded(answer, list[Topic])
+        if topics:
+            yield topics
+        if not topics or not has_more(answer):
+            return
+        after = topics[-1].topic
+
+
+# --- following ----------------------------------------------------------------------------------
+
+SILENCE_S = 30.0
+"""A stream says something every 10 s."""
+SILENT_BEATS = 3
+"""After so many signs of life without an entry, 15 to 30 s, a follower looks around."""
+
+EVERY_TOPIC = "*"
+
+MASTER_WITHIN_S = 2.0
+"""How long a master is looked for, to begin behind what is new there."""
+
+LOG_IS_ELSEWHERE = "log-found-elsewhere"
+WITHOUT_NEWS = frozenset({"no-master", "superseded", "disk-full", "disk-hangs", LOG_IS_ELSEWHERE})
+"""What a node says of itself that nothing new comes to: its stream stays open and silent."""
+
+
+async def follow_log(
+    asking: Retrier,
+    first: Place | None,
+    *,
+    topic: str | None,
+    details: bool,
+    retry_for_s: float | None,
+) -> Entries:
+    """Give each entry from `first` on once; None is behind what is committed now."""
+    if first is None:
+        # Fixed here: a stream that breaks before its first entry must not begin later.
+        first = 1 + await end_of_log(asking)
+    next_id, log = id_and_log(first)
+    follower = _Follower(
+        asking, next_id, topic, retry_for_s, asking.patience(), log, details=details
+    )
+    while True:
+        failures = Failures()
+        stream = await follower.open_one(failures)
+        if stream is not None:
+            async with aclosing(follower.read(stream)) as entries:
+                async for some in entries:
+                    yield some
+            failures.errors.append(UnreachableError(f"{follower.url}: the stream ended"))
+        if (error := await asking.pause(failures, follower.patience)) is not None:
+            raise error
+
+
+async def end_of_log(asking: Retrier) -> int:
+    """Return up to where the master shows the log, or any node where none hears a master."""
+    seen = asking.nodes.seen_id or None
+    try:
+        fresh = Freshness(seen, level="master", timeout_s=MASTER_WITHIN_S)
+        return await committed(asking, fresh)
+    except (UnavailableError, UnreachableError):
+        return await committed(asking, Freshness(seen))
+
+
+async def first_id(asking: Retrier, where: int | str) -> int:
+    """Return the entry that `start`, `now`, an id, a place or an RFC 3339 time names."""
+    if isinstance(where, int):
+        return where
+    if is_place(where):
+        await ask(
+            asking, partial(_page, {"from": where, "limit": 0}), Freshness()
+        )  # is it this log's?
+        return id_and_log(where)[0]
+    if where != "now":
+        since = None if where == "start" else where
+        entry = await first_of(asking, ReadRange(None, 1, None, since, None, None))
+        if entry is not None:
+            return entry.id
+    return 1 + await end_of_log(asking)
+
+
+async def first_of(asking: Retrier, where: ReadRange, *, min_id: int = 0) -> Entry | None:
+    """Return the first entry there, at a node that shows `min_id`; None where none is."""
+    fresh = Freshness(max(min_id, asking.nodes.seen_id) or None)
+    async with aclosing(read_pages(asking, where, fresh)) as pages:
+        async for entries in pages:
+            return entries[0]
+    return None
+
+
+@dataclass(slots=True)
+class _Follower:
+    """How far one iteration is.
+
+    Attributes:
+        next_id: the entry to give next, or the first that may be it.
+        topic: whose entries are followed; None is the whole log, "*" too.
+        retry_for_s: for `patience`, once a node was reached.
+        details: as in `Where`.
+        log_id: of the log that is followed; until a stream was open, how it has to begin.
+        url: of the node that is followed, or was last.
+    """
+
+    asking: Retrier
+    next_id: int
+    topic: str | None
+    retry_for_s: float | None
+    patience: RetryBudget
+    log_id: str
+    url: str = ""
+    details: bool = False
+
+    async def open_one(self, failures: Failures) -> Stream | None:
+        """Return the stream of a node; None where none is there, and `failures` say why.
+
+        A node that nothing new comes to is followed only where no other one is there: what it
+        shows is true, and it may be all that is left.
+        """
+        cut_off: list[NodeStatus] = []
+        for url in self.asking.nodes.to_read():
+            node = await self._look_at(url, failures)
+            if node is None:
+                continue
+            if node.status in WITHOUT_NEWS:
+                cut_off.append(node)
+            elif (stream := await self._open(node, failures)) is not None:
+                return stream
+        for node in cut_off:
+            if (stream := await self._open(node, failures)) is not None:
+                return stream
+        await self.asking.meet_others(failures)  # they are followed next
+        return None
+
+    async def _look_at(self, url: str, failures: Failures) -> NodeStatus | None:
+        """Return how a node is that can be followed; note in `failures` why one cannot.
+
+        Raises:
+            OtherLogError: going on there would mix two logs.
+            ClientError: trying again would not change it.
+        """
+        verdict = await self.asking.ask(Call(url, HEALTH, ANSWER_WITHIN_S))
+        if not isinstance(verdict, Answer):
+            failures.note(verdict)
+            return None
+        try:
+            node = decode_status(verdict)
+        except NotANodeError as error:
+            failures.add(TryOtherNode(error))
+            return None
+        if node.log_id is None or node.status == LOG_IS_ELSEWHERE:
+            # Whichever log it gets, it is not known to be the one that is followed elsewhere.
+            self._is_reached()
+            failures.errors.append(UnreachableError(f"{url} holds no log yet"))
+            return None
+        if not node.log_id.startswith(self.log_id):
+            raise OtherLogError(
+                f"{url} holds the log {node.log_id}, and {self.log_id} was followed. After `replog "
+                "restore`, go on with the place that it printed"
+            )
+        self.asking.nodes.told(node)
+        return node
+
+    def _is_reached(self) -> None:
+        self.patience.retry_for_s = self.retry_for_s
+        self.patience.is_alive()
+
+    async def _open(self, node: NodeStatus, failures: Failures) -> Stream | None:
+        request = stream_request(self.next_id, self.topic, details=self.details)
+        wanted = Call(node.url, request, SILENCE_S)
+        opened = await self.asking.surroundings.open(wanted)
+        if isinstance(opened, Answer | Failed):
+            verdict = judge(opened)
+            if isinstance(verdict, Answer):
+                verdict = RetryLater(UnreachableError(f"{node.url} answered, and no stream"))
+            failures.note(verdict)
+            return None
+        assert node.log_id is not None, "it was looked at"
+        self.url, self.log_id = node.url, node.log_id
+        self._is_reached()
+        self.asking.nodes.answers_reads(node.url)
+        return opened
+
+    async def read(self, stream: Stream) -> Entries:
+        """Give what a stream brings, until it ends or another node is to be followed."""
+        lines, beats, before = Lines(), 0, self.next_id
+        try:
+            while isinstance(data := await stream.read(), bytes) and data:
+                # A node sends what it was asked for; what is not the next entry is not handed on.
+                entries = [entry for entry in lines.feed(data) if entry.id >= self.next_id]
+                if not self._is_next([entry.id for entry in entries]):
+                    break
+                if entries:
+                    self.next_id = entries[-1].id + 1
+                    self.asking.nodes.saw(self.next_id - 1)
+                yield Part(entries, self.log_id[:LOG_DIGITS])  # none is a sign of life
+                beats = 0 if data.strip() else beats + 1
+                if beats == SILENT_BEATS:
+                    beats = 0
+                    if await self._is_cut_off():
+                        break
+        finally:
+            await stream.close()
+        self.asking.nodes.failed_reads(self.url)
+        if self.next_id > before:
+            self.patience.restore()
+
+    @property
+    def _has_gaps(self) -> bool:
+        return self.topic not in {None, EVERY_TOPIC}
+
+    def _is_next(self, ids: list[int]) -> bool:
+        """Return whether `ids` can be what comes next."""
+        if self._has_gaps:
+            return ids == sorted(set(ids))
+        first = ids[0] if self.next_id == 1 and ids else self.next_id  # the log may be trimmed
+        return ids == list(range(first, first + len(ids)))
+
+    async def _is_cut_off(self) -> bool:
+        """Return whether another node shows more, or gets what is new where this one does not."""
+        if self._has_gaps:
+            await self._pass_others()
+        others = [other for other in self.asking.nodes.to_read() if other != self.url]
+        others = others or await self.asking.meet_others(Failures())
+        own = await self.asking.status(self.url) if others else None
+        if own is None:
+            return False
+        has_news = own.log_id == self.log_id and own.status not in WITHOUT_NEWS
+        for other in others:
+            node = await self.asking.status(other)
+            if node is None or node.log_id != self.log_id:
+                continue
+            if not (has_news or node.status in WITHOUT_NEWS):
+                return True
+            if await self._shows_next(node):
+                return True
+        return False
+
+    async def _shows_next(self, node: NodeStatus) -> bool:
+        """Return whether a node has an entry to give next."""
+        if node.committed_id < self.next_id:
+            return False
+        if not self._has_gaps:
+            return True
+        page = await self._next_page(node.url)
+        return page is not None and bool(page.body)
+
+    async def _pass_others(self) -> None:
+        """Go on behind the entries of other topics that came since the last one.
+
+        They may be trimmed before this topic has another one, and could not be asked for then.
+        """
+        page = await self._next_page(self.url)
+        if page is not None and not page.body:
+            self.next_id = max(self.next_id, committed_of(page) + 1)
+
+    async def _next_page(self, url: str) -> Answer | None:
+        """Return the page with the next entry of the topic, which is empty where there is none."""
+        where = {"from": self.next_id, "limit": 1, "topic": self.topic}
+        verdict = await self.asking.ask(Call(url, page_request(where), ANSWER_WITHIN_S))
+        return verdict if isinstance(verdict, Answer) else None

@@ -1,0 +1,155 @@
+"""From a client's append to its answer: conditions, keys, ids, write concern (R7, R10, P6).
+
+PURE.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+
+import msgspec
+
+from replog.core.append.deduplication import keys_of
+from replog.core.append.request import Append
+from replog.core.events import (
+    RequestId,
+)
+from replog.core.topics import NO_TOPICS, TopicEnds, Topics, add_topics
+from replog.core.types import Authors, EntryId
+
+# --- group commit (R7) ------------------------------------------------------------------------
+
+BATCH_BYTES_TARGET = 1024 * 1024
+"""Group commit closes a batch here, unless one request alone is larger."""
+ENTRY_OVERHEAD_BYTES = 32
+"""Room for `{"id":…,"message":…}` around a message, generously."""
+KEY_OVERHEAD_BYTES = 24
+"""Room for `"id":"…",` around a key, with the longest id; a topic takes no more."""
+
+
+def encoded_size(
+    messages: tuple[bytes, ...],
+    keys: tuple[str | None, ...] = (),
+    topics: tuple[str | None, ...] = (),
+) -> int:
+    """Return an upper bound of what `messages` take as entry lines, and the rest in the trailer."""
+    size = ENTRY_OVERHEAD_BYTES * len(messages)
+    size += len(messages[0]) if len(messages) == 1 else sum(map(len, messages))
+    for terms in (keys, topics):
+        if terms:
+            size += KEY_OVERHEAD_BYTES * len(terms) + len(msgspec.json.encode(terms))
+    return size
+
+
+@dataclass(slots=True)
+class Batcher:
+    """The queue before the disk, and the batch on the disk.
+
+    Attributes:
+        queue: appends without ids, in order of arrival; provably not stored. By request: of
+            10,000 that hang up each costs the same (P8).
+        running: the appends of the batch that is being persisted, with their ids.
+        keys, topics, authors: of that batch.
+        ends: where topics end.
+    """
+
+    queue: OrderedDict[RequestId, Append] = field(default_factory=OrderedDict)
+    running: dict[RequestId, Append] = field(default_factory=dict)
+    keys: tuple[tuple[EntryId, str], ...] = ()
+    topics: Topics = field(default_factory=dict)
+    authors: Authors = ()
+    ends: TopicEnds = field(default_factory=TopicEnds)
+
+    def suits(self, append: Append, last_id: EntryId, joined: Topics = NO_TOPICS) -> bool | None:
+        """Return whether a log that ends at `last_id` is as an append expects it.
+
+        None where it is not known where its topic ends; `joined` are later than what is known.
+        """
+        expect, topic = append.asked.expect, append.topic
+        if expect is None:
+            return True
+        if topic is None:
+            return expect == last_id
+        end = joined[topic][-1] if topic in joined else self.ends.of(topic)
+        return None if end is None else end <= expect <= last_id
+
+    def take_unmet(self, last_id: EntryId, first_id: EntryId) -> Iterator[Append]:
+        """Remove and yield the oldest queued appends that the log does not suit, or may not.
+
+        No batch may be running: `last_id` is the log's, durably. Whoever knows a topic up to an
+        entry before `first_id`, with which the log begins, may lack some that are not here.
+        """
+        assert not self.running, "the log's end is not known"
+        while self.queue:
+            oldest = next(iter(self.queue.values()))
+            is_old = oldest.topic is not None and 0 < (oldest.asked.expect or 0) < first_id
+            if not is_old and self.suits(oldest, last_id):
+                return
+            yield self.queue.popitem(last=False)[1]
+
+    def form(self, first_id: EntryId) -> tuple[bytes, ...]:
+        """Give ids to the oldest queued appends; return the messages of the batch.
+
+        The queue must not be empty and no batch may be running. An append that expects
+        another end of the log than it would find ends the batch: whether the log has moved on
+        is certain only when what comes before it is durable.
+        """
+        assert self.queue, "no append to make a batch of"
+        assert not self.running, "one batch at a time"
+        messages: list[bytes] = []
+        keys: list[tuple[EntryId, str]] = []
+        topics: dict[str, tuple[EntryId, ...] | list[EntryId]] = {}
+        authors: list[tuple[EntryId, str | None]] = []
+        author = None
+        size = 0
+        next_id = first_id
+        for request, append in self.queue.items():
+            asked = append.asked
+            size += encoded_size(asked.messages, asked.keys, asked.topics)
+            if messages and size > BATCH_BYTES_TARGET:
+                break
+            if asked.expect is not None and not self.suits(append, EntryId(next_id - 1), topics):
+                break
+            messages.extend(asked.messages)
+            if asked.keys:
+                keys += keys_of(next_id, asked.keys)
+            if asked.topics:
+                add_topics(topics, next_id, asked.topics)
+            if asked.author != author:
+                author = asked.author
+                authors.append((next_id, author))
+            append.first_id, next_id = next_id, EntryId(next_id + len(asked.messages))
+            append.last_id = EntryId(next_id - 1)
+            self.running[request] = append
+        for _ in self.running:
+            self.queue.popitem(last=False)
+        self.keys, self.topics, self.authors = tuple(keys), topics, tuple(authors)
+        return tuple(messages)
+
+    def take_running(self) -> list[Append]:
+        """Remove and return the appends of the running batch: their fate is known."""
+        running, self.running = self.running, {}
+        return [*running.values()]
+
+    def take_keyed(self) -> list[Append]:
+        """Remove and return the queued appends with keys."""
+        keyed = [append for append in self.queue.values() if append.asked.keys]
+        for append in keyed:
+            del self.queue[append.asked.request]
+        return keyed
+
+    def take_queue(self) -> list[Append]:
+        """Remove and return the queued appends: they will not be stored."""
+        queue, self.queue = self.queue, OrderedDict()
+        return [*queue.values()]
+
+    def abandon(self, request: RequestId) -> Append | None:
+        """The client hung up: what has an id is stored all the same.
+
+        Returns the append that was dropped from the queue, if one was.
+        """
+        if request in self.running:
+            self.running[request].is_gone = True
+        return self.queue.pop(request, None)

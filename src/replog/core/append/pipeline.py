@@ -1,0 +1,529 @@
+"""From a client's append to its answer: conditions, keys, ids, write concern (R7, R10, P6).
+
+PURE.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from enum import Enum, auto
+from typing import TYPE_CHECKING
+
+from replog.core.consumers import NO_CHANGES
+from replog.core.effects import (
+    AnswerAppend,
+    ConfirmKeys,
+    Effect,
+    FindTopic,
+    InDoubtReason,
+    LoadKeys,
+    Persist,
+    RefusalReason,
+    Refused,
+)
+from replog.core.events import (
+    AcksAwaited,
+    AppendRequested,
+    KeysConfirmed,
+    KeysLoaded,
+    RequestId,
+    TopicFound,
+)
+from replog.core.replication import Replicator
+from replog.core.state import RaftState
+from replog.core.types import EntryId, Tick, earliest_deadline, ticks
+from replog.core.write_concern import WriteConcern, copies_needed
+
+if TYPE_CHECKING:  # it has these appends
+    from replog.core.leader import Leader
+from replog.core.append.acks import AckTracker
+from replog.core.append.batcher import (
+    Batcher,
+)
+from replog.core.append.deduplication import KeyWindow, first_found
+from replog.core.append.refusals import (
+    moved_on,
+    reused,
+    too_late,
+    trimmed,
+    unknown_id,
+    unread,
+    unserved,
+)
+from replog.core.append.request import Append
+
+LATE_AFTER = ticks(0.7)
+"""How long after its timeout an append is answered that is not durable here: a node that passed it
+on waits for less than a second, too."""
+STOP_WAITS = ticks(0.15)
+"""How long a stopping master waits for its disk before it answers the running batch's clients:
+the server breaks their connections off after 0.3 s."""
+LATE_EVERY = ticks(0.1)
+"""How often such appends are looked through."""
+
+_READABLE = frozenset({RefusalReason.NO_QUORUM, RefusalReason.DISK_FULL})
+"""Why a master may not store while its log and its links are as they should be."""
+
+
+def _unlooked(blocked: Refused | None, keys: tuple[str | None, ...]) -> Refused | None:
+    """Return why an append is refused without looking for its keys (P6).
+
+    A master that only cannot store now still answers for what it has stored before.
+    """
+    may_be_stored = keys and blocked is not None and blocked.reason in _READABLE
+    return None if may_be_stored else blocked
+
+
+class AppendLookup(Enum):
+    """What the log is asked before a batch can take an append."""
+
+    ALL_KEYS = auto()
+    """Which keys does it hold? Those of this append are not begun yet."""
+    OWN_KEYS = auto()
+    """Is this append stored already?"""
+    END_OF_TOPIC = auto()
+
+
+class AppendPipeline:
+    """The appends of one master, from their arrival to their answers.
+
+    Attributes:
+        answers: who waits for other nodes, and hears of them.
+    """
+
+    def __init__(
+        self,
+        state: RaftState,
+        replicas: Replicator,
+        leader: Leader,
+        *,
+        default_concern: WriteConcern,
+        window: KeyWindow,
+    ) -> None:
+        self._state = state
+        self._replicas = replicas
+        self._leader = leader
+        self._default_concern = default_concern
+        self._batches = Batcher()
+        self.answers = AckTracker(state, replicas, leader)
+        self._window = window
+        self._look_for_late_at = state.now
+        self._stops_at: Tick | None = None
+        self._asking: dict[AppendLookup, dict[RequestId, Append]] = {
+            one: {} for one in AppendLookup
+        }
+        """The appends that wait for a word of the log: nobody else does."""
+        self._cited: list[tuple[EntryId, AnswerAppend]] = []
+        """Refusals that name an entry which may still be taken back."""
+
+    # --- arrival ------------------------------------------------------------------------
+
+    def requested(self, appends: Iterable[AppendRequested], out: list[Effect]) -> None:
+        """Queue appends that came together, or refuse them before anything is stored (R10, R11)."""
+        blocked, now, queue = self._leader.blocked(), self._state.now, self._batches.queue
+        for asked in appends:
+            copies = self.copies_of(asked.concern)
+            if copies is None or blocked is not None:
+                copies = self._copies(asked, _unlooked(blocked, asked.keys), out)
+                if copies is None:
+                    continue
+            timeout = asked.timeout
+            append = Append(
+                asked, copies, None if timeout is None else earliest_deadline(now, timeout)
+            )
+            if asked.keys:
+                self._take_in(append, out)
+            elif asked.expect is None:  # nearly each
+                queue[asked.request] = append
+            else:
+                self._queue(append, out)
+
+    def _queue(self, append: Append, out: list[Effect]) -> None:
+        """Let an append wait for a batch, or before that for the end of its topic."""
+        topic, ends = append.topic, self._batches.ends
+        if topic is None or ends.of(topic) is not None:
+            self._batches.queue[append.asked.request] = append
+            return
+        self._asking[AppendLookup.END_OF_TOPIC][append.asked.request] = append
+        if ends.ask(topic):
+            out.append(FindTopic(topic, self._state.durable.last_id, self._window.number))
+
+    def topic_found(self, event: TopicFound, out: list[Effect]) -> None:
+        """The log has told where a topic ends, or that it cannot tell now."""
+        if event.number != self._window.number:
+            return  # It tells of a log of before an adoption.
+        self._batches.ends.found(event.topic, event.last_id)
+        asking = self._asking[AppendLookup.END_OF_TOPIC]
+        for append in [one for one in asking.values() if one.topic == event.topic]:
+            request = append.asked.request
+            del asking[request]
+            if event.last_id is not None:
+                self._batches.queue[request] = append
+                continue
+            refused = self._leader.blocked() or Refused(RefusalReason.NOT_READY, event.problem)
+            out.append(AnswerAppend(request, refused))
+            self._end_keys(append, out)
+
+    def acks_awaited(self, event: AcksAwaited, out: list[Effect]) -> None:
+        """Let a client wait until a stored entry is on as many nodes as it wants (P2)."""
+        refused = self._leader.deposed()  # what its successor has is not known here
+        missing_id = self._state.repair.missing_id
+        if refused is None and not missing_id < event.id <= self._state.good_id:
+            is_serving = self._leader.is_serving
+            good_id, damage = self._state.good_id, self._state.damage
+            refused = unknown_id(event.id, good_id, damage, is_serving=is_serving)
+        copies = self._copies(event, refused, out)
+        if copies is not None:
+            asked = AppendRequested(event.request, (), event.concern, event.timeout)
+            deadline = earliest_deadline(self._state.now, event.timeout)
+            self.answers.wait(Append(asked, copies, deadline, event.id, event.id), out)
+
+    def copies_of(self, concern: WriteConcern | None) -> int | None:
+        """Return how many nodes a write concern asks for; None where it cannot be met."""
+        concern = self._default_concern if concern is None else concern
+        voters = None if self._leader.members is None else len(self._leader.voters)
+        return copies_needed(concern, nodes=self._leader.nodes, voters=voters)
+
+    def _copies(
+        self, asked: AppendRequested | AcksAwaited, refused: Refused | None, out: list[Effect]
+    ) -> int | None:
+        """Return how many nodes are asked for; None where the request was refused."""
+        copies = self.copies_of(asked.concern)
+        if copies is None:
+            nodes = self._leader.nodes
+            there = "there is 1 node: give 1"
+            if nodes > 1:
+                there = f"there are {nodes} nodes: give 1 to {nodes}"
+            detail = f'w is {asked.concern}, but {there}, "majority" or "all".'
+            refused = Refused(RefusalReason.BAD_WRITE_CONCERN, detail)
+        if refused is not None:
+            out.append(AnswerAppend(asked.request, refused))
+            return None
+        return copies
+
+    def abandon(self, request: RequestId, out: list[Effect]) -> None:
+        """The client hung up. What has an id stays stored; what has none is dropped."""
+        if self._asking[AppendLookup.ALL_KEYS].pop(request, None) is not None:
+            return
+        dropped = (
+            self._batches.abandon(request)
+            or self._asking[AppendLookup.OWN_KEYS].pop(request, None)
+            or self._asking[AppendLookup.END_OF_TOPIC].pop(request, None)
+        )
+        if dropped is not None:
+            self._end_keys(dropped, out)
+        elif not self.answers.abandon(request):
+            self._window.abandon(request)
+
+    # --- keys (P6) ----------------------------------------------------------------------
+
+    def _take_in(self, append: Append, out: list[Effect]) -> None:
+        """Queue an append with keys, unless it may be stored, or on its way, already."""
+        window, asked = self._window, append.asked
+        if not window.is_loaded:
+            self._asking[AppendLookup.ALL_KEYS][asked.request] = append
+            self._maybe_load(out)
+            return
+        if window.begin_new(asked.keys):
+            self._queue(append, out)
+            return
+        holder = window.holder_of(asked.keys)
+        if holder is not None:
+            window.hold(holder, append)
+            return
+        window.begin(asked.keys)
+        candidates = window.candidates(asked.keys, last_id=self._state.durable.last_id)
+        if candidates is None:
+            self._queue(append, out)
+            return
+        self._asking[AppendLookup.OWN_KEYS][asked.request] = append
+        terms = asked.messages, asked.keys, candidates, window.number, asked.topics
+        out.append(ConfirmKeys(asked.request, *terms))
+
+    def _answer_or_load(self, out: list[Effect]) -> None:
+        """Refuse who waits for the keys where they cannot be had: nobody waits for a repair."""
+        refused = self._leader.blocked()
+        is_readable = refused is None or refused.reason in _READABLE
+        if refused is not None and is_readable and not self._leader.is_serving:
+            self._refuse_unloaded(unserved(refused), out)
+        elif refused is None or is_readable or self._window.is_loading:
+            self._maybe_load(out)
+        else:
+            self._refuse_unloaded(refused, out)
+
+    def _refuse_unloaded(self, refused: Refused, out: list[Effect]) -> None:
+        out += [AnswerAppend(one, refused) for one in self._take_asking(AppendLookup.ALL_KEYS)]
+
+    def _take_asking(self, question: AppendLookup) -> dict[RequestId, Append]:
+        taken, self._asking[question] = self._asking[question], {}
+        return taken
+
+    def _maybe_load(self, out: list[Effect]) -> None:
+        """Have the window read, once somebody needs it: a start does not wait for it."""
+        window, is_needed = self._window, bool(self._asking[AppendLookup.ALL_KEYS])
+        if not is_needed or window.is_loading or not self._leader.is_serving:
+            return
+        assert not self._state.damage, "who needs the keys is refused while damage hides some"
+        last_id = self._state.durable.last_id
+        window.is_loading = True
+        out.append(LoadKeys(window.first_id(last_id), last_id, window.number))
+
+    def keys_loaded(self, event: KeysLoaded, out: list[Effect]) -> None:
+        """The log's keys are known: go on with who waited for that."""
+        if event.number != self._window.number:
+            return  # It tells of a log of before an adoption.
+        if event.keys is None:
+            self._window.is_loading = False  # R13: read again, unless damage is still known.
+            if event.problem:
+                self._refuse_unloaded(unread(event.problem), out)
+            return
+        self._window.load(event.keys)
+        for append in self._take_asking(AppendLookup.ALL_KEYS).values():
+            self._take_in_again(append, out)
+
+    def keys_confirmed(self, event: KeysConfirmed, out: list[Effect]) -> None:
+        """The log has told whether an append's keys are stored, and with its messages."""
+        if event.number != self._window.number:
+            return  # It tells of a log of before an adoption.
+        append = self._asking[AppendLookup.OWN_KEYS].pop(event.request, None)
+        if append is None:
+            return  # Its client hung up.
+        found = event.found
+        if found is None:
+            refused = self._leader.blocked() or unread(event.problem)
+            out.append(AnswerAppend(event.request, refused))
+        elif not any(found):
+            self._queue(append, out)  # Another key of the same hash.
+            return
+        elif event.is_same:
+            place, known = next((at, known) for at, known in enumerate(found) if known)
+            first_id = EntryId(known - place)
+            append.replays(first_id, EntryId(first_id + len(found) - 1))
+            self.answers.wait(append, out)
+            self._end_stored(append, out)
+            return
+        else:
+            known = first_found(found)
+            self._refuse_for(known, event.request, reused(known, append), out)
+        self._end_keys(append, out)
+
+    def _end_keys(self, append: Append, out: list[Effect]) -> None:
+        """The fate of an append is known: who waited with the same key asks anew."""
+        for held in self._window.end(append.asked.keys):
+            self._take_in_again(held, out)
+
+    def _end_stored(self, append: Append, out: list[Effect]) -> None:
+        """An append is stored under its keys: who waits with the same ones is told at once (P8)."""
+        for held in self._window.end(append.asked.keys):
+            if held.is_same(append):
+                self.answers.wait(held.replays(append.first_id, append.last_id), out)
+            elif held.asked.keys == append.asked.keys:
+                refused = reused(append.first_id, held)
+                self._refuse_for(append.first_id, held.asked.request, refused, out)
+            else:
+                self._take_in_again(held, out)
+
+    def _take_in_again(self, append: Append, out: list[Effect]) -> None:
+        refused = _unlooked(self._leader.blocked(), append.asked.keys)
+        if refused is None:
+            self._take_in(append, out)
+        else:
+            out.append(AnswerAppend(append.asked.request, refused))
+
+    def _refuse_for(
+        self, entry_id: EntryId, request: RequestId, refused: Refused, out: list[Effect]
+    ) -> None:
+        """Refuse an append because of an entry, once that can never be taken back."""
+        self._cited.append((entry_id, AnswerAppend(request, refused)))
+        self.tell_cited(out)
+
+    def tell_cited(self, out: list[Effect]) -> None:
+        """Answer the refusals whose entries are committed by now."""
+        if self._cited:
+            committed_id = self._state.committed_id
+            out += [answer for entry_id, answer in self._cited if entry_id <= committed_id]
+            self._cited = [cited for cited in self._cited if cited[0] > committed_id]
+
+    # --- batches ------------------------------------------------------------------------
+
+    @property
+    def may_go_on(self) -> bool:
+        """Whether a step may begin a batch; while the disk is at one, ticks look after the rest."""
+        return not self._state.is_persisting or bool(self._asking[AppendLookup.ALL_KEYS])
+
+    def persist_next(self, out: list[Effect]) -> None:
+        """Make a batch of what is queued: group commit, one batch at a time (R7)."""
+        state, batches = self._state, self._batches
+        if self._asking[AppendLookup.ALL_KEYS]:
+            self._answer_or_load(out)
+        if not batches.queue:
+            return
+        refused = self._leader.blocked()
+        if refused is not None:
+            for append in batches.take_queue():
+                out.append(AnswerAppend(append.asked.request, refused))
+                self._end_keys(append, out)
+            return
+        if state.is_persisting or not self._leader.is_serving:
+            return
+        if next(iter(batches.queue.values())).asked.expect is not None:
+            self._refuse_unmet(out)
+            if not batches.queue:
+                return
+        state.is_persisting = True
+        if not state.has_first_batch:
+            state.has_first_batch = True
+            self._replicas.reconsider(out)
+        first_id = EntryId(state.durable.last_id + 1)
+        messages, places = batches.form(first_id), self._leader.offsets
+        persist = Persist(
+            first_id,
+            messages,
+            self._leader.epoch,
+            state.committed_id,
+            batches.keys,
+            topics=batches.topics,
+            authors=batches.authors,
+            consumers=places.take(state.now, has_entries=True) if places.newer else NO_CHANGES,
+        )
+        out.append(persist)
+
+    def _refuse_unmet(self, out: list[Effect]) -> None:
+        """Refuse the oldest appends while the log is not as they expect it."""
+        state, ends = self._state, self._batches.ends
+        last_id = state.durable.last_id
+        first_id = EntryId(max(state.retention.first_id, state.repair.missing_id + 1))
+        for append in self._batches.take_unmet(last_id, first_id):
+            asked, topic = append.asked, append.topic
+            end = last_id if topic is None else ends.of(topic)
+            if topic is not None and 0 < (asked.expect or 0) < first_id:
+                out.append(AnswerAppend(asked.request, trimmed(append, first_id)))
+            elif end is None:
+                self._queue(append, out)
+                continue
+            else:
+                self._refuse_for(end, asked.request, moved_on(append, end, last_id), out)
+            self._end_keys(append, out)
+
+    def late(self, out: list[Effect]) -> None:
+        """Answer who waited far too long for this master's disk (R10).
+
+        An append without an id is refused: it is not stored. What becomes of the running batch
+        only the disk knows. A timeout is no reason to give up what an ordinary sync is about to
+        store: nobody waits longer here but for a hung disk, or for a master that does not serve.
+        """
+        now = self._state.now
+        if now < self._look_for_late_at:
+            return
+        self._look_for_late_at = Tick(now + LATE_EVERY)
+        is_serving, by = self._leader.is_serving, Tick(now - LATE_AFTER)
+        waiting = (  # who waits for another one's key first: it would take that one's place
+            *self._window.held(),
+            *(append for asking in self._asking.values() for append in asking.values()),
+            *self._batches.queue.values(),
+        )
+        for append in waiting:
+            if append.is_late(by):
+                request, is_keyed = append.asked.request, bool(append.asked.keys)
+                self.abandon(request, out)
+                out.append(
+                    AnswerAppend(request, too_late(is_serving=is_serving, is_keyed=is_keyed))
+                )
+        for append in self._batches.running.values():
+            if append.is_late(by) and not append.is_gone:
+                append.is_gone = True
+                self.answers.pending(append, out, undurable=InDoubtReason.DISK_HANGS)
+        if self._stops_at is not None and now >= self._stops_at:
+            self.failed(out, InDoubtReason.DISK_HANGS)
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether no append waits for anything."""
+        has_few = self._batches.queue or any(self._asking.values())
+        return not has_few and self.answers.is_idle
+
+    @property
+    def will_persist(self) -> bool:
+        """Whether a batch follows at once: something is queued, and it may be stored."""
+        if not self._batches.queue or self._leader.blocked() is not None:
+            return False
+        last_id, suits = self._state.durable.last_id, self._batches.suits
+        return any(suits(append, last_id) for append in self._batches.queue.values())
+
+    def adopted(self, out: list[Effect]) -> None:
+        """Entries came that were not appended here: whose keys they have is read anew (R8)."""
+        self._window.forget()
+        self._batches.ends.forget()
+        self._batches.queue.update(self._take_asking(AppendLookup.END_OF_TOPIC))
+        looked_up = [
+            *self._batches.take_keyed(),
+            *self._take_asking(AppendLookup.OWN_KEYS).values(),
+        ]
+        self._asking[AppendLookup.ALL_KEYS].update((one.asked.request, one) for one in looked_up)
+        for append in looked_up:
+            self._end_keys(append, out)
+
+    def persisted(self, out: list[Effect]) -> None:
+        """The running batch is durable here: its appends wait for the other nodes."""
+        batches, window = self._batches, self._window
+        running: list[Append] = batches.take_running()
+        if not running:
+            return  # it had no entries
+        keyed: list[Append] = []
+        if batches.topics:
+            batches.ends.stored(batches.topics)
+        if batches.keys:
+            window.stored(batches.keys, last_id=self._state.durable.last_id)
+            if window.has_held:
+                keyed = [append for append in running if append.asked.keys]
+            else:
+                window.end([key for _, key in batches.keys])
+        for append in running:
+            if not append.is_gone:
+                self.answers.add(append)
+        for append in keyed:
+            self._end_stored(append, out)
+
+    def refused(self, refused: Refused, out: list[Effect]) -> None:
+        """The running batch is proved not stored."""
+        running = self._batches.take_running()
+        out += [AnswerAppend(one.asked.request, refused) for one in running if not one.is_gone]
+        for append in running:
+            self._end_keys(append, out)
+
+    def failed(self, out: list[Effect], why: InDoubtReason = InDoubtReason.DISK_FAILED) -> None:
+        """What became of the running batch is unknown: its clients are told its ids.
+
+        So are those who sent the same again: it may be stored, and "refused" would be a lie.
+        """
+        running = self._batches.take_running()
+        for append in running:
+            if not append.is_gone:
+                self.answers.pending(append, out, undurable=why)
+        for append in running:
+            for held in self._window.end(append.asked.keys):
+                if held.is_same(append):
+                    held.replays(append.first_id, append.last_id)
+                    self.answers.pending(held, out, undurable=why)
+                else:
+                    self._asking[AppendLookup.ALL_KEYS][held.asked.request] = held
+
+    # --- the end ------------------------------------------------------------------------
+
+    def stop(self, out: list[Effect]) -> None:
+        """Answer who waits: stored, not yet at the write concern, or not stored at all.
+
+        Who has the key of an append that is on its way to the disk waits for that.
+        """
+        self._stops_at = Tick(self._state.now + STOP_WAITS)
+        self.persist_next(out)
+        self.answers.all_pending(out)
+        refused = self._leader.blocked()
+        assert refused is not None, "only a stopping master is stopped"
+        out += [AnswerAppend(answer.request, refused) for _, answer in self._cited]
+        self._cited.clear()
+        self._refuse_unloaded(refused, out)
+        for question in (AppendLookup.OWN_KEYS, AppendLookup.END_OF_TOPIC):
+            for request, append in self._take_asking(question).items():
+                out.append(AnswerAppend(request, refused))
+                self._end_keys(append, out)

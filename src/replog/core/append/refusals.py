@@ -1,0 +1,103 @@
+"""From a client's append to its answer: conditions, keys, ids, write concern (R7, R10, P6).
+
+PURE.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from replog.core.append.request import Append
+from replog.core.effects import (
+    RefusalReason,
+    Refused,
+)
+from replog.core.messages import Damage
+from replog.core.repair import describe_damage
+from replog.core.types import EntryId
+
+# --- refusals for what an append or a receipt asks --------------------------------------------
+
+_STILL_ASKS = "the master still asks its secondaries what they hold"
+
+
+def moved_on(append: Append, end: EntryId, last_id: EntryId) -> Refused:
+    """Return that an append is to follow on an entry which is not the last one.
+
+    Args:
+        end: of its topic, where it has one, else of the log, like `last_id`.
+    """
+    ends = f"the log ends at {last_id}"
+    if append.topic is not None and end > (append.asked.expect or 0):
+        ends = f"the topic {append.topic} ends at {end}"
+    detail = (
+        f"the append is to follow on entry {append.asked.expect}, and {ends}; nothing was stored"
+    )
+    return Refused(RefusalReason.PRECONDITION_FAILED, detail, last_id=end)
+
+
+def trimmed(append: Append, first_id: EntryId) -> Refused:
+    """Return that an append knows its topic up to an entry that the log has no more."""
+    detail = (
+        f"the append is to follow on entry {append.asked.expect} of the topic {append.topic}, and "
+        f"the log begins with entry {first_id}: what followed may be gone. Nothing was stored; "
+        "read the topic again"
+    )
+    return Refused(RefusalReason.TRIMMED, detail, first=first_id)
+
+
+def unknown_id(
+    id: EntryId, last_id: EntryId, damage: Sequence[Damage], *, is_serving: bool
+) -> Refused:
+    """Return that an entry is not there, or why nobody knows that yet.
+
+    Damage may hide it; and a master that does not serve yet may still be given it (R8).
+    """
+    if damage and id > last_id:
+        hidden = f"until that is repaired nobody knows whether there is an entry {id}"
+        return Refused(RefusalReason.DAMAGED, f"{describe_damage(damage[0])}; {hidden}")
+    if not is_serving and id > last_id:
+        return Refused(RefusalReason.NOT_READY, f"{_STILL_ASKS}, entry {id} maybe; ask again")
+    detail = f"entry {id} is not in the log, which ends at {last_id}"
+    return Refused(RefusalReason.UNKNOWN_ID, detail)
+
+
+def unread(problem: str) -> Refused:
+    """Return that nobody can say now whether a key is stored."""
+    if problem:
+        return Refused(RefusalReason.DISK_FULL, f"the log's keys cannot be read: {problem}")
+    return Refused(RefusalReason.DAMAGED, "damage hides whether the key is stored; try again")
+
+
+def too_late(*, is_serving: bool, is_keyed: bool) -> Refused:
+    """Return that an append was not stored within its timeout."""
+    why = "the master's disk is not done with what came before"
+    if not is_serving:
+        why = _STILL_ASKS
+    earlier = ", though an earlier try with its key may be" if is_keyed else ""
+    detail = f"the timeout passed first: {why}; nothing was stored{earlier}: send it again"
+    return Refused(RefusalReason.NOT_READY, detail)
+
+
+def unserved(refused: Refused) -> Refused:
+    """Return that a master which does not serve yet cannot know whether a key is stored.
+
+    What its secondaries hold beyond its own log joins that first (R8): "not stored" might
+    turn out to be untrue.
+    """
+    detail = (
+        f"{refused.detail}; until then it is not known whether the key is stored, and nothing "
+        f"was stored now: send it again under the same key"
+    )
+    return Refused(RefusalReason.NOT_READY, detail)
+
+
+def reused(entry_id: EntryId, append: Append) -> Refused:
+    """Return that an append has a key which stands for something else."""
+    several = len(append.asked.messages) > 1
+    what = "these entries together" if several else "this message"
+    detail = (
+        f"entry {entry_id} has the idempotency key already, and was not stored for {what}; "
+        f"nothing was stored. Send a new request under a new key"
+    )
+    return Refused(RefusalReason.KEY_REUSED, detail, id=entry_id)

@@ -1,0 +1,147 @@
+"""Whether appends and reads were answered again when no fault was left.
+
+PURE.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Iterator, Sequence
+from itertools import accumulate
+from math import inf
+
+from replog.history.disk_losses import REPAIRED
+from replog.history.findings import Finding, Kind
+from replog.history.parser import History
+from replog.history.records import Append, Fault, Read
+from replog.history.reference_log import ReferenceLog
+
+
+def judge_liveness(history: History, log: ReferenceLog) -> Iterator[Finding]:
+    """Yield what stayed without an "ok" after each "healed" that says within what time.
+
+    It is judged up to the next fault, or to the next look at disks, for which nodes are ended.
+    """
+    ends = sorted(
+        [
+            *(fault.at for fault in history.faults if fault.what not in REPAIRED),
+            *(disk.at for disk in history.disks),
+        ]
+    )
+    appends = sorted(history.appends, key=_invoked)
+    begins = [append.invoked for append in appends]
+    latest = list(accumulate(map(_ended, appends), max))
+    reads = sorted(history.reads, key=_invoked)
+    for fault in history.faults:
+        if fault.what == "healed" and fault.within_s is not None:
+            end = next((at for at in ends if at > fault.at), inf)
+            begin = bisect_left(begins, fault.at)
+            stop = bisect_left(begins, end, begin)
+            while begin > 0 and latest[begin - 1] > fault.at:
+                begin -= 1
+            waiting = [
+                append
+                for append in appends[begin:stop]
+                if append.invoked >= fault.at or _ended(append) > fault.at
+            ]
+            yield from _judge(history, waiting, fault, fault.within_s, end)
+            begin = bisect_left(reads, fault.at + fault.within_s, key=_invoked)
+            stop = bisect_left(reads, end, begin, key=_invoked)
+            yield from _judge_reads(history, log, reads[begin:stop], fault, end)
+
+
+def _judge(
+    history: History, waiting: Sequence[Append], healed: Fault, within_s: float, end: float
+) -> Iterator[Finding]:
+    """Yield what was not answered well until `end`, of what waited at "healed" or came later.
+
+    Clients may take their time, and give up soon: until the first "ok" only those seconds count in
+    which somebody waits. An answer of "pending" comes when its client wanted it.
+
+    Args:
+        waiting: the earliest first.
+    """
+    number = history.number
+    waiting = [append for append in waiting if not _is_excused(append, history)]
+    good = min(
+        (
+            append.returned
+            for append in waiting
+            if append.outcome == "ok" and append.returned is not None
+        ),
+        default=inf,
+    )
+    waited_s = _waited_s(waiting, healed.at, min(good, end))
+    if waited_s > within_s:
+        what = f"the first came after {waited_s:.3f} s" if good < end else "none was"
+        text = f'within {within_s} s an append is to be answered "ok", and {what}'
+        yield Finding(Kind.NOT_LIVE, number(healed), text)
+    deadline = healed.at + within_s
+    for append in waiting:
+        waited_s = min(_ended(append), end) - max(append.invoked, deadline)
+        if append.outcome != "pending" and waited_s > within_s:
+            text = f"an append waited for {waited_s:.3f} s when all had to be well"
+        elif append.outcome in {"ok", "pending"} or append.invoked < deadline:
+            continue
+        elif _has_ended(append, end):
+            text = f"an append asked for {append.invoked - healed.at:.3f} s after all was well "
+            text += "was refused" if append.outcome == "refused" else "was not answered"
+        else:
+            continue
+        yield Finding(Kind.NOT_LIVE, number(append), text)
+
+
+def _is_excused(append: Append, history: History) -> bool:
+    """Return whether it may be refused for what it asks: its key may be another's."""
+    is_refused_key = append.outcome == "refused" and append.key is not None
+    return is_refused_key or append.w > len(history.nodes)
+
+
+def _waited_s(appends: Sequence[Append], since: float, until: float) -> float:
+    """Return for how many seconds between two moments one of `appends` waited, or more did."""
+    waited_s = 0.0
+    for append in appends:
+        ended = min(_ended(append), until)
+        waited_s += max(0.0, ended - max(append.invoked, since))
+        since = max(since, ended)
+    return waited_s
+
+
+def _judge_reads(
+    history: History, log: ReferenceLog, reads: Sequence[Read], healed: Fault, end: float
+) -> Iterator[Finding]:
+    """Yield each node that answered none of `reads`, which came when all had to be well, "ok".
+
+    One that was answered clears its node: the others may have met one of its limits. Those that
+    are conditional, or of what stands nowhere, may have been refused for what they asked.
+    """
+    cleared = {read.node for read in reads if read.outcome == "ok"}
+    failed: dict[str, list[Read]] = {}
+    for read in reads:
+        if read.node in cleared or read.is_conditional or read.first > len(log):
+            continue
+        if _has_ended(read, end):
+            failed.setdefault(read.node, []).append(read)
+    for node, each in failed.items():
+        refused = sum(read.outcome == "refused" for read in each)
+        text = (
+            f"{node} answered no read, {refused} of {len(each)} were refused; the first one was "
+            f"asked for {each[0].invoked - healed.at:.3f} s after all was well"
+        )
+        yield Finding(Kind.NOT_LIVE, history.number(each[0]), text)
+
+
+def _invoked(line: Append | Read) -> float:
+    return line.invoked
+
+
+def _has_ended(line: Append | Read, end: float) -> bool:
+    """Return whether it is known to have been answered, or given up, before `end`."""
+    ended = line.given_up if line.returned is None else line.returned
+    return ended is not None and ended < end
+
+
+def _ended(append: Append) -> float:
+    if append.returned is not None:
+        return append.returned
+    return append.invoked if append.given_up is None else append.given_up

@@ -1,0 +1,67 @@
+"""Places to keep: an id and its log, as `43-1f3a9c2b`, wherever a request names an entry.
+
+NETWORK. After a restore the same ids are other entries, and bare ones cannot tell. A place of
+another log is refused; one of this log becomes its bare id here, before a route reads the request.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from starlette.types import Scope
+
+from replog.core.types import LogId
+from replog.http.problems import refusal
+from replog.http.responses import BELOW_LOGS
+
+LOG_DIGITS: Final = 8
+"""Of the log's id: enough to tell logs apart, and short enough to type."""
+
+BY_PLACE: Final = "replog.by_place"
+"""Stands in the scope of a request that named a place, with its log: it is answered with places."""
+
+_PLACE: Final = rf"([0-9]{{1,15}})-([0-9a-f]{{{LOG_DIGITS}}})"
+_IN_PATH: Final = re.compile(rf"^({BELOW_LOGS}){_PLACE}(?=/|$)".encode())
+_IN_QUERY: Final = re.compile(rf"((?:^|&)(?:from|min_id|expect)=){_PLACE}(?=&|$)".encode())
+_IN_HEADER: Final = re.compile(rf'^("?){_PLACE}(?="?$)'.encode())
+_HEADERS: Final = frozenset({b"last-event-id", b"if-match"})
+
+
+def place_of(entry_id: int, log_id: LogId) -> bytes:
+    """Return the place of an entry, which may be still to come."""
+    return b"%d-%b" % (entry_id, log_id[:LOG_DIGITS].encode())
+
+
+def with_bare_ids(scope: Scope, log_id: LogId | None) -> Scope:
+    """Return a request to a node that holds the log `log_id`, with ids in place of places.
+
+    Raises:
+        ProblemError: other-log, not-ready.
+    """
+    logs: set[bytes] = set()
+
+    def bare(found: re.Match[bytes]) -> bytes:
+        logs.add(found[3])
+        return found[1] + found[2]
+
+    path = _IN_PATH.sub(bare, scope["path"].encode())
+    query = _IN_QUERY.sub(bare, scope["query_string"])
+    headers = [
+        (name, _IN_HEADER.sub(bare, value) if name in _HEADERS else value)
+        for name, value in scope["headers"]
+    ]
+    if not logs:
+        return scope
+    if log_id is None:
+        raise refusal("not-ready", "This node has no log yet. Ask again, or ask another node.")
+    own = log_id[:LOG_DIGITS]
+    if logs != {own.encode()}:
+        raise refusal(
+            "other-log",
+            f"This is a place in another log; here is {own}, whose ids are other entries. After "
+            f"`replog restore`, go on with the place that it printed. 1-{own} is the beginning.",
+            log=own,
+        )
+    asked = {"path": path.decode(), "query_string": query, "headers": headers}
+    return {**scope, **asked, BY_PLACE: own.encode()}

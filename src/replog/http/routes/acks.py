@@ -1,0 +1,161 @@
+"""`GET /logs/{id}/acks`: which nodes hold an entry, and a wait until enough do (P2).
+
+NETWORK. docs/http.md is the reference.
+"""
+
+from __future__ import annotations
+
+import msgspec
+from starlette.types import Receive, Scope, Send
+
+from replog.core.effects import RefusalReason, Refused
+from replog.core.errors import StorageError
+from replog.core.types import EntryId, NodeId
+from replog.http.api_schema import Parameters, answer, operation, responses, seconds, whole_number
+from replog.http.body import read_nothing
+from replog.http.forwarding import PASS_ON, Forwarder
+from replog.http.limits import Limits
+from replog.http.problems import PROBLEMS, Problem, ProblemError, refuse_trimmed, unreadable
+from replog.http.responses import JSON_HEADER, NO_STORE, send_answer
+from replog.http.routes.append import LOG_MASTER, refused_problem
+from replog.http.routes.append_options import W
+from replog.node.node import Node
+from replog.node.status import BatchOfEntry, Holder, Receipt, Role
+
+_ID = whole_number("id", "The id of the entry.", minimum=1, place="path")
+_WAIT = seconds(
+    "wait",
+    "Seconds to wait for that many at the most; 0, the default, answers at once.",
+    maximum=3600,
+    default=0,
+)
+PARAMETERS = Parameters(_ID, W, _WAIT, PASS_ON)
+
+_PROBLEMS = (
+    "bad-write-concern",
+    "unknown-id",
+    "other-log",
+    "trimmed",
+    "ask-the-master",
+    "no-answer",
+    "overloaded",
+    "damaged",
+    "superseded",
+    "log-found-elsewhere",
+    "not-ready",
+    "stopping",
+)
+
+_EXAMPLE = Receipt(
+    id=EntryId(7),
+    required=3,
+    is_met=False,
+    batch=BatchOfEntry(EntryId(6), EntryId(8), hash="5f" * 32),
+    holders=(
+        Holder(
+            "http://127.0.0.1:8000",
+            NodeId("6f0c8f6f3c5f4b6c9f1ad1f0b2b9e2a1"),
+            since="2026-11-22T22:10:00.123Z",
+            last_id=EntryId(10),
+            hash="9c" * 32,
+        ),
+    ),
+)
+
+ACKS = operation(
+    "read_acks",
+    "Which nodes hold an entry",
+    "With `wait` it answers as soon as `w` nodes hold the entry on disk, or when the time has "
+    "passed: `met` says which. So a client that was answered 202, or never, waits for its entry "
+    "without appending it again.",
+    takes=PARAMETERS,
+    answers=responses(
+        answer("The nodes.", Receipt, LOG_MASTER, {"on one of three": _EXAMPLE}), *_PROBLEMS
+    ),
+)
+
+ACKS_HEAD = operation(
+    "head_acks",
+    "The headers of GET /logs/{id}/acks",
+    "200 where the entry is in the log; with `wait` it waits as GET does.",
+    takes=PARAMETERS,
+    answers=responses({"description": "The entry is there."}, *_PROBLEMS, has_body=False),
+)
+
+
+class AcksRoute:
+    """The receipts of one node.
+
+    Attributes:
+        waiting_max: clients that may wait at one time (503 beyond it).
+    """
+
+    def __init__(self, node: Node, limits: Limits, passing_on: Forwarder) -> None:
+        self._node = node
+        self._passing_on = passing_on
+        self.waiting_max = limits.waiting_appends_max
+        self._waiting = 0
+
+    async def acks(self, scope: Scope, receive: Receive, send: Send, text: str) -> None:
+        """Answer `GET /logs/{id}/acks`, the id given as `text`; raises as appends do."""
+        is_passed_on = self._node.role is not Role.MASTER
+        if is_passed_on and not self._passing_on.takes(scope["headers"]):
+            raise ProblemError(_ask_the_master(self._node.master_url))
+        await read_nothing(receive)
+        asked_id = EntryId(_ID.read(text))
+        given = PARAMETERS.parse(scope["query_string"])
+        concern, wait_s = W(given), _WAIT(given) or 0.0
+        if is_passed_on and await self._at_master(scope, send, wait_s):
+            return
+        refuse_trimmed(asked_id, self._node.first_id)
+        if self._waiting >= self.waiting_max:
+            raise ProblemError(self._overloaded())
+        self._waiting += 1
+        try:
+            receipt = await self._node.receipt(asked_id, concern=concern, timeout_s=wait_s)
+        except StorageError as error:
+            raise unreadable(error) from error
+        finally:
+            self._waiting -= 1
+        if isinstance(receipt, Refused):
+            is_over = receipt.reason is RefusalReason.SUPERSEDED and self._node.has_failover
+            if is_over and await self._at_master(scope, send, wait_s):
+                return
+            raise ProblemError(self._refused(receipt))
+        body = msgspec.json.encode(receipt)
+        length = (b"content-length", b"%d" % len(body))
+        await send_answer(send, 200, (JSON_HEADER, NO_STORE, length), body)
+
+    async def _at_master(self, scope: Scope, send: Send, wait_s: float) -> bool:
+        """Answer what the master does; False where this node is it by now."""
+        answer = await self._passing_on.receipt(scope, wait_s)
+        if answer is not None:
+            await send_answer(send, answer.status, answer.headers, answer.body)
+        return answer is not None
+
+    def _refused(self, refused: Refused) -> Problem:
+        problem = refused_problem(refused)
+        if refused.reason is not RefusalReason.UNKNOWN_ID:
+            return problem
+        committed = {"committed": self._node.feed.shown_id}
+        return Problem(problem.kind, problem.detail, committed)
+
+    def _overloaded(self) -> Problem:
+        return Problem(
+            PROBLEMS["overloaded"],
+            f"{self._waiting} clients wait to hear which nodes hold an entry, which is the limit. "
+            "Wait, then ask again.",
+        )
+
+
+def _ask_the_master(master_url: str | None) -> Problem:
+    where = (
+        f"Ask the master, at {master_url}."
+        if master_url is not None
+        else "Its master has not told its URL yet: ask the node that you started as master."
+    )
+    return Problem(
+        PROBLEMS["ask-the-master"],
+        f"This node is a secondary, and does not know which nodes hold an entry. {where}",
+        members={"master": master_url},
+    )

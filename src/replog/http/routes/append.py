@@ -1,0 +1,618 @@
+"""`POST /logs`: an append from its request to its answer.
+
+NETWORK. docs/http.md is the reference. `append_body` reads what a request brings.
+
+    head, body ──▶ request ──▶ this node, if it is the master ──▶ outcome ──▶ answer
+                      │                                              │
+                      └──────▶ the master, by `pass_on` ◀────────────┘ if it is not any more
+
+A request that is here as a whole takes this way without a task (`begin_at_once`), and so do nearly
+all. The others (`append`) come in pieces, are refused, or are for another node.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import Counter
+from collections.abc import Callable, Mapping
+from functools import lru_cache
+from math import inf
+from typing import Annotated
+
+import msgspec
+from msgspec import UNSET
+from msgspec.structs import replace
+from starlette.types import Receive, Scope, Send
+
+from replog.core import effects
+from replog.core.effects import AppendOutcome, InDoubtReason, Refused
+from replog.core.events import RequestId
+from replog.core.text import BYTE_ORDER_MARK
+from replog.http.api_schema import (
+    JSON_TEXT,
+    Parameters,
+    Schema,
+    answer,
+    either,
+    operation,
+    responses,
+    text_body,
+)
+from replog.http.auth import Access, refused_for
+from replog.http.body import BytesInFlight, read_body
+from replog.http.forwarding import PASS_ON, Forwarder, may_pass_on, problem_in
+from replog.http.json_body import APPEND_KINDS, BodyKind, kind_of_body
+from replog.http.limits import Limits, WaitingAppends
+from replog.http.problems import (
+    PROBLEMS,
+    Problem,
+    ProblemError,
+    internal_error,
+    refusal,
+    unknown_outcome,
+)
+from replog.http.responses import JSON_HEADER, Entry, WholeAnswer, send_answer, whole_problem
+from replog.http.routes.append_body import PLAIN_BODY, AppendRequest, one_append, parse_append
+from replog.http.routes.append_options import (
+    EXPECT_HEADER,
+    KEY_HEADER,
+    TERMS,
+    agreed_terms,
+    is_of_another_log,
+)
+from replog.http.server.parser import Headers, RequestHead
+from replog.node.node import Node
+from replog.node.pending_requests import NodeFailedError
+from replog.node.status import Role, says
+from replog.tokens import ANYBODY, Holder, Right
+
+log = logging.getLogger("replog.http")
+
+_OUTCOMES = {200: "ok", 202: "pending"}
+
+_TERM_HEADERS = frozenset({KEY_HEADER.key, EXPECT_HEADER.key})
+_ANY_END = (EXPECT_HEADER.key, b"*")
+
+# --- the way of an append ------------------------------------------------------------------
+
+Finish = Callable[[WholeAnswer], None]
+"""Takes an answer, once."""
+
+
+class AppendRoute:
+    """The appends of one node, and the limits that all of them share."""
+
+    def __init__(
+        self,
+        node: Node,
+        limits: Limits,
+        default_timeout_s: float | None,
+        passing_on: Forwarder,
+        access: Access,
+    ) -> None:
+        self.node = node
+        self._access = access
+        self.passing_on = passing_on
+        self._limits = limits
+        self._body_bytes_max = limits.request_body_bytes_max
+        self._plain_bytes_max = limits.message_bytes_max  # a body is longer than its message
+        self._default_timeout_s = default_timeout_s
+        self._arriving = BytesInFlight(limits.request_bytes_max)
+        self.outcomes: Counter[str] = Counter()
+        self.waiting = WaitingAppends(
+            count_max=limits.waiting_appends_max, bytes_max=limits.request_bytes_max
+        )
+
+    def count(self, answer: WholeAnswer) -> None:
+        """Count an append by what became of it."""
+        self.outcomes[_OUTCOMES.get(answer.status) or problem_in(answer)] += 1
+
+    @property
+    def bytes_in_flight(self) -> int:
+        return self._arriving.held + self.waiting.size
+
+    def begin_at_once(self, head: RequestHead, body: bytes, finish: Finish) -> Append | None:
+        """Begin an append whose body is here; None leaves it to `append`."""
+        if self.node.role is not Role.MASTER or len(body) > self._body_bytes_max:
+            return None
+        try:
+            if "append" not in head.notes:
+                head.notes["append"] = self._asked_in(head)
+            asked = head.notes["append"]
+            plain = PLAIN_BODY.fullmatch(body)
+            if (
+                plain is None
+                or not isinstance(asked, AppendHead)
+                or len(body) > self._plain_bytes_max
+            ):
+                body = body.removeprefix(BYTE_ORDER_MARK)
+                return self._begin(head.headers, head.fields, head.query, body, finish)
+            request = replace(asked.request, messages=(plain[1],))
+            return self._begun(request, len(body), finish, asked.author, may_go_on=asked.may_go_on)
+        except ProblemError:
+            return None
+
+    def _asked_in(self, head: RequestHead) -> AppendHead | None:
+        fields = head.fields
+        is_simple = len(fields) == len(head.headers) and _TERM_HEADERS.isdisjoint(fields)
+        if not is_simple or kind_of_body(fields, APPEND_KINDS) is not BodyKind.JSON:
+            return None
+        request = one_append(b'""', agreed_terms({}, head.query))
+        return AppendHead(request, may_pass_on(fields), self._access.author(fields))
+
+    async def append(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Answer any append.
+
+        Raises:
+            ProblemError: it is refused before it comes to a node.
+            ClientGone: there is nobody to answer.
+        """
+        headers = scope["headers"]
+        if self.node.role is not Role.MASTER and not self.passing_on.takes(headers):
+            if self.node.log_id is None:
+                text = "This node is empty, and waits for its master. Nothing was stored."
+                raise refusal("not-ready", f"{text} Send it again in a moment.")
+            raise ProblemError(_not_the_master(self.node.master_url))
+        fields = dict(headers)
+        kind_of_body(fields, APPEND_KINDS)  # before all of it has come
+        body = await read_body(receive, fields, self._body_bytes_max, budget=self._arriving)
+        size = len(body)
+        answered: asyncio.Future[WholeAnswer] = asyncio.get_running_loop().create_future()
+
+        def finish(answer: WholeAnswer) -> None:
+            if not answered.done():  # the client may have hung up in this turn of the loop
+                answered.set_result(answer)
+
+        try:
+            append = self._begin(headers, fields, scope["query_string"], body, finish)
+            del body  # only the messages are kept while it waits
+        finally:
+            self._arriving.give_back(size)
+        try:
+            answer = await answered
+        finally:
+            append.hang_up()
+        await send_answer(send, answer.status, answer.headers, answer.body)
+
+    def _begin(
+        self,
+        headers: Headers,
+        fields: Mapping[bytes, bytes],
+        query: bytes,
+        body: bytes,
+        finish: Finish,
+    ) -> Append:
+        """Begin an append. Args: fields: the headers by name. Raises: ProblemError."""
+        if len(fields) != len(headers):
+            _refuse_two_kinds(headers)
+        kind = kind_of_body(fields, APPEND_KINDS)
+        terms = () if _TERM_HEADERS.isdisjoint(fields) else self._terms_in(headers)
+        request = parse_append(body, kind, query, terms, self._limits)
+        author = self._access.author(fields)
+        return self._begun(request, len(body), finish, author, may_go_on=may_pass_on(fields))
+
+    def _begun(
+        self,
+        request: AppendRequest,
+        size: int,
+        finish: Finish,
+        author: Holder,
+        *,
+        may_go_on: bool,
+    ) -> Append:
+        if author is not ANYBODY:
+            request = _signed(request, author)
+        append = Append(self, request, size, finish, may_go_on=may_go_on)
+        append.begin(self._default_timeout_s if request.timeout_s is None else request.timeout_s)
+        return append
+
+    def _terms_in(self, headers: Headers) -> Headers:
+        """Return those that ask for something: `If-Match: *` is true of any log (RFC 9110, 13.1.1).
+
+        Raises: ProblemError: precondition-failed.
+        """
+        terms = [one for one in headers if one[0] in _TERM_HEADERS and one != _ANY_END]
+        for name, value in terms:
+            if name == EXPECT_HEADER.key and is_of_another_log(value, self.node.log_id):
+                text = (
+                    "The tag in If-Match is that of another log. Read this one, and decide again."
+                )
+                raise refusal("precondition-failed", text, last_id=self.node.head.last_id)
+        return terms
+
+    async def append_here(self, request: AppendRequest, timeout_s: float | None) -> WholeAnswer:
+        """Append at this node, which is the master."""
+        outcome = await self.node.append(
+            request.messages,
+            concern=request.concern,
+            timeout_s=timeout_s,
+            keys=request.keys,
+            expect=request.expect,
+            topics=request.topics,
+            author=request.author,
+        )
+        return answer_of(outcome, request, self.node)
+
+
+class AppendHead(msgspec.Struct, frozen=True):
+    """What the head of an append says, where neither its body nor the log has a say in it.
+
+    `request` has an empty message.
+    """
+
+    request: AppendRequest
+    may_go_on: bool
+    author: Holder
+
+
+def _signed(request: AppendRequest, author: Holder) -> AppendRequest:
+    """Return an append with the name of its author. Raises: ProblemError: forbidden."""
+    if not author.may(Right.APPEND, None):  # else to all topics
+        topics = {*request.topics} or {None}
+        if not all(author.may(Right.APPEND, topic) for topic in topics):
+            raise refused_for(author, Right.APPEND)
+    return replace(request, author=author.name)
+
+
+class Append:
+    """An append between its request and its answer. It holds no message once it has ended."""
+
+    __slots__ = (
+        "_copies", "_ends_at", "_finish", "_id", "_may_go_on", "_passing_on", "_request", "_route",
+        "_size",
+    )  # fmt: skip
+
+    def __init__(
+        self,
+        route: AppendRoute,
+        request: AppendRequest,
+        size: int,
+        finish: Finish,
+        *,
+        may_go_on: bool,
+    ) -> None:
+        """Count it among those that wait, `size` being that of its body.
+
+        Args:
+            may_go_on: another node may have it, where that is the master.
+
+        Raises:
+            ProblemError: overloaded.
+        """
+        self._copies = route.node.copies_of(request.concern)
+        route.waiting.add(self._copies, size)
+        self._route = route
+        self._request: AppendRequest | None = request
+        self._size = size
+        self._finish = finish
+        self._may_go_on = may_go_on
+        self._ends_at = inf
+        self._id: RequestId | None = None
+        self._passing_on: asyncio.Task[None] | None = None
+
+    def begin(self, timeout_s: float | None) -> None:
+        """Hand the messages to the master, which answers later."""
+        request, node = self._request, self._route.node
+        assert request is not None, "an append is begun once"
+        if timeout_s is not None:
+            self._ends_at = asyncio.get_running_loop().time() + timeout_s
+        if node.role is not Role.MASTER:
+            self._pass_on(request, None)
+            return
+        try:
+            self._id = node.begin_append(
+                request.messages,
+                concern=request.concern,
+                timeout_s=timeout_s,
+                keys=request.keys,
+                expect=request.expect,
+                topics=request.topics,
+                author=request.author,
+                answered=self._answered,
+            )
+        except Exception:
+            self._end()
+            raise
+
+    def hang_up(self) -> None:
+        """Take word that nobody waits for the answer any more."""
+        if self._request is None:
+            return
+        self._end()
+        if self._passing_on is not None:
+            self._passing_on.cancel()
+        elif self._id is not None:
+            self._route.node.abandon(self._id)
+
+    def _answered(self, outcome: AppendOutcome | None) -> None:
+        request, route = self._request, self._route
+        if request is None:
+            return  # nobody is there
+        if outcome is None:  # the node has logged why
+            answer = whole_problem(internal_error())
+        else:
+            answer = answer_of(outcome, request, route.node)
+        is_refused = self._may_go_on and answer.status >= 400
+        if is_refused and route.passing_on.is_for_another(answer, request):
+            self._pass_on(request, answer)
+        else:
+            self._end()
+            route.count(answer)
+            self._finish(answer)
+
+    def _pass_on(self, request: AppendRequest, before: WholeAnswer | None) -> None:
+        self._passing_on = asyncio.ensure_future(self._at_master(request, before))
+
+    async def _at_master(self, request: AppendRequest, before: WholeAnswer | None) -> None:
+        """Answer what the master does, whichever node that is by then."""
+        route = self._route
+        try:
+            answer = await route.passing_on.append(
+                request, route.append_here, ends_at=self._ends_at, before=before
+            )
+        except ProblemError as error:
+            problem = error.problem
+            log.info("append refused: %s", problem.detail, extra={"reason": problem.kind.name})
+            answer = whole_problem(problem)
+        except NodeFailedError:  # the node has logged why
+            answer = whole_problem(internal_error())
+        except Exception:
+            log.exception("a defect in the program: an append that was passed on")
+            answer = whole_problem(internal_error())
+        self._end()
+        route.count(answer)
+        self._finish(answer)
+
+    def _end(self) -> None:
+        self._request = None
+        self._route.waiting.remove(self._copies, self._size)
+
+
+# --- what is refused before ----------------------------------------------------------------
+
+
+def _refuse_two_kinds(headers: Headers) -> None:
+    """Raises: ProblemError: bad-header: how the body is to be read is said twice."""
+    names = [name for name, _ in headers]
+    for name in ("Content-Type", "Content-Encoding"):
+        if names.count(name.lower().encode()) > 1:
+            text = f"The header {name} is given twice; give it once."
+            raise refusal("bad-header", text, header=name)
+
+
+def _not_the_master(master_url: str | None) -> Problem:
+    where = (
+        f"append at {master_url}/logs"
+        if master_url is not None
+        else "its master has not told its URL yet, so append at the node that you started as master"
+    )
+    return Problem(
+        PROBLEMS["not-the-master"],
+        f"This node is a secondary and takes no appends: {where}.",
+        members={"master": master_url},
+        headers=((b"allow", b"GET, HEAD"),),
+    )
+
+
+# --- what is answered ----------------------------------------------------------------------
+
+
+class Appended(msgspec.Struct, frozen=True, gc=False, tag_field="status", tag="success"):
+    """Stored on w nodes."""
+
+    log: Entry
+
+
+class AppendedBatch(msgspec.Struct, frozen=True, gc=False, tag_field="status", tag="success"):
+    """All stored on w nodes."""
+
+    first: Annotated[int, says("The id of the first entry.")]
+    last: Annotated[int, says("The id of the last entry; there are no gaps.")]
+    count: Annotated[int, says("How many entries were appended.")]
+
+
+_Required = Annotated[int, says("Nodes that w asks for.")]
+_Acks = Annotated[
+    tuple[str, ...], says("URLs of the nodes that hold it on disk, the master's first.")
+]
+
+
+class Pending(Appended, frozen=True, gc=False, tag="pending"):
+    """Stored, not yet on w nodes; it gets there by itself."""
+
+    required: _Required
+    acks: _Acks
+
+
+class PendingBatch(AppendedBatch, frozen=True, gc=False, tag="pending"):
+    """All stored, not yet on w nodes; they get there by themselves."""
+
+    required: _Required
+    acks: _Acks
+
+
+def answer_of(outcome: AppendOutcome, request: AppendRequest, node: Node) -> WholeAnswer:
+    """Return what `node` answers to an append."""
+    if isinstance(outcome, Refused):
+        return whole_problem(refused_problem(outcome))
+    if isinstance(outcome, effects.Pending) and outcome.doubt is not None:
+        return whole_problem(_doubtful(outcome, outcome.doubt, node))
+    body = msgspec.json.encode(_told(outcome, request))
+    if isinstance(outcome, effects.Stored):
+        acks = outcome.acks, outcome.nodes
+        return WholeAnswer(200, _headers(len(body), acks, outcome.is_replayed), body)
+    return WholeAnswer(202, _headers(len(body), None, outcome.is_replayed), body)
+
+
+@lru_cache(maxsize=256)
+def _headers(size: int, acks: tuple[int, int] | None, is_replayed: bool) -> Headers:  # noqa: FBT001
+    """Return those of an answer; many have the same ones."""
+    headers: Headers = [JSON_HEADER, (b"content-length", b"%d" % size)]
+    if acks is not None:
+        headers.append((b"log-acks", b"%d/%d" % acks))
+    if is_replayed:
+        headers.append((b"idempotency-replayed", b"true"))
+    return headers
+
+
+def _told(
+    outcome: effects.Stored | effects.Pending, request: AppendRequest
+) -> Appended | AppendedBatch:
+    """Return what is answered where the entries are stored."""
+    first, last = outcome.first_id, outcome.last_id
+    if request.is_batch:
+        if isinstance(outcome, effects.Stored):
+            return AppendedBatch(first, last, last - first + 1)
+        return PendingBatch(first, last, last - first + 1, outcome.required, outcome.acks)
+    topic = request.topics[0] if request.topics else None
+    entry = Entry(first, msgspec.Raw(request.messages[0]), topic or UNSET)
+    if isinstance(outcome, effects.Stored):
+        return Appended(entry)
+    return Pending(entry, outcome.required, outcome.acks)
+
+
+_WHY_UNKNOWN = {
+    InDoubtReason.DISK_FAILED: "the master's disk failed",
+    InDoubtReason.DISK_HANGS: "the master's disk does not answer",
+    InDoubtReason.NOT_COMMITTED: "no majority of the nodes had it on disk yet",
+    InDoubtReason.DEPOSED: "another node becomes the master",
+}
+
+
+def _doubtful(outcome: effects.Pending, doubt: InDoubtReason, node: Node) -> Problem:
+    """Return that the entries may be stored, and where to look."""
+    if node.has_failover or doubt is InDoubtReason.NOT_COMMITTED:
+        return unknown_outcome(_WHY_UNKNOWN[doubt])
+    is_one = outcome.first_id == outcome.last_id
+    ids = f"{outcome.first_id}" if is_one else f"{outcome.first_id} to {outcome.last_id}"
+    entries = f"entry {ids} was" if is_one else f"entries {ids} were"
+    what = f"The disk failed while {entries} being stored, and the node ends. When it is back, look"
+    if doubt is InDoubtReason.DISK_HANGS:
+        what = (
+            f"The disk did not answer in time while {entries} being stored, and nobody knows "
+            "whether it still will. When the node is ready again, look"
+        )
+    if doubt is InDoubtReason.DEPOSED:
+        what = (
+            f"This node is not the log's master any more, and {entries} not on as many nodes as "
+            "asked for: the log may have others in that place. At its master, look"
+        )
+    return Problem(
+        PROBLEMS["outcome-unknown"],
+        f"{what} at GET /logs/{outcome.first_id} before you append this again; under an "
+        "idempotency key it is safe to send it again.",
+        {"id": outcome.first_id},
+    )
+
+
+def refused_problem(outcome: Refused) -> Problem:
+    """Return the problem of what the node refused."""
+    members: dict[str, object] = {}
+    if outcome.last_id is not None:
+        members["last_id"] = outcome.last_id
+    if outcome.id is not None:
+        members["id"] = outcome.id
+    if outcome.first is not None:
+        members["first"] = outcome.first
+    return Problem(PROBLEMS[outcome.reason.value], outcome.detail, members)
+
+
+# --- the route in the OpenAPI document -----------------------------------------------------
+
+_ENTRY = Entry(1, msgspec.Raw(b'"order 17 paid"'))
+_URLS = ("http://127.0.0.1:8000", "http://127.0.0.1:8001")
+
+LOG_MASTER = {
+    "Log-Master": "URL of the master that answers, where another node has passed the request on.",
+}
+_HEADERS = {
+    **LOG_MASTER,
+    "Idempotency-Replayed": "`true` where an earlier append with the same key stored this.",
+}
+
+_LINES: Schema = {
+    "schema": {
+        "type": "string",
+        "minLength": 1,
+        "description": "A batch: each line is a JSON object as in `BatchEntry`.",
+        "example": '{"message":"order 17 paid"}\n{"message":"order 17 shipped"}\n',
+    }
+}
+
+_BODY: Schema = {
+    "description": f"{JSON_TEXT} Of the other types only text/plain is refused from there.",
+    "required": True,
+    "content": {
+        "application/json": {
+            "schema": either("Append", "Batch"),
+            "examples": {
+                "one message": {"value": {"message": "This is a test log entry."}},
+                "a batch": {"value": [{"message": "one"}, {"message": "two"}]},
+            },
+        },
+        "application/x-www-form-urlencoded": text_body(either("Append", "Batch")),
+        "application/x-ndjson": _LINES,
+        "application/ndjson": _LINES,
+        "application/jsonl": _LINES,
+        "text/plain": {
+            "schema": {
+                "type": "string",
+                "minLength": 1,
+                "description": "One message, as it stands, in UTF-8.",
+                "example": "order 17 paid",
+            }
+        },
+    },
+}
+
+_ANSWERS = responses(
+    answer(
+        "Stored on w nodes.",
+        either(Appended, AppendedBatch),
+        {"Log-Acks": "How many of how many nodes hold it on disk: `3/3`.", **_HEADERS},
+        {"one message": Appended(_ENTRY), "a batch": AppendedBatch(4, 5, 2)},
+    ),
+    "malformed-json",
+    "malformed-text",
+    "bad-field",
+    "bad-header",
+    "bad-write-concern",
+    "not-the-master",
+    "other-log",
+    "trimmed",
+    "precondition-failed",
+    "too-large",
+    "unsupported-media-type",
+    "idempotency-key-reused",
+    "outcome-unknown",
+    "no-answer",
+    "no-quorum",
+    "superseded",
+    "log-found-elsewhere",
+    "damaged",
+    "overloaded",
+    "not-ready",
+    "stopping",
+    "disk-full",
+)
+
+APPEND = operation(
+    "append",
+    "Append one message, or several together",
+    "Answers when `w` nodes hold the entries on disk. Three honest outcomes: 200, done; 202, "
+    "stored and not yet at w; a problem, refused and not stored. A batch, sent as a JSON array or "
+    "as lines, is stored whole or not at all, and one bad entry refuses all. Where masters are "
+    "elected, any node takes it and passes it on to the master; else the master does.",
+    takes=Parameters(*TERMS, KEY_HEADER, EXPECT_HEADER, PASS_ON),
+    body=_BODY,
+    answers={
+        **_ANSWERS,
+        202: answer(
+            "Stored, not yet on w nodes.",
+            either(Pending, PendingBatch),
+            _HEADERS,
+            {"one message": Pending(_ENTRY, 3, _URLS), "a batch": PendingBatch(4, 5, 2, 3, _URLS)},
+        ),
+    },
+)

@@ -1,0 +1,441 @@
+"""What an append says beside its messages: for how many nodes, how long, under which key, if.
+
+PURE. Each may stand in the JSON object, in the query, or (key and condition) in a header. Where
+several say it, they say the same.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Callable, Collection, Iterable, Mapping
+from dataclasses import dataclass
+from functools import partial
+from typing import Generic, TypeVar
+
+import msgspec
+
+from replog.core.types import EntryId, LogId
+from replog.core.write_concern import WriteConcern
+from replog.http.api_schema import (
+    NUMBER_MAX,
+    Parameter,
+    Parameters,
+    Schema,
+    number,
+    reference,
+    whole_number,
+)
+from replog.http.json_body import kind_of, named, quoted
+from replog.http.problems import ProblemError, refusal
+from replog.storage.format import KEY_BYTES_MAX, TOPIC_BYTES_MAX
+
+_Value = TypeVar("_Value")
+
+
+class AppendOptions(msgspec.Struct, frozen=True, gc=False):
+    """What an append asks for beside its messages.
+
+    Attributes:
+        concern: None is the default of the node's configuration.
+        timeout_s: 0 answers as soon as it is stored; None waits without limit.
+        key: of all its messages together (P6).
+        expect: the last id that the log must have; with a topic see `AppendRequested.expect`.
+        topic: of all its messages.
+    """
+
+    concern: WriteConcern | None = None
+    timeout_s: float | None = None
+    key: str | None = None
+    expect: EntryId | None = None
+    topic: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class _Option(Generic[_Value]):
+    """One of them, wherever it may stand.
+
+    Attributes:
+        of_field: returns the value of a member of the JSON object. Raises: ProblemError.
+        shown: how a value is named in a problem.
+    """
+
+    parameter: Parameter[_Value]
+    of_field: Callable[[object], _Value]
+    header: Parameter[_Value] | None = None
+    shown: Callable[[_Value], str] = str
+
+    def agreed(
+        self,
+        fields: Mapping[str, object],
+        given: Mapping[str, str],
+        headers: Iterable[tuple[bytes, bytes]],
+    ) -> _Value | None:
+        """Return what body, query and headers say together; None where they do not.
+
+        Raises:
+            ProblemError: bad-field, bad-parameter, bad-header.
+        """
+        name = self.parameter.name
+        value = in_query = self.parameter(given)
+        if name in fields:
+            value = self.of_field(fields[name])
+            if in_query is not None and in_query != value:
+                differ = f"{self.shown(value)}, and the query {self.shown(in_query)}"
+                text = f"The body says {name} {differ}. Give it once."
+                raise refusal("bad-parameter", text, parameter=name)
+        in_header = None if self.header is None else self.header.in_headers(headers)
+        if self.header is None or in_header is None:
+            return value
+        if value is not None and value != in_header:
+            says = f'is {self.shown(in_header)}, and "{name}" is {self.shown(value)}'
+            raise self.header.refusal(f"{says}. Give it once.")
+        return in_header
+
+
+# --- write concern -------------------------------------------------------------------------
+
+CONCERN: Schema = {
+    "description": "How many nodes, the master counted, must hold the entry on disk before the "
+    "answer: 1 to n (all configured nodes), majority, or all. The default is all, unless the "
+    "node is configured otherwise.",
+    "oneOf": [
+        {"type": "integer", "minimum": 1},
+        {"type": "string", "enum": ["majority", "all"]},
+    ],
+}
+
+_NODES = "a whole number from 1 to the number of nodes"
+_WHOLE_NUMBER = re.compile(r"[1-9][0-9]{0,17}")
+_QUOTED_NUMBER = re.compile(rf'"({_WHOLE_NUMBER.pattern})"')
+
+
+def _concern_of_parameter(text: str, name: str) -> WriteConcern:
+    if text == "all":
+        return "all"
+    if text == "majority":
+        return "majority"
+    if _WHOLE_NUMBER.fullmatch(text) is None:
+        raise _bad_concern(
+            f"The parameter {name} is {quoted(text)}, and must be {_NODES}, majority or all"
+            f"{_without_quotes(text)}."
+        )
+    return int(text)
+
+
+def _concern_of_field(value: object, name: str) -> WriteConcern:
+    if type(value) is int and value >= 1:  # not a boolean, which is an int to isinstance
+        return value
+    if value == "all":
+        return "all"
+    if value == "majority":
+        return "majority"
+    got = quoted(value) if isinstance(value, str) else kind_of(value)
+    if isinstance(value, int | float) and not isinstance(value, bool):
+        got = str(value)[:60]
+    raise _bad_concern(
+        f'The field "{name}" is {got}, and must be {_NODES}, "majority" or "all"'
+        f"{_without_quotes(got)}."
+    )
+
+
+def _without_quotes(given: str) -> str:
+    """Return the advice for what would be a number, had it no quotes around it."""
+    number_in_quotes = _QUOTED_NUMBER.fullmatch(given)
+    return f": {number_in_quotes[1]} without quotes" if number_in_quotes else ""
+
+
+def _bad_concern(detail: str) -> ProblemError:
+    return refusal("bad-write-concern", detail)
+
+
+def _spelling(name: str, meaning: str) -> Parameter[WriteConcern]:
+    return Parameter(name, meaning, reference("Concern"), partial(_concern_of_parameter, name=name))
+
+
+W = _spelling("w", "How many nodes must hold it on disk before the answer.")
+SPELLINGS = (
+    W,
+    _spelling("write_concern", "Another spelling of w. Only one may be used."),
+    _spelling("writeConcern", "Another spelling of w. Only one may be used."),
+)
+
+
+def agreed_concern(fields: Mapping[str, object], given: Mapping[str, str]) -> WriteConcern | None:
+    used = [one for one in SPELLINGS if one.name in fields or one.name in given]
+    if not used:
+        return None
+    if len(used) > 1:
+        names = " and as ".join(one.name for one in used)
+        raise _bad_concern(f"The write concern is given as {names}. Give it once, as w.")
+    [parameter] = used
+    name = parameter.name
+    in_query = parameter(given)
+    if name not in fields:
+        return in_query
+    in_body = _concern_of_field(fields[name], name)
+    if in_query is not None and in_query != in_body:
+        raise _bad_concern(
+            f"The body says {name} {in_body}, and the query {name} {in_query}. Give it once."
+        )
+    return in_body
+
+
+# --- timeout -------------------------------------------------------------------------------
+
+TIMEOUT_S_MAX = 1e9
+"""About 31 years; a longer one is the same to whoever waits, and would overflow ticks."""
+
+
+def _bounded(seconds: object) -> float | None:
+    if not isinstance(seconds, int | float) or isinstance(seconds, bool):
+        return None
+    is_valid = 0 <= seconds < math.inf
+    return float(min(seconds, TIMEOUT_S_MAX)) + 0.0 if is_valid else None  # -0.0 becomes 0.0
+
+
+_TIMEOUT = Parameter(
+    "timeout",
+    "Seconds after which a waiting append is answered 202; 0 answers as soon as the master has "
+    "stored it. Without it there is no limit, unless the node is configured with one.",
+    {"type": "number", "minimum": 0},
+    lambda text: _bounded(number(text)),
+    "a number of seconds from 0 on, such as timeout=1.5; leave it out to wait without limit",
+)
+
+
+def _timeout_of_field(value: object) -> float:
+    seconds = _bounded(value)
+    if seconds is None:
+        must_be = _TIMEOUT.must_be.replace("timeout=", "")
+        text = f'The field "timeout" is {named(value)}, and must be {must_be}.'
+        raise refusal("bad-field", text, field="timeout")
+    return seconds
+
+
+_TIMEOUT_TERM = _Option(_TIMEOUT, _timeout_of_field, shown="{:g}".format)
+
+
+# --- idempotency key -----------------------------------------------------------------------
+
+_QUOTED_KEY = re.compile(r'"((?:[^"\\]|\\["\\])*)"')
+_QUOTED_KEY_MAX = 2 * KEY_BYTES_MAX + 2
+"""A longer one is no key: it is not matched, which takes 160 bytes of memory a byte."""
+_ESCAPED = re.compile(r"\\(.)")
+
+
+def key_fault(value: object) -> str | None:
+    """Return what is wrong with an idempotency key, None where nothing is (P6)."""
+    if not isinstance(value, str):
+        return f"is {kind_of(value)}, and must be a string"
+    if not value:
+        return "is empty"
+    if value.isascii() and len(value) <= KEY_BYTES_MAX:  # nearly each
+        return None
+    try:
+        size = len(value.encode())
+    except UnicodeEncodeError:
+        return "holds a lone surrogate, which is no character"
+    if size > KEY_BYTES_MAX:
+        return f"is {size} bytes of UTF-8, and may have {KEY_BYTES_MAX}"
+    return None
+
+
+def _key_of_parameter(text: str) -> str:
+    fault = key_fault(text)
+    if fault is not None:
+        raise KEY.refusal(f"{fault}.")
+    return text
+
+
+def _key_of_field(value: object) -> str:
+    fault = key_fault(value)
+    if fault is not None or not isinstance(value, str):
+        raise refusal("bad-field", f'The field "key" {fault}.', field="key")
+    return value
+
+
+def _key_of_header(text: str) -> str:
+    if text.startswith('"'):
+        if len(text) > _QUOTED_KEY_MAX:
+            raise KEY_HEADER.refusal(
+                f"is {len(text)} bytes with its quotes; a key may have {KEY_BYTES_MAX}."
+            )
+        match = _QUOTED_KEY.fullmatch(text)
+        if match is None:
+            raise KEY_HEADER.refusal(
+                'begins with a quote and does not end with one, as in "order-17".'
+            )
+        text = match[1]
+        if "\\" in text:
+            text = _ESCAPED.sub(r"\1", text)
+    fault = key_fault(text)
+    if fault is None and not text.isprintable():
+        fault = "holds what cannot be printed; send such a key in the body"
+    if fault is not None:
+        raise KEY_HEADER.refusal(f"{fault}.")
+    return text
+
+
+KEY = Parameter(
+    "key",
+    "An idempotency key: the same append sent again with it is stored once, and answered as the "
+    "first time with `Idempotency-Replayed: true`. At most 255 bytes of UTF-8. For a batch it is "
+    "the key of all its entries together.",
+    {"type": "string", "minLength": 1, "maxLength": KEY_BYTES_MAX},
+    _key_of_parameter,
+)
+
+KEY_HEADER = Parameter(
+    "Idempotency-Key",
+    "The parameter key as a header: printable text, which may stand in double quotes.",
+    KEY.schema,
+    _key_of_header,
+    place="header",
+)
+
+_KEY_TERM = _Option(KEY, _key_of_field, KEY_HEADER, quoted)
+
+
+# --- condition -----------------------------------------------------------------------------
+
+_IF_MATCH = re.compile(r'"(0|[1-9][0-9]{0,14})"|(0|[1-9][0-9]{0,14})')
+_ETAG = re.compile(r'"([0-9a-f]{32})\.[0-9]+-([1-9][0-9]{0,14})\.[0-9a-f]{32}\.[a-z.]+"')
+"""Of a page or an entry: which log, its first and last id, the hash there, and the form."""
+
+
+def _expect_of_field(value: object) -> int:
+    if type(value) is int and 0 <= value <= NUMBER_MAX:  # not a boolean
+        return value
+    raise refusal(
+        "bad-field",
+        f'The field "expect" is {named(value)}, and must be the id that the log is to end with: '
+        "a whole number from 0 (an empty log) on.",
+        field="expect",
+    )
+
+
+def _expect_of_header(text: str) -> int | None:
+    match = _IF_MATCH.fullmatch(text)
+    if match is not None:
+        return int(match[1] or match[2])
+    tag = _ETAG.fullmatch(text)
+    return None if tag is None else int(tag[2])
+
+
+def is_of_another_log(condition: bytes, log_id: LogId | None) -> bool:
+    """Return whether `If-Match` is an `ETag` that no read of the log `log_id` was answered with."""
+    tag = _ETAG.fullmatch(condition.decode("latin-1"))
+    return tag is not None and tag[1] != log_id
+
+
+_EXPECT = whole_number(
+    "expect",
+    "The id that the log is to end with; 0 is an empty log. Where it ends elsewhere, nothing is "
+    "stored, and the answer is 412. With a topic it is an id behind which that has no entry; 0 is "
+    "a topic without entries.",
+)
+
+EXPECT_HEADER = Parameter(
+    "If-Match",
+    "The parameter expect as a header, with or without double quotes. An `ETag` that GET /logs "
+    "answered stands for the last entry that came with it, and `*` for any end.",
+    {"type": "string", "pattern": rf"^(\*|{_IF_MATCH.pattern}|{_ETAG.pattern})$"},
+    _expect_of_header,
+    'the id that the log is to end with, such as "7"; "0" is an empty log',
+    "header",
+)
+
+_EXPECT_TERM = _Option(_EXPECT, _expect_of_field, EXPECT_HEADER)
+
+
+# --- topic ---------------------------------------------------------------------------------
+
+_UNFIT_IN_TOPIC = re.compile(r"[\x00-\x1f\x7f-\x9f*]")
+
+
+def topic_fault(value: object) -> str | None:
+    """Return what is wrong with the name of a topic, None where nothing is."""
+    if not isinstance(value, str):
+        return f"is {kind_of(value)}, and must be a string"
+    if not value:
+        return "is empty; leave it out for an entry without a topic"
+    if value.isascii() and value.isprintable() and "*" not in value:  # nearly each
+        size = len(value)
+    else:
+        if _UNFIT_IN_TOPIC.search(value):
+            return "holds a control character or *, which no topic may have"
+        try:
+            size = len(value.encode())
+        except UnicodeEncodeError:
+            return "holds a lone surrogate, which is no character"
+    if size > TOPIC_BYTES_MAX:
+        return f"is {size} bytes of UTF-8, and may have {TOPIC_BYTES_MAX}"
+    return None
+
+
+def are_plain_topics(names: Collection[str]) -> bool:
+    """Return whether it is sure at a glance that nothing is wrong with any of `names`."""
+    text = "".join(names)
+    is_plain = text.isascii() and text.isprintable() and "*" not in text and "" not in names
+    return is_plain and max(map(len, names)) <= TOPIC_BYTES_MAX
+
+
+def _topic_of_parameter(text: str) -> str:
+    fault = topic_fault(text)
+    if fault is not None:
+        raise TOPIC.refusal(f"{fault}.")
+    return text
+
+
+def _topic_of_field(value: object) -> str:
+    fault = topic_fault(value)
+    if fault is not None or not isinstance(value, str):
+        raise refusal("bad-field", f'The field "topic" {fault}.', field="topic")
+    return value
+
+
+TOPIC = Parameter(
+    "topic",
+    "What the entry belongs to, such as `order-17`: GET /logs?topic=… shows these alone. The first "
+    "entry makes the topic. At most 255 bytes of UTF-8, without control characters and `*`. For a "
+    "batch it is the topic of all its entries.",
+    {"type": "string", "minLength": 1, "maxLength": TOPIC_BYTES_MAX},
+    _topic_of_parameter,
+)
+
+_TOPIC_TERM = _Option(TOPIC, _topic_of_field, shown=quoted)
+
+
+# --- all of them ---------------------------------------------------------------------------
+
+TERMS = (W, _TIMEOUT, KEY, _EXPECT, TOPIC, *SPELLINGS[1:])
+"""What may stand in the query, and in the JSON object beside its message."""
+
+_IN_QUERY = Parameters(*TERMS)
+
+
+def terms_of_headers(headers: Iterable[tuple[bytes, bytes]]) -> AppendOptions:
+    """Return what the headers ask for, where neither body nor query does. Raises: ProblemError."""
+    expect = EXPECT_HEADER.in_headers(headers)
+    key = KEY_HEADER.in_headers(headers)
+    return AppendOptions(key=key, expect=None if expect is None else EntryId(expect))
+
+
+def agreed_terms(
+    fields: Mapping[str, object], query: bytes, headers: Iterable[tuple[bytes, bytes]] = ()
+) -> AppendOptions:
+    """Return what body, query and headers ask for together.
+
+    Raises:
+        ProblemError: bad-field, bad-parameter, bad-header, bad-write-concern.
+    """
+    given = _IN_QUERY.parse(query)
+    expect = _EXPECT_TERM.agreed(fields, given, headers)
+    return AppendOptions(
+        agreed_concern(fields, given),
+        _TIMEOUT_TERM.agreed(fields, given, headers),
+        _KEY_TERM.agreed(fields, given, headers),
+        None if expect is None else EntryId(expect),
+        _TOPIC_TERM.agreed(fields, given, headers),
+    )

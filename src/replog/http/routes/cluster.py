@@ -1,0 +1,400 @@
+"""`GET /cluster`: all nodes in one answer, the same from whichever of them it is asked.
+
+NETWORK. Each node tells of itself; the one that is asked asks the others, and puts together what
+they say. What a master sees of its secondaries comes from the master, at one moment.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Annotated, Final
+from urllib.parse import urlencode
+
+import msgspec
+from fastapi import APIRouter, Request
+from fastapi.responses import Response
+from msgspec.structs import replace
+
+from replog.core.errors import ReplogError
+from replog.core.types import EntryId
+from replog.http.api_schema import Parameters, answer, one_word, responses, whole_number
+from replog.http.auth import Access
+from replog.http.peer_client import NoAnswerError, PeerClient
+from replog.http.responses import json_response
+from replog.node.node import Node
+from replog.node.status import Happening, Health, Role, Second, says
+from replog.node.timeline import EVENTS_MAX
+from replog.node.topics import EVERY_ENTRY
+from replog.storage.entry_metadata import MetadataFields
+from replog.tokens import Holder, Right
+
+PATH: Final = "/cluster"
+
+ANSWER_WITHIN_S: Final = 1.0
+SILENT_ANSWER_WITHIN_S: Final = 0.1
+"""For a node that did not answer the time before: a hanging one must not slow down every look."""
+
+ROUNDS_MAX: Final = 8
+"""Different questions to the other nodes that are under way together; further ones wait."""
+
+CANDIDATE: Final = "candidate"
+
+CUT_MAX: Final = 1000
+
+
+_SHOWN = MetadataFields(topic=True, time=True)
+
+_LAST = whole_number("last", "So many entries of each node.", maximum=100, default=24)
+_FROM = whole_number("from", "The entries from this id on, not the newest.", minimum=1)
+_CUT = whole_number("cut", "Characters after which a message is cut.", maximum=CUT_MAX, default=200)
+_AFTER = whole_number("after", "Only events with a higher `seq`.", default=0)
+_AFTER_T = whole_number("after_t", "Only later seconds.", default=0)
+_SELF = one_word("self", "The asked node alone.", ("1",))
+_PARAMETERS = Parameters(_LAST, _FROM, _CUT, _AFTER, _AFTER_T, _SELF)
+
+
+class ShownEntry(msgspec.Struct, frozen=True, gc=False):
+    """An entry whose message may be cut."""
+
+    id: Annotated[int, says("Its place in the log.")]
+    message: Annotated[str, says("Its beginning, where it is cut.")]
+    is_cut: Annotated[bool, says("There is more of the message.")] = False
+    topic: Annotated[str | None, says("The topic that it belongs to.")] = None
+    time: Annotated[str | None, says("When it was stored first, RFC 3339.")] = None
+
+    def cut_to(self, size: int) -> ShownEntry:
+        if len(self.message) <= size:
+            return self
+        return replace(self, message=self.message[:size], is_cut=True)
+
+
+class NodeView(msgspec.Struct, frozen=True, rename={"is_self": "self"}):
+    """One node; null is not known, or not so for its role."""
+
+    url: Annotated[str, says("As it is configured: where clients reach it.")]
+    node_id: Annotated[str | None, says("Made with the data directory.")] = None
+    is_self: Annotated[bool, says("It is the node that was asked.")] = False
+    is_up: Annotated[bool, says("It answers now.")] = False
+    is_down: Annotated[bool, says("Nothing listens there: its process has ended.")] = False
+    role: Annotated[
+        str | None,
+        says("`master`, `secondary`, or `candidate` where it stands for master now."),
+    ] = None
+    status: Annotated[str | None, says("`ok`, or the first reason why not.")] = None
+    reasons: Annotated[tuple[str, ...] | None, says("Why it is not ready, for people.")] = None
+    epoch: Annotated[int | None, says("The highest epoch that it knows.")] = None
+    voted_for: Annotated[
+        str | None, says("node_id of whom it follows, or voted for, in its epoch.")
+    ] = None
+    votes: Annotated[int | None, says("Of a candidate, and of the master that they elected.")] = (
+        None
+    )
+    voters: Annotated[int | None, says("Nodes that elect the master; null where it is fixed.")] = (
+        None
+    )
+    first_id: Annotated[int | None, says("The first entry that it has.")] = None
+    last_id: Annotated[int | None, says("Its last durable id.")] = None
+    committed_id: Annotated[int | None, says("Its readers see everything up to here.")] = None
+    head: Annotated[str | None, says("Hash of its log: equal heads mean byte-identical logs.")] = (
+        None
+    )
+    link: Annotated[
+        str | None, says("Of a secondary: how far its link to the master has come.")
+    ] = None
+    delay_s: Annotated[float | None, says("Of a secondary: its injected delay.")] = None
+    lag: Annotated[int | None, says("Of a secondary: entries that it lacks.")] = None
+    late_ms: Annotated[
+        int | None, says("Of a secondary: for how long it has lacked the first of them.")
+    ] = None
+    heard_ms_ago: Annotated[int | None, says("Of a secondary: since its master heard it.")] = None
+    entries: Annotated[tuple[ShownEntry, ...] | None, says("As asked for, in order.")] = None
+
+
+class ClusterView(msgspec.Struct, frozen=True):
+    """All nodes, and what happened lately.
+
+    What one node tells has itself first, then what it sees of the nodes that it has links with.
+    """
+
+    nodes: Annotated[tuple[NodeView, ...], says("The master first, then as configured.")]
+    seconds: Annotated[tuple[Second, ...], says("The last three minutes, the oldest first.")] = ()
+    events: Annotated[tuple[Happening, ...], says("The last 200, the oldest first.")] = ()
+    rights: Annotated[
+        tuple[str, ...], says("What this request may do: `read`, `append`, `admin` and others.")
+    ] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterQuery:
+    """What is asked of each node; see the parameters."""
+
+    last: int
+    cut: int
+    after: int
+    after_t: int
+    first: int | None
+
+    @property
+    def target(self) -> str:
+        """How it is asked of one node."""
+        given = {"last": self.last, "cut": self.cut, "after": self.after, "after_t": self.after_t}
+        more = {} if self.first is None else {"from": self.first}
+        return f"{PATH}?{urlencode({**given, **more, 'self': 1})}"
+
+
+def parse_question(given: Mapping[str, str]) -> ClusterQuery:
+    """Raises: ProblemError: bad-parameter."""
+    last, cut = _LAST(given), _CUT(given)
+    return ClusterQuery(
+        last=24 if last is None else last,
+        cut=200 if cut is None else cut,
+        after=_AFTER(given) or 0,
+        after_t=_AFTER_T(given) or 0,
+        first=_FROM(given),
+    )
+
+
+def cluster_router(node: Node, exchange: PeerClient, access: Access) -> APIRouter:
+    """Return the route, served from `node`, which asks the others by `exchange`."""
+    router = APIRouter(tags=["cluster"])
+    cluster = Cluster(node, exchange)
+
+    @router.get(
+        PATH,
+        responses=responses(answer("All nodes.", ClusterView)),
+        openapi_extra={"parameters": _PARAMETERS.described},
+        summary="All nodes, and what happened lately",
+    )
+    async def view(request: Request) -> Response:
+        """The same from every node: the master first, then the secondaries as configured.
+
+        `seconds` and `events` are those of the master; where none answers, those of the first
+        node that does. Each node tells its own full disk, with a `seq` of its own clock. A node
+        that does not answer within a second has `is_up` false.
+        """
+        given = _PARAMETERS.parse(request.scope["query_string"])
+        question = parse_question(given)
+        asked = cluster.view if _SELF(given) is None else cluster.own_view
+        holder = access.holder(dict(request.scope["headers"]))
+        return json_response(view_for(holder, await asked(question)))
+
+    return router
+
+
+def view_for(holder: Holder, view: ClusterView) -> ClusterView:
+    """Return the view with what `holder` may do, and with the entries that he may read."""
+
+    def readable(node: NodeView) -> NodeView:
+        entries = (one for one in node.entries or () if holder.may(Right.READ, one.topic))
+        return node if node.entries is None else replace(node, entries=tuple(entries))
+
+    return replace(view, nodes=tuple(map(readable, view.nodes)), rights=tuple(holder.rights))
+
+
+class Cluster:
+    """The nodes of a cluster, asked by one of them."""
+
+    def __init__(self, node: Node, exchange: PeerClient) -> None:
+        self._node = node
+        self._exchange = exchange
+        self._own_url: str | None = None
+        """As the others know this node, where that is not how it calls itself."""
+        self._entries: dict[EntryId, ShownEntry] = {}
+        """Those that were asked for last: long ones are not read again and again."""
+        self._silent: set[str] = set()
+        self._down: set[str] = set()
+        self._rounds: dict[ClusterQuery, asyncio.Task[ClusterView]] = {}
+        self._turns = asyncio.Semaphore(ROUNDS_MAX)
+
+    async def view(self, question: ClusterQuery) -> ClusterView:
+        """Return the view of all nodes; who asks the same meanwhile shares it."""
+        running = self._rounds.get(question)
+        if running is None:
+            running = asyncio.ensure_future(self._ask_all(question))
+            self._rounds[question] = running
+            running.add_done_callback(lambda _: self._rounds.pop(question))
+        return await asyncio.shield(running)
+
+    async def own_view(self, question: ClusterQuery) -> ClusterView:
+        """Return what this node tells of itself, and sees of the nodes it has links with."""
+        entries = await self._shown_entries(question)
+        health, timeline = self._node.health(), self._node.timeline
+        voting = health.voting
+        votes = None if voting is None or voting.votes is None else len(voting.votes)
+        is_candidate = votes is not None and health.role is not Role.MASTER
+        own = NodeView(
+            url=self._node.url,
+            node_id=health.node_id,
+            is_self=True,
+            is_up=True,
+            role=CANDIDATE if is_candidate else health.role,
+            status=health.status,
+            reasons=health.reasons,
+            epoch=health.epoch,
+            voted_for=None if voting is None else voting.voted_for,
+            votes=votes,
+            voters=None if voting is None else voting.voters,
+            first_id=health.first_id,
+            last_id=health.last_id,
+            committed_id=health.committed_id,
+            head=health.head,
+            delay_s=health.delay_s,
+            entries=entries,
+        )
+        return ClusterView(
+            (own, *self._seen(health)),
+            tuple(timeline.seconds_after(question.after_t)),
+            tuple(timeline.events_after(question.after)),
+        )
+
+    def _seen(self, health: Health) -> list[NodeView]:
+        master = health.master
+        if master is not None and master.url is not None:
+            return [NodeView(master.url, node_id=master.node_id, role=Role.MASTER)]
+        return [
+            NodeView(
+                url=seen.url,
+                node_id=seen.node_id,
+                role=Role.SECONDARY,
+                last_id=seen.last_id,
+                link=seen.link,
+                delay_s=seen.delay_s,
+                lag=seen.lag,
+                late_ms=self._node.timeline.lacked_ms(seen.last_id),
+                heard_ms_ago=_milliseconds(seen.last_contact_s),
+            )
+            for seen in health.secondaries
+        ]
+
+    # --- the others ---------------------------------------------------------------------
+
+    async def _ask_all(self, question: ClusterQuery) -> ClusterView:
+        async with self._turns:
+            own = await self.own_view(question)
+            urls = self._node.members
+            itself = next((url for url in (self._node.url, self._own_url) if url in urls), None)
+            others = [url for url in urls if url != itself]
+            told = await asyncio.gather(*(self._ask(url, question) for url in others))
+        views = dict(zip(others, told, strict=True))
+        if itself is None:
+            itself = self._own_url = _url_of(own.nodes[0].node_id, urls, views)
+        if itself is None:
+            itself = self._node.url
+            urls = (*urls, itself)
+        whole = put_together(urls, {**views, itself: own}, asked=itself)
+        nodes = tuple(replace(one, is_down=one.url in self._down) for one in whole.nodes)
+        return replace(whole, nodes=nodes)
+
+    async def _ask(self, url: str, question: ClusterQuery) -> ClusterView | None:
+        """Return what the node at `url` tells; None where it does not answer."""
+        within_s = SILENT_ANSWER_WITHIN_S if url in self._silent else ANSWER_WITHIN_S
+        try:
+            async with asyncio.timeout(within_s):
+                told = await self._exchange(self._node.peer_url(url), "GET", question.target)
+        except (NoAnswerError, TimeoutError) as error:
+            if isinstance(error, TimeoutError):
+                self._silent.add(url)
+            if isinstance(error.__cause__, ConnectionRefusedError):
+                self._down.add(url)
+            else:
+                self._down.discard(url)
+            return None
+        self._silent.discard(url)
+        self._down.discard(url)
+        try:
+            return msgspec.json.decode(told.body, type=ClusterView)
+        except msgspec.DecodeError:
+            return ClusterView(())  # a node of a version that tells less
+
+    # --- entries ------------------------------------------------------------------------
+
+    async def _shown_entries(self, question: ClusterQuery) -> tuple[ShownEntry, ...] | None:
+        """Return the entries that are asked for; None where they cannot be read."""
+        shown, lowest = self._node.feed.shown_id, self._node.first_id
+        first = question.first or shown - question.last + 1
+        asked = range(max(first, lowest), min(first + question.last - 1, shown) + 1)
+        missing = [EntryId(one) for one in asked if one not in self._entries]
+        try:
+            read = await self._read(missing[0], missing[-1]) if missing else []
+        except (ReplogError, OSError):
+            return None
+        known = self._entries | {EntryId(one.id): one for one in read}
+        if any(one not in known for one in asked):
+            return None
+        self._entries = {EntryId(one): known[EntryId(one)] for one in asked}
+        return tuple(one.cut_to(question.cut) for one in self._entries.values())
+
+    async def _read(self, first: EntryId, last: EntryId) -> list[ShownEntry]:
+        lines = self._node.topics.entries(EVERY_ENTRY, first, last, _SHOWN)
+        return [entry async for some in lines for entry in _cut_lines(some)]
+
+
+def _url_of(
+    node_id: str | None, urls: Sequence[str], views: Mapping[str, ClusterView | None]
+) -> str | None:
+    """Return the one of `urls` at which a node is, as its own answer or its master's tells."""
+    for url, view in views.items():
+        for place, row in enumerate(view.nodes if view is not None else ()):
+            known_at = row.url if place else url
+            if row.node_id == node_id and known_at in urls:
+                return known_at
+    return None
+
+
+def put_together(
+    urls: Sequence[str], views: Mapping[str, ClusterView | None], *, asked: str
+) -> ClusterView:
+    """Return the view of all nodes at `urls`, in their order, from what each of them told.
+
+    What one node sees of another gives way to what that tells of itself, but for its link.
+    """
+    there = [view for url in urls if (view := views.get(url)) is not None and view.nodes]
+    masters = [view for view in there if view.nodes[0].role == Role.MASTER]
+    leading = max(masters, key=lambda view: view.nodes[0].epoch or 0, default=None)
+    witnesses = there if leading is None else [leading]
+    seen = {row.url: row for view in reversed(witnesses) for row in view.nodes[1:]}
+    nodes = [
+        replace(_row(url, views.get(url), seen.get(url) or NodeView(url)), is_self=url == asked)
+        for url in urls
+    ]
+    source = leading or next(iter(there), ClusterView(()))
+    return ClusterView(tuple(nodes), source.seconds, _events(source, views))
+
+
+_OF_ITSELF: Final = frozenset({"disk-full", "election", "elected", "deposed"})
+
+
+def _events(source: ClusterView, views: Mapping[str, ClusterView | None]) -> tuple[Happening, ...]:
+    """Return the events of `source`, with those that each of the others alone can tell."""
+    told = list(source.events)
+    for url, view in views.items():
+        if view is not None and view is not source:
+            told += [replace(one, node=url) for one in view.events if one.kind in _OF_ITSELF]
+            told += [one for one in view.events if one.kind == "vote"]
+    return tuple(sorted(told, key=lambda one: one.seq)[-EVENTS_MAX:])
+
+
+def _row(url: str, view: ClusterView | None, seen: NodeView) -> NodeView:
+    if view is None:
+        return seen
+    if not view.nodes:
+        return replace(seen, is_up=True)
+    return replace(
+        view.nodes[0],
+        url=url,
+        link=seen.link,
+        lag=seen.lag,
+        late_ms=seen.late_ms,
+        heard_ms_ago=seen.heard_ms_ago,
+    )
+
+
+def _cut_lines(lines: bytes) -> list[ShownEntry]:
+    entries = (msgspec.json.decode(line, type=ShownEntry) for line in lines.splitlines())
+    return [entry.cut_to(CUT_MAX) for entry in entries]
+
+
+def _milliseconds(seconds: float | None) -> int | None:
+    return None if seconds is None else round(seconds * 1000)

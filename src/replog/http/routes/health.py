@@ -1,0 +1,297 @@
+"""How a node is: `GET /health`, probes, the delay of a secondary, and what `/replication` is.
+
+NETWORK.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, Final
+
+import msgspec
+from fastapi import APIRouter, Request
+from fastapi.responses import Response
+from msgspec import UNSET, Meta, UnsetType
+
+from replog.config import DELAY_S_MAX
+from replog.core.effects import RefusalReason
+from replog.http.api_schema import (
+    Parameter,
+    Parameters,
+    Schema,
+    answer,
+    components,
+    either,
+    json_body,
+    one_word,
+    read_object,
+    responses,
+)
+from replog.http.auth import Access
+from replog.http.body import read_small_body
+from replog.http.forwarding import PASS_ON, Forwarder, asks_to_pass_on
+from replog.http.json_body import quoted
+from replog.http.problems import PROBLEMS, Problem, ProblemError, refusal
+from replog.http.responses import json_response, response_of
+from replog.node.node import Node
+from replog.node.status import (
+    DAMAGED,
+    DISK_HANGS,
+    NO_MASTER,
+    OUT_OF_FILES,
+    STARTING,
+    STOPPING,
+    Health,
+    Role,
+    says,
+)
+from replog.transport.connection import LINK_PATH, PROTOCOL, UPGRADE_ALL
+
+# --- health --------------------------------------------------------------------------------
+
+_ABOUT_ONE_REQUEST = {
+    RefusalReason.BAD_WRITE_CONCERN,
+    RefusalReason.UNKNOWN_ID,
+    RefusalReason.PRECONDITION_FAILED,
+    RefusalReason.KEY_REUSED,
+    RefusalReason.TOO_LARGE,
+    RefusalReason.OVERLOADED,
+    RefusalReason.NOT_READY,
+}
+
+STATUSES: Final = {
+    Role.MASTER: (
+        "ok",
+        STARTING,
+        *(reason.value for reason in RefusalReason if reason not in _ABOUT_ONE_REQUEST),
+        DISK_HANGS,
+        OUT_OF_FILES,
+    ),
+    Role.SECONDARY: (
+        "ok",
+        NO_MASTER,
+        DAMAGED,
+        RefusalReason.DISK_FULL.value,
+        DISK_HANGS,
+        OUT_OF_FILES,
+        STOPPING,
+    ),
+}
+"""Every `status` of a node."""
+
+_OF_SECONDARY: Final = ("delay_s", "master", "members")
+"""Members that only a secondary has."""
+
+
+def health_members(health: Health) -> dict[str, object]:
+    """Return the members of `GET /health`, in the documented order."""
+    members: dict[str, object] = msgspec.to_builtins(health)
+    if health.role is Role.MASTER:
+        for name in _OF_SECONDARY:
+            del members[name]
+    return members
+
+
+def health_schemas() -> dict[str, Schema]:
+    """Return the schemas of `HealthOfMaster` and `HealthOfSecondary`, and of the types in them."""
+    schemas = components([Health])
+    health = schemas.pop("Health")
+    for role in Role:
+        members = health["properties"]
+        assert isinstance(members, dict)
+        members = dict(members)
+        members["role"] = {"type": "string", "const": role.value}
+        members["status"] = {**members["status"], "enum": list(STATUSES[role])}
+        if role is Role.MASTER:
+            for name in _OF_SECONDARY:
+                del members[name]
+        schemas[f"HealthOf{role.value.title()}"] = {
+            **health,
+            "properties": members,
+            "required": list(members),
+        }
+    return schemas
+
+
+class Liveness(msgspec.Struct, frozen=True, tag_field="status", tag="alive"):
+    """The process runs and answers."""
+
+
+class Readiness(msgspec.Struct, frozen=True, tag_field="status", tag="ready"):
+    """The node serves in full."""
+
+    reasons: Annotated[
+        tuple[str, ...], says("Empty: with reasons the answer is `not-ready`.", maxItems=0)
+    ] = ()
+
+
+_CAUGHT_UP: Final = one_word(
+    "caught_up",
+    "Ready only once the node has had all of its master's log since its start.",
+    ("1",),
+)
+_OF_READYZ: Final = Parameters(_CAUGHT_UP)
+
+# --- delay ---------------------------------------------------------------------------------
+
+DELAY_PATH: Final = "/delay"
+_PASSED_ON_WITHIN_S: Final = 5.0
+_EXAMPLE: Final = '{"seconds": 2.0}'
+
+_Seconds = Annotated[float, Meta(ge=0, le=DELAY_S_MAX)]
+
+
+class Delay(msgspec.Struct, frozen=True):
+    """A secondary's injected latency."""
+
+    seconds: _Seconds
+
+
+class DelayChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True, rename={"for_s": "for"}):
+    """A delay, and for how long."""
+
+    seconds: _Seconds
+    for_s: Annotated[
+        _Seconds | UnsetType,
+        says(
+            "Seconds after which the delay is again what it was; without it the delay lasts. Sent "
+            "again, it begins anew.",
+            type=["number", "null"],
+        ),
+    ] = UNSET
+
+
+_NODE = Parameter(
+    "node",
+    "With `Replog-Pass-On`: the URL of the secondary that it is for, as GET /cluster tells it.",
+    {"type": "string"},
+    str,
+)
+_PARAMETERS = Parameters(_NODE, PASS_ON)
+
+# --- the routes ----------------------------------------------------------------------------
+
+
+def health_router(node: Node, passing_on: Forwarder, access: Access) -> APIRouter:
+    """Return the routes, served from `node`, which has others answer by `passing_on`.
+
+    Why the node is not ready is for those that `access` knows.
+    """
+    router = APIRouter(tags=["cluster"])
+
+    @router.get(
+        "/health",
+        responses=responses(
+            answer(
+                "How the node is, and how it sees the others.",
+                either("HealthOfMaster", "HealthOfSecondary"),
+            )
+        ),
+        summary="This node's view of the nodes",
+    )
+    async def health() -> Response:
+        """Always 200 while the node runs: `status` and the members say how it is.
+
+        On a master `secondaries` lists every configured one, in the order of the
+        configuration. `delay_s` and `master` are members of a secondary's answer only.
+        """
+        return json_response(health_members(node.health()))
+
+    @router.get(
+        "/livez",
+        responses=responses(answer("The process is well.", Liveness)),
+        tags=["operations"],
+        summary="Is the process well?",
+    )
+    async def livez() -> Response:
+        """200 as long as the process answers; for a supervisor that restarts it."""
+        return json_response(Liveness())
+
+    @router.get(
+        "/readyz",
+        responses=responses(answer("The node serves in full.", Readiness), "not-ready"),
+        openapi_extra={"parameters": _OF_READYZ.described},
+        summary="Does the node serve in full?",
+    )
+    async def readyz(request: Request) -> Response:
+        """503 with its `reasons` while it does not; for a balancer that routes to it."""
+        given = _OF_READYZ.parse(request.scope["query_string"])
+        reasons = node.readiness(needs_caught_up=_CAUGHT_UP(given) is not None)
+        if reasons and not access.is_known(request.scope["headers"]):
+            raise refusal("not-ready", "The node is not ready. A token lets it say why.")
+        if reasons:
+            raise refusal(
+                "not-ready", f"The node is not ready: {'; '.join(reasons)}.", reasons=reasons
+            )
+        return json_response(Readiness())
+
+    _add_link(router)
+    _add_delay(router, node, passing_on)
+    return router
+
+
+def _add_link(router: APIRouter) -> None:
+    @router.get(LINK_PATH, include_in_schema=False)
+    async def replication() -> Response:
+        raise ProblemError(
+            Problem(
+                PROBLEMS["upgrade-required"],
+                f"{LINK_PATH} is where other nodes link to this one, by {PROTOCOL.decode()}. To "
+                f"read the log, GET /logs. If a node of another version asked: {UPGRADE_ALL}.",
+                headers=((b"upgrade", PROTOCOL), (b"connection", b"upgrade")),
+            )
+        )
+
+
+def _add_delay(router: APIRouter, node: Node, passing_on: Forwarder) -> None:
+    @router.get(
+        DELAY_PATH,
+        responses=responses(answer("The delay of this secondary.", Delay), "not-a-secondary"),
+        summary="A secondary's injected delay",
+    )
+    async def delay() -> Response:
+        """The latency that this secondary adds before it stores what it received."""
+        _require_secondary(node)
+        return json_response(Delay(node.delay_s))
+
+    @router.put(
+        DELAY_PATH,
+        responses=responses(
+            answer("The delay from now on.", Delay),
+            "malformed-json",
+            "bad-field",
+            "not-a-secondary",
+            "too-large",
+            "unsupported-media-type",
+            "no-answer",
+        ),
+        openapi_extra={**json_body(DelayChange, _EXAMPLE), "parameters": _PARAMETERS.described},
+        summary="Change a secondary's injected delay",
+    )
+    async def set_delay(request: Request) -> Response:
+        """What is held already is held no longer than that; it is not kept over a restart."""
+        headers = request.scope["headers"]
+        url = _NODE(_PARAMETERS.parse(request.scope["query_string"]))
+        if url is not None and not asks_to_pass_on(headers):
+            raise _NODE.refusal(f"is for requests with the header {PASS_ON.name}: 1.")
+        if url is not None and url not in (node.url, *node.members):
+            raise _NODE.refusal(f"is {quoted(url)}, and must be one of {', '.join(node.members)}.")
+        body = await read_small_body(request.receive, headers)
+        if url is not None and url != node.url:
+            told = await passing_on.to(
+                url, "PUT", DELAY_PATH, headers=headers, body=body, within_s=_PASSED_ON_WITHIN_S
+            )
+            return response_of(told)
+        _require_secondary(node)
+        change = read_object(body, DelayChange, _EXAMPLE)
+        seconds = change.seconds + 0.0  # -0.0 becomes 0.0
+        node.set_delay(seconds, for_s=None if change.for_s is UNSET else change.for_s)
+        return json_response(Delay(seconds))
+
+
+def _require_secondary(node: Node) -> None:
+    if node.role is Role.MASTER:
+        raise refusal(
+            "not-a-secondary",
+            "This node is the master, and only a secondary has a delay. Send this to a secondary; "
+            "GET /health lists them.",
+        )

@@ -1,0 +1,194 @@
+"""`GET /metrics`: a node's figures, for Prometheus.
+
+NETWORK. They are counted anyway, and put into words when they are asked for. The library that knows
+the words is imported at the first question: it takes 12 MB and up to 0.2 s.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Iterator, Mapping
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+from fastapi import APIRouter
+from fastapi.responses import Response
+
+from replog import __version__
+from replog.core.consumers import NO_CONSUMERS, Consumers
+from replog.core.types import EntryId
+from replog.http.api_schema import responses, text_answer
+from replog.http.routes.append import AppendRoute
+from replog.http.routes.stream import Subscribers
+from replog.node.node import Node
+from replog.node.status import Health, Role
+from replog.node.timeline import LatencyHistogram
+from replog.tls import Certificate
+
+if TYPE_CHECKING:
+    from prometheus_client.core import Metric
+
+CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
+
+BOUNDS_S: Final = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0)
+"""Of the classes in which durations are told: a fast disk is near their beginning."""
+
+
+class MetricsSnapshot(msgspec.Struct, frozen=True):
+    """What a node knows of itself at one moment."""
+
+    health: Health
+    consumers: Consumers
+    is_ready: bool
+    data_dir: str
+    waiting: int
+    followers: int
+    outcomes: Mapping[str, int]
+    masters: int
+    entries: int
+    written_bytes: int
+    certificate_expires_s: float | None
+    appends: LatencyHistogram
+    syncs: LatencyHistogram
+
+
+def metrics_router(
+    node: Node, appends: AppendRoute, followers: Subscribers, certificate: Certificate | None
+) -> APIRouter:
+    """Return the route, served from `node`."""
+    router = APIRouter(tags=["operations"])
+
+    @router.get(
+        "/metrics",
+        responses=responses(text_answer("The figures, in the text format 0.0.4.")),
+        summary="This node's figures for Prometheus",
+    )
+    async def metrics() -> Response:
+        """Counters begin anew with the process. docs/operations.md says what to watch."""
+        timeline = node.timeline
+        figures = MetricsSnapshot(
+            health=node.health(),
+            consumers=node.consumers if node.role is Role.MASTER else NO_CONSUMERS,
+            is_ready=not node.readiness(),
+            data_dir=node.data_dir,
+            waiting=appends.waiting.count,
+            followers=followers.count,
+            outcomes=dict(appends.outcomes),
+            masters=timeline.masters,
+            entries=timeline.entries,
+            written_bytes=node.written_bytes,
+            certificate_expires_s=None if certificate is None else certificate.expires_s,
+            appends=timeline.appended,
+            syncs=timeline.synced_so_far,
+        )
+        text = await asyncio.to_thread(_text, figures)  # a disk that hangs holds up nobody else
+        return Response(text, media_type=CONTENT_TYPE)
+
+    return router
+
+
+def _text(figures: MetricsSnapshot) -> bytes:
+    from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest  # noqa: PLC0415
+    from prometheus_client.registry import Collector  # noqa: PLC0415
+
+    class Told(Collector):
+        def collect(self) -> Iterator[Metric]:
+            yield from _gauges(figures)
+            yield from _of_secondaries(figures.health)
+            yield from _of_consumers(figures.consumers, figures.health.committed_id)
+            yield from _counters(figures)
+
+    registry = CollectorRegistry()
+    registry.register(Told())
+    ProcessCollector(registry=registry)
+    return generate_latest(registry)
+
+
+def _gauges(figures: MetricsSnapshot) -> Iterator[Metric]:
+    from prometheus_client.core import GaugeMetricFamily  # noqa: PLC0415
+
+    health = figures.health
+    version = GaugeMetricFamily("replog_build_info", "The version.", labels=["version"])
+    version.add_metric([__version__], 1)
+    yield version
+    is_master = health.role is Role.MASTER
+    damaged = sum((one.last_id or health.last_id) - one.first_id + 1 for one in health.damage)
+    disk = os.statvfs(figures.data_dir)
+    segments = os.scandir(os.path.join(figures.data_dir, "segments"))
+    for name, meaning, value in (
+        ("is_master", "1 on the master.", is_master),
+        ("has_master", "1 where this node has a master, or is it.", _has_master(health)),
+        ("ready", "1 where the node does all its work.", figures.is_ready),
+        ("first_id", "The first entry that is here.", health.first_id),
+        ("last_id", "The last entry on this disk.", health.last_id),
+        ("committed_id", "The last entry that is shown here.", health.committed_id),
+        ("log_bytes", "Size of the log's files.", sum(one.stat().st_size for one in segments)),
+        ("disk_free_bytes", "Room on the disk of the log.", disk.f_bavail * disk.f_frsize),
+        ("waiting_appends", "Appends without an answer.", figures.waiting),
+        ("followers", "Streams and long polls.", figures.followers),
+        ("damaged_entries", "Entries that do not verify.", max(0, damaged)),
+    ):
+        yield GaugeMetricFamily(f"replog_{name}", meaning, value=float(value))
+    if figures.certificate_expires_s is not None:
+        name, meaning = "certificate_expiry_timestamp_seconds", "When the node's certificate ends."
+        yield GaugeMetricFamily(f"replog_{name}", meaning, value=figures.certificate_expires_s)
+
+
+def _has_master(health: Health) -> bool:
+    if health.role is Role.MASTER:
+        return True
+    return health.master is not None and health.master.link in {"streaming", "repairing"}
+
+
+def _of_secondaries(health: Health) -> Iterator[Metric]:
+    from prometheus_client.core import GaugeMetricFamily  # noqa: PLC0415
+
+    up = GaugeMetricFamily("replog_peer_up", "1 where a secondary takes part.", labels=["peer"])
+    lag = GaugeMetricFamily("replog_peer_lag_entries", "Entries that it lacks.", labels=["peer"])
+    for seen in health.secondaries:
+        up.add_metric([seen.url], float(seen.link == "streaming"))
+        if seen.lag is not None:
+            lag.add_metric([seen.url], seen.lag)
+    yield up
+    yield lag
+
+
+def _of_consumers(consumers: Consumers, committed_id: EntryId) -> Iterator[Metric]:
+    from prometheus_client.core import GaugeMetricFamily  # noqa: PLC0415
+
+    labels, meaning = ["consumer"], "Entries that a consumer has not handled."
+    lag = GaugeMetricFamily("replog_consumer_lag_entries", meaning, labels=labels)
+    meaning = "Entries that a consumer has set aside."
+    failed = GaugeMetricFamily("replog_consumer_failed_entries", meaning, labels=labels)
+    for name, one in consumers.items():
+        lag.add_metric([name], max(committed_id - one.handled_id, 0))
+        failed.add_metric([name], len(one.failed))
+    yield lag
+    yield failed
+
+
+def _counters(figures: MetricsSnapshot) -> Iterator[Metric]:
+    from prometheus_client.core import (  # noqa: PLC0415
+        CounterMetricFamily,
+        HistogramMetricFamily,
+    )
+
+    masters = "Epochs that this node has heard of since its start."
+    yield CounterMetricFamily("replog_master_changes", masters, value=figures.masters)
+    entries = "Entries that came into this log since its start."
+    yield CounterMetricFamily("replog_appended_entries", entries, value=figures.entries)
+    size = "Bytes that were written to this log since its start."
+    yield CounterMetricFamily("replog_appended_bytes", size, value=figures.written_bytes)
+    asked = CounterMetricFamily("replog_requests", "Answered appends.", labels=["outcome"])
+    for outcome, count in sorted(figures.outcomes.items()):
+        asked.add_metric([outcome], count)
+    yield asked
+    for name, meaning, durations in (
+        ("append", "From an append to its answer.", figures.appends),
+        ("sync", "How long the disk took to sync.", figures.syncs),
+    ):
+        buckets = [*zip(map(str, BOUNDS_S), durations.up_to(BOUNDS_S), strict=True)]
+        buckets.append(("+Inf", durations.count))
+        full = f"replog_{name}_duration_seconds"
+        yield HistogramMetricFamily(full, meaning, buckets=buckets, sum_value=durations.total_s)

@@ -1,0 +1,175 @@
+"""The OpenAPI document, and the routes that explain the interface.
+
+NETWORK. tests/http/test_openapi.py holds the document and the routes together.
+"""
+
+from __future__ import annotations
+
+from functools import cache
+
+from fastapi import APIRouter, FastAPI, Request
+from fastapi.openapi.utils import get_openapi
+from fastapi.responses import HTMLResponse, PlainTextResponse, Response
+
+from replog.http.api_schema import (
+    Parameter,
+    Schema,
+    components,
+    problem_response,
+    responses,
+    text_answer,
+)
+from replog.http.problem_types import PROBLEMS, problem_index, problem_page, problem_schema
+from replog.http.problems import refusal
+from replog.http.responses import Entry, json_response
+from replog.http.routes.acks import ACKS, ACKS_HEAD
+from replog.http.routes.append import APPEND, Appended, AppendedBatch, Pending, PendingBatch
+from replog.http.routes.append_body import APPEND_SCHEMA, BATCH_SCHEMA, BatchEntry
+from replog.http.routes.append_options import CONCERN
+from replog.http.routes.cluster import ClusterView
+from replog.http.routes.consumers import ConsumerView, LeaseAsked, LeasedView, PlaceTold
+from replog.http.routes.health import Delay, DelayChange, Liveness, Readiness, health_schemas
+from replog.http.routes.members import MembersView, NodeNamed
+from replog.http.routes.pages import PAGE_HEADERS, docs_page
+from replog.http.routes.read import HEAD, HEAD_ENTRY, READ, READ_ENTRY
+from replog.http.routes.segments import SegmentsView
+from replog.http.routes.stream import FOLLOW, HEAD_FOLLOW
+from replog.http.routes.trim import TrimmedView, TrimTo
+from replog.node.status import Receipt
+from replog.storage.topic_index import Topic
+
+DESCRIPTION = """\
+A replicated log: append at the master, read the same list at every node.
+
+Every error is an RFC 9457 problem (`application/problem+json`) whose `detail` says what to do
+and whose `type` is a path that this node serves. Unknown parameters and unknown JSON fields are
+refused by name. Wherever a path, a query or a header names an entry by its id, it may name the log
+too, as in `43-1f3a9c2b`: another log refuses that as `other-log`. GET /logs answers such a place in
+`Log-Next`. Every path that takes GET takes HEAD. A method that a path does not take is answered 405
+`method-not-allowed` with `Allow`, a path that is none 404 `not-found`.
+`/replication` is for links between nodes and not for clients: a plain GET is answered 426
+`upgrade-required`. Nodes may want a token: without one they answer 401 `unauthorized`, and 403
+`forbidden` to one that has not the role for what is asked.
+"""
+
+LOG_PATHS: dict[str, object] = {
+    "/logs": {"get": READ, "head": HEAD, "post": APPEND},
+    "/logs/stream": {"get": FOLLOW, "head": HEAD_FOLLOW},
+    "/logs/{id}": {"get": READ_ENTRY, "head": HEAD_ENTRY},
+    "/logs/{id}/acks": {"get": ACKS, "head": ACKS_HEAD},
+}
+"""The routes that FastAPI does not know."""
+
+
+_TYPES = (
+    *(Entry, BatchEntry, Appended, AppendedBatch, Pending, PendingBatch, Receipt),
+    *(SegmentsView, ClusterView, MembersView, NodeNamed, Delay, DelayChange, Liveness, Readiness),
+    *(TrimTo, TrimmedView, Topic),
+    *(ConsumerView, LeasedView, LeaseAsked, PlaceTold),
+)
+"""What routes take and answer, beside what is written out as a schema."""
+
+
+def schemas() -> dict[str, Schema]:
+    """Return all schemas of the document by name."""
+    return {
+        "Append": APPEND_SCHEMA,
+        "Batch": BATCH_SCHEMA,
+        "Concern": CONCERN,
+        **components(_TYPES),
+        **health_schemas(),
+        "Problem": problem_schema(),
+    }
+
+
+def openapi_document(app: FastAPI) -> dict[str, object]:
+    """Return the document of all routes of `app`, those of /logs included."""
+    document: dict[str, object] = get_openapi(
+        title=app.title, version=app.version, description=DESCRIPTION, routes=app.routes
+    )
+    paths = document["paths"]
+    assert isinstance(paths, dict)
+    for item in paths.values():
+        for operation in item.values():
+            operation["responses"].pop("422", None)  # this API answers 400 and says why
+    document["paths"] = {**LOG_PATHS, **paths}
+    document["security"] = [{}, {"token": []}, {"password": []}]  # as the node is configured
+    document["components"] = {
+        "schemas": schemas(),
+        "securitySchemes": {
+            "token": {"type": "http", "scheme": "bearer"},
+            "password": {"type": "http", "scheme": "basic", "description": "Any user name."},
+        },
+        "responses": {
+            "MethodNotAllowed": problem_response([PROBLEMS["method-not-allowed"]]),
+            "NotFound": problem_response([PROBLEMS["not-found"]]),
+            "UpgradeRequired": problem_response([PROBLEMS["upgrade-required"]]),
+        },
+    }
+    return document
+
+
+# --- the routes ----------------------------------------------------------------------------
+
+_PROBLEM_NAME = Parameter(
+    "name",
+    "The last part of a problem's `type`.",
+    {"type": "string", "enum": [*PROBLEMS]},
+    str,
+    place="path",
+)
+# Not an argument of its route: for those FastAPI loads pydantic a second time, as version 1.
+
+
+def documentation_router(url: str) -> APIRouter:
+    """Return the routes that explain the interface, at a node that clients reach at `url`."""
+    router = APIRouter(tags=["operations"])
+
+    @router.get(
+        "/problems",
+        response_class=PlainTextResponse,
+        responses=responses(text_answer("The list, one problem a line.")),
+        summary="All problems",
+    )
+    async def problems() -> Response:
+        """Every problem that a node answers, with its status."""
+        return _page(problem_index())
+
+    @router.get(
+        "/problems/{name}",
+        response_class=PlainTextResponse,
+        responses=responses(text_answer("Its status, cause and fix."), "not-found"),
+        openapi_extra={"parameters": [_PROBLEM_NAME.described]},
+        summary="One problem: its cause and its fix",
+    )
+    async def problem(request: Request) -> Response:
+        """The page that a problem's `type` points to."""
+        name = request.path_params["name"]
+        if name not in PROBLEMS:
+            raise refusal("not-found", "There is no such problem. GET /problems lists all.")
+        return _page(problem_page(PROBLEMS[name]))
+
+    @router.get("/openapi.json", include_in_schema=False)
+    async def openapi(request: Request) -> Response:
+        return json_response(_document(request.app))
+
+    @router.get("/docs", include_in_schema=False)
+    async def docs(request: Request) -> Response:
+        return HTMLResponse(_docs(request.app, url), headers=PAGE_HEADERS)
+
+    return router
+
+
+@cache  # made once: it takes 10 ms, in which nobody else is answered
+def _document(app: FastAPI) -> dict[str, object]:
+    return openapi_document(app)
+
+
+@cache
+def _docs(app: FastAPI, url: str) -> str:
+    return docs_page(_document(app), url)
+
+
+def _page(text: str) -> Response:
+    """Return a page as text, which a terminal and a browser show alike."""
+    return PlainTextResponse(text, headers=PAGE_HEADERS)

@@ -1,0 +1,331 @@
+"""The pages for people: `GET /`, what `GET /docs` shows, and the console.
+
+NETWORK. Nothing on them comes from another host: they show on a machine without a network. Only the
+console runs a script.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterator, Mapping
+from html import escape
+
+from fastapi import APIRouter, Request
+from fastapi.responses import HTMLResponse, PlainTextResponse, Response
+
+from replog import __version__
+from replog.core.text import printable
+from replog.http.auth import Access
+from replog.http.routes.console import console_page
+from replog.http.routes.read import preferred
+from replog.node.node import Node
+from replog.node.status import Health
+
+_STYLE = """
+body { font: 16px/1.5 system-ui, sans-serif; max-width: 60rem; margin: 2rem auto; padding: 0 1rem;
+       color: #222; background: #fff }
+code, pre { font: 14px/1.4 ui-monospace, monospace; background: #f3f3f3; border-radius: 3px }
+code { padding: 0 .2em } pre { padding: .6em; overflow-x: auto }
+h2 { border-top: 1px solid #ccc; padding-top: 1rem; font-size: 1.15rem }
+table { border-collapse: collapse; margin: .5rem 0 } th { text-align: left }
+td, th { padding: .15rem 1rem .15rem 0; vertical-align: top }
+.method { display: inline-block; min-width: 4.5rem; font-weight: 700 }
+@media (prefers-color-scheme: dark) { body { color: #ddd; background: #181818 }
+  code, pre { background: #2a2a2a } a { color: #8ab4f8 } h2 { border-color: #444 } }
+"""
+
+PAGE_HEADERS = {
+    "cache-control": "no-store",
+    "content-security-policy": "default-src 'none'; style-src 'unsafe-inline'",
+}
+"""Of every page for people: a browser runs nothing in it, whatever a message or a name holds."""
+
+_ORIGIN = re.compile(r"https?://[\w.:\[\]-]+")
+"""What may stand in a policy."""
+
+
+def html_page(title: str, body: str) -> str:
+    """Return a whole page around `body`, which is HTML; `title` is text.
+
+    Links in it are relative, so that they lead on behind a proxy's path prefix.
+    """
+    return (
+        '<!doctype html>\n<html lang="en"><head><meta charset="utf-8">'
+        '<meta name="viewport" content="width=device-width">'
+        f"<title>{escape(title)}</title><style>{_STYLE}</style></head>\n"
+        f"<body>\n{body}\n</body></html>\n"
+    )
+
+
+# --- the routes ----------------------------------------------------------------------------
+
+
+def pages_router(node: Node, access: Access) -> APIRouter:
+    """Return the routes of the first page of `node`, and of the console."""
+    router = APIRouter(include_in_schema=False)
+
+    @router.get("/")
+    async def start(request: Request) -> Response:
+        accept = dict(request.scope["headers"]).get(b"accept")
+        title = f"Replicated log {__version__}"
+        state = _facts(node.health())
+        headers = {**PAGE_HEADERS, "vary": "Accept"}
+        if preferred(accept, ("text/plain", "text/html")) == "text/html":
+            return HTMLResponse(_start_page(title, state), headers=headers)
+        return PlainTextResponse(_start_text(title, state), headers=headers)
+
+    @router.get("/console")
+    async def page() -> Response:
+        text, policy = console_page()
+        # The page looks for another node when this one dies. Strangers do not learn of the others.
+        others = node.members if access.is_open else ()
+        policy = " ".join((policy, *filter(_ORIGIN.fullmatch, others)))
+        headers = {
+            "cache-control": "no-store",
+            "content-security-policy": policy,
+            "x-content-type-options": "nosniff",
+        }
+        return HTMLResponse(text, headers=headers)
+
+    return router
+
+
+# --- the first page ------------------------------------------------------------------------
+
+_WAYS = (
+    ("console", "all nodes and their logs, live, in a browser"),
+    ("logs?last=10", "the last entries; /logs shows all, and the master takes new ones there"),
+    ("health", "how this node sees itself and the others"),
+    ("readyz", "whether it serves in full"),
+    ("docs", "all routes, each with an example"),
+    ("problems", "what a node answers instead of success"),
+)
+
+
+def _facts(health: Health) -> list[str]:
+    """Return the node's role and state, a line each, as text."""
+    state = [
+        f"Role: {health.role}",
+        f"State: {health.status}",
+        *health.reasons,
+        f"Last entry: {health.committed_id or 'none yet'}",
+    ]
+    if health.master is not None and health.master.url is not None:
+        state.append(f"Master: {health.master.url}")
+    return [printable(fact) for fact in state]
+
+
+def _start_text(title: str, state: list[str]) -> str:
+    ways = [f"/{path:14} {meaning}" for path, meaning in _WAYS]
+    return "\n".join((title, *state, "", *ways, ""))
+
+
+def _start_page(title: str, state: list[str]) -> str:
+    ways = [
+        f'<tr><td><a href="{path}">/{path}</a></td><td>{meaning}</td></tr>'
+        for path, meaning in _WAYS
+    ]
+    lines = [f"<p>{escape(fact)}</p>" for fact in state]
+    return html_page(title, "\n".join((f"<h1>{title}</h1>", *lines, "<table>", *ways, "</table>")))
+
+
+# --- the OpenAPI document as HTML ----------------------------------------------------------
+
+_INTRODUCTION = (
+    '<p>As a document for programs: <a href="openapi.json">/openapi.json</a>. '
+    'All problems: <a href="problems">/problems</a>.</p>'
+)
+
+
+_EXAMPLES = {"id": "1", "name": "trimmed", "node": "http://127.0.0.1:8003"}
+"""What stands in a line for curl in place of a parameter."""
+
+
+def docs_page(document: Mapping[str, object], url: str) -> str:
+    """Return the whole page of an OpenAPI `document` as this project writes it.
+
+    Its lines for curl ask the node at `url`.
+    """
+    info = _members(document["info"])
+    body = "\n".join(
+        (
+            f"<h1>{escape(str(info['title']))} {escape(str(info['version']))}</h1>",
+            _INTRODUCTION,
+            *_contents(document),
+            f"<p>{_marked(str(info.get('description', '')))}</p>",
+            *_operations(document, url),
+            *_schemas(document),
+        )
+    )
+    return html_page(str(info["title"]), body)
+
+
+def _calls(document: Mapping[str, object]) -> Iterator[tuple[str, str, Mapping[str, object]]]:
+    """Yield the method, the path and the operation of each call."""
+    for path, item in _members(document["paths"]).items():
+        for method, operation in _members(item).items():
+            yield method, path, _members(operation)
+
+
+def _anchor(method: str, path: str) -> str:
+    return escape(f"{method}{path}".replace("/", "-"))
+
+
+def _contents(document: Mapping[str, object]) -> Iterator[str]:
+    yield "<table>"
+    for method, path, operation in _calls(document):
+        if method != "head":  # is that of GET without its body
+            yield (
+                f'<tr><td><a href="#{_anchor(method, path)}"><span class="method">{method.upper()}'
+                f"</span><code>{escape(path)}</code></a></td>"
+                f"<td>{_marked(str(operation.get('summary', '')))}</td></tr>"
+            )
+    yield "</table>"
+
+
+def _operations(document: Mapping[str, object], url: str) -> Iterator[str]:
+    for method, path, operation in _calls(document):
+        yield (
+            f'<h2 id="{_anchor(method, path)}"><span class="method">{method.upper()}</span>'
+            f"<code>{escape(path)}</code> {_marked(str(operation.get('summary', '')))}</h2>"
+        )
+        yield f"<p>{_marked(str(operation.get('description', '')))}</p>"
+        yield f"<pre>{escape(_curl(method, url + path, operation, document))}</pre>"
+        yield from _parameters(operation)
+        yield from _body(operation)
+        yield from _responses(operation)
+
+
+def _curl(
+    method: str, url: str, operation: Mapping[str, object], document: Mapping[str, object]
+) -> str:
+    for name, value in _EXAMPLES.items():
+        url = url.replace(f"{{{name}}}", value)
+    if method == "get":
+        return f"curl {'-N ' if url.endswith('/stream') else ''}{url}"
+    if method == "head":
+        return f"curl -I {url}"
+    if method == "delete":
+        return f"curl -X DELETE '{url}?node={_EXAMPLES['node']}'"
+    body = _json_body(operation)
+    schema = _members(body.get("schema", {}))
+    of = schema.get("oneOf")
+    if isinstance(of, list):
+        schema = _members(of[0])
+    name = str(schema.get("$ref", "")).rpartition("/")[2]
+    example = _members(_all_schemas(document).get(name, {})).get("example", {})
+    example = body.get("example", example)
+    verb = "" if method == "post" else f"-X {method.upper()} "
+    return (
+        f"curl {verb}{url} -H 'Content-Type: application/json' "
+        f"-d '{json.dumps(example, ensure_ascii=False)}'"
+    )
+
+
+def _parameters(operation: Mapping[str, object]) -> Iterator[str]:
+    parameters = operation.get("parameters", [])
+    if not isinstance(parameters, list) or not parameters:
+        return
+    yield "<table><tr><th>Parameter</th><th>In</th><th>Meaning</th></tr>"
+    for value in parameters:
+        parameter = _members(value)
+        yield (
+            f"<tr><td><code>{escape(str(parameter['name']))}</code></td>"
+            f"<td>{escape(str(parameter['in']))}</td>"
+            f"<td>{_marked(str(parameter.get('description', '')))}</td></tr>"
+        )
+    yield "</table>"
+
+
+def _body(operation: Mapping[str, object]) -> Iterator[str]:
+    schema = _members(_json_body(operation).get("schema", {}))
+    if schema:
+        text = _marked(str(_members(operation["requestBody"]).get("description", "")))
+        yield f"<p>Body: {_kind(schema)}. {text}</p>"
+
+
+def _responses(operation: Mapping[str, object]) -> Iterator[str]:
+    yield "<table><tr><th>Status</th><th>Meaning</th></tr>"
+    for status, value in _members(operation["responses"]).items():
+        response = _members(value)
+        meaning = _marked(str(response.get("description", "")))
+        content = _members(response.get("content", {}))
+        json_schema = _members(_members(content.get("application/json", {})).get("schema", {}))
+        if json_schema:
+            meaning += f" Body: {_kind(json_schema)}."
+        headers = _members(response.get("headers", {}))
+        for name, header in headers.items():
+            text = _marked(str(_members(header).get("description", "")))
+            meaning += f"<br><code>{escape(name)}</code>: {text}"
+        yield f"<tr><td>{escape(status)}</td><td>{meaning}</td></tr>"
+    yield "</table>"
+
+
+def _schemas(document: Mapping[str, object]) -> Iterator[str]:
+    for name, value in _all_schemas(document).items():
+        schema = _members(value)
+        yield f'<h2 id="{escape(name)}">{escape(name)}</h2>'
+        yield f"<p>{_marked(str(schema.get('description', '')))}</p>"
+        members = _members(schema.get("properties", {}))
+        if not members:
+            yield f"<p>{_kind(schema)}</p>"
+            continue
+        yield "<table><tr><th>Member</th><th>Type</th><th>Meaning</th></tr>"
+        for member, described in members.items():
+            meaning = _marked(str(_members(described).get("description", "")))
+            yield (
+                f"<tr><td><code>{escape(member)}</code></td>"
+                f"<td>{_kind(_members(described))}</td><td>{meaning}</td></tr>"
+            )
+        yield "</table>"
+
+
+def _kind(schema: Mapping[str, object]) -> str:
+    """Return what a value of `schema` is, in a few words with links."""
+    if "$ref" in schema:
+        return _reference(schema)
+    if "const" in schema:
+        return f"<code>{escape(json.dumps(schema['const']))}</code>"
+    of = schema.get("oneOf") or schema.get("anyOf")
+    if isinstance(of, list):
+        return " or ".join(_kind(_members(one)) for one in of)
+    types = schema.get("type", "value")
+    or_null = " or null" if isinstance(types, list) else ""
+    words = schema.get("enum")
+    if isinstance(words, list):
+        return ", ".join(f"<code>{escape(str(word))}</code>" for word in words) + or_null
+    kind = escape(str(types[0] if isinstance(types, list) else types))
+    if kind == "array":
+        return f"array of {_kind(_members(schema.get('items', {})))}{or_null}"
+    lowest, highest = schema.get("minimum"), schema.get("maximum")
+    bounds = "" if lowest is None else f" from {lowest}"
+    if highest is not None:
+        bounds += f" to {highest}"
+    return f"{kind}{bounds}{or_null}"
+
+
+def _all_schemas(document: Mapping[str, object]) -> Mapping[str, object]:
+    return _members(_members(document.get("components", {})).get("schemas", {}))
+
+
+def _json_body(operation: Mapping[str, object]) -> Mapping[str, object]:
+    """Return how an operation takes JSON; empty where it does not."""
+    content = _members(_members(operation.get("requestBody", {})).get("content", {}))
+    return _members(content.get("application/json", {}))
+
+
+def _reference(schema: Mapping[str, object]) -> str:
+    name = escape(str(schema.get("$ref", "")).rpartition("/")[2])
+    return f'<a href="#{name}">{name}</a>'
+
+
+def _marked(text: str) -> str:
+    """Return `text` escaped, with `code` between back-ticks and paragraphs kept."""
+    parts = escape(text).replace("\n\n", "<p>").split("`")
+    return "".join(f"<code>{part}</code>" if i % 2 else part for i, part in enumerate(parts))
+
+
+def _members(value: object) -> Mapping[str, object]:
+    assert isinstance(value, Mapping), value
+    return value

@@ -1,0 +1,95 @@
+"""`POST /trim`: lets the log begin later, on all nodes.
+
+NETWORK. The master alone can; every other node passes it on.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Annotated, Final
+
+import msgspec
+from fastapi import APIRouter, Request
+from fastapi.responses import Response
+
+from replog.core.types import EntryId
+from replog.http.api_schema import answer, json_body, read_object, responses
+from replog.http.body import read_small_body
+from replog.http.forwarding import Forwarder, may_pass_on
+from replog.http.problems import refusal
+from replog.http.responses import json_response, response_of
+from replog.node.node import Node
+from replog.node.status import Role, says
+
+TRIM_PATH: Final = "/trim"
+
+PASSED_ON_WITHIN_S: Final = 10.0
+DONE_WITHIN_S: Final = 2.0
+"""What takes longer is answered 202."""
+PAUSE_S: Final = 0.05
+
+_EXAMPLE = '{"to": 25}'
+
+
+class TrimTo(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Names the entry with which the log is to begin."""
+
+    to: Annotated[
+        int,
+        msgspec.Meta(ge=1, le=2**53 - 1),
+        says("Its segment, and all behind it, stays."),
+    ]
+
+
+class TrimmedView(msgspec.Struct, frozen=True):
+    """Where the log begins."""
+
+    first: Annotated[int, says("Its first entry: the first one of a segment.")]
+
+
+def trim_router(node: Node, passing_on: Forwarder) -> APIRouter:
+    """Return the route, served from `node`."""
+    router = APIRouter(tags=["cluster"])
+
+    @router.post(
+        TRIM_PATH,
+        responses={
+            **responses(
+                answer("The master has deleted what stood before.", TrimmedView),
+                *("malformed-json", "bad-field", "too-large", "unsupported-media-type"),
+                *("no-answer", "not-ready", "unknown-id"),
+            ),
+            202: answer("It will, once a majority of the nodes has heard of it.", TrimmedView),
+        },
+        openapi_extra=json_body(TrimTo, _EXAMPLE),
+        summary="Delete the oldest entries",
+    )
+    async def trim(request: Request) -> Response:
+        """Whole segments go, for good, on every node. `GET /segments` shows where they begin."""
+        headers = request.scope["headers"]
+        body = await read_small_body(request.receive, headers)
+        to = EntryId(read_object(body, TrimTo, _EXAMPLE).to)
+        if node.role is not Role.MASTER:
+            if node.master_url is None or not may_pass_on(dict(headers)):
+                raise refusal("not-ready", "This node knows no master now. Ask again.")
+            told = await passing_on.to(
+                node.master_url,
+                "POST",
+                TRIM_PATH,
+                headers=headers,
+                body=body,
+                within_s=PASSED_ON_WITHIN_S,
+            )
+            return response_of(told)
+        last_id = node.feed.shown_id
+        if to > max(1, last_id):
+            text = f"The log ends with entry {last_id}, and not with {to}: nothing was deleted."
+            raise refusal("unknown-id", text, committed=last_id)
+        first_id = node.trim(to)
+        for _ in range(round(DONE_WITHIN_S / PAUSE_S)):
+            if node.is_trimmed(first_id):
+                return json_response(TrimmedView(first_id))
+            await asyncio.sleep(PAUSE_S)
+        return json_response(TrimmedView(first_id), status=202)
+
+    return router

@@ -1,0 +1,344 @@
+"""What happened on the nodes of a lesson, as a row of pictures.
+
+PURE. The nodes' own logs say each step of an entry and of an election, to the millisecond. What
+happened within a few of them is put into the order of cause and effect, and drawn one after the
+other: an election takes 5 ms, and a person needs a second for each of its steps.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from bisect import bisect_right
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from datetime import datetime
+from itertools import groupby
+from typing import Final
+
+import msgspec
+
+ORDER: Final = (
+    "cut", "joined", "dead", "up", "late", "down", "stands", "tries", "vote", "elected", "follows",
+    "gone", "ask", "appended", "received", "stored", "acked", "committed", "told", "refused",
+    "lost", "shown",
+)  # fmt: skip
+"""Of what happens together, the cause before its effect."""
+
+BURST_MS: Final = 120
+"""What is further apart than this is no cause and effect of each other, as a rule."""
+
+ROWS: Final = 8
+QUESTIONS: Final = 3
+CLIENT: Final = "client"
+NAMES: Final = "ABCDEFG"
+
+_ELECTION: Final = (
+    (re.compile(r"this node stands for master in epoch \d+"), "stands"),
+    (re.compile(r"votes for (?P<other>\w+) in epoch \d+"), "vote"),
+    (re.compile(r"no vote for (?P<other>\w+) in epoch \d+"), "no"),
+    (re.compile(r"this node is the master in epoch \d+"), "elected"),
+    (re.compile(r"following master \S+ in epoch \d+"), "follows"),
+    (re.compile(r"this node is the master no more"), "down"),
+    (re.compile(r"opened \S+ node (?P<other>\w+), log"), "up"),
+    (re.compile(r"(?:cut back to|moved what was after) .*?(?P<id>\d+) \(epoch"), "gone"),
+)
+_STEPS: Final = frozenset({"appended", "received", "stored", "acknowledged", "committed", "shown"})
+
+
+@dataclass(frozen=True, slots=True)
+class Observation:
+    """One thing that happened to a node, or to the client.
+
+    Attributes:
+        at_ms: since 1970.
+        kind: one of `ORDER`, or `no`, which is a vote, too.
+        node: its URL.
+        other: the URL or the node_id of another node that it is about; of a client, the message.
+        id: of the entry, or of the client's question.
+    """
+
+    at_ms: float
+    kind: str
+    node: str
+    other: str = ""
+    id: int = 0
+    text: str = ""
+
+
+def fact_in(line: str) -> Observation | None:
+    """Return what a line of a node's log, in JSON, tells; None where nothing is shown of it."""
+    try:
+        said = json.loads(line)
+        at_ms = datetime.fromisoformat(said["time"]).timestamp() * 1000
+        node, message = said["url"], said["message"]
+    except (ValueError, KeyError, TypeError):
+        return None
+    if (step := said.get("step")) is not None:
+        if step not in _STEPS or " acknowledged to " in message:
+            return None
+        kind = "acked" if step == "acknowledged" else step
+        other = message.rpartition(" ")[2] if "http" in message else ""
+        return Observation(at_ms, kind, node, other, said["entry_id"])
+    for pattern, kind in _ELECTION:
+        if found := pattern.search(message):
+            told = found.groupdict()
+            return Observation(at_ms, kind, node, told.get("other", ""), int(told.get("id", 0)))
+    return None
+
+
+# --- what a browser gets --------------------------------------------------------------------------
+
+
+class Flight(msgspec.Struct, frozen=True, rename={"start": "from"}):
+    """A message on its way from one node, or from the client, to another."""
+
+    start: str
+    to: str
+    kind: str
+    text: str
+
+
+class Row(msgspec.Struct, frozen=True, array_like=True):
+    """An entry: on its way (0), on disk here (1), or held by a majority (2)."""
+
+    id: int
+    message: str
+    state: int
+
+
+class NodePicture(msgspec.Struct, frozen=True):
+    """A node as it is drawn."""
+
+    name: str
+    port: int
+    is_up: bool
+    role: str
+    log: tuple[Row, ...]
+    late_s: int
+
+
+class ClientRequest(msgspec.Struct):
+    """What the client asked at a node, and what it was told; `state` is `waits` until then."""
+
+    id: int
+    text: str
+    at: str
+    answer: str = ""
+    state: str = "waits"
+
+
+class Picture(msgspec.Struct, frozen=True):
+    """All that is seen at one moment, and what flies before it is so."""
+
+    nodes: tuple[NodePicture, ...]
+    cuts: tuple[tuple[str, str], ...]
+    client: tuple[ClientRequest, ...]
+    flights: tuple[Flight, ...] = ()
+
+
+class Frame(msgspec.Struct, frozen=True):
+    """A picture of the tape.
+
+    Attributes:
+        act: counts what was done to the nodes until then.
+    """
+
+    kind: str
+    at_ms: float
+    act: int
+    picture: Picture
+
+
+# --- the tape -------------------------------------------------------------------------------------
+
+
+@dataclass(slots=True)
+class Shown:
+    """What is known of a node."""
+
+    name: str
+    port: int
+    is_up: bool = True
+    role: str = "secondary"
+    log: dict[int, str] = field(default_factory=dict)
+    coming: dict[int, str] = field(default_factory=dict)
+    """Entries that were received and are not on disk."""
+    committed: int = 0
+    told: int = 0
+    """The last entry of which the node said that it has it."""
+    late_s: int = 0
+
+    def drawn(self, texts: Mapping[int, str]) -> NodePicture:
+        rows = sorted({**self.coming, **self.log}.items())[-ROWS:]
+        log = (
+            Row(one, text or texts.get(one, ""), (one in self.log) + (one <= self.committed))
+            for one, text in rows
+        )
+        return NodePicture(self.name, self.port, self.is_up, self.role, tuple(log), self.late_s)
+
+
+class Recording:
+    """Takes facts, and gives moments."""
+
+    def __init__(self, ports: Mapping[str, int]) -> None:
+        """Args: ports: of the nodes, by their URLs."""
+        in_order = sorted(ports.items(), key=lambda one: one[1])
+        self.nodes = {
+            url: Shown(name, port) for name, (url, port) in zip(NAMES, in_order, strict=False)
+        }
+        self.by_id: dict[str, str] = {}
+        """URLs by node_id."""
+        self.cuts: set[frozenset[str]] = set()
+        """Pairs of URLs."""
+        self.asked: list[ClientRequest] = []
+        self.acts: list[float] = []
+        """When something was done to the nodes."""
+        self.votes: dict[str, set[str]] = {}
+        """Who voted for a node in this scene, by its URL."""
+        self.refused: set[tuple[str, str]] = set()
+        """Who refused whom his vote in this scene."""
+        self.seen: dict[str, float] = {}
+        """When each kind of thing happened last in this scene."""
+        self.texts: dict[int, str] = {}
+        """Of entries that a client knows to be stored; a killed node may not have told of them."""
+        self._writes = ""
+        """The text that is being appended."""
+        self._began_ms = 0.0
+        self._facts: list[Observation] = []
+        self._last = self.picture()
+
+    def hear(self, fact: Observation) -> None:
+        """Take a fact, in any order of time; what was before this scene is known already."""
+        if fact.at_ms < self._began_ms:
+            return
+        self._facts.append(fact)
+        if fact.kind == "no":  # a node that tries out whether it would be elected does not say so
+            self._facts.append(Observation(fact.at_ms, "tries", self.by_id[fact.other], fact.node))
+
+    def moments(self, now_ms: float) -> Iterator[Frame]:
+        """Yield what is complete: nothing followed for a while."""
+        if not self._facts or now_ms - max(fact.at_ms for fact in self._facts) < BURST_MS:
+            return
+        facts, self._facts = sorted(self._facts, key=lambda fact: fact.at_ms), []
+        burst: list[Observation] = []
+        for fact in facts:
+            if burst and fact.at_ms - burst[-1].at_ms > BURST_MS:
+                yield from self._told(burst)
+                burst = []
+            burst.append(fact)
+        yield from self._told(burst)
+
+    def _told(self, burst: Sequence[Observation]) -> Iterator[Frame]:
+        ranked = sorted(burst, key=lambda fact: _rank(fact.kind))
+        for rank, together in groupby(ranked, key=lambda fact: _rank(fact.kind)):
+            facts = list(together)
+            # Several entries that go the same way fly together.
+            flights = {(one.start, one.to, one.kind): one for f in facts for one in self._take(f)}
+            picture, at_ms = self.picture(), facts[0].at_ms
+            if flights or picture != self._last:
+                self.seen[ORDER[rank]] = at_ms
+                shown = msgspec.structs.replace(picture, flights=tuple(flights.values()))
+                yield Frame(ORDER[rank], at_ms, bisect_right(self.acts, at_ms), shown)
+            self._last = picture
+
+    def begin(self, now_ms: float) -> Picture:
+        """Forget what is not told yet; return the picture from which it goes on."""
+        self._began_ms = now_ms
+        self._facts, self.votes, self.refused, self.asked, self.seen = [], {}, set(), [], {}
+        self._last = self.picture()
+        return self._last
+
+    def picture(self) -> Picture:
+        """Return the picture as it is now."""
+        cuts = sorted(sorted(self.nodes[url].name for url in pair) for pair in self.cuts)
+        return Picture(
+            tuple(node.drawn(self.texts) for node in self.nodes.values()),
+            tuple((a, b) for a, b in cuts),
+            tuple(msgspec.structs.replace(one) for one in self.asked[-QUESTIONS:]),
+        )
+
+    def _take(self, fact: Observation) -> Iterator[Flight]:
+        """Change the picture; yield what flies."""
+        if fact.kind in {"ask", "told", "refused", "lost"}:
+            yield self._client(fact)
+        elif fact.kind in {"stands", "tries", "vote", "no", "elected", "follows", "down"}:
+            yield from self._elect(fact)
+        else:
+            yield from self._copy(fact)
+
+    def _copy(self, fact: Observation) -> Iterator[Flight]:
+        node, entry_id = self.nodes[fact.node], fact.id
+        other = self.nodes.get(fact.other)
+        match fact.kind:
+            case "appended":
+                node.log[entry_id] = self._writes
+            case "received" if other is not None and entry_id not in node.log:
+                node.coming[entry_id] = other.log.get(entry_id, "")
+                yield Flight(other.name, node.name, "entry", str(entry_id))
+            case "stored" if entry_id not in node.log:
+                node.log[entry_id] = node.coming.pop(entry_id, "")
+            case "acked" if other is not None and entry_id > other.told:
+                other.told = entry_id
+                # What took the place of other entries is not told as stored a second time.
+                other.log |= {
+                    one: other.coming.pop(one) for one in list(other.coming) if one <= entry_id
+                }
+                yield Flight(other.name, node.name, "yes", "")
+            case "committed" | "shown":
+                node.committed = max(node.committed, entry_id)
+            case "gone":
+                node.log = {one: text for one, text in node.log.items() if one <= entry_id}
+                node.told = min(node.told, entry_id)
+            case "dead":
+                node.is_up, node.coming = False, {}
+            case "up":
+                self.by_id[fact.other] = fact.node
+                node.is_up, node.role = True, "secondary"
+            case "late":
+                node.late_s = entry_id
+            case _:
+                pass
+
+    def _elect(self, fact: Observation) -> Iterator[Flight]:
+        node = self.nodes[fact.node]
+        if fact.kind == "tries":
+            if node.role == "secondary":
+                node.role = "candidate"
+                yield Flight(node.name, self.nodes[fact.other].name, "ask", "vote?")
+            return
+        if fact.kind in {"vote", "no"}:
+            url = self.by_id[fact.other]
+            if fact.kind == "vote":
+                self.votes.setdefault(url, set()).add(fact.node)
+            elif (fact.node, url) in self.refused:
+                return  # it asks again and again
+            else:
+                self.refused.add((fact.node, url))
+            answer = "yes" if fact.kind == "vote" else "no"
+            yield Flight(node.name, self.nodes[url].name, answer, answer)
+            return
+        node.role = {"stands": "candidate", "elected": "master"}.get(fact.kind, "secondary")
+        if fact.kind == "stands":
+            for url, other in self.nodes.items():
+                if (
+                    other is not node
+                    and other.is_up
+                    and frozenset((url, fact.node)) not in self.cuts
+                ):
+                    yield Flight(node.name, other.name, "ask", "vote?")
+
+    def _client(self, fact: Observation) -> Flight:
+        name = self.nodes[fact.node].name
+        if fact.kind == "ask":
+            self._writes = fact.other or self._writes
+            self.asked.append(ClientRequest(fact.id, fact.text, name))
+            return Flight(CLIENT, name, "entry", fact.other or "?")
+        question = next(one for one in self.asked if one.id == fact.id)
+        question.answer, question.state = fact.text, fact.kind
+        kind = {"told": "yes", "refused": "no"}.get(fact.kind, "lost")
+        return Flight(name, CLIENT, kind, fact.other)
+
+
+def _rank(kind: str) -> int:
+    return ORDER.index("vote" if kind == "no" else kind)

@@ -1,0 +1,473 @@
+"""The core at work: events in, one after another, each one's effects done before the next.
+
+SHELL. Nothing here decides. The core's time is brought up to date before events; the timer alone
+has it look for what is due, so it may be coarse while nothing is. Performing an effect never waits:
+what takes time runs in a thread, and what comes of it goes back as an event.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from concurrent.futures import Executor
+from functools import partial
+from typing import Final, TypeVar, assert_never
+
+from replog.core.effects import (
+    AnswerAppend,
+    AnswerConsumer,
+    AnswerFetch,
+    AnswerProbe,
+    AnswerRead,
+    CloseLink,
+    ConfirmKeys,
+    Dial,
+    Effect,
+    FindHeads,
+    FindTopic,
+    LoadKeys,
+    LogLevel,
+    LogMessage,
+    MakeVisible,
+    Persist,
+    PersistBatches,
+    Repair,
+    Send,
+    SendBatches,
+    StopDialling,
+    StoreCommitId,
+    StoreEpoch,
+    StoreLogId,
+    StoreMembers,
+    StoreTailLoss,
+    Trim,
+    TruncateLog,
+    VerifySent,
+)
+from replog.core.errors import DamagedLogError, ReplogError, TrimmedError
+from replog.core.events import (
+    BatchesSent,
+    DamageFound,
+    Event,
+    HeadsFound,
+    KeysConfirmed,
+    KeysLoaded,
+    LinkId,
+    LogStartChanged,
+)
+from replog.core.messages import (
+    Batches,
+    Damage,
+    FetchEnd,
+    Heartbeat,
+    Message,
+    ProbeAnswer,
+)
+from replog.core.progress import FRAME_BYTES
+from replog.core.types import GENESIS, EntryId, Head
+from replog.node.disk_worker import DiskWorker
+from replog.node.links import NodeLinks
+from replog.node.pending_requests import PendingRequests
+from replog.node.reads import CommitWatcher
+from replog.node.retention import RetentionTask
+from replog.node.topics import Topics
+from replog.storage.batches import BatchSpan
+from replog.storage.log import Log
+from replog.transport.link import APPENDS_COME_S
+
+# --- what the core wants done, in the order given -------------------------------------------------
+
+_log = logging.getLogger("replog.node")
+
+LEVELS = {
+    LogLevel.DEBUG: logging.DEBUG,
+    LogLevel.INFO: logging.INFO,
+    LogLevel.WARNING: logging.WARNING,
+    LogLevel.ERROR: logging.ERROR,
+}
+
+T = TypeVar("T")
+
+QUESTIONS_MAX: Final = 8
+"""Of one link that are open. A master asks one after the other; some more are under way where it
+begins anew."""
+
+UNTAKEN_BYTES_MAX: Final = 64 * 1024
+"""Whoever asks on has taken the answer before, but for heartbeats."""
+
+Unread = ReplogError | OSError
+"""Why the log could not be read."""
+
+
+class EffectExecutor:
+    """Does the effects of one core.
+
+    Attributes:
+        clients: who waits for an answer.
+        feed: what readers of this node see.
+        is_quiet: the node stops, so that its links end is no news to its operator.
+    """
+
+    def __init__(
+        self,
+        *,
+        log: Log,
+        writer: DiskWorker,
+        clients: PendingRequests,
+        links: NodeLinks,
+        threads: Executor,
+        handle: Callable[[Event], None],
+        failed: Callable[[str], None],
+        dial: Callable[[Dial | StopDialling], None],
+        keeper: RetentionTask,
+        feed: CommitWatcher,
+        topics: Topics,
+    ) -> None:
+        self._dial, self._keeper, self._topics = dial, keeper, topics
+        self._disk_log = log
+        self._writer = writer
+        self._threads = threads
+        self._handle = handle
+        self._failed = failed
+        self._loop = asyncio.get_running_loop()
+        self._links = links
+        self.clients = clients
+        self.feed = feed
+        self.is_quiet = False
+        self._may_show = True
+        self._is_scrubbing = False
+        self._told_damage = log.damage
+        self._told_missing: Damage | None = None
+
+    def perform(self, effect: Effect) -> None:
+        """Do one effect. The frequent ones stand first."""
+        match effect:
+            case AnswerAppend(request, outcome):
+                self.clients.answer_append(request, outcome)
+            case Send(link, message):
+                self._send(link, message)
+            case SendBatches():
+                self._send_batches(effect)
+            case StoreCommitId(committed_id):
+                # On the loop, not in the writer: it must precede the Show that follows, and
+                # must not wait for the fdatasync that the writer is in.
+                self._note_commit(committed_id)
+            case MakeVisible(committed_id):
+                if self._may_show:
+                    self.feed.show(committed_id)
+            case AnswerRead():
+                if self._may_show or effect.committed_id <= self.feed.shown_id:
+                    self.clients.answer_read(effect)
+                else:
+                    self.clients.fail_read(effect.request, "what it asks for was not noted")
+            case AnswerConsumer(request, told):
+                self.clients.answer_consumer(request, told)
+            case Persist() | PersistBatches():
+                self._writer.submit(effect)
+            case (
+                StoreEpoch()
+                | StoreLogId()
+                | StoreMembers()
+                | StoreTailLoss()
+                | TruncateLog()
+                | Repair()
+            ):
+                self._writer.submit(effect)
+            case Trim(first_id):
+                if not self._disk_log.is_trimmed(first_id):
+                    self._writer.submit(effect)
+            case LogMessage(level, text):
+                is_news = not self.is_quiet or level is LogLevel.ERROR
+                _log.log(LEVELS[level] if is_news else logging.DEBUG, "%s", text)
+            case Dial() | StopDialling():
+                self._dial(effect)
+            case CloseLink(link, reason):
+                if (open_link := self._links.get(link)) is not None:
+                    open_link.close(reason)
+            case FindHeads(link, heads):
+                self._in_thread(
+                    partial(self._contains, heads),
+                    lambda present: self._handle(HeadsFound(link, heads, present)),
+                    unread=partial(self._cannot_read, link),
+                )
+            case VerifySent(link):
+                self._verify_sent(link)
+            case AnswerProbe():
+                around = partial(self._ends_around, effect.id)
+                self._answer(effect.link, around, partial(self._around, effect))
+            case AnswerFetch():
+                self._answer(
+                    effect.link, partial(self._fetch, effect), partial(self._fetched, effect)
+                )
+            case LoadKeys() | ConfirmKeys() | FindTopic():
+                self._look_for(effect)
+            case _:
+                assert_never(effect)
+
+    def _send(self, link: LinkId, message: Message) -> None:
+        open_link = self._links.get(link)
+        if open_link is None:
+            return
+        if isinstance(message, Batches):
+            open_link.stream(message)
+        elif isinstance(message, Heartbeat):
+            open_link.send(self._keeper.signed(message))
+        else:
+            open_link.send(message)
+
+    def _note_commit(self, committed_id: EntryId) -> None:
+        try:
+            self._disk_log.note_commit(committed_id)
+        except (ReplogError, OSError) as error:
+            self._may_show = False  # R7: after the next start it might not be shown any more
+            self._failed(str(error))
+
+    # --- what is read from the log ------------------------------------------------------
+
+    def _in_thread(
+        self, read: Callable[[], T], then: Callable[[T], None], *, unread: Callable[[Unread], None]
+    ) -> None:
+        """Run `read` in a thread, then `then` on the loop with what it returned.
+
+        Where the log cannot be read, `unread` takes the reason: it says nothing about what is
+        written, and the node goes on. Whoever found damage, the core hears of it first: what is
+        behind it looks as if it were not there (R13).
+        """
+
+        def done(reading: asyncio.Future[T]) -> None:
+            if reading.cancelled():
+                return
+            self.tell_damage()
+            error = reading.exception()
+            if error is None:
+                then(reading.result())
+            elif isinstance(error, (ReplogError, OSError)):
+                if not isinstance(error, DamagedLogError):
+                    _log.error("cannot read the log: %s", error)
+                unread(error)
+            else:
+                _log.error("a defect in the program", exc_info=error)
+                self._failed(f"{type(error).__name__}: {error}")
+
+        self._loop.run_in_executor(self._threads, read).add_done_callback(done)
+
+    def _answer(self, link: LinkId, read: Callable[[], T], then: Callable[[T], None]) -> None:
+        """Read what the other end of a link asks for, if it waits for answers and takes them."""
+        open_link = self._links.get(link)
+        if open_link is None:
+            return
+        # Anybody may open a link and ask: without a limit one stranger has all reading threads.
+        if open_link.questions >= QUESTIONS_MAX or open_link.waiting_bytes > UNTAKEN_BYTES_MAX:
+            open_link.close("it asks on, and does not take what it asked for")
+            return
+        open_link.questions += 1
+
+        def answered(answer: T) -> None:
+            open_link.questions -= 1
+            then(answer)
+
+        def unread(error: Unread) -> None:
+            open_link.questions -= 1
+            self._cannot_read(link, error)
+
+        self._in_thread(read, answered, unread=unread)
+
+    def _verify_sent(self, link: LinkId) -> None:
+        """Verify again what was read for a link whose other end refused it (R13)."""
+        if (open_link := self._links.get(link)) is None:
+            return
+
+        def unread(error: Unread) -> None:
+            _log.error("cannot verify again what was sent: %s", error)
+
+        verify = partial(self._disk_log.verify_again, tuple(open_link.read_for))
+        self._in_thread(verify, lambda _: None, unread=unread)
+
+    def _look_for(self, effect: LoadKeys | ConfirmKeys | FindTopic) -> None:
+        """Find out what appends need to know of the log."""
+        match effect:
+            case LoadKeys():
+                self._load_keys(effect)
+            case ConfirmKeys():
+                self._confirm_keys(effect)
+            case FindTopic():
+                self._topics.find(effect, self._handle)
+
+    def _load_keys(self, effect: LoadKeys) -> None:
+        number = effect.number
+        self._in_thread(
+            partial(self._disk_log.keys.between, effect.first_id, effect.last_id),
+            lambda keys: self._handle(KeysLoaded(keys, number)),
+            unread=lambda error: self._handle(KeysLoaded(None, number, _problem(error))),
+        )
+
+    def _confirm_keys(self, effect: ConfirmKeys) -> None:
+        request, number = effect.request, effect.number
+        confirm = partial(
+            self._disk_log.keys.confirm,
+            keys=effect.keys,
+            messages=effect.messages,
+            candidates=effect.candidates,
+            topics=effect.topics,
+        )
+        self._in_thread(
+            confirm,
+            lambda answer: self._handle(KeysConfirmed(request, *answer, number)),
+            unread=lambda error: self._handle(
+                KeysConfirmed(request, None, is_same=False, number=number, problem=_problem(error))
+            ),
+        )
+
+    def _cannot_read(self, link: LinkId, error: Unread) -> None:
+        """There is no answer: the link is ended, and the next one begins from a hello."""
+        if (open_link := self._links.get(link)) is not None:
+            open_link.close(f"the log cannot be read: {error}")
+
+    async def batch_of(self, id: EntryId) -> BatchSpan:
+        """Return the batch of a stored entry. Raises: DamagedLogError."""
+        return await self._loop.run_in_executor(self._threads, self._disk_log.batch_of, id)
+
+    def scrub(self) -> None:
+        """Verify one more sealed segment again, in the background (R13).
+
+        One at a time: on a disk that hangs they would take all threads.
+        """
+        if self._is_scrubbing:
+            return
+        self._is_scrubbing = True
+
+        def done(scrubbing: asyncio.Future[Damage | None]) -> None:
+            self._is_scrubbing = False
+            if scrubbing.cancelled():
+                return
+            error = scrubbing.exception()
+            if error is not None:
+                _log.error("cannot verify a segment again: %s", error)
+
+        scrubbing = self._loop.run_in_executor(self._threads, self._disk_log.scrub_next)
+        scrubbing.add_done_callback(done)
+
+    def tell_damage(self) -> None:
+        """Tell the core of damage that any read has found since it was told last (R13).
+
+        Who asked for that read may have hung up: nobody else would tell.
+        """
+        missing = self._disk_log.missing
+        if missing != self._told_missing:
+            self._told_missing = missing
+            self._handle(LogStartChanged(missing, self._disk_log.trimmed_id))
+        damage = self._disk_log.damage
+        if damage is not self._told_damage:
+            self._told_damage = damage
+            for each in damage:
+                self._handle(DamageFound(each))
+
+    def _contains(self, heads: tuple[Head, ...]) -> tuple[bool, ...]:
+        return tuple(map(self._disk_log.contains, heads))
+
+    def _ends_around(self, id: EntryId) -> ProbeAnswer:
+        below, above = self._disk_log.around(id)
+        return ProbeAnswer(id, below, above, self._disk_log.level_with(below))
+
+    def _around(self, effect: AnswerProbe, answer: ProbeAnswer) -> None:
+        if (link := self._links.get(effect.link)) is not None:
+            link.send(answer)
+
+    # --- batches out --------------------------------------------------------------------
+
+    def _send_batches(self, effect: SendBatches) -> None:
+        """Send what stands in memory at once; what is on the disk is read in a thread.
+
+        A stream that keeps up gets the batches appended last, without a thread hop for each.
+        The disk may have to verify a whole segment first.
+        """
+        link = self._links.get(effect.link)
+        if link is None:
+            return
+        log, through, size_max = self._disk_log, effect.through, effect.size_max
+        recent = log.recent_batches(effect.after, through=through, size_max=size_max)
+        if recent is not None:
+            self._batches_read(effect, recent)
+            return
+        link.read_for.append(EntryId(effect.after.last_id + 1))
+        read = partial(log.read_batches, effect.after, through=through, size_max=size_max)
+        then, unread = partial(self._batches_read, effect), partial(self._batches_unread, effect)
+        self._in_thread(read, then, unread=unread)
+
+    def _batches_read(self, effect: SendBatches, batches: tuple[Head, bytes] | None) -> None:
+        link = self._links.get(effect.link)
+        if link is None:
+            return
+        if batches is None:
+            # The range turned out damaged since it was asked for. If it is repaired already,
+            # nothing would ask again on this link.
+            if self._disk_log.damage:
+                self._none_read(effect)
+            else:
+                link.close(f"nothing followed on {effect.after}: ask again")
+            return
+        head, payload = batches
+        message = Batches(effect.epoch, effect.after, head, effect.committed_id, payload)
+        rest_s = link.pace.rest_s(
+            behind=effect.through - head.last_id,
+            appends_come=self._loop.time() - self.clients.answered_at <= APPENDS_COME_S,
+            waiting=self.clients.waiting_longest,
+        )
+        size = link.stream(message, rest_s=rest_s)
+        self._handle(BatchesSent(effect.link, head, size, effect.committed_id, effect.after))
+
+    def _batches_unread(self, effect: SendBatches, error: Unread) -> None:
+        if isinstance(error, DamagedLogError) and self._disk_log.damage:
+            self._none_read(effect)
+        else:
+            self._cannot_read(effect.link, error)
+
+    def _none_read(self, effect: SendBatches) -> None:
+        """Answer that nothing could be read; `DamageFound` has said why (R13)."""
+        after = effect.after
+        self._handle(BatchesSent(effect.link, after, 0, effect.committed_id, after))
+
+    def _fetch(self, effect: AnswerFetch) -> tuple[bool, list[Batches]]:
+        """Read what was asked for: whether its beginning is known, and the batches.
+
+        What somebody has just removed here is not known.
+        """
+        try:
+            return self._fetch_there(effect)
+        except TrimmedError:
+            return False, []
+
+    def _fetch_there(self, effect: AnswerFetch) -> tuple[bool, list[Batches]]:
+        after = effect.after or self._disk_log.start_of_segment(effect.through)
+        if after is None or not self._disk_log.contains(after):
+            return False, []
+        found: list[Batches] = []
+        room = effect.size_max
+        while room > 0:
+            run = self._disk_log.read_batches(
+                after, through=effect.through, size_max=min(room, FRAME_BYTES)
+            )
+            if run is None:
+                break
+            head, payload = run
+            found.append(Batches(effect.epoch, after, head, effect.committed_id, payload))
+            room -= len(payload)
+            after = head
+        return True, found
+
+    def _fetched(self, effect: AnswerFetch, answer: tuple[bool, list[Batches]]) -> None:
+        link = self._links.get(effect.link)
+        if link is None:
+            return
+        found, batches = answer
+        for one in batches:
+            link.read_for.append(EntryId(one.after.last_id + 1))
+            link.send(one)
+        after = batches[-1].head if batches else effect.after or GENESIS
+        link.send(FetchEnd(after, found))
+
+
+def _problem(error: Unread) -> str:
+    """Return what a key could not be looked for over; "" for damage, which was told."""
+    return "" if isinstance(error, DamagedLogError) else str(error)

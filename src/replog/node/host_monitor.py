@@ -1,0 +1,69 @@
+"""What a node's machine keeps from it, and its core cannot see: a disk that answers, and files.
+
+SHELL.
+"""
+
+from __future__ import annotations
+
+import errno
+import logging
+import os
+import resource
+from collections.abc import Callable
+from typing import Final
+
+from replog.node.status import DISK_HANGS, OUT_OF_FILES, HostProblem
+
+_log = logging.getLogger("replog.node")
+
+HANGS_AFTER_S: Final = 5.0
+"""An ordinary sync takes milliseconds, on a busy hard disk up to a few seconds."""
+
+
+class HostMonitor:
+    """Looks now and then whether the machine is well, and logs when that changes.
+
+    Attributes:
+        trouble: what was found by the last look; None where all is well.
+    """
+
+    def __init__(self, disk_busy_s: Callable[[], float]) -> None:
+        """`disk_busy_s` says how long the disk has been at its present job."""
+        self._disk_busy_s = disk_busy_s
+        self.trouble: HostProblem | None = None
+
+    def look(self) -> None:
+        """Look anew; to be called about every second. Takes some microseconds."""
+        before, self.trouble = self.trouble, self._hanging_disk() or _missing_files()
+        status = None if self.trouble is None else self.trouble.status
+        if before is not None and before.status != status:
+            _log.warning("%s: over, the node works as before", before.status)
+        if self.trouble is not None and (before is None or before.status != status):
+            _log.error("%s: %s", status, self.trouble.reason)
+
+    def _hanging_disk(self) -> HostProblem | None:
+        busy_s = self._disk_busy_s()
+        if busy_s < HANGS_AFTER_S:
+            return None
+        return HostProblem(
+            DISK_HANGS,
+            f"the disk has not answered for {busy_s:.0f} s, and nothing is stored until it does; "
+            "look at the disk, or at the server that it is on. The node goes on by itself",
+        )
+
+
+def _missing_files() -> HostProblem | None:
+    """Try whether one more file can be opened: the system turns connections away without a word."""
+    try:
+        os.close(os.open(os.devnull, os.O_RDONLY | os.O_CLOEXEC))
+    except OSError as error:
+        if error.errno not in (errno.EMFILE, errno.ENFILE):
+            raise
+        limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+        return HostProblem(
+            OUT_OF_FILES,
+            f"no more files can be opened ({error.strerror}; this process may have {limit}), and "
+            "new connections are closed without an answer; raise the limit (ulimit -n, or "
+            "LimitNOFILE= of systemd), or let fewer clients connect",
+        )
+    return None

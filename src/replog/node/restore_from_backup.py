@@ -1,0 +1,85 @@
+"""Makes a new log of a backup, for a master that begins with the same entries.
+
+SHELL. Ids behind its end will be given again. So it has a `log_id` and hashes of its own: nodes and
+followers of the old log do not take it for theirs. node.json is written last, so that what an
+interrupted run leaves behind cannot be started.
+"""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Callable
+from contextlib import ExitStack
+from dataclasses import dataclass, replace
+
+from replog.core.errors import StorageError
+from replog.core.types import EntryId, Head, LogId
+from replog.node.directory import lock_directory, new_node_id, state_path
+from replog.node.restore_from_peers import state_without_log
+from replog.node.status import Role
+from replog.storage.backup import BackupRewriter, RestorePoint
+from replog.storage.files import DataFiles, Filesystem
+from replog.storage.log import Log
+from replog.storage.node_state import NodeState, store_node_state
+
+
+@dataclass(frozen=True, slots=True)
+class NewLog:
+    """What was made.
+
+    Attributes:
+        left_out: entries up to the point whose batch goes on beyond it.
+    """
+
+    log_id: LogId
+    first_id: EntryId
+    head: Head
+    left_out: range
+
+
+def new_log(
+    filesystem: Filesystem,
+    backup: str,
+    directory: str,
+    *,
+    old_id: LogId,
+    end: Head,
+    point: RestorePoint,
+    progress: Callable[[EntryId], None] = lambda _: None,
+) -> NewLog:
+    """Fill an empty data directory with the entries of a backup, up to a point.
+
+    Args:
+        old_id, end: the log in the backup, and where it ends, as was verified.
+
+    Raises:
+        ReplogError: the directory cannot be started; the text says why and what to do.
+    """
+    with ExitStack() as cleanup:
+        cleanup.callback(lock_directory(filesystem, directory).close)
+        state = state_without_log(filesystem, directory)
+        log = Log.open(filesystem, directory, log_id=None)
+        cleanup.callback(log.close)
+        log_id = LogId(secrets.token_hex(16))
+        log.set_log_id(log_id)
+        renewal = BackupRewriter(DataFiles(filesystem, backup), old_id, log_id, point)
+        for batches in renewal.batches():
+            log.append_batches([batches])
+            log.sync()
+            progress(log.head.last_id)
+        if renewal.is_at_point and not log.head.last_id:
+            raise StorageError(f"{backup} holds nothing that is so old")
+        if not renewal.is_at_point and renewal.end != end:
+            raise StorageError(f"{backup} has changed meanwhile, or cannot be read: try again")
+        log.note_durable()
+        state = state or NodeState(node_id=new_node_id())
+        made = replace(
+            state,
+            log_id=log_id,
+            role=Role.MASTER.value,
+            epoch=max(state.epoch, log.head.epoch),
+            epoch_owner=state.node_id,
+            has_failover=renewal.had_list,
+        )
+        store_node_state(filesystem, state_path(directory), made)
+        return NewLog(log_id, log.first_id, log.head, renewal.left_out)

@@ -1,0 +1,116 @@
+"""The limits of the log at work: the master looks now and then whether its oldest segments may go.
+
+SHELL. What may go decides `core.retention`; that it goes the log says itself, on all nodes.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable, Iterable
+from typing import Final
+
+from msgspec import structs
+
+from replog.config import Settings
+from replog.core.messages import Heartbeat
+from replog.core.retention import (
+    ONLY_WHOLE_FILES,
+    YOUNG_MS,
+    RetentionPolicy,
+    doubt_of_clock,
+    first_kept,
+)
+from replog.core.types import EntryId
+from replog.storage.format import format_time
+from replog.storage.log import SEGMENT_BYTES_MAX, Log
+from replog.transport.link import Link
+
+_log = logging.getLogger("replog.node")
+
+OLD_RELEASE: Final = "runs a release that cannot read a trimmed log: upgrade it"
+
+
+def now_ms() -> int:
+    return time.time_ns() // 1_000_000
+
+
+def _steady_ms() -> int:
+    return time.monotonic_ns() // 1_000_000
+
+
+def limits_in(settings: Settings) -> RetentionPolicy:
+    age_ms = None if settings.keep_age is None else round(1000 * settings.keep_age)
+    return RetentionPolicy(settings.keep_entries, settings.keep_bytes, age_ms)
+
+
+class RetentionTask:
+    """Looks after the limits of one node's log.
+
+    Attributes:
+        paused: why entries stay beyond a limit; "" where they do not.
+    """
+
+    def __init__(
+        self, limits: RetentionPolicy, log: Log, *, trim: Callable[[EntryId], object]
+    ) -> None:
+        """`trim` lets the log begin with an entry."""
+        self._limits = limits
+        self._disk_log = log
+        self._trim = trim
+        self._clock_began_at = now_ms() - _steady_ms()
+        self.paused = ""
+        log.seal_after_ms = limits.seal_after_ms
+
+    def signed(self, message: Heartbeat) -> Heartbeat:
+        """Return a sign of life that tells this node's clock and limits, too."""
+        return structs.replace(message, time_ms=now_ms(), keeps=str(self._limits))
+
+    def look(self, links: Iterable[Link]) -> None:
+        """Trim the log if its limits allow it; to be called every some seconds on the master."""
+        if not self._limits.is_any or self._disk_log.damage:
+            return
+        heard = {link.name: link for link in links if link.heard_keeps is not None}
+        why = self._difference(heard)
+        if not why:
+            why = self._look(heard)
+        if why != self.paused:
+            self.paused = why
+            _log.warning("old entries %s", f"stay: {why}" if why else "go again")
+
+    def _look(self, heard: dict[str, Link]) -> str:
+        """Do it; return why entries stay beyond a limit, if so."""
+        log, limits, now = self._disk_log, self._limits, now_ms()
+        why, old_until = "", b""
+        if limits.age_ms is not None:
+            why = doubt_of_clock(
+                now_ms=now,
+                last_time_ms=log.last_time_ms,
+                jumped_ms=now - _steady_ms() - self._clock_began_at,
+                apart_ms={name: link.clock_ahead_ms for name, link in heard.items()},
+            )
+            old_until = b"" if why else format_time(now - limits.age_ms)
+        segments = tuple(log.old_segments())
+        first_id = first_kept(
+            limits,
+            segments,
+            last_id=log.durable.last_id,
+            size=log.size,
+            young_since=format_time(now - YOUNG_MS),
+            old_until=old_until,
+        )
+        if first_id or (not why and log.is_to_seal(now)):
+            self._trim(max(first_id, EntryId(1)))
+        if not (why or segments) and limits.are_exceeded(
+            entries=log.durable.last_id, size=log.size
+        ):
+            return f"{ONLY_WHOLE_FILES}, and the first one ends at {SEGMENT_BYTES_MAX >> 20} MiB"
+        return why
+
+    def _difference(self, heard: dict[str, Link]) -> str:
+        for name, link in heard.items():
+            if not link.heard_keeps:
+                return f"{name} {OLD_RELEASE}"
+            if link.heard_keeps != str(self._limits):
+                return f"{name} has other limits (keep_age, keep_bytes, keep_entries)"
+        return ""
