@@ -12,7 +12,7 @@ FAST  := not slow and not processes and not docker
 OLDEST = $$(sed -n 's/^\([a-z0-9-]*\)>=\([0-9.]*\).*/\1==\2/p' requirements/*.in)
 ARGUMENTS := --write
 VERSIONS := 3.11 3.12 3.13
-CALLS := $(addprefix tests/,cli client http replication) # the tests of what calls libraries
+CALLS := $(addprefix tests/,cli client http transport) # the tests of what calls libraries
 
 help: ## what can be made
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-11s %s\n", $$1, $$2}' $(MAKEFILE_LIST)

@@ -1,6 +1,6 @@
 """Clients that append and read at a cluster and write down what they asked and were told.
 
-NETWORK. What they write is a history for `replog check`: see `replog.history.lines`.
+NETWORK. What they write is a history for `replog check`: see `replog.history.records`.
 """
 
 from __future__ import annotations

@@ -17,7 +17,7 @@ import msgspec
 from proving.harness import Counts, Harness, Violation
 
 ROOT = Path(__file__).parents[2]
-PACKAGES = ("core", "storage", "replication")
+PACKAGES = ("core", "storage", "transport")
 TIMEOUT_S = 3600.0
 
 

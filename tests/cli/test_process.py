@@ -96,7 +96,7 @@ MANY = 3_000
 
 PROGRAM = f"""
 import resource
-from replog.cli.node_process import allow_open_files
+from replog.cli.run.node_process import allow_open_files
 resource.setrlimit(resource.RLIMIT_NOFILE, (128, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
 allow_open_files({MANY})
 print(resource.getrlimit(resource.RLIMIT_NOFILE)[0])

@@ -360,12 +360,12 @@ class Orders:
                 what, link = arrived
                 yield self._happen([*state[:at], link, *state[at + 1 :]], place, what)
         for at, name in enumerate(self.names):
-            state = self._state[state[at]]
-            if state.is_busy:
-                is_whole = state.is_silent and name not in self.budgets.values[state[-1]].crashes
+            facts = self._state[state[at]]
+            if facts.is_busy:
+                is_whole = facts.is_silent and name not in self.budgets.values[state[-1]].crashes
                 what = self._events.of("works at once" if is_whole else "works")
                 yield self._happen([*state], at, what)
-            if state.is_reading:
+            if facts.is_reading:
                 yield self._happen([*state], at, self._events.of("reads its log"))
         yield from self._outside(state)
 

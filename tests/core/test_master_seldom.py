@@ -76,7 +76,7 @@ def test_what_a_master_is_never_told_ends_the_link(message: Message) -> None:
     world = serving_world()
     effects = world.master.step(ev.Received(link_of(world), message))
     assert is_closed(effects)
-    assert any("unexpected CommitNews" in text for text in said(effects))
+    assert any("unexpected CommitUpdate" in text for text in said(effects))
 
 
 @pytest.mark.parametrize(

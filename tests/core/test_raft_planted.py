@@ -107,9 +107,9 @@ BUGS = (
         "a secondary acknowledges what is not on its disk yet",
         Follower, "step", "case Written() | MembersChanged():\n            pass",
         "case MembersChanged():\n            pass\n        case Written():\n"
-        "            if self.facts.phase == 'streaming':\n"
-        "                self.facts.durable = event.head\n"
-        "                out.append(self._acknowledgement(self.facts.link))",
+        "            if self.state.phase == 'streaming':\n"
+        "                self.state.durable = event.head\n"
+        "                out.append(self._acknowledgement(self.state.link))",
         orders.a_secondary_loses_power,
     ),
     Bug(

@@ -25,7 +25,10 @@ from tests.house.source import (
 
 FUNCTION_LINES_MAX = 60
 
-LONG = {}
+LONG = {
+    "src/replog/core/raft.py::__init__": "longer names wrap more lines",
+    "src/replog/node/executor.py::perform": "longer names wrap more lines",
+}
 """`file::function` that may be longer, and why."""
 
 PURE_MAY_IMPORT = {
@@ -74,7 +77,7 @@ def test_a_pure_module_imports_nothing_that_is_not():
 
 
 def test_everything_in_the_core_is_pure():
-    core = {dotted_name(path) for path in source_modules() if path.parent.name == "core"}
+    core = {dotted_name(path) for path in source_modules() if "core" in path.parts[-3:]}
     assert "replog.core.types" in core
     assert core <= _pure_modules()
 
@@ -137,16 +140,18 @@ TIMES.add("CLOCK_REALTIME")
 LOOKS = TIMES.union(*WALL_CLOCKS.values())
 
 MAY_LOOK = {
-    "replog.node.disk_worker": "`time` of a batch's trailer: never before the batch before it, whatever "
-    "the clock says, and nobody decides by it",
+    "replog.node.disk_worker": "`time` of a batch's trailer: never before the batch before it, "
+    "whatever the clock says, and nobody decides by it",
     "replog.node.pending_requests": "since when a node holds an entry, for people: made of ticks",
-    "replog.node.retention": "how old entries are, for `keep_age`; a clock in doubt deletes nothing",
+    "replog.node.retention": "how old entries are, for `keep_age`; a clock in doubt deletes "
+    "nothing",
     "replog.node.timeline": "the time of an event and of a second, for people",
     "replog.notary.notary": "the time of a signature; and a doubt about clocks is said, no more",
     "replog.notary.proofs": "up to which hour a checkpoint may have been kept",
     "replog.notary.verify": "none: it writes down the time of a signature",
     "replog.observability": "the time of a line of the node's own log",
-    "replog.lesson.cluster_control": "when something was done to a node, beside the times in the nodes' logs",
+    "replog.lesson.cluster_control": "when something was done to a node, beside the times in the "
+    "nodes' logs",
     "replog.cli.commands.status": "the time in the head of the screen",
     "replog.cli.commands.read": "what `--since 10m` counts back from; it chooses what is shown",
 }

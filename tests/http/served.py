@@ -223,7 +223,7 @@ class Server:
             default_timeout_s=self._default_timeout_s,
             exchange=self._exchange,
         )
-        with patch.object(listener, "Serving", self._note_serving):
+        with patch.object(listener, "ServerState", self._note_serving):
             serving = asyncio.ensure_future(
                 listener.serve(
                     self.app,

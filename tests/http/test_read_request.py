@@ -203,7 +203,8 @@ def _form(accept):
 @each(
     ("accept", "form"),
     [
-        ("*/*", ResponseFormat.JSON), ("", ResponseFormat.JSON), ("application/json", ResponseFormat.JSON),
+        ("*/*", ResponseFormat.JSON), ("", ResponseFormat.JSON),
+        ("application/json", ResponseFormat.JSON),
         ("application/*", ResponseFormat.JSON), ("application/x-ndjson", ResponseFormat.LINES),
         ("application/jsonl", ResponseFormat.LINES), ("application/ndjson", ResponseFormat.LINES),
         ("APPLICATION/X-NDJSON", ResponseFormat.LINES),

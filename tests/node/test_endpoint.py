@@ -10,7 +10,7 @@ from functools import partial
 import pytest
 from msgspec.structs import replace
 
-from replog.core import follower as core
+from replog.core import handshake as core
 from replog.core.effects import Refused
 from replog.core.messages import (
     CommitUpdate,

@@ -1,6 +1,6 @@
 """The reading threads of a simulated node: what other nodes ask of its log.
 
-PURE. It follows `replog.node.effects`.
+PURE. It follows `replog.node.executor`.
 """
 
 from __future__ import annotations

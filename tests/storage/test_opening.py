@@ -12,7 +12,7 @@ import pytest
 
 from replog.core.errors import StorageError, TrimmedError
 from replog.core.types import GENESIS, EntryId
-from replog.storage import recovery
+from replog.storage import scan
 from replog.storage.files import DataFiles, FileRange
 from replog.storage.recovery import are_marks_lost
 from tests.simulator.disk import SimFilesystem
@@ -320,7 +320,7 @@ def test_bytes_behind_a_seal_are_named_whether_or_not_they_are_read_with_it(monk
         (damage,) = log.damage
         assert damage.offset == len(content)
         assert damage.reason == "bytes follow on the batch that seals the segment"
-        monkeypatch.setattr(recovery, "STRETCH_BYTES", len(content))
+        monkeypatch.setattr(scan, "STRETCH_BYTES", len(content))
 
 
 def test_nothing_is_looked_for_behind_damage_in_a_file_larger_than_any(monkeypatch):
@@ -329,7 +329,7 @@ def test_nothing_is_looked_for_behind_damage_in_a_file_larger_than_any(monkeypat
     files = changed(ORIGINAL.files, SECOND, rotten(last_of(SECOND), rotten(batch)))
     _, log = opened(files)
     assert log.damage[0].last_id == batch.span.last_id
-    monkeypatch.setattr(recovery, "_SEARCH_BYTES_MAX", 100)
+    monkeypatch.setattr(scan, "_SEARCH_BYTES_MAX", 100)
     _, log = opened(files)
     (damage,) = log.damage
     assert (damage.before, damage.last_id) == (batch.before, last_of(SECOND).span.last_id)

@@ -20,10 +20,9 @@ import sys
 import threading
 from typing import TypedDict
 
-import replog.cli.node_process
-
 import replog.__main__
 import replog.cli.main
+import replog.cli.run.node_process
 import replog.client.clients  # noqa: F401 - for nodes, and commands that talk to them
 
 

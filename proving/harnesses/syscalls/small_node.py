@@ -44,6 +44,6 @@ def main() -> None:
     opening = partial(open_directory, segment_bytes_max=SMALL_BYTES)
     setattr(node, "open_directory", opening)  # noqa: B010 - a name of another module
     if HOLDS in os.environ:
-        setattr(node, "Writer", HeldWriter)  # noqa: B010 - as above
+        setattr(node, "DiskWorker", HeldWriter)  # noqa: B010 - as above
         hold()
     run_command_line()

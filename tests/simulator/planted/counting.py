@@ -11,7 +11,7 @@ import pytest
 from msgspec.structs import replace
 
 from replog.core import write_concern
-from replog.core.append import pipeline
+from replog.core.append import acks
 from replog.core.append.acks import AckTracker
 from replog.core.append.pipeline import AppendPipeline
 from replog.core.append.request import Append
@@ -63,7 +63,7 @@ def count_one_too_few(patch: pytest.MonkeyPatch) -> None:
     def off_by_one(durable: Iterable[EntryId], *, copies: int) -> EntryId:
         return count(durable, copies=max(1, copies - 1))
 
-    patch.setattr(pipeline, "acknowledged_id", off_by_one)
+    patch.setattr(acks, "acknowledged_id", off_by_one)
 
 
 def count_the_master_twice(patch: pytest.MonkeyPatch) -> None:

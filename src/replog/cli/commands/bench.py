@@ -149,7 +149,8 @@ def _circumstances(what: Workload, plan: Plan, nodes: int | None) -> dict[str, s
     request = "a message" if plan.batch == 1 else f"a batch of {plan.batch}"
     times = {
         Workload.APPEND: f"a time is {request}, {size}, from the request to its answer",
-        Workload.TAIL: f"a time is from the append of {request}, {size}, to its arrival at a follower",
+        Workload.TAIL: f"a time is from the append of {request}, {size}, "
+        "to its arrival at a follower",
     }[what]
     return {
         "fsync": f"w={plan.concern}: {where}, each after its fsync; no setting skips it",

@@ -14,9 +14,9 @@ from replog.transport.connection import ConnectionLostError, accept
 from replog.transport.dialer import Dialler, dial
 from replog.transport.link import Link
 from tests.http.each import each
-from tests.replication.linking import Owner
 from tests.support.accepting import accept_links, port_of
 from tests.support.nodes import until
+from tests.transport.linking import Owner
 
 BEAT = Heartbeat(Epoch(1))
 

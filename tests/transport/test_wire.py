@@ -43,7 +43,7 @@ from replog.core.types import GENESIS, EntryId, Epoch, Head, LogId, LogRecency, 
 from replog.transport import codec as wire
 from replog.transport.connection import Connection, _parts_of
 from tests.http.each import each
-from tests.replication.linking import FakeTransport
+from tests.transport.linking import FakeTransport
 
 counts = st.integers(min_value=0, max_value=2**63 - 1)
 ids = counts.map(EntryId)

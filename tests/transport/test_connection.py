@@ -25,9 +25,9 @@ from replog.transport.connection import (
 )
 from replog.transport.dialer import dial
 from tests.http.each import each
-from tests.replication.linking import FakeTransport, linked
 from tests.support.nodes import until
 from tests.support.waiting import DEADLINE_S
+from tests.transport.linking import FakeTransport, linked
 
 
 def fed(*pieces, is_stranger=False):

@@ -19,8 +19,8 @@ from replog.transport import codec
 from replog.transport import link as link_module
 from replog.transport.connection import ConnectionLostError
 from replog.transport.link import LONG_FRAME_BYTES, Link
-from tests.replication.linking import Owner
 from tests.support.nodes import until
+from tests.transport.linking import Owner
 
 BEAT = Heartbeat(Epoch(1))
 
