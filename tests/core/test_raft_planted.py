@@ -1,6 +1,6 @@
 """The tests can see: each rule of elections, commit and lists is broken on purpose, and one fails.
 
-`†` in the source marks what was found because leaving it out lost an entry or made two masters.
+"Safety:" or `†` in the source marks a rule whose absence lost an entry or allowed two leaders.
 """
 
 from __future__ import annotations
@@ -154,12 +154,12 @@ BUGS = (
     ),
     Bug(
         "a first master that got no list yet from its successor reigns alone",
-        Raft, "voters", "self._is_initial_leader and is_own", "self._is_initial_leader",
+        Raft, "voters", "self._is_initial_leader and never_followed", "self._is_initial_leader",
         stories.test_a_first_master_that_got_no_list_yet_from_its_successor_reigns_over_nobody,
     ),
     Bug(
         "a new directory at an old URL leaves the old one its vote",
-        Raft, "_next_membership", "if node.peer_url != other.peer_url", "",
+        Raft, "_next_membership", "if node.peer_url != remote.peer_url", "",
         stories.test_a_node_that_lost_its_disk_comes_back_under_its_url,
     ),
     Bug(
@@ -175,7 +175,7 @@ BUGS = (
     ),
     Bug(
         "a node that only heard of a take-over votes",
-        Raft, "_can_vote", "has_list and not is_behind", "has_list",
+        Raft, "_can_vote", "knows_voters and not missed_take_over", "knows_voters",
         stories.test_who_heard_of_a_take_over_elects_nobody_without_what_was_taken_since,
     ),
     Bug(
@@ -195,7 +195,7 @@ BUGS = (
     ),
     Bug(
         "nodes that lost the newest list elect one by an older one",
-        Raft, "_can_vote", "has_list and not is_behind", "not is_behind",
+        Raft, "_can_vote", "knows_voters and not missed_take_over", "not missed_take_over",
         stories.test_nodes_that_lost_the_newest_list_elect_nobody_by_an_older_one,
     ),
     Bug(

@@ -134,7 +134,7 @@ class StoredNode(Node):
         self.disk.lost_end = False
         core = Raft(
             node_id=state.node_id,
-            run=Incarnation(str(self.runs)),
+            incarnation=Incarnation(str(self.runs)),
             log_id=state.log_id,
             fresh_log_id=LogId(f"log-{self.name}-{self.runs}"),
             epoch=state.epoch,
@@ -149,11 +149,11 @@ class StoredNode(Node):
             has_lost_tail=state.is_loss_unsettled,
             takes_over=takes_over,
             url=self.name,
-            begins=self.begins,
+            is_initial_leader=self.begins,
             secondaries=self.named,
             delay=Tick(0),
             now=Tick(0),
-            draw=draw,
+            uniform=draw,
         )
         core.consumers = log.consumers.all
         return core

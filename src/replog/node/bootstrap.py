@@ -61,7 +61,7 @@ def new_core(settings: Settings, directory: DataDirectory, *, now: Tick) -> Raft
             )
     core = Raft(
         node_id=state.node_id,
-        run=Incarnation(secrets.token_hex(4)),
+        incarnation=Incarnation(secrets.token_hex(4)),
         log_id=state.log_id,
         fresh_log_id=LogId(secrets.token_hex(16)),
         epoch=state.epoch,
@@ -79,8 +79,8 @@ def new_core(settings: Settings, directory: DataDirectory, *, now: Tick) -> Raft
         has_lost_tail=state.is_loss_unsettled,
         takes_over=directory.decides("take-over"),
         accepts_loss=directory.decides("accept-loss"),
-        begins=is_first,
-        terms=SingleVoterOptions(
+        is_initial_leader=is_first,
+        options=SingleVoterOptions(
             is_fixed=is_fixed,
             follows=is_fixed and directory.is_taking_over,
             accepted=state.accepted,
@@ -91,7 +91,7 @@ def new_core(settings: Settings, directory: DataDirectory, *, now: Tick) -> Raft
         key_window=settings.key_window,
         delay=ticks(settings.delay),
         now=now,
-        draw=uniform,
+        uniform=uniform,
     )
     core.consumers = log.consumers.all
     return core
