@@ -15,14 +15,8 @@ from replog.client.errors import (
     UnavailableError,
     UnreachableError,
 )
-from replog.client.retry import (
-    PermanentFailure,
-    RetryBudget,
-    RetryLater,
-    TryOtherNode,
-    judge,
-    most_telling,
-)
+from replog.client.responses import PermanentFailure, RetryLater, TryOtherNode, judge
+from replog.client.retry import RetryBudget, most_telling
 from replog.client.wire import Answer, Failed
 from replog.http.problems import PROBLEMS, Problem
 

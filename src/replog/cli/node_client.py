@@ -165,7 +165,7 @@ class NodeClient:
             CommandError: refused, or no node was reached.
         """
         from replog.client.clients import run
-        from replog.client.retry import RetryLater, judge
+        from replog.client.responses import RetryLater, judge
         from replog.client.wire import JSON, Answer, Call, Request
 
         headers = [] if accept is None else [("Accept", accept)]

@@ -12,15 +12,8 @@ from functools import partial
 from typing import TypeAlias
 
 from replog.client.errors import NotANodeError, OtherLogError, UnavailableError, UnreachableError
-from replog.client.retry import (
-    Failures,
-    Retrier,
-    RetryBudget,
-    RetryLater,
-    Stream,
-    TryOtherNode,
-    judge,
-)
+from replog.client.responses import RetryLater, TryOtherNode, judge
+from replog.client.retry import Failures, Retrier, RetryBudget, Stream
 from replog.client.wire import (
     ANSWER_WITHIN_S,
     HEALTH,

@@ -1,0 +1,189 @@
+"""Classify the outcome of one request: success, try another node, retry later, or give up.
+
+PURE. `retry.py` acts on the verdicts.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import TypeAlias
+from urllib.parse import urljoin
+
+import msgspec
+
+from replog.client.errors import (
+    ClientError,
+    LogFoundElsewhereError,
+    NotAllowedError,
+    NotANodeError,
+    NotTheMasterError,
+    OtherLogError,
+    Problem,
+    SupersededError,
+    TooLargeError,
+    TrimmedError,
+    UnreachableError,
+    error_of,
+)
+from replog.client.wire import (
+    PROBLEM,
+    Answer,
+    Failed,
+    url_of,
+)
+
+STATUSES_OF_PROXIES = frozenset({408, 425, 429})
+"""Beside 5xx: without a node's problem these come from something in front of one."""
+PROBLEMS_OF_NODES = "/problems/"
+"""How `type` of a node's problem begins. Gateways answer in this form too, and know nothing of
+what is stored.
+"""
+
+_MEMBERS_OF_ALL = {"type", "title", "status", "detail", "retryable"}
+
+
+@dataclass(frozen=True, slots=True)
+class TryOtherNode:
+    """This node cannot do it, or is none, and another one may.
+
+    Attributes:
+        master: where it says to ask, if anywhere.
+    """
+
+    error: ClientError
+    master: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class RetryLater:
+    """The same request may succeed later, or at another node.
+
+    Attributes:
+        after_s: the pause that the node asks for.
+        may_be_stored: nobody said that an append was refused.
+    """
+
+    error: ClientError
+    after_s: float = 0.0
+    may_be_stored: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class PermanentFailure:
+    """An honest no: asking again would not change it."""
+
+    error: ClientError
+
+
+NODE_SPECIFIC_ERRORS = (
+    SupersededError, LogFoundElsewhereError, TrimmedError, NotAllowedError, OtherLogError,
+)  # fmt: skip
+"""Other nodes may say otherwise; a changed file of tokens is there seconds apart."""
+
+Verdict: TypeAlias = Answer | TryOtherNode | RetryLater | PermanentFailure
+
+
+def judge(outcome: Answer | Failed) -> Verdict:
+    if isinstance(outcome, Failed):
+        text = f"{outcome.url}: {outcome.reason}"
+        error = UnreachableError(text, url=outcome.url, reason=outcome.reason)
+        if outcome.is_hopeless:
+            return PermanentFailure(error)
+        return RetryLater(error, may_be_stored=outcome.has_left)
+    if 200 <= outcome.status < 300:
+        return outcome
+    problem = problem_in(outcome)
+    if problem is not None and problem.name == "other-log":
+        return TryOtherNode(OtherLogError(f"{outcome.url}: {problem.detail}"))
+    if problem is None:
+        text = strange(outcome)
+        if outcome.status == 413:
+            said = {"status": 413, "title": "The body is too large", "detail": text}
+            return PermanentFailure(TooLargeError(_problem("too-large", said, outcome)))
+        is_of_proxy = outcome.status >= 500 or outcome.status in STATUSES_OF_PROXIES
+        if is_of_proxy and outcome.status != 501:  # a server without such requests did nothing
+            after_s = _retry_after_s(outcome) or 0.0
+            return RetryLater(UnreachableError(text), after_s=after_s, may_be_stored=True)
+        return TryOtherNode(NotANodeError(text))
+    refused = error_of(problem)
+    if isinstance(refused, NotTheMasterError):
+        return TryOtherNode(refused, None if refused.master is None else url_of(refused.master))
+    if isinstance(refused, NODE_SPECIFIC_ERRORS):
+        return TryOtherNode(refused)
+    if problem.status in {500, 502}:  # met before or after it was stored: nobody knows
+        return RetryLater(refused, may_be_stored=True)
+    if problem.is_retryable:
+        return RetryLater(refused, after_s=problem.retry_after_s or 0.0)
+    return PermanentFailure(refused)
+
+
+WAYS_OUT: Mapping[int, str] = {
+    401: "it wants a login: give it in the URL, as https://user:password@host",
+    403: "it lets nobody in who asks like this",
+    404: "the node may be under a path there, or at another port",
+    413: "it takes no body so large: raise its limit (nginx: client_max_body_size 17m), or append "
+    "smaller batches",
+    502: "it does not reach the node: is that running?",
+    503: "it does not reach the node: is that running?",
+    504: "it did not wait for the node: raise its limit (nginx: proxy_read_timeout 310s)",
+}
+"""What to do about the answer of a proxy, or of a web server in a node's place."""
+
+_OWN_PATH = re.compile(r"/(logs|health)([/?].*)?$")
+
+
+def strange(answer: Answer) -> str:
+    """Return what an answer means that is no node's, in a sentence with the way out."""
+    if not answer.body and answer.headers.get("content-type", "").startswith(PROBLEM):
+        why = ": the token has not the role for this" if answer.status == 403 else ""
+        return f"{answer.url} answered {answer.status}{why}"  # to a HEAD, without what it said
+    way = WAYS_OUT.get(answer.status, "is this a node?")
+    if answer.status in range(300, 400) and "location" in answer.headers:
+        target = urljoin(answer.url, answer.headers["location"])
+        base = _OWN_PATH.sub("", target)
+        way = (
+            f"it sends to {target}" if base == target else f"use the URL {base}, where it sends to"
+        )
+    elif answer.status in {400, 404, 405} and answer.url.endswith("/logs"):
+        way = f"use the URL {answer.url.removesuffix('/logs')}, without /logs"
+    return f"{answer.url} answered {answer.status}, and not as a node does: {way}"
+
+
+def problem_in(answer: Answer) -> Problem | None:
+    """Return the problem that a node answered; None where the answer is not a node's."""
+    if not answer.headers.get("content-type", "").startswith(PROBLEM):
+        return None
+    try:
+        value: object = msgspec.json.decode(answer.body)
+    except msgspec.DecodeError:
+        return None
+    if not isinstance(value, dict):
+        return None
+    name = value.get("type")
+    if not isinstance(name, str) or not name.startswith(PROBLEMS_OF_NODES):
+        return None
+    name = name.removeprefix(PROBLEMS_OF_NODES)
+    is_no_route = name in {"not-found", "method-not-allowed"} or value.get("parameter") == "id"
+    if is_no_route and answer.url.endswith("/logs"):  # a node, which is asked for /logs/logs
+        return None
+    return _problem(name, value, answer)
+
+
+def _problem(name: str, value: Mapping[str, object], answer: Answer) -> Problem:
+    return Problem(
+        name=name,
+        status=answer.status,
+        title=str(value.get("title", "")),
+        detail=str(value.get("detail") or value.get("title", "")),
+        is_retryable=value.get("retryable") is True,
+        url=answer.url,
+        members={name: value[name] for name in value if name not in _MEMBERS_OF_ALL},
+        retry_after_s=_retry_after_s(answer),
+    )
+
+
+def _retry_after_s(answer: Answer) -> float | None:
+    text = answer.headers.get("retry-after", "")
+    return float(text) if text.isascii() and text.isdigit() and len(text) < 6 else None
