@@ -19,7 +19,7 @@ from replog.http.limits import Limits
 from replog.http.problems import ProblemError
 from replog.http.routes.append_body import parse_append
 from replog.http.routes.append_options import agreed_terms
-from replog.http.routes.read import parse_entry, parse_read, parse_wish
+from replog.http.routes.read_request import parse_entry, parse_read, parse_wish
 from replog.http.server.parser import ChunkedDecoder
 from replog.storage.format import encode_messages
 

@@ -6,7 +6,7 @@ from pathlib import Path
 from replog.http.problems import PROBLEMS
 from replog.http.routes.append_body import FIELDS
 from replog.http.routes.openapi import LOG_PATHS, openapi_document
-from replog.http.routes.read import PARAMETERS
+from replog.http.routes.read_request import PARAMETERS
 from tests.http.fake_node import FakeNode
 from tests.http.raw import request_bytes
 

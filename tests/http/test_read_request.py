@@ -7,7 +7,7 @@ import pytest
 from replog.core.types import EntryId
 from replog.http.problems import ProblemError
 from replog.http.routes.append_options import agreed_terms
-from replog.http.routes.read import (
+from replog.http.routes.read_request import (
     EVERYTHING,
     PLAIN,
     ResponseFormat,

@@ -31,7 +31,7 @@ from replog.http.routes.consumers import ConsumerView, LeaseAsked, LeasedView, P
 from replog.http.routes.health import Delay, DelayChange, Liveness, Readiness, health_schemas
 from replog.http.routes.members import MembersView, NodeNamed
 from replog.http.routes.pages import PAGE_HEADERS, docs_page
-from replog.http.routes.read import HEAD, HEAD_ENTRY, READ, READ_ENTRY
+from replog.http.routes.read_openapi import HEAD, HEAD_ENTRY, READ, READ_ENTRY
 from replog.http.routes.segments import SegmentsView
 from replog.http.routes.stream import FOLLOW, HEAD_FOLLOW
 from replog.http.routes.trim import TrimmedView, TrimTo

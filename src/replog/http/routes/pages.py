@@ -18,7 +18,7 @@ from replog import __version__
 from replog.core.text import printable
 from replog.http.auth import Access
 from replog.http.routes.console import console_page
-from replog.http.routes.read import preferred
+from replog.http.routes.read_request import preferred
 from replog.node.node import Node
 from replog.node.status import Health
 

@@ -1,46 +1,27 @@
-"""`GET` and `HEAD` of `/logs` and `/logs/{id}`, from the request to the answer.
+"""Serve `GET` and `HEAD` of `/logs` and `/logs/{id}`.
 
-NETWORK. docs/http.md is the reference.
+NETWORK. `read_request.py` parses the request.
 
-    parameters, headers ──▶ as fresh as asked ──▶ which entries ─┬─▶ at hand: one answer
-                                                                 └─▶ from the disk, piece by piece
+    request --> wait for consistency --> choose the range --+--> small: one response
+                                                            +--> large: stream it from disk
 
-What waits for nothing and is at hand takes the same way without a task: see `ReadRoutes.now`.
+A small read that waits for nothing takes the same steps without a task: see `ReadRoutes.now`.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-import re
 import zlib
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing
-from dataclasses import dataclass, replace
-from datetime import UTC, datetime, timedelta
-from enum import Enum
 from typing import Final
-from urllib.parse import quote
 
 import msgspec
-from msgspec.structs import replace as replace_in
 from starlette.types import Receive, Scope, Send
 
 from replog.core.errors import DamagedLogError, ReplogError, StorageError
 from replog.core.types import EntryId
-from replog.http.api_schema import (
-    Parameter,
-    Parameters,
-    Responses,
-    Schema,
-    headers_of,
-    one_word,
-    operation,
-    reference,
-    responses,
-    seconds,
-    whole_number,
-)
 from replog.http.body import read_nothing
 from replog.http.cursors import place_of
 from replog.http.problems import (
@@ -51,23 +32,23 @@ from replog.http.problems import (
     refuse_trimmed,
     unreadable,
 )
-from replog.http.responses import BELOW_LOGS, LOGS_PATH, NO_STORE, Entry, WholeAnswer, send_answer
-from replog.http.routes.append_options import topic_fault
+from replog.http.responses import NO_STORE, WholeAnswer, send_answer
+from replog.http.routes.read_request import (
+    ANY_TAG,
+    ReadHeaders,
+    ReadRequest,
+    ResponseFormat,
+    parse_request,
+    parse_wish,
+)
 from replog.http.server.parser import Headers, RequestHead
 from replog.node.node import Node
 from replog.node.reads import ReadInterruptedError
-from replog.node.status import ANY, Freshness, ReadPoint
+from replog.node.status import Freshness, ReadPoint
 from replog.node.topics import EVERY_ENTRY
-from replog.storage.entry_metadata import LEAF, TOPICS, MetadataFields
-from replog.storage.format import TOPIC_BYTES_MAX, id_of_last
+from replog.storage.format import id_of_last
 
 log = logging.getLogger("replog.http")
-
-FRESH_WITHIN_S = 10
-"""How long a read waits to be as fresh as it asks, unless it says."""
-
-WISH_BYTES_MAX = 1024
-"""A longer `Accept` or `Accept-Encoding` counts as none. Browsers send 150 bytes."""
 
 GZIP_FROM_BYTES: Final = 1024
 """A shorter body fits into one packet as it is."""
@@ -86,15 +67,6 @@ AHEAD_MAX: Final = 16
 """Long answers of which the next piece is read while their client still takes the one before. Of
 more, each would hold two: clients that take nothing are many."""
 
-_ETAG = re.compile(rb'(?:W/)?("[^"]*")')
-_ANY_TAG = (b"*",)
-_QUALITY = re.compile(r"0(?:\.[0-9]{0,3})?|1(?:\.0{0,3})?")
-_MOMENT = re.compile(
-    r"([0-9]{4}-[0-9]{2}-[0-9]{2})"
-    r"(?:[Tt ]([0-9]{2}:[0-9]{2})(?:(:[0-9]{2})(?:\.([0-9]{1,18}))?)?"
-    r"(?:[Zz]|([+ -])([0-9]{2}):?([0-9]{2})))?"
-)
-_UNIX_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _GZIP_WINDOW_BITS = 31
 
 _GZIP = (b"content-encoding", b"gzip")
@@ -107,373 +79,6 @@ WaitUntilVisible = Callable[[EntryId, float], Awaitable[None]]
 
 _Pieces = AsyncGenerator[tuple[bytes, bool], None]
 """Pieces of one answer, each with "this is the last one"."""
-
-
-# --- parameters -----------------------------------------------------------------------------
-
-
-def _milliseconds(text: str) -> int | None:
-    """Return a time of RFC 3339 in whole milliseconds since 1970; None where it is none.
-
-    The seconds and the colon of the offset may be missing; a day alone is its beginning in UTC.
-    A part of a millisecond counts as a whole one: nothing is between them. A plus sign that
-    was not percent-encoded arrives as a space, and is taken for what was meant.
-    """
-    match = _MOMENT.fullmatch(text)
-    if match is None:
-        return None
-    day, time, second, fraction, sign, hours, minutes = match.groups(default="")
-    try:
-        since = datetime.fromisoformat(f"{day}T{time or '00:00'}{second}+00:00") - _UNIX_EPOCH
-    except ValueError:
-        return None
-    if sign:
-        if int(hours) > 23 or int(minutes) > 59:
-            return None
-        offset = timedelta(hours=int(hours), minutes=int(minutes))
-        since += offset if sign == "-" else -offset
-    unit = int("1" + "0" * len(fraction))
-    return since // timedelta(milliseconds=1) - (-int(fraction or 0) * 1000 // unit)
-
-
-_ID = whole_number("id", "The id of the entry.", minimum=1, place="path")
-_FROM = whole_number(
-    "from",
-    "The first id to read; 1 is the first entry that is there. Beyond the end the list is empty.",
-    minimum=1,
-    default=1,
-)
-_LIMIT = whole_number("limit", "How many entries at the most.")
-_LAST = whole_number("last", "The last so many committed entries; without from, since and wait.")
-_SINCE = Parameter(
-    "since",
-    "What was stored at or after this time, by the master's clock; without from and wait. A day "
-    "alone, such as 2026-11-22, begins in UTC.",
-    {"type": "string", "format": "date-time", "example": "2026-11-22T22:10:00Z"},
-    _milliseconds,
-    "a time of RFC 3339 with its offset, such as since=2026-11-22T22:10:00Z, or a day, which "
-    "begins in UTC",
-)
-_UNTIL = replace(
-    _SINCE,
-    name="until",
-    meaning="What was stored before this time, which is written as since is; without wait.",
-    must_be=_SINCE.must_be.replace("since=", "until="),
-)
-_WAIT = seconds(
-    "wait",
-    "Seconds to wait until entry `from` is there; then, or when they passed, the answer comes.",
-    maximum=300,
-)
-_MIN_ID = whole_number(
-    "min_id",
-    "Answer once this node shows this entry: with the id that an append was answered, a client "
-    "reads its own writes on any node.",
-)
-_MAX_LAG_MS = whole_number(
-    "max_lag_ms", "How long ago this node may have been level with its master, in monotonic time."
-)
-_LEVEL = one_word(
-    "level",
-    "`committed`: what this node knows to be committed. `master`: checked with the master now, so "
-    "that the read is linearizable.",
-    ("committed", "master"),
-    default="committed",
-)
-TOPIC = Parameter(
-    "topic",
-    "The entries of this topic alone, each with it: `from` and `since` stay places in the log, "
-    "limit and last count these entries, and wait waits for one. `*` shows all entries, each with "
-    "its topic where it has one.",
-    {"type": "string", "minLength": 1, "maxLength": TOPIC_BYTES_MAX},
-    lambda text: text if text == EVERY_ENTRY or topic_fault(text) is None else None,
-    f"the name of a topic, at most {TOPIC_BYTES_MAX} bytes of UTF-8 without control characters, "
-    "or * alone",
-)
-
-
-def _details(text: str) -> MetadataFields | None:
-    names = {*text.split(",")}
-    if names == {"leaf"}:
-        return LEAF
-    names |= {"topic", "time", "by"} if "all" in names else set()
-    names.discard("all")
-    is_known = names <= {"topic", "time", "by", "json"}
-    return MetadataFields(**dict.fromkeys(names, True)) if is_known else None
-
-
-WITH = Parameter(
-    "with",
-    "What entries show beside id and message, with commas between: `topic`, `time` (when it was "
-    "stored, by the master's clock), `by` (the name of the token that appended), or `all`; what an "
-    "entry has not is left out. With `json` a message that is an array or an object comes as one. "
-    "`leaf` alone is the form that a notary signs, which never changes.",
-    {"type": "string", "example": "time,by"},
-    _details,
-    "some of topic, time, by, json and all, with commas between them, or leaf alone",
-)
-
-
-def shown_with(
-    topic: str | None, wanted: MetadataFields | None
-) -> tuple[str | None, MetadataFields]:
-    """Return whose entries are read, and with what; None is all, without anything."""
-    if wanted is None:
-        return topic, TOPICS
-    return topic or EVERY_ENTRY, wanted if topic is None else replace_in(wanted, topic=True)
-
-
-_TIMEOUT = seconds(
-    "timeout",
-    "Seconds to wait for the three above; 0 answers at once.",
-    maximum=3600,
-    default=FRESH_WITHIN_S,
-)
-_FRESHNESS = (_MIN_ID, _MAX_LAG_MS, _LEVEL, _TIMEOUT)
-_FRESHNESS_NAMES = frozenset(one.name for one in _FRESHNESS)
-PARAMETERS = Parameters(_FROM, _LIMIT, _LAST, _SINCE, _UNTIL, _WAIT, TOPIC, WITH, *_FRESHNESS)
-ENTRY_PARAMETERS = Parameters(_ID, WITH, *_FRESHNESS)
-
-_KEPT_IN_LINKS = tuple(one.name for one in (_UNTIL, _WAIT, TOPIC, WITH, *_FRESHNESS))
-
-
-# --- what a read asks for -------------------------------------------------------------------
-
-
-class ResponseFormat(Enum):
-    """In which form entries are sent: the name in an ETag, and the media type."""
-
-    JSON = ("json", b"application/json")
-    LINES = ("lines", b"application/x-ndjson")
-
-
-_FORMS = {
-    "application/json": ResponseFormat.JSON,
-    "application/x-ndjson": ResponseFormat.LINES,
-    "application/ndjson": ResponseFormat.LINES,
-    "application/jsonl": ResponseFormat.LINES,
-}
-
-
-@dataclass(frozen=True, slots=True)
-class ReadHeaders:
-    """What the headers say.
-
-    Attributes:
-        may_gzip: the client takes gzip, and likes it no less than what is not compressed.
-        known: entity tags of what the client has already; b"*" alone is any.
-    """
-
-    form: ResponseFormat
-    may_gzip: bool
-    known: tuple[bytes, ...]
-
-
-PLAIN = ReadHeaders(ResponseFormat.JSON, may_gzip=False, known=())
-
-
-@dataclass(frozen=True, slots=True)
-class ReadRequest:
-    """Which entries, from the path and the query.
-
-    Attributes:
-        first: None where it follows from `last` or `since_ms`, or is the first one there is.
-        limit: entries at the most.
-        last: so many at the end.
-        since_ms: those stored at or after it.
-        until_ms: those stored before it.
-        wait_s: how long to wait for the first one.
-        kept: parameters that belong into the link to the next page, percent-encoded.
-        is_one: it asks for the entry `first` alone, which is no list.
-        topic: the entries of this one alone; "*" is all.
-        wanted: what they are shown with, where `topic` is given.
-    """
-
-    first: EntryId | None = None
-    limit: int | None = None
-    last: int | None = None
-    since_ms: int | None = None
-    wait_s: float | None = None
-    freshness: Freshness = ANY
-    kept: str = ""
-    is_one: bool = False
-    topic: str | None = None
-    wanted: MetadataFields = TOPICS
-    until_ms: int | None = None
-
-    @property
-    def is_repeatable(self) -> bool:
-        """Whether it asks for a page that is the same whenever it is full."""
-        return bool(self.limit) and self.last is None and self.wait_s is None
-
-    @property
-    def waits_for_nothing(self) -> bool:
-        others = (self.wait_s, self.since_ms, self.until_ms, self.topic)
-        return self.freshness is ANY and others == (None, None, None, None)
-
-    def next_link(self, first: int) -> bytes:
-        """Return the Link to the page that begins with `first` (RFC 8288).
-
-        It is relative to the URL that was asked, so that it leads on behind a proxy's path prefix.
-        """
-        return f'<logs?from={first}&limit={self.limit}{self.kept}>; rel="next"'.encode()
-
-
-EVERYTHING = ReadRequest()
-
-
-def _request(path: str, query: bytes) -> ReadRequest:
-    """Return what is asked for at `/logs` or `/logs/{id}`. Raises: ProblemError."""
-    if path == LOGS_PATH:
-        return parse_read(query)
-    return parse_entry(EntryId(_ID.read(path.removeprefix(BELOW_LOGS))), query)
-
-
-def parse_entry(entry: EntryId, query: bytes) -> ReadRequest:
-    """Return what the query of `GET /logs/{id}` asks for. Raises: ProblemError."""
-    if not query:  # as of nearly every read
-        return ReadRequest(entry, limit=1, is_one=True)
-    given = ENTRY_PARAMETERS.parse(query)
-    topic, wanted = shown_with(None, WITH(given))
-    return ReadRequest(
-        entry, limit=1, freshness=_freshness(given), is_one=True, topic=topic, wanted=wanted
-    )
-
-
-def parse_read(query: bytes) -> ReadRequest:
-    """Return what the query of `GET /logs` asks for.
-
-    Raises:
-        ProblemError: bad-parameter.
-    """
-    if not query:
-        return EVERYTHING
-    given = PARAMETERS.parse(query)
-    first, last, since_ms = _FROM(given), _LAST(given), _SINCE(given)
-    _refuse_together(given, _LAST, (_FROM, _SINCE, _WAIT))
-    _refuse_together(given, _SINCE, (_FROM, _WAIT))
-    _refuse_together(given, _UNTIL, (_WAIT,))
-    topic, wanted = shown_with(TOPIC(given), WITH(given))
-    return ReadRequest(
-        None if first is None else EntryId(first),
-        _LIMIT(given),
-        last,
-        since_ms,
-        _WAIT(given),
-        _freshness(given),
-        "".join(f"&{name}={quote(given[name])}" for name in _KEPT_IN_LINKS if name in given),
-        topic=topic,
-        wanted=wanted,
-        until_ms=_UNTIL(given),
-    )
-
-
-def _freshness(given: Mapping[str, str]) -> Freshness:
-    if _FRESHNESS_NAMES.isdisjoint(given):  # as of nearly every read
-        return ANY
-    min_id, max_lag_ms, timeout_s = _MIN_ID(given), _MAX_LAG_MS(given), _TIMEOUT(given)
-    is_linearizable = _LEVEL(given) == "master"
-    if min_id is None and max_lag_ms is None and not is_linearizable:
-        return ANY
-    return Freshness(
-        EntryId(min_id or 0),
-        is_linearizable=is_linearizable,
-        max_lag_s=None if max_lag_ms is None else max_lag_ms / 1000,
-        timeout_s=FRESH_WITHIN_S if timeout_s is None else timeout_s,
-    )
-
-
-def _refuse_together(
-    given: Mapping[str, str], one: Parameter[int], others: Iterable[Parameter[float]]
-) -> None:
-    for other in others:
-        if one.name in given and other.name in given:
-            raise refusal(
-                "bad-parameter",
-                f"The parameters {one.name} and {other.name} do not go together; give one of them.",
-                parameter=one.name,
-            )
-
-
-def parse_wish(headers: Iterable[tuple[bytes, bytes]]) -> ReadHeaders:
-    """Return what the headers of a request, names in lower case, wish for.
-
-    Raises:
-        ProblemError: not-acceptable.
-    """
-    accept: bytes | None = None
-    encoding = known = b""
-    for name, value in headers:
-        if name == b"accept":
-            accept = value if accept is None else accept + b"," + value
-        elif name == b"accept-encoding":
-            encoding = encoding + b"," + value if encoding else value
-        elif name == b"if-none-match":
-            known = known + b"," + value if known else value
-    if not encoding and not known and accept in (None, b"*/*"):
-        return PLAIN
-    media_type = preferred(accept, tuple(_FORMS))
-    if media_type is None:
-        raise refusal(
-            "not-acceptable",
-            "Accept takes neither application/json nor application/x-ndjson, and entries have no "
-            "other form. Leave Accept out, or name one of the two.",
-        )
-    tags = _ANY_TAG if known.strip() == b"*" else tuple(_ETAG.findall(known))
-    return ReadHeaders(_FORMS[media_type], _may_gzip(encoding), tags)
-
-
-def preferred(accept: bytes | None, offered: Sequence[str]) -> str | None:
-    """Return the one of `offered` that `accept` likes best; None where it takes none of them.
-
-    RFC 9110, section 12.5.1. The first offered wins among equals, so that it is also the answer
-    to `*/*` and to no header at all. A range that is not well-formed counts for nothing.
-
-    Args:
-        offered: media types in lower case, without parameters.
-    """
-    if accept is None or not accept.strip() or len(accept) > WISH_BYTES_MAX:
-        return offered[0]
-    weights = _weights(accept)
-
-    def weight(media_type: str) -> float:
-        """The most specific range counts."""
-        ranges = (media_type, f"{media_type.partition('/')[0]}/*", "*/*")
-        return next((weights[name] for name in ranges if name in weights), 0.0)
-
-    best = max(offered, key=weight)
-    return best if weight(best) else None
-
-
-def _may_gzip(accept_encoding: bytes) -> bool:
-    """Say whether gzip may be sent, by RFC 9110, section 12.5.3."""
-    if not accept_encoding or len(accept_encoding) > WISH_BYTES_MAX:
-        return False
-    weights = _weights(accept_encoding)
-    gzip = weights.get("gzip", weights.get("x-gzip", weights.get("*", 0.0)))
-    return gzip > 0 and gzip >= weights.get("identity", 0.0)
-
-
-def _weights(accept: bytes) -> dict[str, float]:
-    """Return what a header takes, in lower case, with the weight of each: 0 is "not this"."""
-    weights: dict[str, float] = {}
-    for part in accept.decode("latin-1").lower().split(","):
-        name, *parameters = (piece.strip() for piece in part.split(";"))
-        weights[name] = max(weights.get(name, 0.0), _quality(parameters))
-    return weights
-
-
-def _quality(parameters: Iterable[str]) -> float:
-    """Return the weight that the first `q` gives, 1 without one, 0 where it is not well-formed."""
-    for parameter in parameters:
-        key, _, value = parameter.partition("=")
-        if key.strip() == "q":
-            value = value.strip()
-            return float(value) if _QUALITY.fullmatch(value) else 0.0
-    return 1.0
-
-
-# --- from the request to the answer ---------------------------------------------------------
 
 
 def first_from(asked: EntryId, node: Node) -> EntryId:
@@ -542,7 +147,7 @@ class ReadRoutes:
     def now(self, head: RequestHead) -> WholeAnswer | None:
         """Return what `read` answers a GET, where that is at hand; None leaves it to `read`."""
         try:
-            request, wish = _request(head.path, head.query), parse_wish(head.headers)
+            request, wish = parse_request(head.path, head.query), parse_wish(head.headers)
             point = self._node.read_point_now() if request.waits_for_nothing else None
             if point is None:
                 return None
@@ -555,7 +160,7 @@ class ReadRoutes:
 
     async def read(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Answer `/logs` or `/logs/{id}`; raises as `AppendRoutes.append` does."""
-        request = _request(scope["path"], scope["query_string"])
+        request = parse_request(scope["path"], scope["query_string"])
         wish = parse_wish(scope["headers"])
         await read_nothing(receive)
         if request.topic is not None and request.topic != EVERY_ENTRY:
@@ -771,7 +376,7 @@ class ReadRoutes:
         If it takes gzip, it has the answer in either coding, else only as it is
         (RFC 9110, section 13.1.2).
         """
-        is_any = wish.known == _ANY_TAG
+        is_any = wish.known == ANY_TAG
         if not part.is_fixed:
             headers.append(NO_STORE)
             return is_any
@@ -889,108 +494,3 @@ async def _pieces(part: _Part, chunks: AsyncGenerator[bytes, None], *, is_gzip: 
                 yield handed_on.pop(), is_last
     if not is_last:
         raise DamagedLogError(f"entries up to {part.last} were to be read, and they end at {seen}")
-
-
-# --- in the OpenAPI document ----------------------------------------------------------------
-
-_HEADERS = {
-    "Log-Committed": "The last id that this answer could show: `1042`.",
-    "Log-Head": "The durable head of this node, and the hash of the log there: `1042;9c2a…`. It "
-    "may be ahead of what is committed.",
-    "Log-First": "The first id of the log: `1`.",
-    "Log-Next": "Where to go on behind this answer: the next id, and the log that it is of, as in "
-    "`1043-1f3a9c2b`. Keep it, and give it as `from`; another log refuses it.",
-    "Log-Level": "What the read was checked against: `committed` or `master`.",
-    "Log-Lag": "Seconds since this node was last level with its master; missing where it was not "
-    "since it started. `0.000` on a master.",
-    "Log-Master": "`unreachable` on a secondary that does not hear its master, and on a "
-    "master that was replaced: the answer may lack what was acknowledged elsewhere.",
-    "Vary": "`Accept, Accept-Encoding`.",
-    "Cache-Control": "`no-cache` where there is an ETag: keep it, and ask whether it still "
-    "holds. Else `no-store`.",
-    "ETag": "Of what never changes: one entry, and a page of `limit` entries that is full. Names "
-    "the log, the ids, the hash of the log there, the form and the content coding.",
-}
-_LINK = {"Link": 'With limit, where more follows: `<logs?from=…&limit=…>; rel="next"`.'}
-_CODING = {"Content-Encoding": "`gzip`, where Accept-Encoding takes it and it is worth it."}
-_LINES: Schema = {
-    "type": "string",
-    "description": "One entry a line, as it stands in the array.",
-    "contentMediaType": "application/x-ndjson",
-}
-_EXAMPLE = {"id": 1, "message": "This is a test log entry."}
-_PROBLEMS = (
-    "not-acceptable",
-    "too-far-behind",
-    "no-master",
-    "not-fresh",
-    "not-ready",
-    "other-log",
-    "trimmed",
-    "damaged",
-    "stopping",
-)
-
-
-def _answers(
-    description: str, *names: str, entries: Schema | None = None, headers: Mapping[str, str]
-) -> Responses:
-    """Return the responses of a read; of HEAD where there are no `entries`."""
-    success: Schema = {"description": description, "headers": headers_of({**headers, **_CODING})}
-    if entries is not None:
-        lines = {"schema": _LINES, "example": '{"id":1,"message":"This is a test log entry."}\n'}
-        success["content"] = {"application/json": entries, "application/x-ndjson": lines}
-    described = responses(success, *_PROBLEMS, *names, has_body=entries is not None)
-    described[304] = {
-        "description": "If-None-Match names what would be sent: the client has it.",
-        "headers": headers_of(headers),
-    }
-    return described
-
-
-READ = operation(
-    "read_log",
-    "Read the log",
-    "What was committed when the read began, in order, streamed as one array, or one entry a line. "
-    "Where the disk turns out damaged in the middle, the connection breaks off: the array never "
-    "ends early and valid.",
-    takes=PARAMETERS,
-    answers=_answers(
-        "The entries; `[]` where there are none.",
-        "overloaded",
-        entries={
-            "schema": {"type": "array", "items": reference(Entry)},
-            "example": [_EXAMPLE],
-        },
-        headers={**_HEADERS, **_LINK},
-    ),
-)
-
-HEAD = operation(
-    "head_log",
-    "How far the log goes",
-    "The headers of GET /logs with the same parameters.",
-    takes=PARAMETERS,
-    answers=_answers("The headers.", "overloaded", headers={**_HEADERS, **_LINK}),
-)
-
-READ_ENTRY = operation(
-    "read_entry",
-    "Read one entry",
-    "One committed entry by its id. It never changes: it has an ETag.",
-    takes=ENTRY_PARAMETERS,
-    answers=_answers(
-        "The entry.",
-        "unknown-id",
-        entries={"schema": reference(Entry), "example": _EXAMPLE},
-        headers=_HEADERS,
-    ),
-)
-
-HEAD_ENTRY = operation(
-    "head_entry",
-    "Whether an entry is here",
-    "The headers of GET /logs/{id}.",
-    takes=ENTRY_PARAMETERS,
-    answers=_answers("The headers.", "unknown-id", headers=_HEADERS),
-)

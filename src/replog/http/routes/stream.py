@@ -32,7 +32,8 @@ from replog.http.body import read_nothing
 from replog.http.cursors import BY_PLACE
 from replog.http.problems import ProblemError, refusal
 from replog.http.responses import CLOSE, IS_SHARED, NO_STORE, send_answer
-from replog.http.routes.read import TOPIC, WITH, first_from, preferred, shown_with
+from replog.http.routes.read import first_from
+from replog.http.routes.read_request import TOPIC, WITH, preferred, shown_with
 from replog.node.node import Node
 from replog.node.reads import ReadInterruptedError
 from replog.storage.entry_metadata import MetadataFields
