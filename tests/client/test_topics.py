@@ -24,8 +24,8 @@ from replog.client.retry import KEY_WINDOW
 from tests.client.both import follow, knowing
 from tests.client.fake_cluster import URLS, FakeCluster, answer, break_off, problem, refuse, stream
 from tests.client.table import A, Table, end, fields, health, sent, step
-from tests.client.test_appending import BROKEN, PENDING, REFUSED, REPLAYED, lacks_it, told
-from tests.client.test_following import BEATS, perform, streams
+from tests.client.test_append_operation import BROKEN, PENDING, REFUSED, REPLAYED, lacks_it, told
+from tests.client.test_pagination import BEATS, perform, streams
 
 
 def line(id, topic="t"):

@@ -9,7 +9,7 @@ from msgspec import structs
 
 from replog.client.consumer import Progress
 from replog.core.consumers import Consumer, ConsumerOffsets
-from tests.core.consumer_world import ConsumerWorld
+from tests.core.harness.consumer_world import ConsumerWorld
 
 
 def live(world, steps):

@@ -27,8 +27,8 @@ from replog.core.messages import (
 )
 from replog.core.progress import LinkState
 from replog.core.types import GENESIS, EntryId, Epoch, NodeId, Tick
-from tests.core.desk import is_closed, said, sent
-from tests.core.world import LOG, World, greet, hello, serving_world
+from tests.core.harness.lone_follower import is_closed, said, sent
+from tests.core.harness.world import LOG, World, greet, hello, serving_world
 
 GONE = LinkId(999)
 

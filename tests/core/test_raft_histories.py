@@ -7,7 +7,7 @@ import pytest
 from replog.core.events import LeaderTransferRequested, MemberChangeRequested, TrimRequested
 from replog.core.raft import RaftRole
 from replog.core.types import EntryId, ticks
-from tests.core.raft_world import World
+from tests.core.harness.raft_world import World
 from tests.core.test_raft import reigning
 
 

@@ -7,7 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from replog.core.messages import CommitUpdate, Heartbeat
-from tests.core.raft_orders import CLOSED, elected, fixed, log
+from tests.core.harness.raft_orders import CLOSED, elected, fixed, log
 
 FOR_READS = (Heartbeat, CommitUpdate, CLOSED)
 

@@ -12,7 +12,7 @@ from replog.core import events as ev
 from replog.core.events import LinkId, ReadRequested, RequestId
 from replog.core.messages import Damage, Heartbeat, ReadIndexRequest, StreamStart, Truncate
 from replog.core.types import EntryId, Epoch, Tick
-from tests.core.desk import (
+from tests.core.harness.lone_follower import (
     LINK,
     LOG,
     ONE,
@@ -26,7 +26,7 @@ from tests.core.desk import (
     news,
     sent,
 )
-from tests.core.world import Action, Read, serving_world
+from tests.core.harness.world import Action, Read, serving_world
 
 BAD = Damage(LOG[1].head, EntryId(3), "1.ndjson", 9, "rot", EntryId(3))
 

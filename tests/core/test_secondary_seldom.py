@@ -30,8 +30,18 @@ from replog.core.messages import (
 )
 from replog.core.text import printable
 from replog.core.types import GENESIS, EntryId, Epoch, Head, Tick
-from tests.core.desk import LINK, LOG, WELCOME, Desk, damage, is_closed, persists, said, sent
-from tests.core.disk import frame
+from tests.core.harness.disk import frame
+from tests.core.harness.lone_follower import (
+    LINK,
+    LOG,
+    WELCOME,
+    Desk,
+    damage,
+    is_closed,
+    persists,
+    said,
+    sent,
+)
 
 OTHER = LinkId(2)
 ELSE = Head(Epoch(1), EntryId(2), bytes(range(32)))

@@ -13,7 +13,7 @@ from replog.core.messages import FetchEnd
 from replog.core.reads import FreshRead, FreshReads
 from replog.core.repair import LogRepair
 from replog.core.types import GENESIS, EntryId, Tick
-from tests.core.desk import damage
+from tests.core.harness.lone_follower import damage
 
 FIRST, SECOND = RequestId(1), RequestId(2)
 

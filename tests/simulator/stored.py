@@ -1,7 +1,7 @@
 """Nodes whose masters are elected, over real logs on simulated disks.
 
 PURE. It follows `replog.node`; the cluster around them, its clients and its promises are those of
-`tests.core.raft_world`.
+`tests.core.harness.raft_world`.
 """
 
 from __future__ import annotations
@@ -20,8 +20,8 @@ from replog.node.links import BatchVerifier
 from replog.node.status import Role
 from replog.storage.batches import BadBatch, ChainDiverged
 from replog.storage.log import Log
-from tests.core.raft_node import Batch, Node
-from tests.core.raft_world import World
+from tests.core.harness.raft_node import Batch, Node
+from tests.core.harness.raft_world import World
 from tests.simulator.disk import SimFilesystem
 from tests.simulator.images import Directory
 from tests.simulator.invariants import SEGMENTS

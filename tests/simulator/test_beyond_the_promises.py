@@ -14,7 +14,7 @@ import pytest
 from replog.core.effects import AppendOutcome, RefusalReason, Refused, Stored
 from replog.core.progress import LinkState
 from replog.core.write_concern import WriteConcern
-from tests.core.fixed import Master
+from tests.core.harness.fixed_leader import Master
 from tests.simulator.clock import seconds
 from tests.simulator.images import Directory
 from tests.simulator.invariants import SEGMENTS, Judge

@@ -183,7 +183,7 @@ BUGS = (
         "counting without prefix",
         "R10",
         count_without_prefix,
-        test="tests/core/test_master.py::test_a_damaged_secondary_counts_up_to_its_damage_only",
+        test="tests/core/test_leader.py::test_a_damaged_secondary_counts_up_to_its_damage_only",
         hidden=(
             "a secondary that knows of damage proves and acknowledges only what is below it "
             "(R13), so that nothing is left for the master to leave out"
@@ -193,7 +193,7 @@ BUGS = (
         "counting without the master",
         "R10",
         count_without_the_master,
-        test="tests/core/test_master.py::test_secondaries_alone_are_no_copies_where_the_master_is_damaged",
+        test="tests/core/test_leader.py::test_secondaries_alone_are_no_copies_where_the_master_is_damaged",
         hidden=(
             "an append waits for other nodes only when it is durable on the master (R7). What "
             "is left is a master that learns of damage while appends wait, and in histories "

@@ -1,6 +1,6 @@
 """The OpenAPI document, and the routes that explain the interface.
 
-NETWORK. tests/http/test_openapi.py holds the document and the routes together.
+NETWORK. tests/http/routes/test_openapi.py holds the document and the routes together.
 """
 
 from __future__ import annotations

@@ -10,8 +10,8 @@ from __future__ import annotations
 from replog.core import events as ev
 from replog.core.messages import Damage
 from replog.core.types import GENESIS
-from tests.core.disk import Batch, chain, make_batch
-from tests.core.world import World
+from tests.core.harness.disk import Batch, chain, make_batch
+from tests.core.harness.world import World
 
 ONE = chain(GENESIS, 1, "a")
 LOST = [*ONE, make_batch(ONE[0].head, 3, "never committed")]

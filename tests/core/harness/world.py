@@ -25,8 +25,8 @@ from replog.core.messages import (
 )
 from replog.core.types import GENESIS, NO_INCARNATION, EntryId, Epoch, LogId, NodeId, Tick, node_of
 from replog.core.write_concern import WriteConcern
-from tests.core.disk import Batch, Disk, chain, frame, unframe
-from tests.core.fixed import Master
+from tests.core.harness.disk import Batch, Disk, chain, frame, unframe
+from tests.core.harness.fixed_leader import Master
 
 FIVE = chain(GENESIS, 1, "a", "b", "c", "d", "e")
 LOG = FIVE[:4]

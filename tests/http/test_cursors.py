@@ -14,8 +14,8 @@ from replog.core.types import LogId
 from replog.node.status import Role
 from tests.http.each import each
 from tests.http.fake_node import HEALTH
+from tests.http.routes.test_stream import append
 from tests.http.served import Served
-from tests.http.test_follow import append
 from tests.support.following import Stream
 
 OWN = HEALTH.log_id[:8]

@@ -9,8 +9,8 @@ import pytest
 
 from replog.core.effects import Stored
 from replog.core.types import NodeId
-from tests.core.raft_node import Disk, Node, Sole
-from tests.core.raft_world import World
+from tests.core.harness.raft_node import Disk, Node, Sole
+from tests.core.harness.raft_world import World
 
 
 def rotten_end(master: Node) -> None:

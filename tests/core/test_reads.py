@@ -13,7 +13,8 @@ from replog.core.events import LinkId, ReadRequested, RequestId
 from replog.core.messages import Damage, Heartbeat, ReadIndexRequest, ReadIndexResponse
 from replog.core.reads import ASK_AFTER
 from replog.core.types import EntryId, Epoch, Tick
-from tests.core.desk import (
+from tests.core.harness.disk import frame
+from tests.core.harness.lone_follower import (
     LINK,
     LOG,
     ONE,
@@ -28,8 +29,7 @@ from tests.core.desk import (
     news,
     sent,
 )
-from tests.core.disk import frame
-from tests.core.world import dormant, serving_world
+from tests.core.harness.world import dormant, serving_world
 
 # --- min_id -----------------------------------------------------------------------------------
 

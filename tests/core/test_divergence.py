@@ -13,9 +13,9 @@ from replog.core.effects import InDoubtReason, Pending, RefusalReason, Stored
 from replog.core.progress import LinkState
 from replog.core.single_voter import StartupPhase
 from replog.core.types import EntryId, LogId, NodeId
-from tests.core import world as worlds
-from tests.core.disk import Disk, chain
-from tests.core.world import FIVE, TwoHistories, World, outcome_of_an_append
+from tests.core.harness import world as worlds
+from tests.core.harness.disk import Disk, chain
+from tests.core.harness.world import FIVE, TwoHistories, World, outcome_of_an_append
 
 OTHERS = FIVE[:2] + chain(FIVE[1].head, 1, "x", "y")
 

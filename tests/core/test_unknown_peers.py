@@ -11,8 +11,8 @@ from replog.core.events import LinkId
 from replog.core.handshake import GREETING_MAX
 from replog.core.messages import Fetch, Heartbeat, Welcome
 from replog.core.types import GENESIS, EntryId, Epoch, LogId, NodeId, Tick, ticks
-from tests.core.desk import LINK, LOG, Desk, sent
-from tests.core.world import World
+from tests.core.harness.lone_follower import LINK, LOG, Desk, sent
+from tests.core.harness.world import World
 
 STRANGER = LinkId(7)
 

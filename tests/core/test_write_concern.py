@@ -23,7 +23,7 @@ from replog.core.types import GENESIS, EntryId, Epoch, Head, Tick, ticks
 from replog.core.write_concern import WriteConcern, acknowledged_id, copies_needed, majority
 from replog.storage.batches import encode_batch
 from replog.storage.format import encode_message
-from tests.core.disk import Batch, make_batch
+from tests.core.harness.disk import Batch, make_batch
 
 IDS = st.integers(0, 20).map(EntryId)
 

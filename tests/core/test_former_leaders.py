@@ -16,9 +16,9 @@ from replog.core.messages import Hello, Refusal, RefusalKind
 from replog.core.progress import LinkState
 from replog.core.single_voter import TAKE_OVER_STEP, StartupPhase, unheard
 from replog.core.types import GENESIS, Epoch, LogId, NodeId
-from tests.core.desk import answered
-from tests.core.disk import Disk, chain
-from tests.core.world import (
+from tests.core.harness.disk import Disk, chain
+from tests.core.harness.lone_follower import answered
+from tests.core.harness.world import (
     TwoHistories,
     World,
     dormant,

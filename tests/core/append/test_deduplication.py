@@ -17,8 +17,8 @@ from replog.core.effects import InDoubtReason, LoadKeys, Pending, RefusalReason,
 from replog.core.events import RequestId
 from replog.core.single_voter import StartupPhase
 from replog.core.types import EntryId
-from tests.core.disk import make_batch
-from tests.core.world import LOG, World, serving_world
+from tests.core.harness.disk import make_batch
+from tests.core.harness.world import LOG, World, serving_world
 
 
 def outcome(world: World, request: int) -> object:

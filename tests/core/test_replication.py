@@ -25,9 +25,9 @@ from replog.core.messages import (
 )
 from replog.core.progress import WINDOW_BYTES, WINDOW_BYTES_MAX, WORTH_BYTES, LinkState
 from replog.core.types import GENESIS, EntryId, Epoch, LogId, Tick
-from tests.core.desk import is_closed, said, sent
-from tests.core.disk import Batch, chain
-from tests.core.world import LOG, Action, World, greet, hello, refusal, serving_world
+from tests.core.harness.disk import Batch, chain
+from tests.core.harness.lone_follower import is_closed, said, sent
+from tests.core.harness.world import LOG, Action, World, greet, hello, refusal, serving_world
 
 # --- R2, R11: links and health --------------------------------------------------------------
 

@@ -20,8 +20,8 @@ from replog.core import events
 from replog.core.consumers import AcquireLease, CommitOffset, Consumer, Denied
 from replog.core.effects import Refused
 from replog.core.types import TICK_S, EntryId, NodeId, ticks
-from tests.core.raft_node import Disk, Node, Sole
-from tests.core.raft_world import World
+from tests.core.harness.raft_node import Disk, Node, Sole
+from tests.core.harness.raft_world import World
 
 JSON = {"content-type": "application/json"}
 PROBLEM = {"content-type": "application/problem+json"}

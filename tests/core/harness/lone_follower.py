@@ -21,7 +21,7 @@ from replog.core.messages import (
     Welcome,
 )
 from replog.core.types import GENESIS, EntryId, Epoch, LogId, NodeId, Tick
-from tests.core.disk import Batch, chain, frame
+from tests.core.harness.disk import Batch, chain, frame
 
 LINK = LinkId(1)
 WELCOME = Welcome(LogId("log"), NodeId("m"), Epoch(1), "http://m", ("http://m",))

@@ -17,7 +17,7 @@ from replog.core import effects, events
 from replog.core.effects import Pending, RefusalReason, Refused, Stored
 from replog.core.raft import RaftRole
 from replog.core.types import NodeId, Tick, ticks
-from tests.core.raft_node import Batch, Disk, Node
+from tests.core.harness.raft_node import Batch, Disk, Node
 
 FAIR = 1000
 """The speed of a clock that is right."""

@@ -8,7 +8,7 @@ import pytest
 from replog.client.consumer import AHEAD_MAX, FAILED_MAX, Progress
 from replog.client.errors import TrimmedError
 from replog.core.types import TICK_S
-from tests.core.consumer_world import ConsumerWorld
+from tests.core.harness.consumer_world import ConsumerWorld
 
 
 @pytest.fixture(autouse=True)

@@ -16,9 +16,9 @@ from replog.core.messages import Damage, Heartbeat
 from replog.core.progress import LinkState
 from replog.core.single_voter import StartupPhase
 from replog.core.types import GENESIS, EntryId, Epoch, NodeId, Tick
-from tests.core.desk import LOG, Desk
-from tests.core.disk import chain
-from tests.core.world import Action, TwoHistories, World, hello
+from tests.core.harness.disk import chain
+from tests.core.harness.lone_follower import LOG, Desk
+from tests.core.harness.world import Action, TwoHistories, World, hello
 
 FIVE = chain(GENESIS, 1, "a", "b", "c", "d", "e")
 

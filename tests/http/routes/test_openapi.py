@@ -159,7 +159,7 @@ def test_every_listed_method_is_taken_and_no_other(role):
                 if is_for_master and role is Role.SECONDARY:
                     continue  # 405 as well, of another type
                 if path == "/logs/stream" and method in taken:
-                    continue  # endless: tests/http/test_follow.py takes it
+                    continue  # endless: tests/http/routes/test_stream.py takes it
                 answer = connection.request(method, target_of(path), b"{}")
                 assert (answer.status != 405) is (method in taken), (method, path)
                 if answer.status == 405 and method != "HEAD":

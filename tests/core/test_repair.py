@@ -26,7 +26,8 @@ from replog.core.messages import (
 )
 from replog.core.repair import describe_damage, merge_damage
 from replog.core.types import GENESIS, EntryId, Epoch, Head, Tick
-from tests.core.desk import (
+from tests.core.harness.disk import chain, frame
+from tests.core.harness.lone_follower import (
     LINK,
     LOG,
     WELCOME,
@@ -37,8 +38,7 @@ from tests.core.desk import (
     said,
     sent,
 )
-from tests.core.disk import chain, frame
-from tests.core.world import World
+from tests.core.harness.world import World
 
 # --- R13: repair ----------------------------------------------------------------------------
 

@@ -16,9 +16,9 @@ from replog.core.messages import Acknowledgement, CommitUpdate
 from replog.core.progress import LinkState
 from replog.core.types import GENESIS, EntryId, Epoch
 from replog.core.write_concern import WriteConcern
-from tests.core.desk import is_closed
-from tests.core.disk import make_batch
-from tests.core.world import Action, World, refusal, serving_world
+from tests.core.harness.disk import make_batch
+from tests.core.harness.lone_follower import is_closed
+from tests.core.harness.world import Action, World, refusal, serving_world
 
 # --- R10: write concern ---------------------------------------------------------------------
 

@@ -20,9 +20,9 @@ from replog.core.messages import (
 from replog.core.progress import LinkState
 from replog.core.single_voter import StartupPhase
 from replog.core.types import GENESIS, EntryId, Epoch, Incarnation, LogId, NodeId, Tick
-from tests.core.desk import sent
-from tests.core.disk import Disk, chain
-from tests.core.world import (
+from tests.core.harness.disk import Disk, chain
+from tests.core.harness.lone_follower import sent
+from tests.core.harness.world import (
     LOG,
     World,
     dormant,

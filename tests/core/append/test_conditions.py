@@ -12,7 +12,7 @@ from replog.core.effects import FindTopic, Pending, RefusalReason, Refused, Stor
 from replog.core.events import RequestId
 from replog.core.types import EntryId, Tick
 from replog.core.write_concern import WriteConcern
-from tests.core.world import World, serving_world
+from tests.core.harness.world import World, serving_world
 
 
 def outcome(world: World, request: int) -> object:

@@ -13,7 +13,7 @@ from replog.core.effects import InDoubtReason, Pending, RefusalReason, Refused, 
 from replog.core.events import RequestId
 from replog.core.single_voter import StartupPhase
 from replog.core.types import EntryId
-from tests.core.world import World, dormant, refusal, serving_world
+from tests.core.harness.world import World, dormant, refusal, serving_world
 
 
 def looking_up(world: World) -> tuple[int, int]:

@@ -24,7 +24,8 @@ from replog.core.messages import (
     Welcome,
 )
 from replog.core.types import GENESIS, EntryId, Epoch, LogId, NodeId, Tick
-from tests.core.desk import (
+from tests.core.harness.disk import Batch, frame, make_batch
+from tests.core.harness.lone_follower import (
     LINK,
     LOG,
     WELCOME,
@@ -36,7 +37,6 @@ from tests.core.desk import (
     said,
     sent,
 )
-from tests.core.disk import Batch, frame, make_batch
 
 # --- R2, R8: hello, welcome, report ---------------------------------------------------------
 
