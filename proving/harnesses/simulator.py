@@ -1,7 +1,8 @@
 """Row 1: the promises in every history that the simulators make up.
 
 PURE. A case is 1,000 seeds: of `tests.simulator`, where in every fourth the last copy may go as
-well and safety alone is judged, or of `tests.core.harness.raft_world`, where nodes elect their masters.
+well and safety alone is judged, or of `tests.core.harness.raft_world`, where nodes elect
+their masters.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What seldom becomes of an append: keys that cannot be looked up, a batch that is no good.
+"""The append pipeline: timeouts before an id is assigned, key lookups and batching.
 
 PURE.
 """
