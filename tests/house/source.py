@@ -8,7 +8,6 @@ from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
 SOURCE = ROOT / "src"
-KINDS = ("PURE", "DISK", "NETWORK", "SHELL")
 
 
 def name_of(path):
@@ -48,12 +47,8 @@ def tree_of(path):
     return ast.parse(path.read_text(), filename=str(path))
 
 
-def walk(tree, *, into=ast.AST):
-    """Yield a tree and what is in it, as `ast.walk` in half of its time.
-
-    Args:
-        into: only children of this type are entered.
-    """
+def walk(tree):
+    """Yield every node of a tree, like `ast.walk` but twice as fast."""
     pending = [tree]
     while pending:
         node = pending.pop()
@@ -61,8 +56,8 @@ def walk(tree, *, into=ast.AST):
         for name in node._fields:
             value = getattr(node, name, None)
             if type(value) is list:
-                pending += [one for one in value if isinstance(one, into)]
-            elif isinstance(value, into) and value._fields:
+                pending += [one for one in value if isinstance(one, ast.AST)]
+            elif isinstance(value, ast.AST) and value._fields:
                 pending.append(value)
 
 
@@ -71,25 +66,11 @@ def dotted_name(path):
     return ".".join(parts[:-1] if parts[-1] == "__init__" else parts)
 
 
-def kind_of(path):
-    """Return which of `KINDS` a module's docstring begins its second paragraph with."""
-    _, docstring, *_ = path.read_text().split('"""', 2)
-    lines = [line for line in docstring.splitlines() if line]
-    words = lines[1].replace(".", " ").split() if len(lines) > 1 else []
-    return words[0] if words and words[0] in KINDS else None
-
-
-def functions_of(path):
-    """Yield each function's name and its lines, its docstring not counted."""
-    for node in walk(tree_of(path), into=ast.stmt | ast.excepthandler | ast.match_case):
-        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
-            assert node.end_lineno is not None
-            lines = node.end_lineno - node.lineno + 1
-            if ast.get_docstring(node) is not None:
-                docstring = node.body[0]
-                assert docstring.end_lineno is not None
-                lines -= docstring.end_lineno - docstring.lineno + 1
-            yield node.name, lines
+def is_pure(path):
+    """Return whether a module is in `core`, or a line of its docstring begins with PURE."""
+    docstring = ast.get_docstring(tree_of(path)) or ""
+    in_core = path.is_relative_to(SOURCE / "replog" / "core")
+    return in_core or re.search(r"^PURE\b", docstring, re.MULTILINE) is not None
 
 
 def imports_of(path):

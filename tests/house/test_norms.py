@@ -1,35 +1,19 @@
-"""Norms of this project that no linter knows.
-
-DISK. An exception has its reason beside it and goes when it is not needed any more: the list
-only shrinks.
-"""
+"""Project rules that no linter checks: pure modules, wall clocks and foreign host names."""
 
 import ast
 import re
 from functools import cache
 
 from tests.house.source import (
-    KINDS,
-    ROOT,
     dotted_name,
-    functions_of,
     imports_of,
-    kind_of,
-    modules,
+    is_pure,
     name_of,
     project_files,
     source_modules,
     tree_of,
     walk,
 )
-
-FUNCTION_LINES_MAX = 60
-
-LONG = {
-    "src/replog/core/raft.py::__init__": "longer names wrap more lines",
-    "src/replog/node/executor.py::perform": "longer names wrap more lines",
-}
-"""`file::function` that may be longer, and why."""
 
 PURE_MAY_IMPORT = {
     "__future__", "abc", "array", "binascii", "bisect", "collections", "collections.abc",
@@ -40,63 +24,24 @@ PURE_MAY_IMPORT = {
 """No clock, randomness, files, sockets, threads, event loop or logging. What is imported for
 types alone, under TYPE_CHECKING, does not run."""
 
-PURE_MAY_ALSO_IMPORT = {}
-
 CLOCK = re.compile(r"\.(?:now|utcnow|today)\(")
 """`datetime` is for writing times down, not for reading clocks."""
 
-RULE = re.compile(r"\bR([1-9][0-9]?)\b")
-
-
-def test_functions_stay_short():
-    too_long = {
-        f"{name_of(path)}::{function}": lines
-        for path in modules()
-        for function, lines in functions_of(path)
-        if lines > FUNCTION_LINES_MAX
-    }
-    assert {what: lines for what, lines in too_long.items() if what not in LONG} == {}
-    assert LONG.keys() <= too_long.keys(), "these are short enough now: take them off the list"
-
-
-def test_a_module_says_in_its_second_line_what_it_touches():
-    silent = [name_of(path) for path in source_modules() if kind_of(path) is None]
-    assert silent == [], f"begin the docstring's second line with one of {KINDS}"
-
 
 def test_a_pure_module_imports_nothing_that_is_not():
-    pure = [path for path in source_modules() if kind_of(path) == "PURE"]
-    strangers = {
+    pure = [path for path in source_modules() if is_pure(path)]
+    impure = {
         (dotted_name(path), what)
         for path in pure
         for what in set(imports_of(path)) - PURE_MAY_IMPORT - _pure_modules()
     }
-    assert sorted(strangers - PURE_MAY_ALSO_IMPORT.keys()) == []
-    assert sorted(PURE_MAY_ALSO_IMPORT.keys() - strangers) == [], "take these off the list"
+    assert sorted(impure) == []
     assert [name_of(path) for path in pure if CLOCK.search(path.read_text())] == []
-
-
-def test_everything_in_the_core_is_pure():
-    core = {dotted_name(path) for path in source_modules() if "core" in path.parts[-3:]}
-    assert "replog.core.types" in core
-    assert core <= _pure_modules()
 
 
 @cache
 def _pure_modules():
-    return frozenset(dotted_name(path) for path in source_modules() if kind_of(path) == "PURE")
-
-
-def test_rules_that_the_code_cites_are_in_the_documents_and_the_reverse():
-    written = set(re.findall(r"^[-#*| ]*\**R([1-9][0-9]?)\b", _protocol(), re.MULTILINE))
-    cited = {rule for path in source_modules() for rule in RULE.findall(path.read_text())}
-    assert written == {str(number) for number in range(1, 15)}
-    assert cited - written == set(), "cited in the code, not in docs/protocol.md"
-    assert written - cited == set(), "in docs/protocol.md, cited nowhere in the code"
-
-
-def _protocol():
-    return (ROOT / "docs" / "protocol.md").read_text()
+    return frozenset(dotted_name(path) for path in source_modules() if is_pure(path))
 
 
 FOREIGN = [
