@@ -12,7 +12,7 @@ FAST  := not slow and not processes and not docker
 OLDEST = $$(sed -n 's/^\([a-z0-9-]*\)>=\([0-9.]*\).*/\1==\2/p' requirements/*.in)
 ARGUMENTS := --write
 VERSIONS := 3.11 3.12 3.13
-CALLS := $(addprefix tests/,cli client http transport) # the tests of what calls libraries
+CALLS := $(addprefix tests/,cli client http transport test_config.py test_tokens.py) # the tests of what calls libraries
 
 help: ## what can be made
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-11s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -78,11 +78,11 @@ bench-peers: $(TEST) ## this log beside etcd, JetStream, Redis: a quarter of an 
 	@$(PY) -m benchmarks.peers $(ARGUMENTS)
 
 prove: $(TEST) ## what docs/reliability.md reports, in full: hours; goes on where it ended
-	@$(PY) -m proving --write $(ROWS)
+	@$(PY) -m reliability --write $(ROWS)
 
-fuzz: $(TEST) ## grow proving/corpus by inputs that reach new code, a minute a decoder (Linux)
+fuzz: $(TEST) ## grow reliability/corpus by inputs that reach new code, a minute a decoder (Linux)
 	@$(PY) -m pip install --quiet --disable-pip-version-check --require-hashes -r requirements/fuzzing.txt
-	@$(PY) -m proving.fuzzing.grow $(DECODERS)
+	@$(PY) -m reliability.fuzzing.grow $(DECODERS)
 
 lock: ## resolve requirements/*.in anew into the hash-pinned requirements/*.txt
 	@sh requirements/lock.sh

@@ -14,13 +14,13 @@ import jsonschema_rs
 import pytest
 import yaml
 
-from proving.needs import NAMESPACES
 from replog import Client
 from replog.config import load_settings
 from tests.deploy.machines import Machines
 from tests.support.cluster import answers
 from tests.support.launching import ROOT
 from tests.support.needed import need
+from tests.support.needs import NAMESPACES
 from tests.support.waiting import wait_until
 
 MANIFEST = ROOT / "deploy" / "kubernetes.yaml"

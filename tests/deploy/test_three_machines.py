@@ -12,11 +12,11 @@ from textwrap import dedent
 
 import pytest
 
-from proving.needs import NAMESPACES
 from tests.deploy.machines import Machines
 from tests.support.cluster import call
 from tests.support.launching import ROOT
 from tests.support.needed import need
+from tests.support.needs import NAMESPACES
 from tests.support.tools import needs
 from tests.support.waiting import wait_until
 

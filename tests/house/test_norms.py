@@ -5,9 +5,11 @@ import re
 from functools import cache
 
 from tests.house.source import (
+    ROOT,
     dotted_name,
     imports_of,
     is_pure,
+    modules,
     name_of,
     project_files,
     source_modules,
@@ -42,6 +44,18 @@ def test_a_pure_module_imports_nothing_that_is_not():
 @cache
 def _pure_modules():
     return frozenset(dotted_name(path) for path in source_modules() if is_pure(path))
+
+
+def test_tests_do_not_import_the_harnesses_or_the_benchmarks():
+    """Both import `tests.support` and the simulator, so the reverse would be a cycle."""
+    found = {
+        (name_of(path), module)
+        for path in modules()
+        if path.is_relative_to(ROOT / "tests")
+        for module in imports_of(path)
+        if module.partition(".")[0] in {"reliability", "benchmarks"}
+    }
+    assert found == set()
 
 
 FOREIGN = [

@@ -19,7 +19,6 @@ from typing import Self
 import pytest
 import yaml
 
-from proving.needs import ROOT as ROOT_USER
 from replog import Client, UnreachableError
 from replog.testing import HOST, free_ports
 from replog.tokens import add_token
@@ -27,6 +26,7 @@ from tests.house.source import ROOT
 from tests.support.certificates import Authority
 from tests.support.cluster import MASTER, S1, S2, Node, ProcessCluster, wait_live
 from tests.support.needed import need
+from tests.support.needs import ROOT as ROOT_USER
 from tests.support.slow_disk import SlowDisk
 from tests.support.small_disk import SmallDisk, small_disk
 from tests.support.tools import needs

@@ -14,12 +14,12 @@ from pathlib import Path
 
 import httpx2
 
-from proving.needs import ROOT, STRACE, Need
 from tests.support import stories
 from tests.support.beating import wait_beats
 from tests.support.cluster import MASTER, S1, S2, ProcessCluster, wait_live
 from tests.support.load import Acknowledged, Load
 from tests.support.needed import need
+from tests.support.needs import ROOT, STRACE, Need
 from tests.support.slow_disk import SlowDisk
 from tests.support.small_disk import SmallDisk, small_disk
 from tests.support.waiting import wait_until

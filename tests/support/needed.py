@@ -9,7 +9,7 @@ import os
 
 import pytest
 
-from proving.needs import Need, lacking
+from tests.support.needs import Need, lacking
 
 REQUIRE_FAULTS = bool(os.environ.get("REPLOG_REQUIRE_FAULTS"))
 """Set (as .ci/run does), a fault that cannot be made here is a failure, not a skip."""

@@ -1,6 +1,6 @@
 """What the two ends of a link say to each other (R1-R13).
 
-PURE. `replication.wire` makes a frame of each; the simulator carries them as they are. Their names
+PURE. `transport.codec` makes a frame of each; the simulator carries them as they are. Their names
 and fields are the protocol: a later version may add fields with a default, and nothing else.
 
 One link, in order:

@@ -1,0 +1,175 @@
+"""The decoders of what clients send: bodies, queries, headers, and whole heads.
+
+PURE.
+"""
+
+from __future__ import annotations
+
+import re
+from functools import partial
+from typing import Final
+
+import httptools
+
+from reliability.fuzzing.target import Target, Wrong
+from reliability.strict import messages_in, messages_in_lines
+from replog.core.types import EntryId
+from replog.http.json_body import APPEND_KINDS, BodyKind, kind_of_body
+from replog.http.limits import Limits
+from replog.http.problems import ProblemError
+from replog.http.routes.append_body import parse_append
+from replog.http.routes.append_options import agreed_terms
+from replog.http.routes.read_request import parse_entry, parse_read, parse_wish
+from replog.http.server.parser import ChunkedDecoder
+from replog.storage.format import encode_messages
+
+LIMITS: Final = Limits(batch_entries_max=100)
+
+_UTF_16: Final = re.compile(rb"\0[^\0]\0[^\0]\0[^\0]\0|\r\0\n\0|\0\r\0\n")
+"""What docs/http.md has refused as UTF-16, though UTF-8 may say it as well."""
+
+JSON_TOKENS: Final = (
+    *(b'{"message":"', b'"}', b'"message":', b'"key":"', b'"w":', b'"timeout":', b'"expect":'),
+    *(b'"write_concern":', b'"all"', b'"majority"', b"[", b"]", b'","', b'"},{"', b'"}\n{"', b"\n"),
+    *(b"\\ud83d\\ude00", b"\\ud83d", b"\\u0022", b"\\u005c", b'\\"', b"\\\\", b"\\u006d", b"NaN"),
+)
+
+
+def decode_json(data: bytes) -> bool:
+    """One message or an array of them: what the standard library reads in the same body."""
+    return _decode(data, BodyKind.JSON, messages_in(data))
+
+
+def decode_lines(data: bytes) -> bool:
+    return _decode(data, BodyKind.LINES, messages_in_lines(data))
+
+
+def decode_text(data: bytes) -> bool:
+    try:
+        text = "" if _UTF_16.search(data) else data.decode()
+    except UnicodeDecodeError:
+        text = ""
+    return _decode(data, BodyKind.TEXT, (text,) if text else ())
+
+
+def _decode(data: bytes, kind: BodyKind, stores: tuple[str, ...] | None) -> bool:
+    """Read a body as the route does.
+
+    Args:
+        stores: what must be stored, nothing where it must be refused; None where that is open.
+    """
+    try:
+        request = parse_append(data, kind, b"", (), LIMITS)
+    except ProblemError as error:
+        error.problem.body()
+        if stores and error.problem.kind.name != "too-large":
+            problem = error.problem.detail
+            raise Wrong(f"{stores} must be stored, and is refused: {problem}") from error
+        return False
+    if stores is not None and request.messages != encode_messages(stores):
+        raise Wrong(f"{stores} must be stored, and it is {request}")
+    return True
+
+
+def decode_query(data: bytes) -> bool:
+    """A query of any call: a problem, or what it says."""
+    is_good = False
+    for parse in (parse_read, partial(parse_entry, EntryId(1)), partial(agreed_terms, {})):
+        try:
+            parse(data)
+        except ProblemError as error:
+            error.problem.body()
+        else:
+            is_good = True
+    return is_good
+
+
+_NAMES = (
+    *(b"idempotency-key", b"if-match", b"content-type", b"accept", b"accept-encoding"),
+    *(b"if-none-match", b"content-encoding", b"origin"),
+)
+
+
+def decode_headers(data: bytes) -> bool:
+    """Values of headers, one a line, each for the header whose number it begins with."""
+    lines = [line for line in data.split(b"\n") if line]
+    headers = [(_NAMES[line[0] % len(_NAMES)], line[1:]) for line in lines]
+    is_good = True
+    try:
+        parse_wish(headers)
+        kind_of_body(dict(headers), APPEND_KINDS)
+        agreed_terms({}, b"", headers)
+    except ProblemError as error:
+        error.problem.body()
+        is_good = False
+    return is_good
+
+
+# --- bodies in chunks ------------------------------------------------------------------------
+
+
+class _Parsed:
+    """What another HTTP parser finds in bytes that should be one whole request."""
+
+    def __init__(self, data: bytes) -> None:
+        self.body = b""
+        self.ended = 0
+        httptools.HttpRequestParser(self).feed_data(data)
+
+    def on_body(self, body: bytes) -> None:
+        self.body += body
+
+    def on_message_complete(self) -> None:
+        self.ended += 1
+
+
+_IN_CHUNKS: Final = b"POST / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n"
+
+
+def decode_chunks(data: bytes) -> bool:
+    """A body that ends where another parser sees its end, and is the same to both."""
+    chunks, body, stop = ChunkedDecoder(), b"", 0
+    while not chunks.has_ended:
+        start = stop
+        try:
+            piece, stop = chunks.take(data, start)
+        except ProblemError as error:
+            error.problem.body()
+            return False
+        if stop == start:
+            return False
+        body += piece
+    try:
+        parsed = _Parsed(_IN_CHUNKS + data[:stop])
+    except httptools.HttpParserError:
+        return True  # who refuses it sees no other request in it
+    if (parsed.ended, parsed.body) != (1, body):
+        raise Wrong(f"{data[:stop]!r} is taken for {body!r}, and is {parsed.body!r}")
+    return True
+
+
+_VALUES = (b"\x00k", b'\x00"order 7"', b'\x01"7"', b"\x02application/json; charset=utf-8")
+_MORE = (b"\x03text/html;q=0.5, application/x-ndjson", b"\x04gzip;q=1.0, *;q=0", b'\x05W/"a", "b"')
+_QUERIES = (
+    *(b"w=2&timeout=1.5&key=k", b"from=1&limit=10&wait=1", b"last=3",
+      b"since=2026-11-22T22:10:00Z"),
+    *(b"min_id=3&max_lag_ms=100&level=master&timeout=1", b"expect=7&writeConcern=all",
+      b"key=%C3%A9"),
+)  # fmt: skip
+_OBJECT = b'{"message":"\xc3\xa9\\ud83d\\ude00\\"x","key":"k","w":"all","timeout":1.5,"expect":3}'
+_ARRAY = b'[{"message":"one","key":"k"},{"message":"t\\u0077o"}]'
+_TWO = b'{"message":"one","key":"k"}\n{"message":"two"}\n'
+
+_CHUNKS = (b"5\r\nhello\r\n0\r\n\r\n", b"1;a=b\r\nx\r\n0A\r\n0123456789\r\n0\r\nA: b\r\n\r\n")
+
+ASKED = (
+    Target("objects", "one append", decode_json, (b'{"message":"x"}', _OBJECT), JSON_TOKENS),
+    Target("arrays", "a batch", decode_json, (b'[{"message":"x"}]', _ARRAY), JSON_TOKENS),
+    Target("lines", "a batch of lines", decode_lines, (b'{"message":"x"}\n', _TWO), JSON_TOKENS),
+    Target("texts", "plain text", decode_text, (b"x", "é\u2028\0".encode()), ()),
+    Target("queries", "queries", decode_query, _QUERIES, (b"&", b"=", b"%", b"w=", b"from=", b"+")),
+    Target("request-headers", "headers", decode_headers, (b"\n".join(_VALUES), *_VALUES, *_MORE),
+           (b'"', b";", b",", b"q=", b"\n\x00", b"\n\x01", b"W/", b"*")),
+    Target("chunks", "bodies in chunks", decode_chunks, _CHUNKS,
+           (b"\r\n", b"0\r\n\r\n", b"1\r\n", b";", b"a: b\r\n", b"\n")),
+)  # fmt: skip

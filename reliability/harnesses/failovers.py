@@ -1,0 +1,242 @@
+"""Row 8: where a majority is well, appends go on: in faults that random runs leave out.
+
+NETWORK, and DISK. The nodes elect their master. Each case is one fault of one kind, under a client
+that appends one entry after the other, and knows what was answered.
+"""
+
+from __future__ import annotations
+
+import json
+import threading
+import time
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from pathlib import Path
+from typing import Self
+
+from reliability.harness import Counts, Harness, Violation
+from replog import Client
+from tests.support.cluster import MASTER, S1, S2, ProcessCluster, call, replog, verify, wait_live
+from tests.support.namespaces import Hosts
+from tests.support.needs import NAMESPACES
+from tests.support.network import Network, Proxy
+from tests.support.slow_disk import SlowDisk
+from tests.support.small_disk import small_disk
+from tests.support.waiting import wait_until
+
+GOES_ON_WITHIN_S = 10.0
+ENTRIES = 20
+"""So many find no room in what is left of the last page of a full disk."""
+OUTAGE_S = 66.0
+"""After a minute TCP repeats what was lost only every minute or two."""
+TRAVELS_S = 16
+"""How long a batch takes over such a line: a master that nobody heard for 2 s would have fallen."""
+
+
+class Appender:
+    """Appends one entry after the other, and notes which were acknowledged, and when the last."""
+
+    def __init__(self, cluster: ProcessCluster) -> None:
+        self.acknowledged: list[str] = []
+        self.last_at = time.monotonic()
+        self._client = Client(cluster.urls, retry_for=120)
+        self._is_over = threading.Event()
+        self._thread = threading.Thread(target=self._append)
+
+    def _append(self) -> None:
+        while not self._is_over.is_set():
+            message = f"entry {len(self.acknowledged)} ".ljust(1000, "x")
+            self._client.append(message)
+            self.acknowledged.append(message)
+            self.last_at = time.monotonic()
+            self._is_over.wait(0.02)
+
+    def __enter__(self) -> Self:
+        self._thread.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._is_over.set()
+        self._thread.join()
+        self._client.close()
+
+    def goes_on(self, what: str) -> float:
+        """Return how long it takes until so many more are answered that one was sent since."""
+        began, count = time.monotonic(), len(self.acknowledged)
+        wait_until(lambda: len(self.acknowledged) > count + ENTRIES, f"appends go on: {what}")
+        took_s = self.last_at - began
+        if took_s > GOES_ON_WITHIN_S:
+            raise Violation(f"{what}: appends went on after {took_s:.1f} s")
+        return took_s
+
+
+@contextmanager
+def appending(cluster: ProcessCluster) -> Iterator[Appender]:
+    """Lend a client, and judge what the nodes hold once no fault is left."""
+    with Appender(cluster) as appender:
+        yield appender
+    wait_equal(cluster)
+    with Client(cluster.urls) as client:
+        held = [entry.message for entry in client.read()]
+    told = [message for message in held if message.startswith("entry ")]
+    if told != appender.acknowledged:
+        raise Violation(f"acknowledged: {len(appender.acknowledged)} entries, held: {len(told)}")
+    for node in cluster.nodes:  # in order they would hand over, and each log go on a little
+        cluster.kill(node)
+    verify(cluster)
+
+
+def wait_equal(cluster: ProcessCluster, *, within_s: float = 60.0) -> None:
+    def is_equal() -> bool:
+        told = [_health(cluster, node) for node in cluster.nodes]
+        return len({one["head"] for one in told}) == 1
+
+    wait_until(is_equal, "all nodes are equal", deadline_s=within_s, explain=cluster.explain)
+
+
+def _health(cluster: ProcessCluster, node: str) -> dict[str, object]:
+    told: dict[str, object] = json.loads(call("GET", f"{cluster.url(node)}/health").content)
+    return told
+
+
+def _master_of(cluster: ProcessCluster) -> str:
+    return next(node for node in cluster.nodes if _health(cluster, node)["role"] == "master")
+
+
+def outage_of_a_minute(cluster: ProcessCluster, stack: ExitStack) -> Counts:
+    """No packet between the nodes for a minute; the master dies as the network is back."""
+    hosts = stack.enter_context(Hosts(cluster))
+    stack.callback(cluster.close)
+    cluster.start_all().wait_voting()
+    with appending(cluster) as appender:
+        appender.goes_on("before")
+        master = _master_of(cluster)
+        hosts.part(*cluster.nodes)
+        time.sleep(OUTAGE_S)
+        cluster.kill(master)
+        hosts.heal()
+        took_s = appender.goes_on("after an outage of a minute, without the master")
+        cluster.start(master)
+        wait_live(cluster, master)
+    return {f"went on within {int(took_s) + 1} s": 1}
+
+
+def thin_line(cluster: ProcessCluster, stack: ExitStack, *, rate: float) -> Counts:
+    """A long batch travels, and an emptied node is filled again, without an election."""
+    network = stack.enter_context(Network())
+    line = {name: network.proxy(node.port) for name, node in cluster.node.items()}
+    named = [word for name in (S1, S2) for word in ("--secondary", line[name].url)]
+    own = cluster.master.options[len(named) :]
+    cluster.master.options = (*named, "--peer-url", line[MASTER].url, *own)
+    cluster.start_all().wait_voting()
+
+    def throttle(proxy: Proxy) -> None:
+        proxy.onward.bytes_per_s = proxy.back.bytes_per_s = rate
+
+    for proxy in line.values():
+        proxy.change(throttle)
+    epoch = _health(cluster, MASTER)["epoch"]
+    size = int(rate * TRAVELS_S)
+    with appending(cluster), Client(cluster.urls, retry_for=300) as client:
+        client.append_many(["x" * 500_000] * (size // 500_000))
+        wait_equal(cluster, within_s=240.0)
+        cluster.stop(S2)
+        cluster.empty(S2)
+        cluster.start(S2)
+        wait_live(cluster, S2)
+        wait_equal(cluster, within_s=240.0)
+    if _epoch_said(cluster) != epoch:
+        raise Violation(f"at {rate:.0f} bytes/s a master fell: {cluster.explain()}")
+    return {"bytes over a thin line": size}
+
+
+def _epoch_said(cluster: ProcessCluster) -> int:
+    """Return the highest epoch in which a node said that it is the master."""
+    said = "".join(node.said() for node in cluster.node.values())
+    return max(
+        [int(rest.split(",")[0].split()[0]) for rest in said.split("the master in epoch ")[1:]],
+        default=1,
+    )
+
+
+def hanging_disk(cluster: ProcessCluster, _: ExitStack) -> Counts:
+    """No sync of the master's disk returns any more."""
+    disk = SlowDisk(cluster.master, cluster.master.data.parent / "slow")
+    cluster.start_all().wait_voting()
+    with appending(cluster) as appender:
+        appender.goes_on("before")
+        disk.hold()
+        took_s = appender.goes_on("the master's disk hangs")
+        disk.release()
+    return {f"went on within {int(took_s) + 1} s": 1}
+
+
+def full_disk(cluster: ProcessCluster, stack: ExitStack) -> Counts:
+    """The master's disk has no room; those of the others do."""
+    disk = stack.enter_context(small_disk(cluster.master.data, size="8m"))
+    stack.callback(cluster.close)
+    cluster.start_all().wait_voting()
+    with appending(cluster) as appender:
+        appender.goes_on("before")
+        disk.fill(leave=0)
+        took_s = appender.goes_on("the master's disk is full")
+        disk.free()
+    return {f"went on within {int(took_s) + 1} s": 1}
+
+
+def voters_that_never_meet(cluster: ProcessCluster, stack: ExitStack) -> Counts:
+    """Two secondaries reach the master, and not each other: first from the start, then later."""
+    hosts = stack.enter_context(Hosts(cluster))
+    stack.callback(cluster.close)
+    hosts.part(S1, S2)
+    cluster.start_all()
+
+    def names_the_pair() -> bool:
+        told = replog("doctor", "--url", cluster.url(MASTER)).stdout
+        return f"{cluster.url(S1)}: does not reach {cluster.url(S2)}" in told
+
+    with appending(cluster) as appender:
+        appender.goes_on("two secondaries do not reach each other")
+        wait_until(names_the_pair, "doctor names the pair", explain=cluster.explain)
+        if _health(cluster, MASTER)["voting"] is not None:
+            raise Violation("nodes that do not reach each other got votes")
+        hosts.heal()
+        cluster.wait_voting()
+        hosts.part(S1, S2)
+        wait_until(names_the_pair, "doctor names the pair of voters", explain=cluster.explain)
+        hosts.heal()
+    return {"pairs apart": 2}
+
+
+ACTS: Mapping[str, Callable[[ProcessCluster, ExitStack], Counts]] = {
+    "hanging disk": hanging_disk,
+    "full disk": full_disk,
+    "voters that never meet": voters_that_never_meet,
+    "outage of a minute": outage_of_a_minute,
+    **{f"{rate} Mbit/s": partial(thin_line, rate=rate * 125_000.0) for rate in (1, 2, 4, 8)},
+}
+
+
+def run_fault(case: int, directory: Path) -> Counts:
+    """Let one fault happen to three nodes that elect their master."""
+    name = list(ACTS)[case % len(ACTS)]
+    with ExitStack() as stack:
+        cluster = stack.enter_context(ProcessCluster(directory, failover=True))
+        return {**ACTS[name](cluster, stack), name: 1}
+
+
+HARNESSES = (
+    Harness(
+        name="failovers",
+        row=8,
+        promise="while a majority is well, appends go on",
+        how="a minute without network, lines of 1 to 8 Mbit/s, a master's disk that hangs or is "
+        "full, voters that never meet; the nodes elect their master",
+        unit="faults",
+        cases=3 * len(ACTS),
+        run=run_fault,
+        sample=(0,),
+        needs=(NAMESPACES,),
+    ),
+)

@@ -1,0 +1,69 @@
+"""Row 1: the promises in every history that the simulators make up.
+
+PURE. A case is 1,000 seeds: of `tests.simulator`, where in every fourth the last copy may go as
+well and safety alone is judged, or of `tests.core.harness.raft_world`, where nodes elect
+their masters.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from pathlib import Path
+
+from reliability.harness import Counts, Harness
+from tests.core.test_raft_histories import hold
+from tests.simulator.history import run_mixed
+from tests.simulator.stored import StoredWorld
+
+SEEDS = 1000
+
+
+def run_seeds(case: int, directory: Path) -> Counts:
+    """Run the seeds of a case; what they met is counted."""
+    del directory
+    counts: Counter[str] = Counter()
+    for seed in range(case * SEEDS, (case + 1) * SEEDS):
+        counts.update(run_mixed(seed).counts)
+    return counts
+
+
+def run_elections(case: int, directory: Path) -> Counts:
+    """Run the seeds of a case; every fiftieth keeps its logs with the real storage.
+
+    Of the others a third trims the log, and a third has writers who expect the same of a topic.
+    """
+    del directory
+    for seed in range(case * SEEDS, (case + 1) * SEEDS):
+        if seed % 50:
+            hold(seed, trims=seed % 3 == 1, has_topics=seed % 3 == 2)
+        else:
+            hold(seed, StoredWorld)
+    return {"over the real storage": SEEDS // 50}
+
+
+HARNESSES = (
+    Harness(
+        name="histories",
+        row=1,
+        promise="P1-P9 in every history",
+        how="the core, the log and the shell on simulated disks, clocks and network",
+        unit="histories",
+        cases=1000,
+        per_case=SEEDS,
+        run=run_seeds,
+        sample=(),  # tests/simulator runs its own
+        is_parallel=True,
+    ),
+    Harness(
+        name="elections",
+        row=1,
+        promise="elected masters: safe, then live",
+        how="nodes that elect their masters, change their list, end, are cut off and lose disks",
+        unit="histories",
+        cases=100,
+        per_case=SEEDS,
+        run=run_elections,
+        sample=(),  # tests/core runs its own
+        is_parallel=True,
+    ),
+)

@@ -1,0 +1,68 @@
+"""What has been proved here so far: one line a case, so that the next run goes on behind it.
+
+DISK. `results/NAME.jsonl` belongs to a harness, and not to the repository: what lasts is the table
+of docs/reliability.md. A case that was run again has a line more, and the last one counts.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from pathlib import Path
+
+import msgspec
+
+from reliability.harness import Counts, Harness
+
+RESULTS = Path(__file__).parent / "results"
+ROOT = Path(__file__).parents[1]
+
+
+class Result(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """What came of one case.
+
+    Attributes:
+        violation: what was broken, or None.
+    """
+
+    case: int
+    counts: dict[str, int] = msgspec.field(default_factory=dict)
+    violation: str | None = None
+
+    @property
+    def held(self) -> bool:
+        return self.violation is None
+
+
+class Journal:
+    """The results of one harness."""
+
+    def __init__(self, harness: Harness, directory: Path = RESULTS) -> None:
+        self._path = directory / f"{harness.name}.jsonl"
+        self.results: dict[int, Result] = {}
+        if self._path.exists():
+            decode = msgspec.json.Decoder(Result).decode
+            for line in self._path.read_bytes().splitlines():
+                result = decode(line)
+                self.results[result.case] = result
+
+    def add(self, result: Result) -> None:
+        self.results[result.case] = result
+        self._path.parent.mkdir(exist_ok=True)
+        with self._path.open("ab") as file:
+            file.write(msgspec.json.encode(result) + b"\n")
+
+    def forget(self) -> None:
+        self.results.clear()
+        self._path.unlink(missing_ok=True)
+
+    @property
+    def held(self) -> frozenset[int]:
+        """The cases that held when they were run last."""
+        return frozenset(result.case for result in self.results.values() if result.held)
+
+    def counts(self) -> Counts:
+        """Return what the cases met, added up."""
+        total: Counter[str] = Counter()
+        for result in self.results.values():
+            total.update(result.counts)
+        return total

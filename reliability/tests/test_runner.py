@@ -1,0 +1,156 @@
+"""The program that proves: it goes on where it ended, and keeps what was broken.
+
+SHELL.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Mapping
+from pathlib import Path
+
+import pytest
+
+from reliability import run
+from reliability.__main__ import DOCUMENT, parse
+from reliability.harness import Harness, Violation
+from reliability.journal import Journal
+from reliability.report import BEGIN, END, document
+from reliability.run import cases_left, run_case
+from reliability.table import HARNESSES
+from tests.support.needed import need
+from tests.support.needs import LOOP_MOUNTS, NAMESPACES
+
+
+def an_odd_case_fails(case: int, directory: Path) -> Mapping[str, int]:
+    (directory / "left").touch()
+    if case % 2:
+        raise Violation(f"P1: {case} is odd")
+    return {"even": 1, "sum": case}
+
+
+FAKE = Harness(
+    name="fake",
+    row=1,
+    promise="all are even",
+    how="they are counted",
+    unit="numbers",
+    cases=4,
+    run=an_odd_case_fails,
+    sample=(),
+)
+
+
+@pytest.fixture
+def journal(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Journal:
+    monkeypatch.setattr(run, "HARNESS_BY_NAME", {FAKE.name: FAKE})
+    journal = Journal(FAKE, tmp_path / "results")
+    for case in cases_left(FAKE, journal):
+        journal.add(run_case(FAKE.name, case, tmp_path))
+    return journal
+
+
+def test_a_case_that_broke_a_promise_is_kept_with_its_files_and_run_again(
+    journal: Journal, tmp_path: Path
+) -> None:
+    again = Journal(FAKE, tmp_path / "results")
+    assert again.results == journal.results
+    assert again.held == {0, 2}
+    assert cases_left(FAKE, again) == [1, 3]
+    broken = again.results[3].violation
+    assert broken is not None
+    assert "P1: 3 is odd" in broken
+    assert Path(broken.rpartition("what it left: ")[2], "left").exists()
+    assert not list(tmp_path.glob("replog-fake-2-*")), "a case that held leaves nothing"
+
+
+def test_of_a_long_input_that_broke_a_promise_its_ends_are_kept(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def broken(_: int, at: Path) -> dict[str, int]:
+        raise Violation(f"{at.name}: begin {'x' * 65536} end")
+
+    monkeypatch.setattr(run, "HARNESS_BY_NAME", {FAKE.name: dataclasses.replace(FAKE, run=broken)})
+    violation = run_case(FAKE.name, 0, tmp_path).violation
+    assert violation is not None
+    assert "begin xxx" in violation
+    assert "xxx end" in violation
+    assert len(violation) < 3000
+
+
+def test_what_held_counts_until_it_is_forgotten(journal: Journal, tmp_path: Path) -> None:
+    journal.forget()
+    assert cases_left(FAKE, journal) == [0, 1, 2, 3]
+    assert Journal(FAKE, tmp_path / "results").results == {}
+
+
+def test_a_full_run_puts_its_figures_into_the_document(journal: Journal) -> None:
+    written = document(f"before\n{BEGIN}\nold\n{END}\nafter\n", {FAKE: journal})
+    assert "| 1 | `fake` | all are even | 4 numbers | 2 |" in written.splitlines()
+    assert "old" not in written
+    assert written.startswith("before\n")
+    assert written.endswith("after\n")
+    assert journal.counts() == {"even": 2, "sum": 2}
+
+
+def test_a_row_keeps_its_figures_where_not_all_of_it_was_run(journal: Journal) -> None:
+    written = document(f"{BEGIN}\n{END}", {FAKE: journal})
+    del journal.results[2]
+    assert document(written, {FAKE: journal}) == written
+    journal.forget()
+    assert document(written, {FAKE: journal}) == written
+
+
+@pytest.mark.parametrize(
+    ("arguments", "says"),
+    [
+        (["--case", "3"], "--case belongs to one harness: name it"),
+        (["rejoins", "--case", "300"], "rejoins has the cases 0 to 299"),
+        (["rejoin"], "no harness is called rejoin; there are: histories, "),
+    ],
+)
+def test_what_there_is_not_is_said(
+    arguments: list[str], says: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with pytest.raises(SystemExit):
+        parse(arguments)
+    assert says in capsys.readouterr().err
+
+
+def test_the_document_has_a_row_for_each_harness_and_no_other(tmp_path: Path) -> None:
+    text = DOCUMENT.read_text()
+    nothing_run_here = {harness: Journal(harness, tmp_path) for harness in HARNESSES}
+    assert document(text, nothing_run_here) == text
+
+
+def sample() -> list[object]:
+    """Return all samples; those with disks or networks of their own one after the other.
+
+    Each of the first takes six loop devices, and a container may have eight.
+    """
+    groups = {LOOP_MOUNTS: "loop devices", NAMESPACES: "network"}
+    return [
+        pytest.param(
+            harness,
+            case,
+            id=f"{harness.name}-{case}",
+            marks=[
+                pytest.mark.xdist_group(groups[need]) for need in harness.needs if need in groups
+            ],
+        )
+        for harness in HARNESSES
+        for case in harness.sample
+    ]
+
+
+@pytest.mark.parametrize(("harness", "case"), sample())
+def test_a_sample_of_each_harness_holds(harness: Harness, case: int, tmp_path: Path) -> None:
+    need(*harness.needs)
+    assert harness.run(case, tmp_path)
+
+
+@pytest.mark.parametrize("harness", HARNESSES, ids=lambda harness: harness.name)
+def test_a_harness_counts_in_a_known_row(harness: Harness) -> None:
+    assert 1 <= harness.row <= 17
+    assert harness.cases > 0
+    assert set(harness.sample) <= set(range(harness.cases))
