@@ -1,0 +1,45 @@
+"""Every relative link in a Markdown file points to a file and a heading that exist."""
+
+import re
+
+import pytest
+
+from tests.house.source import name_of, project_files
+
+PAGES = [path for path in project_files() if path.suffix == ".md"]
+FENCED_BLOCK = re.compile(r"^ *```.*?^ *```", re.DOTALL | re.MULTILINE)
+RELATIVE_LINK = re.compile(r"\]\((?!\w+:)([^)#\s]*)(?:#([^)\s]*))?\)")
+
+
+def prose(page):
+    return FENCED_BLOCK.sub("", page.read_text())
+
+
+def anchors(page):
+    """Return the anchors that GitHub generates for the headings of `page`."""
+    headings = re.findall(r"^#+ (.*)$", prose(page), re.MULTILINE)
+    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+
+
+def broken_links(page):
+    broken = []
+    for path, anchor in RELATIVE_LINK.findall(prose(page)):
+        target = page.parent / path if path else page
+        if not target.exists() or (anchor and anchor not in anchors(target)):
+            broken.append(f"{path}#{anchor}".rstrip("#"))
+    return broken
+
+
+@pytest.mark.parametrize("page", PAGES, ids=name_of)
+def test_relative_links_and_anchors_resolve(page):
+    assert broken_links(page) == []
+
+
+def test_missing_files_and_headings_are_reported(tmp_path):
+    (tmp_path / "other.md").write_text("# Read: `GET /logs`\n")
+    page = tmp_path / "page.md"
+    page.write_text(
+        "# Top\n[a](#top) [b](other.md#read-get-logs) [c](https://example.org/x.md)\n"
+        "[d](gone.md) [e](other.md#gone) [f](#gone)\n"
+    )
+    assert broken_links(page) == ["gone.md", "other.md#gone", "#gone"]
