@@ -71,13 +71,13 @@ test-newest: ## the same tests on the newest that requirements/*.in allow
 	  --upgrade --upgrade-strategy eager -r requirements/runtime.in
 	@.venv-newest/bin/python -m pytest -q -n auto --dist worksteal -m "$(FAST)" $(CALLS)
 
-bench: $(TEST) ## what docs/benchmarks.md reports, measured here
+bench: $(TEST) ## what docs/reference/benchmarks.md reports, measured here
 	@$(PY) -m benchmarks
 
 bench-peers: $(TEST) ## this log beside etcd, JetStream, Redis: a quarter of an hour
 	@$(PY) -m benchmarks.peers $(ARGUMENTS)
 
-prove: $(TEST) ## what docs/reliability.md reports, in full: hours; goes on where it ended
+prove: $(TEST) ## what docs/internals/testing.md reports, in full: hours; goes on where it ended
 	@$(PY) -m reliability --write $(ROWS)
 
 fuzz: $(TEST) ## grow reliability/corpus by inputs that reach new code, a minute a decoder (Linux)

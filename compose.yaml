@@ -1,4 +1,4 @@
-# Three nodes, each with a disk of its own; they elect a new master when one falls: docs/operations.md.
+# Three nodes, each with a disk of its own; they elect a new master when one falls: docs/operations/containers.md.
 # No depends_on between them: a master must start, and serve, while its secondaries are down.
 x-node: &node
   build: .

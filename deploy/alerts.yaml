@@ -1,4 +1,4 @@
-# Alerts for Prometheus. docs/operations.md says what to do at each, and how to scrape the nodes:
+# Alerts for Prometheus. docs/operations/monitoring.md says what to do at each, and how to scrape the nodes:
 # the job must be named "replog".
 groups:
   - name: replog

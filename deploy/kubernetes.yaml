@@ -1,4 +1,4 @@
-# Three nodes that elect their master, each with a disk of its own: docs/operations.md, "Kubernetes".
+# Three nodes that elect their master, each with a disk of its own: docs/operations/containers.md, "Kubernetes".
 # They want the tokens of the Secret `replog-tokens`.
 apiVersion: apps/v1
 kind: StatefulSet

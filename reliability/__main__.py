@@ -21,7 +21,7 @@ from reliability.run import cases_left, run_case, run_cases
 from reliability.table import HARNESS_BY_NAME, HARNESSES
 from tests.support.needs import lacking
 
-DOCUMENT = ROOT / "docs" / "reliability.md"
+DOCUMENT = ROOT / "docs/internals/testing.md"
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -57,7 +57,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="python -m reliability",
-        description="Run the harnesses behind docs/reliability.md, from where they ended.",
+        description="Run the harnesses behind docs/internals/testing.md, from where they ended.",
         epilog="what held is kept in reliability/results; a case that broke a promise is run again",
     )
     parser.add_argument(

@@ -25,7 +25,7 @@ class Harness:
 
     Attributes:
         name: lower-case words with hyphens, as typed: `python -m reliability power-cuts`.
-        row: the place in the table of docs/reliability.md; rows may have several harnesses.
+        row: the place in the table of docs/internals/testing.md; rows may have several harnesses.
         promise: what is shown, in a few words.
         how: what is done, in a sentence.
         unit: what is counted, in the plural: "cuts", "histories".

@@ -1,7 +1,7 @@
 """What has been proved here so far: one line a case, so that the next run goes on behind it.
 
 DISK. `results/NAME.jsonl` belongs to a harness, and not to the repository: what lasts is the table
-of docs/reliability.md. A case that was run again has a line more, and the last one counts.
+of docs/internals/testing.md. A case that was run again has a line more, and the last one counts.
 """
 
 from __future__ import annotations

@@ -17,7 +17,7 @@ _BATCH = re.compile(r'\{"batch":\{"first":(\d+),"last":(\d+)')
 _EPOCH = re.compile(r'"epoch": (\d+)')
 _SEGMENT = re.compile(r".*/segments/(\d{20})\.ndjson\Z")  # no *.ndjson.repair: it is none yet
 _COMMIT_NOTES_FROM = 8192
-"""Where they begin in `marks`: they are written unsynced, by design (docs/storage-format.md)."""
+"""Their byte offset in `marks`. They are not fsynced (docs/internals/storage-format.md)."""
 
 
 @dataclass(frozen=True, slots=True)

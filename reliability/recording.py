@@ -249,7 +249,7 @@ class Post:
 def answered(
     recording: Recording, line: Append, status: int, data: bytes, headers: Mapping[str, str]
 ) -> None:
-    """Put into `line` what the answer to an append that just came means: see docs/http.md."""
+    """Record in `line` the outcome of an append: see docs/reference/http.md."""
     named: dict[int, Outcome] = {200: "ok", 202: "pending", 500: "unknown"}
     line.returned = recording.now()
     line.outcome = named.get(status, "refused")

@@ -1,4 +1,4 @@
-"""The figures of docs/reliability.md, from what has been proved so far.
+"""The figures of docs/internals/testing.md, from what has been proved so far.
 
 PURE.
 """

@@ -24,7 +24,7 @@ SYSTEMS: dict[str, Callable[[], System]] = {
     "redis": Redis,
     "baseline": Baseline,
 }
-DOCUMENTS = Path(__file__).parents[2] / "docs"
+DOCUMENTS = Path(__file__).parents[2] / "docs/reference"
 PEERS = (*SYSTEMS, nginx.NAME)
 BATCH_ENTRIES = (1_000, 1)
 """Of large logs: as they come from clients with much to say, and the worst case."""
@@ -76,7 +76,7 @@ def parse(arguments: Sequence[str] | None) -> Options:
         nargs="?",
         const=DOCUMENTS,
         metavar="FOLDER",
-        help="write the figures into benchmarks.md there, and their picture (default: docs)",
+        help="write the results into benchmarks.md in this directory (default: docs/reference)",
     )
     add("--json", action="store_true", help="one object on standard output")
     given = parser.parse_args(arguments)

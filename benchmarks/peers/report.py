@@ -1,4 +1,4 @@
-"""The results as a part of docs/benchmarks.md: figures, goals, systems.
+"""The results as a part of docs/reference/benchmarks.md: figures, goals, systems.
 
 PURE.
 """

@@ -26,7 +26,7 @@ from replog.storage.format import encode_messages
 LIMITS: Final = Limits(batch_entries_max=100)
 
 _UTF_16: Final = re.compile(rb"\0[^\0]\0[^\0]\0[^\0]\0|\r\0\n\0|\0\r\0\n")
-"""What docs/http.md has refused as UTF-16, though UTF-8 may say it as well."""
+"""What docs/reference/http.md has refused as UTF-16, though UTF-8 may say it as well."""
 
 JSON_TOKENS: Final = (
     *(b'{"message":"', b'"}', b'"message":', b'"key":"', b'"w":', b'"timeout":', b'"expect":'),

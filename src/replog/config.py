@@ -188,7 +188,7 @@ class Setting(Generic[T_co]):
         name: as in a TOML file; the flag has dashes, the environment capitals and a prefix.
         parse: gives the value of a text; raises ValueError where it is none.
         expects: what `parse` takes, for an error: "got …, expected …".
-        help: one line for `--help` and docs/configuration.md.
+        help: one line for `--help` and docs/reference/configuration.md.
     """
 
     name: str

@@ -1,4 +1,4 @@
-"""docs/client.md: its snippets run in their order, and print what their comments say."""
+"""docs/reference/python.md: its snippets run in their order, and print what their comments say."""
 
 import inspect
 import pydoc
@@ -37,7 +37,7 @@ test_it_survives_a_kill(cluster)
 print(*cluster.urls, flush=True)
 os.kill(os.getpid(), signal.SIGKILL)
 """
-TEXT = (ROOT / "docs" / "client.md").read_text()
+TEXT = (ROOT / "docs/reference/python.md").read_text()
 EXPECTED = re.compile(r"print\(.*\) +# (.*)$", re.MULTILINE)
 
 

@@ -1,4 +1,4 @@
-"""The texts for nginx and Caddy of docs/operations.md, run by Debian's nginx and Caddy.
+"""The texts for nginx and Caddy of docs/operations/deploy.md, run by Debian's nginx and Caddy.
 
 SHELL. Only addresses are replaced: by those of nodes of this test, and by a free port.
 """
@@ -28,7 +28,7 @@ from tests.support.waiting import DEADLINE_S, wait_until
 
 pytestmark = [pytest.mark.processes, needs("nginx", "caddy")]
 
-SECTION = (ROOT / "docs" / "operations.md").read_text().partition("\n## Behind a proxy\n")[2]
+SECTION = (ROOT / "docs/operations/deploy.md").read_text().partition("\n## Behind a proxy\n")[2]
 NGINX, CADDY = re.findall(r"(?:^    .*\n)+", SECTION, re.MULTILINE)
 NGINX_ALONE = """
 user root; daemon off; pid nginx.pid; error_log stderr;

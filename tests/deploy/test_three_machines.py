@@ -1,4 +1,4 @@
-"""docs/three-machines.md: its commands, in their order, on three machines of the test's own.
+"""docs/operations/deploy.md: its commands, in their order, on three machines of the test's own.
 
 SHELL.
 """
@@ -27,14 +27,14 @@ pytestmark = [
     needs("openssl", "prometheus"),
 ]
 
-PAGE = ROOT / "docs" / "three-machines.md"
+PAGE = ROOT / "docs/operations/deploy.md"
 IS_READY = "curl -sf --retry 60 --retry-all-errors --retry-delay 1 https://a.example:8000/readyz"
 
 
 def steps() -> Iterator[tuple[str, str]]:
     """Yield a machine's letter and the commands for it, as headings and lines above them say."""
     where: list[str] = []
-    for part in PAGE.read_text().split("\n\n"):
+    for part in PAGE.read_text().partition("\n## Start and stop\n")[0].split("\n\n"):
         if part.startswith("    "):
             for letter in where:
                 yield letter, dedent(part)

@@ -1,6 +1,6 @@
 """Nodes of the last release and of this one work together, and its data is opened.
 
-SHELL. docs/protocol.md says what a release owes to its neighbours.
+SHELL. docs/internals/protocol.md says what a release owes to its neighbours.
 """
 
 from __future__ import annotations
@@ -119,7 +119,7 @@ def master_of(cluster: ProcessCluster) -> str:
 
 
 def exchange(cluster: ProcessCluster, source: Path, traffic: Traffic) -> None:
-    """Restart each node with the program in `source`, the master last, as operations.md says."""
+    """Restart each node with the program in `source`, the master last, as upgrade.md says."""
     master = master_of(cluster)
     for name in sorted(cluster.nodes, key=lambda node: node == master):
         cluster.stop(name)

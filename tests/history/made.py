@@ -86,7 +86,7 @@ class Made:
 
 
 def digest(messages, first=1):
-    """Return SHA-256 over entry lines as docs/histories.md says it."""
+    """Return SHA-256 over entry lines as docs/internals/histories.md says it."""
     lines = [
         f'{{"id":{place},"message":{json.dumps(message, ensure_ascii=False)}}}\n'
         for place, message in enumerate(messages, first)

@@ -53,6 +53,6 @@ def test_the_dashboard_shows_one_of_several_clusters_also_where_no_node_is_left(
 
 def test_each_alert_has_a_paragraph_that_says_what_to_do():
     alerts = re.findall(r"- alert: (\w+)", (ROOT / "deploy" / "alerts.yaml").read_text())
-    operations = (ROOT / "docs" / "operations.md").read_text()
+    operations = (ROOT / "docs/operations/monitoring.md").read_text()
     assert len(alerts) == 10
     assert re.findall(r"^\*\*(Replog\w+)\*\*: ", operations, re.MULTILINE) == alerts

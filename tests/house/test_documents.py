@@ -9,9 +9,15 @@ from replog.cli.main import app
 from replog.config import TABLE
 from tests.house.source import ROOT, name_of
 
-CONFIGURATION = ROOT / "docs" / "configuration.md"
-COMMAND_LINE = ROOT / "docs" / "command-line.md"
-PAGES = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", *sorted((ROOT / "docs").glob("*.md"))]
+CONFIGURATION = ROOT / "docs/reference/configuration.md"
+COMMAND_LINE = ROOT / "docs/reference/cli.md"
+PAGES = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", *sorted((ROOT / "docs").rglob("*.md"))]
+USER_PAGES = [
+    ROOT / "README.md",
+    ROOT / "docs/reference/http.md",
+    COMMAND_LINE,
+    *sorted((ROOT / "docs/operations").glob("*.md")),
+]
 SHELL_LINE = re.compile(
     r"^ +(?:curl|make|replog|\.venv/\S+|docker|kill|export|git|python|seq|printf|cat|grep) .*$",
     re.MULTILINE,
@@ -48,7 +54,7 @@ def test_every_command_and_its_options_are_in_the_documents_and_the_reverse():
             for spelling in parameter.opts
             if spelling.startswith("--")
         }
-        if name == "serve":  # its settings stand in docs/configuration.md
+        if name == "serve":  # its settings stand in docs/reference/configuration.md
             options = {"--config"}
         assert (
             options - common
@@ -61,11 +67,7 @@ def options_in(text):
     return set(re.findall(r"--[a-z][a-z-]*", text))
 
 
-@pytest.mark.parametrize(
-    "path",
-    [ROOT / "README.md", ROOT / "docs" / "http.md", ROOT / "docs" / "operations.md", COMMAND_LINE],
-    ids=lambda path: path.name,
-)
+@pytest.mark.parametrize("path", USER_PAGES, ids=name_of)
 def test_what_users_read_cites_no_rule_that_it_does_not_explain(path):
     without_links = re.sub(r"\[[^]]*\]\([^)]*\)", "", path.read_text())
     assert re.findall(r"\b[RP][1-9][0-9]?\b", without_links) == []

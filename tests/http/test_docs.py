@@ -1,32 +1,33 @@
-"""docs/http.md against the code: every route, problem, parameter and field, and the reverse."""
+"""The HTTP reference lists exactly the routes, errors, parameters and fields of the code."""
 
 import re
-from pathlib import Path
 
 from replog.http.problems import PROBLEMS
 from replog.http.routes.append_body import FIELDS
 from replog.http.routes.openapi import LOG_PATHS, openapi_document
 from replog.http.routes.read_request import PARAMETERS
+from tests.house.source import ROOT
 from tests.http.fake_node import FakeNode
 from tests.http.raw import request_bytes
 
-TEXT = (Path(__file__).parents[2] / "docs" / "http.md").read_text(encoding="utf-8")
+TEXT = (ROOT / "docs/reference/http.md").read_text()
+ERRORS = (ROOT / "docs/reference/errors.md").read_text()
 PROBLEM_ROW = re.compile(r"^\| (\d{3}) \| `([a-z0-9-]+)` \|(.*)$", re.MULTILINE)
 
 
 def test_every_problem_is_in_the_table_with_its_status_and_the_reverse():
-    listed = {name: int(status) for status, name, _ in PROBLEM_ROW.findall(TEXT)}
+    listed = {name: int(status) for status, name, _ in PROBLEM_ROW.findall(ERRORS)}
     assert listed == {name: kind.status for name, kind in PROBLEMS.items()}
 
 
 def test_the_table_names_the_further_members_of_every_problem():
-    for _, name, rest in PROBLEM_ROW.findall(TEXT):
+    for _, name, rest in PROBLEM_ROW.findall(ERRORS):
         members = re.findall(r"`(\w+)`", rest.split(" | ")[1])
         assert tuple(members) == PROBLEMS[name].members, name
 
 
 def test_the_table_says_where_a_retry_after_is_sent():
-    for _, name, rest in PROBLEM_ROW.findall(TEXT):
+    for _, name, rest in PROBLEM_ROW.findall(ERRORS):
         kind = PROBLEMS[name]
         if kind.status == 503 and name != "not-ready":
             assert ("`Retry-After`" in rest) is (kind.retry_after_s is not None), name
@@ -34,7 +35,7 @@ def test_the_table_says_where_a_retry_after_is_sent():
 
 def test_every_route_is_described_and_the_reverse(master):
     routes = {route.path for route in master.app.routes} | set(LOG_PATHS)
-    described = set(re.findall(r"`(?:[A-Z]+ )?(/[a-z{}./]*)`", TEXT))
+    described = set(re.findall(r"`(?:[A-Z]+ )?(/[a-z{}./]*)`", TEXT + ERRORS))
     assert described - {"/problems/not-the-master"} == routes
 
 

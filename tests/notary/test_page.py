@@ -1,4 +1,4 @@
-"""docs/audit-log.md: its first ten commands, run in their order on one machine.
+"""docs/guides/audit-log.md: its first ten commands, run in their order on one machine.
 
 SHELL.
 """
@@ -15,7 +15,7 @@ from tests.house.source import ROOT
 from tests.support.cluster import answers, clean_environment
 from tests.support.waiting import wait_until
 
-SECTION = (ROOT / "docs" / "audit-log.md").read_text().partition("\n## ")[0]
+SECTION = (ROOT / "docs/guides/audit-log.md").read_text().partition("\n## ")[0]
 COMMANDS = re.findall(r"^    ((?:replog|python3) .*)$", SECTION, re.MULTILINE)
 SHOWN = re.findall(r"^    (\{.*|OK: .*|entry .*)$", SECTION, re.MULTILINE)
 

@@ -34,7 +34,7 @@ from tests.support.waiting import wait_until
 
 ALERTS = ROOT / "deploy" / "alerts.yaml"
 DASHBOARD = ROOT / "deploy" / "dashboard.json"
-OPERATIONS = ROOT / "docs" / "operations.md"
+OPERATIONS = ROOT / "docs/operations/monitoring.md"
 RANGE = "5s"
 """In place of all ranges in rules and queries."""
 
@@ -46,7 +46,7 @@ pytestmark = [
 
 
 class Prometheus:
-    """Scrapes nodes as docs/operations.md says, but twice a second."""
+    """Scrapes nodes as docs/operations/monitoring.md says, but twice a second."""
 
     def __init__(self, directory: Path, jobs: Mapping[str, object]) -> None:
         directory.mkdir()
@@ -130,7 +130,7 @@ class Stage:
             client.append("x", w=1)
 
     def jobs(self, directory: Path) -> dict[str, object]:
-        """Return what docs/operations.md tells Prometheus, for these nodes."""
+        """Return what docs/operations/monitoring.md tells Prometheus, for these nodes."""
         [told] = re.findall(
             r"^    rule_files:.*\n(?:    .*\n)+", OPERATIONS.read_text(), re.MULTILINE
         )

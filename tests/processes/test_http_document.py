@@ -1,4 +1,4 @@
-"""docs/http.md: every curl line is run in its order, and answered as the document shows.
+"""docs/reference/http.md: every curl line is run in its order, and answered as the document shows.
 
 SHELL. On a cluster of processes; a second's silence of a node makes the 202 that is shown.
 """
@@ -26,7 +26,7 @@ from tests.support.cluster import MASTER, S1, S2, Node, ProcessCluster, call
 from tests.support.shown import is_as_shown
 from tests.support.waiting import wait_until
 
-TEXT = (ROOT / "docs" / "http.md").read_text()
+TEXT = "".join((ROOT / "docs/reference" / page).read_text() for page in ("http.md", "errors.md"))
 HEADER = re.compile(r"[A-Z][\w-]*: ")
 FILLED = 1042
 """Before the first read: the document reads entries above a thousand."""

@@ -1,4 +1,4 @@
-"""docs/other-languages.md: its programs append once, outlive a master, and go on where they ended.
+"""docs/guides/other-languages.md: its programs append once, survive a failover, and resume.
 
 SHELL.
 """
@@ -19,7 +19,7 @@ from tests.support.cluster import MASTER, ProcessCluster, clean_environment
 from tests.support.tools import needs
 from tests.support.waiting import wait_until
 
-TEXT = (ROOT / "docs" / "other-languages.md").read_text()
+TEXT = (ROOT / "docs/guides/other-languages.md").read_text()
 PROGRAMS = {
     "js": ("orders.mjs", ["node", "orders.mjs"]),
     "go": ("orders.go", ["./orders"]),

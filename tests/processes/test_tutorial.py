@@ -27,9 +27,11 @@ from tests.support.tools import needs
 from tests.support.waiting import wait_until
 
 README = (ROOT / "README.md").read_text()
-TUTORIAL = (ROOT / "docs" / "tutorial.md").read_text()
-TOPICS = (ROOT / "docs" / "topics.md").read_text()
-TEACHING = (ROOT / "docs" / "teaching.md").read_text()
+TUTORIAL = (ROOT / "docs/tutorial.md").read_text()
+TOPICS = "".join(
+    (ROOT / "docs/guides" / page).read_text() for page in ("topics.md", "consumers.md")
+)
+TEACHING = (ROOT / "docs/guides/teaching.md").read_text()
 CELL = re.compile(
     r"^```(sh|python)\n(.*?)^```\n(?:```text\n(.*?)^```\n)?", re.DOTALL | re.MULTILINE
 )
@@ -189,7 +191,7 @@ def test_every_fence_is_a_cell_and_python_which_is_run_last_comes_last() -> None
 
 def test_the_way_to_find_a_nodes_process_is_that_of_the_operators_document() -> None:
     """The cells above run it."""
-    operations = (ROOT / "docs" / "operations.md").read_text()
+    operations = (ROOT / "docs/operations/failover.md").read_text()
     assert "kill $(lsof -t replog-data/secondary-2/lock)\n" in TUTORIAL
     assert "`kill $(lsof -t replog-data/secondary-2/lock)`" in operations
 

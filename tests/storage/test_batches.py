@@ -49,7 +49,7 @@ ESCAPES |= {"\n": "\\n", "\f": "\\f", "\r": "\\r"}
 
 
 def canonical(text):
-    """The rule of docs/storage-format.md."""
+    """The rule of docs/internals/storage-format.md."""
     escaped = re.sub(r'["\\\x00-\x1f]', lambda found: ESCAPES[found[0]], text)
     return f'"{escaped}"'.encode()
 

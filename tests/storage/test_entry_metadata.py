@@ -1,4 +1,4 @@
-"""What entries are shown with, and their leaves: as docs/storage-format.md says."""
+"""What entries are shown with, and their leaves: as docs/internals/storage-format.md says."""
 
 import json
 from hashlib import sha256

@@ -1,4 +1,4 @@
-"""docs/storage-format.md says what is so: its example, its verifier and its commands run."""
+"""The example, the verifier and the commands of docs/internals/storage-format.md run."""
 
 import re
 import shutil
@@ -15,7 +15,7 @@ from replog.core.types import GENESIS
 from replog.storage.format import BATCH_BYTES_MAX, KEY_BYTES_MAX, NUMBER_MAX
 from tests.support.receiver import verify_run
 
-DOCUMENT = (Path(__file__).parents[2] / "docs" / "storage-format.md").read_text()
+DOCUMENT = (Path(__file__).parents[2] / "docs/internals/storage-format.md").read_text()
 GOOD = Path(__file__).parent / "vectors" / "good"
 
 Files = Mapping[str, bytes]

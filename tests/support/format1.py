@@ -1,4 +1,4 @@
-"""Format 1 written a second time, by the words of docs/storage-format.md alone.
+"""Format 1 written a second time, by the words of docs/internals/storage-format.md alone.
 
 PURE. It shares nothing with `replog.storage`, and makes wrong bytes with right hashes as
 willingly as right ones: that is how each check of a receiver is tried on its own.

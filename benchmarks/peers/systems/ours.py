@@ -27,7 +27,7 @@ class Ours:
             "All three nodes have called fdatasync on the entry: it survives power loss of all at "
             "once. Fails over by itself where [failover](#when-the-master-falls) is on."
         ),
-        source="[README](../README.md#what-it-promises)",
+        source="[Guarantees](../concepts.md)",
         is_synced=True,
     )
 

@@ -137,7 +137,7 @@ class Stage:
         return b"".join(path.read_bytes() for path in paths)
 
     def backup(self, node: str, name: str) -> Path:
-        """Copy a node's directory as docs/operations.md says, also while it runs."""
+        """Copy a node's directory as docs/operations/backup.md says, also while it runs."""
         target = self.data(node).parent / name
         target.mkdir()
         for file in ("node.json", "marks"):

@@ -106,7 +106,7 @@ def tail_has_diverged(stage: Stage) -> None:
     stage.stop(S2)
     if stage.content(S2) != before or not tail or stage.quarantined(S2):
         raise Violation("R3: something of a diverged log was cut")
-    stage.wipe(S2)  # as docs/operations.md says
+    stage.wipe(S2)  # as docs/operations/backup.md says
     stage.counts["diverged, and said so"] += 1
     with _load(stage):
         stage.start(S2)

@@ -1,7 +1,7 @@
 """The client of a replicated log: `Client`, `AsyncClient`, and what makes batches for them.
 
-NETWORK. docs/client.md is for its users. Nothing else of this package is imported here, so that
-a client needs no server.
+NETWORK. docs/reference/python.md is for its users. Nothing else of this package is imported here,
+so that a client needs no server.
 """
 
 from replog.client.clients import AsyncClient, Client

@@ -1,6 +1,6 @@
 """What can go wrong in a call of a client: a small tree that mirrors the problems of a node.
 
-PURE. docs/http.md lists the problems.
+PURE. docs/reference/http.md lists the problems.
 """
 
 from __future__ import annotations
@@ -86,7 +86,7 @@ class Problem:
     """A node's answer in the form of RFC 9457.
 
     Attributes:
-        name: the last part of `type`, as docs/http.md lists it.
+        name: the last part of `type`, as docs/reference/http.md lists it.
         members: what the answer holds beside the five members of every problem.
         retry_after_s: what the header Retry-After says.
     """

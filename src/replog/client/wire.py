@@ -1,6 +1,6 @@
 """What a client asks of a node and gets from it, as values, and how they are written.
 
-PURE. docs/http.md describes requests and answers.
+PURE. docs/reference/http.md describes requests and answers.
 """
 
 from __future__ import annotations

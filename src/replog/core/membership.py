@@ -11,7 +11,7 @@ from replog.core.types import NO_ENTRY, EntryId, NodeId
 
 
 class Member(msgspec.Struct, frozen=True, gc=False, rename={"has_vote": "vote"}):
-    """One node. As JSON it stands in the log: docs/storage-format.md.
+    """One node. As JSON it stands in the log: docs/internals/storage-format.md.
 
     Attributes:
         node_id: of its data directory: votes belong to it, never to a URL.

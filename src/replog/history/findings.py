@@ -12,7 +12,7 @@ from enum import StrEnum
 
 
 class Kind(StrEnum):
-    """The names that `replog check` prints, and docs/histories.md explains; roots come first."""
+    """The findings of `replog check` (docs/internals/histories.md), root causes first."""
 
     LOST = "lost"
     DUPLICATE = "duplicate"

@@ -82,7 +82,7 @@ _TYPES = (
         "A query parameter is wrong",
         "A parameter is unknown, given twice, or has a value that it cannot have. Unknown "
         "parameters are refused by name, so that a misspelt one is never ignored.",
-        "docs/http.md and /docs list the parameters of each call.",
+        "docs/reference/http.md and /docs list the parameters of each call.",
         members=("parameter",),
     ),
     ProblemType(

@@ -1,6 +1,6 @@
 """Consumers as the log has them: changes in trailers, all of them in headers.
 
-DISK. For whoever writes the log, one thread at a time. docs/storage-format.md is the reference.
+DISK. For whoever writes the log, one thread at a time. See docs/internals/storage-format.md.
 """
 
 from __future__ import annotations

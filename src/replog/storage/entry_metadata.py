@@ -1,6 +1,6 @@
 """Entries with what the log says of them: topic, time, author, and salt.
 
-PURE. docs/storage-format.md has the form of a leaf, which never changes.
+PURE. docs/internals/storage-format.md has the form of a leaf, which never changes.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The lines of format 1: entry, segment header, batch trailer.
 
-PURE. docs/storage-format.md is the reference; what is called canonical there is what the
+PURE. docs/internals/storage-format.md is the reference; what is called canonical there is what the
 functions here write, and byte for byte what the patterns here accept.
 """
 

@@ -28,7 +28,7 @@ from tests.http.schema_check import faults
 from tests.http.served import Served
 
 UNLISTED = {"/console", "/", "/docs", "/openapi.json", "/replication"}
-"""The pages for people, the document itself, and the nodes' own; docs/http.md has them."""
+"""The pages for people, the document itself, and the nodes' own; see docs/reference/http.md."""
 
 METHODS = ("GET", "HEAD", "POST", "PUT", "DELETE", "PATCH", "OPTIONS")
 GOOD_BODIES = {

@@ -116,7 +116,7 @@ def check(
     replog check runs/*.jsonl --json              many, an object for each
     zcat run.jsonl.gz | replog check -            standard input
 
-    docs/histories.md says what to record, in any language, and what each finding means. No node
+    docs/internals/histories.md says what to record and what each finding means. No node
     is asked. Exit code 7 says that a promise was broken: which, by what, and in which line.
     """
     form = chosen(output, as_json=as_json)

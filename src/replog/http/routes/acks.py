@@ -1,6 +1,6 @@
 """`GET /logs/{id}/acks`: which nodes hold an entry, and a wait until enough do (P2).
 
-NETWORK. docs/http.md is the reference.
+NETWORK. docs/reference/http.md is the reference.
 """
 
 from __future__ import annotations

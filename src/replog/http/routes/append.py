@@ -1,6 +1,6 @@
 """`POST /logs`: an append from its request to its answer.
 
-NETWORK. docs/http.md is the reference. `append_body` reads what a request brings.
+NETWORK. docs/reference/http.md is the reference. `append_body` reads what a request brings.
 
     head, body ──▶ request ──▶ this node, if it is the master ──▶ outcome ──▶ answer
                       │                                              │

@@ -65,7 +65,7 @@ def metrics_router(
         summary="This node's figures for Prometheus",
     )
     async def metrics() -> Response:
-        """Counters begin anew with the process. docs/operations.md says what to watch."""
+        """Counters reset when the process restarts. See docs/operations/monitoring.md."""
         timeline = node.timeline
         figures = MetricsSnapshot(
             health=node.health(),

@@ -96,7 +96,7 @@ def segments_router(node: Node) -> APIRouter:
         summary="One file of the log",
     )
     async def segment(request: Request) -> Response:
-        """Its committed batches, byte for byte as docs/storage-format.md says."""
+        """Its committed batches, byte for byte as docs/internals/storage-format.md says."""
         first_id = EntryId(_ID.read(request.path_params["id"]))
         refuse_trimmed(first_id, node.first_id)
         found = [one for one in await _committed(node) if one.first_id == first_id]

@@ -1,6 +1,6 @@
 """`GET` and `HEAD /logs/stream`: the log as it grows, entry by entry, without an end.
 
-NETWORK. docs/http.md is the reference. A follower is a place in the log and a sleeping task,
+NETWORK. See docs/reference/http.md. A follower is a place in the log and a sleeping task,
 without a queue. Followers, and reads that wait for an entry, are woken in rounds: see `Followers`.
 """
 
