@@ -149,7 +149,8 @@ BUGS = (
     ),
     Bug(
         "a first master without its disk begins anew beside its successor",
-        Raft, "_bootstrap_log", "1 + len(hellos) < majority(1 + len(self._seed_urls))", "False",
+        Raft, "_bootstrap_log",
+        "1 + len(hellos) < majority(1 + len(self._config.seed_urls))", "False",
         stories.test_a_first_master_without_its_disk_begins_no_log_alone,
     ),
     Bug(
@@ -169,8 +170,7 @@ BUGS = (
     ),
     Bug(
         "a node that lost its list with its end votes, or reigns alone",
-        Raft, "__init__", "max(list_number, members.number if members else 0)",
-        "members.number if members else 0",
+        Raft, "__init__", "max(stored.max_membership_number, logged_number)", "logged_number",
         partial(stories.test_a_node_that_lost_its_list_decides_nothing, 0),
     ),
     Bug(

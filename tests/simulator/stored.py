@@ -10,6 +10,7 @@ from collections.abc import Iterable, Iterator
 from random import Random
 
 from replog.core import effects, events
+from replog.core.config import RaftConfig, StoredState
 from replog.core.errors import DamagedLogError, ReplogError, TrimmedError
 from replog.core.messages import Batches, Damage, FetchEnd, ProbeAnswer
 from replog.core.raft import Raft
@@ -132,11 +133,17 @@ class StoredNode(Node):
             self.disk.is_rotten = bool(log.damage)
         self._told_damage, self._told_missing = log.damage, None
         self.disk.lost_end = False
-        core = Raft(
-            node_id=state.node_id,
+        config = RaftConfig(
             incarnation=Incarnation(str(self.runs)),
-            log_id=state.log_id,
             fresh_log_id=LogId(f"log-{self.name}-{self.runs}"),
+            takes_over=takes_over,
+            url=self.name,
+            is_initial_leader=self.begins,
+            seed_urls=self.named,
+        )
+        stored = StoredState(
+            node_id=state.node_id,
+            log_id=state.log_id,
             epoch=state.epoch,
             epoch_owner=state.epoch_owner,
             head=log.last_good,
@@ -145,18 +152,11 @@ class StoredNode(Node):
             damage=log.damage,
             members=log.members,
             urls=state.members,
-            list_number=state.list_number,
+            max_membership_number=state.list_number,
             has_lost_tail=state.is_loss_unsettled,
-            takes_over=takes_over,
-            url=self.name,
-            is_initial_leader=self.begins,
-            secondaries=self.named,
-            delay=Tick(0),
-            now=Tick(0),
-            uniform=draw,
+            consumers=log.consumers.all,
         )
-        core.consumers = log.consumers.all
-        return core
+        return Raft(config, stored, now=Tick(0), uniform=draw)
 
     def _verify(self, log: Log) -> None:
         log.verify_again([EntryId(one) for one in range(1, log.head.last_id + 1)])

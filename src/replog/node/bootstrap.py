@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from random import uniform
 
 from replog.config import Settings
+from replog.core.config import RaftConfig, StoredState
 from replog.core.errors import DamagedLogError
 from replog.core.messages import Refusal
 from replog.core.raft import Raft
@@ -59,11 +60,28 @@ def new_core(settings: Settings, directory: DataDirectory, *, now: Tick) -> Raft
                 "decide so once more, start once without it, and then with it",
                 flag,
             )
-    core = Raft(
-        node_id=state.node_id,
+    config = RaftConfig(
         incarnation=Incarnation(secrets.token_hex(4)),
-        log_id=state.log_id,
         fresh_log_id=LogId(secrets.token_hex(16)),
+        url=settings.advertise_url,
+        peer_url=settings.peer_url,
+        takes_over=directory.decides("take-over"),
+        accepts_loss=directory.decides("accept-loss"),
+        is_initial_leader=is_first,
+        single_voter=SingleVoterOptions(
+            is_fixed=is_fixed,
+            follows=is_fixed and directory.is_taking_over,
+            accepted=state.accepted,
+            requires_quorum=is_fixed and settings.quorum == "majority",
+        ),
+        seed_urls=settings.secondaries,
+        default_concern=settings.write_concern or ("all" if is_fixed else "majority"),
+        key_window=settings.key_window,
+        delay=ticks(settings.delay),
+    )
+    stored = StoredState(
+        node_id=state.node_id,
+        log_id=state.log_id,
         epoch=state.epoch,
         epoch_owner=state.epoch_owner,
         head=log.last_good,
@@ -72,29 +90,12 @@ def new_core(settings: Settings, directory: DataDirectory, *, now: Tick) -> Raft
         damage=log.damage,
         members=directory.as_spoken(log.newest_list),
         urls=state.members,
-        url=settings.advertise_url,
-        peer_url=settings.peer_url,
-        list_number=state.list_number,
+        max_membership_number=state.list_number,
         trimmed_id=log.trimmed_id,
         has_lost_tail=state.is_loss_unsettled,
-        takes_over=directory.decides("take-over"),
-        accepts_loss=directory.decides("accept-loss"),
-        is_initial_leader=is_first,
-        options=SingleVoterOptions(
-            is_fixed=is_fixed,
-            follows=is_fixed and directory.is_taking_over,
-            accepted=state.accepted,
-            requires_quorum=is_fixed and settings.quorum == "majority",
-        ),
-        secondaries=settings.secondaries,
-        default_concern=settings.write_concern or ("all" if is_fixed else "majority"),
-        key_window=settings.key_window,
-        delay=ticks(settings.delay),
-        now=now,
-        uniform=uniform,
+        consumers=log.consumers.all,
     )
-    core.consumers = log.consumers.all
-    return core
+    return Raft(config, stored, now=now, uniform=uniform)
 
 
 def shown_at_start(log: Log) -> EntryId:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from replog.core.config import RaftConfig, StoredState
 from replog.core.effects import Dial, Effect
 from replog.core.events import Event
 from replog.core.messages import Damage
@@ -36,21 +37,25 @@ class Copy:
         shown_id: EntryId | None = None,
         committed_id: EntryId,
         is_loss_unsettled: bool = False,
+        delay: Tick,
+        now: Tick,
         **rest: Any,
     ) -> None:
-        self.raft = Raft(
+        config = RaftConfig(
             incarnation=NO_INCARNATION,
             fresh_log_id=LogId("none"),
-            members=None,
-            urls=members,
             url="http://copy",
             is_initial_leader=False,
+            delay=delay,
+        )
+        stored = StoredState(
+            urls=members,
             committed_id=committed_id,
             shown_id=min(committed_id, rest["head"].last_id) if shown_id is None else shown_id,
             has_lost_tail=is_loss_unsettled,
-            uniform=min,
             **rest,
         )
+        self.raft = Raft(config, stored, now=now, uniform=min)
 
     def start(self) -> list[Effect]:
         return self.raft.start()
@@ -90,36 +95,35 @@ class Master:
         now: Tick,
         **rest: Any,
     ) -> None:
-        self.raft = Raft(
-            node_id=node_id,
+        config = RaftConfig(
             incarnation=incarnation,
-            log_id=log_id,
             fresh_log_id=fresh_log_id,
+            url=url,
+            takes_over=take_over,
+            accepts_loss=accept_loss,
+            is_initial_leader=True,
+            single_voter=SingleVoterOptions(
+                is_fixed=True,
+                follows=known_committed is not None,
+                accepted=accepted,
+                requires_quorum=requires_quorum,
+            ),
+            seed_urls=secondaries,
+            **rest,
+        )
+        stored = StoredState(
+            node_id=node_id,
+            log_id=log_id,
             epoch=epoch,
             epoch_owner=epoch_owner,
             head=head,
             committed_id=NO_ENTRY if known_committed is None else known_committed,
             shown_id=NO_ENTRY,
             damage=damage,
-            members=None,
             urls=members,
-            url=url,
             has_lost_tail=is_loss_unsettled,
-            takes_over=take_over,
-            accepts_loss=accept_loss,
-            is_initial_leader=True,
-            options=SingleVoterOptions(
-                is_fixed=True,
-                follows=known_committed is not None,
-                accepted=accepted,
-                requires_quorum=requires_quorum,
-            ),
-            secondaries=secondaries,
-            delay=Tick(0),
-            now=now,
-            uniform=min,
-            **{"default_concern": "all"} | rest,
         )
+        self.raft = Raft(config, stored, now=now, uniform=min)
 
     def start(self) -> list[Effect]:
         """Return what it does as master before its first event."""

@@ -12,6 +12,7 @@ from hashlib import sha256
 from random import Random
 
 from replog.core import effects, events
+from replog.core.config import RaftConfig, StoredState
 from replog.core.consumers import Changes, Consumers
 from replog.core.membership import Members
 from replog.core.messages import Batches, FetchEnd, ProbeAnswer
@@ -171,30 +172,29 @@ class Node:
     def new_core(self, draw, *, takes_over: bool) -> Raft:
         disk = self.disk
         disk.synced = len(disk.log)  # whoever opens a log makes it durable first
-        core = Raft(
-            node_id=disk.node_id,
+        config = RaftConfig(
             incarnation=Incarnation(str(self.runs)),
-            log_id=disk.log_id,
             fresh_log_id=LogId("log"),
+            takes_over=takes_over,
+            url=self.name,
+            is_initial_leader=self.begins,
+            seed_urls=self.named if self.begins else (),
+        )
+        stored = StoredState(
+            node_id=disk.node_id,
+            log_id=disk.log_id,
             epoch=disk.epoch,
             epoch_owner=disk.owner,
             head=disk.head,
             committed_id=EntryId(disk.committed),
             shown_id=max(end.last_id for end in disk.heads() if end.last_id <= disk.committed),
             members=disk.members,
-            list_number=disk.list_number,
+            max_membership_number=disk.list_number,
             trimmed_id=disk.trimmed_id,
             has_lost_tail=disk.has_lost_tail,
-            takes_over=takes_over,
-            url=self.name,
-            is_initial_leader=self.begins,
-            secondaries=self.named if self.begins else (),
-            delay=Tick(0),
-            now=Tick(0),
-            uniform=draw,
+            consumers=disk.consumers,
         )
-        core.consumers = disk.consumers
-        return core
+        return Raft(config, stored, now=Tick(0), uniform=draw)
 
     def end(self) -> None:
         """Kill the process; what it wrote is there while the power is."""
@@ -400,26 +400,25 @@ class Sole(Node):
     def new_core(self, draw, *, takes_over: bool) -> Raft:
         disk = self.disk
         disk.synced = len(disk.log)
-        return Raft(
-            node_id=disk.node_id,
+        config = RaftConfig(
             incarnation=Incarnation(str(self.runs)),
-            log_id=disk.log_id,
             fresh_log_id=LogId("log"),
+            single_voter=SingleVoterOptions(is_fixed=True, accepted=disk.accepted),
+            takes_over=takes_over,
+            url=self.name,
+            is_initial_leader=True,
+            seed_urls=self.named,
+            default_concern="all",
+        )
+        stored = StoredState(
+            node_id=disk.node_id,
+            log_id=disk.log_id,
             epoch=disk.epoch,
             epoch_owner=disk.owner or None,
             head=disk.head,
             committed_id=EntryId(disk.committed),
             shown_id=max(end.last_id for end in disk.heads() if end.last_id <= disk.committed),
-            members=None,
             urls=disk.urls,
             has_lost_tail=disk.has_lost_tail,
-            options=SingleVoterOptions(is_fixed=True, accepted=disk.accepted),
-            takes_over=takes_over,
-            url=self.name,
-            is_initial_leader=True,
-            secondaries=self.named,
-            default_concern="all",
-            delay=Tick(0),
-            now=Tick(0),
-            uniform=draw,
         )
+        return Raft(config, stored, now=Tick(0), uniform=draw)

@@ -1,0 +1,85 @@
+"""What a `Raft` starts from: the settings of its process and the contents of its data directory.
+
+PURE.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from replog.core.append.deduplication import KEY_WINDOW_ENTRIES
+from replog.core.consumers import Consumers
+from replog.core.membership import Members
+from replog.core.messages import Damage
+from replog.core.single_voter import SingleVoterOptions
+from replog.core.types import NO_ENTRY, EntryId, Epoch, Head, Incarnation, LogId, NodeId, Tick
+from replog.core.write_concern import WriteConcern
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RaftConfig:
+    """The settings of one process of a node.
+
+    Attributes:
+        incarnation: unique to this process, even among copies of one data directory.
+        fresh_log_id: the id to use if this node creates the log.
+        url: this node's address for clients.
+        peer_url: its address for other nodes; empty if that is `url`.
+        is_initial_leader: `--role master`: lead while the log has no membership, and create the
+            log if there is none.
+        seed_urls: the configured peer URLs, used until the log has a membership.
+        takes_over: `--take-over`: become the only voter, because a majority is gone for good.
+        accepts_loss: `--accept-loss`: continue with this log, even if others had more.
+        single_voter: applies while this node is the only voter.
+        key_window: for how many entries an idempotency key is remembered.
+        delay: the injected latency of each batch that this node stores as a follower (R12).
+    """
+
+    incarnation: Incarnation
+    fresh_log_id: LogId
+    url: str
+    peer_url: str = ""
+    is_initial_leader: bool
+    seed_urls: tuple[str, ...] = ()
+    takes_over: bool = False
+    accepts_loss: bool = False
+    single_voter: SingleVoterOptions = field(default_factory=SingleVoterOptions)
+    default_concern: WriteConcern = "all"
+    key_window: int = KEY_WINDOW_ENTRIES
+    delay: Tick = Tick(0)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StoredState:
+    """What a data directory holds after recovery.
+
+    Attributes:
+        log_id: None if the node has never had a log.
+        epoch, epoch_owner: the highest epoch stored, and the vote in it.
+        head: the durable end of the log, before any damage.
+        committed_id: the highest id recorded as committed. It may be past `head`, because entries
+            that damage hides were committed all the same.
+        shown_id: the batch boundary up to which readers may see at the start.
+        damage: the ranges that recovery could not repair, in order of ids (R13).
+        members: the latest membership in the log, committed or not.
+        max_membership_number: the highest one ever stored; the log may have lost that membership.
+        urls: the URLs of all nodes, as recorded in `node.json`.
+        consumers: the consumer offsets in the log, committed or not.
+        trimmed_id: the last entry that retention has deleted from this disk.
+        has_lost_tail: the log lost its tail, now or at an earlier start, and has not caught up.
+    """
+
+    node_id: NodeId
+    log_id: LogId | None
+    epoch: Epoch
+    epoch_owner: NodeId | None
+    head: Head
+    committed_id: EntryId
+    shown_id: EntryId
+    damage: tuple[Damage, ...] = ()
+    members: Members | None = None
+    max_membership_number: int = 0
+    urls: tuple[str, ...] = ()
+    consumers: Consumers = field(default_factory=dict)
+    trimmed_id: EntryId = NO_ENTRY
+    has_lost_tail: bool = False
