@@ -71,7 +71,7 @@ from replog.core.messages import (
     Welcome,
 )
 from replog.core.reads import FollowerReads
-from replog.core.repair import LogRepair, describe_damage
+from replog.core.repair import describe_damage
 from replog.core.state import LinkPhase, RaftState
 from replog.core.types import (
     NO_ENTRY,
@@ -79,7 +79,6 @@ from replog.core.types import (
     EntryId,
     Epoch,
     Head,
-    LogId,
     NodeId,
     Tick,
 )
@@ -91,53 +90,18 @@ class Follower:
     """The decisions of one secondary over its whole life.
 
     Args:
-        node_id: of this data directory.
-        log_id: of the log in it; None where it never followed one.
-        epoch, epoch_owner: the highest epoch stored in the directory (R8).
-        members: the URLs noted in the directory (R9).
-        head: durable head of the log, after recovery; below any damage.
-        committed_id: the highest of the commit note and the `commit` of the trailers held,
-            also where that is beyond `head`: what damage hides was committed all the same.
-        shown_id: the batch end up to which readers may see at the start; that at `committed_id`
-            or `head`, if nothing else is said.
-        damage: what recovery found and could not mend (R13), in order of ids.
+        state: the node's state, which `Raft` owns.
         delay: injected latency of each batch (R12).
-        now: the tick at which the node starts.
     """
 
-    def __init__(
-        self,
-        *,
-        node_id: NodeId,
-        log_id: LogId | None,
-        epoch: Epoch,
-        epoch_owner: NodeId | None,
-        members: tuple[str, ...] = (),
-        head: Head,
-        committed_id: EntryId,
-        shown_id: EntryId | None = None,
-        damage: tuple[Damage, ...] = (),
-        delay: Tick,
-        now: Tick,
-    ) -> None:
-        self.state = RaftState(
-            node_id=node_id,
-            log_id=log_id,
-            epoch=epoch,
-            epoch_owner=epoch_owner,
-            members=members,
-            durable=head,
-            known_committed=committed_id,
-            repair=LogRepair(list(damage)),
-            now=now,
-            shown=EntryId(min(committed_id, head.last_id)) if shown_id is None else shown_id,
-        )
-        self.health = FailureDetector(silent_since=now)
+    def __init__(self, state: RaftState, *, delay: Tick) -> None:
+        self.state = state
+        self.health = FailureDetector(silent_since=state.now)
         self.delay = delay
         self._handshake = Handshake(self.state, self.health)
         self.reading = FollowerReads(self.state, self.health)
         self.is_disk_full = False
-        self._next_heartbeat = now
+        self._next_heartbeat = state.now
 
     def start(self) -> list[Effect]:
         """Return what a secondary does before its first event: show what its note says."""
@@ -269,9 +233,7 @@ class Follower:
         """
         state = self.state
         if state.good_id >= committed_id:
-            state.known_committed = min(
-                state.known_committed, max(committed_id, state.leader_commit)
-            )
+            state.lower_commit_id(max(committed_id, state.leader_commit))
 
     def _received_bad(self, event: InvalidFrameReceived, out: list[Effect]) -> None:
         """Who sent it learns why the link ends: its own copy may have rotted (R5)."""
@@ -369,7 +331,7 @@ class Follower:
         state = self.state
         # R3: what a master called committed, and is held here, is never cut back again.
         news = max(map(_committed_id, state.receive_buffer.storing), default=NO_ENTRY)
-        state.known_committed = max(state.known_committed, EntryId(min(news, head.last_id)))
+        state.raise_commit_id(min(news, head.last_id))
         state.receive_buffer.stored()
         state.durable = head
         if self.is_disk_full:
@@ -419,7 +381,7 @@ class Follower:
         shown = EntryId(min(state.leader_commit, state.durable.last_id, state.verified_id))
         if shown > state.shown:
             state.shown = shown
-            state.known_committed = max(state.known_committed, shown)
+            state.raise_commit_id(shown)
             out += [StoreCommitId(shown), MakeVisible(state.visible)]
         self.reading.advance(out)
 

@@ -175,12 +175,10 @@ class Handshake:
             out.append(StoreMembers(welcome.members))
         accepted = welcome.accepted
         if accepted is not None and state.epoch < accepted.epoch:
-            held = max(accepted.last_id, state.durable.last_id)
-            state.known_committed = min(state.known_committed, held)
+            state.lower_commit_id(max(accepted.last_id, state.durable.last_id))
         owner = epoch_owner(welcome.node_id, welcome.incarnation)
         if (state.epoch, state.epoch_owner) != (welcome.epoch, owner):
-            state.epoch = welcome.epoch
-            state.epoch_owner = owner
+            state.set_epoch(welcome.epoch, owner)
             self._is_epoch_stored = False
             out.append(StoreEpoch(welcome.epoch, owner))
         self.rejoin(out)
@@ -194,7 +192,7 @@ class Handshake:
         state = self._state
         if state.link is not None:
             self.close(state.link, f"epoch {epoch} begins", out)
-        state.epoch, state.epoch_owner = epoch, owner
+        state.set_epoch(epoch, owner)
         self._is_epoch_stored = False
         out.append(StoreEpoch(epoch, owner))
 

@@ -781,7 +781,7 @@ class SingleVoterLeader(Leader):
         if self.has_other_voters:
             return super()._commit(out)
         state = self.state
-        state.known_committed = max(state.known_committed, state.committed_id)
+        state.raise_commit_id(state.committed_id)
         committed_id = state.below_damage(state.committed_id)
         if committed_id == state.shown:
             return False

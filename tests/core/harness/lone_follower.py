@@ -20,6 +20,8 @@ from replog.core.messages import (
     StreamStart,
     Welcome,
 )
+from replog.core.repair import LogRepair
+from replog.core.state import RaftState
 from replog.core.types import GENESIS, EntryId, Epoch, LogId, NodeId, Tick
 from tests.core.harness.disk import Batch, chain, frame
 
@@ -32,17 +34,19 @@ class Desk:
     """One secondary, and everything that it wants done since it was looked at last."""
 
     def __init__(self, held: int = 0, *, note: int = 0, damage: tuple[Damage, ...] = ()) -> None:
-        self.core = Follower(
+        head = LOG[held - 1].head if held else GENESIS
+        state = RaftState(
             node_id=NodeId("s"),
             log_id=LogId("log") if held else None,
             epoch=Epoch(1) if held else Epoch(0),
             epoch_owner=NodeId("m") if held else None,
-            head=LOG[held - 1].head if held else GENESIS,
-            committed_id=EntryId(note),
-            damage=damage,
-            delay=Tick(0),
             now=Tick(0),
+            durable=head,
+            known_committed=EntryId(note),
+            shown=min(EntryId(note), head.last_id),
+            repair=LogRepair(list(damage)),
         )
+        self.core = Follower(state, delay=Tick(0))
         self.core.start()
 
     def step(self, *events: ev.Event) -> list[do.Effect]:

@@ -23,6 +23,8 @@ from replog.core.messages import (
     Message,
     ProbeAnswer,
 )
+from replog.core.repair import LogRepair
+from replog.core.state import RaftState
 from replog.core.types import GENESIS, NO_INCARNATION, EntryId, Epoch, LogId, NodeId, Tick, node_of
 from replog.core.write_concern import WriteConcern
 from tests.core.harness.disk import Batch, Disk, chain, frame, unframe
@@ -81,18 +83,19 @@ class Action:
 
 def new_secondary(disk: Disk, *, now: Tick) -> Follower:
     """Return the core of a secondary that starts from `disk`."""
-    return Follower(
+    state = RaftState(
         node_id=disk.node_id,
         log_id=disk.log_id,
         epoch=disk.epoch,
         epoch_owner=disk.owner,
         members=disk.members,
-        head=disk.durable_head,
-        committed_id=disk.note,
-        damage=tuple(disk.damage),
-        delay=Tick(0),
         now=now,
+        durable=disk.durable_head,
+        known_committed=disk.note,
+        shown=min(disk.note, disk.durable_head.last_id),
+        repair=LogRepair(list(disk.damage)),
     )
+    return Follower(state, delay=Tick(0))
 
 
 def new_master(
