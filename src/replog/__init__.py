@@ -1,7 +1,24 @@
-"""The replicated log: one master, any number of secondaries, in order, durable.
+"""A durable, replicated, append-only log with one master and any number of secondaries.
 
-NETWORK. `from replog import Client` brings what `replog.client` holds; until then nothing of it is
-imported, so that commands and nodes start fast.
+`from replog import Client` works for every name of `replog.client`. The client is imported on first
+use, so that commands and nodes start quickly.
+
+core             Raft, appends, reads and consumer offsets as a pure state machine
+storage          the log and the node's state on disk
+transport        connections between nodes
+node             one running node: connects the core to the disk, the network and the clock
+http             the HTTP server and the API
+client           the Python client
+cli              the `replog` command
+lesson           the interactive failover lesson
+notary           signed checkpoints and proofs for audits
+mirror           copies the log to NATS JetStream
+history          checks a recorded history against the guarantees
+config           settings from flags, the environment and a file
+observability    log formatters
+tls, tokens      certificates and access tokens
+verified_reader  reads committed entries and checks their hashes, for the notary and the mirror
+testing          `LocalCluster`, for the tests of applications
 """
 
 from typing import TYPE_CHECKING

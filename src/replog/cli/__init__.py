@@ -1,0 +1,9 @@
+"""The `replog` command.
+
+main             the table of commands
+commands         one module for each command, or for a few related ones
+run              runs one node or a local cluster
+output           common options, tables and exit codes
+node_client      the Python client, wrapped for commands
+directory_check  the offline check of data directories behind `replog verify`
+"""

@@ -1,7 +1,15 @@
-"""The client of a replicated log: `Client`, `AsyncClient`, and what makes batches for them.
+"""The Python client. It imports nothing else of the project, so it installs without the server.
 
-NETWORK. docs/reference/python.md is for its users. Nothing else of this package is imported here,
-so that a client needs no server.
+clients      `Client` and `AsyncClient`; start here
+operations   the logic of each call, shared by both clients
+retry        retries, the choice of node, and deadlines
+responses    decides whether a response is final or should be retried
+connections  the HTTP transport
+pagination   reads the log in pages, and follows it
+producers    `Producer` and `AsyncProducer`, which batch appends
+consumer     `consume`: leases, offsets and failed entries
+wire         request and result types
+errors       the public exceptions
 """
 
 from replog.client.clients import AsyncClient, Client

@@ -1,0 +1,28 @@
+"""The replication protocol as a pure state machine: `Raft.step` turns an event into effects.
+
+The package has no clock, randomness, I/O or logging, so the simulator runs the same code as a node.
+The master is called the leader here, and a secondary is a follower, a candidate or a learner.
+
+raft              elections, pre-vote, leadership transfer and membership changes; start here
+state             the state that the leader and the follower share
+leader            the commit rule, read index and check quorum
+single_voter      the startup of a leader that is the only voter (a fixed master)
+replication       the leader's side of a link: probing and streaming
+progress          each follower's match index and send window
+append            an append from its request to its result
+follower          stores and acknowledges batches, and makes them visible
+handshake         the follower's side of a new link: report and truncate
+receive_buffer    batches that a follower has received but not yet stored
+repair            fetches damaged or missing ranges from other nodes
+reads             reads that wait for an entry or must be fresh
+membership        voters and learners
+failure_detector  heartbeat timeouts
+consumers         consumer offsets and leases
+retention         chooses the segments to delete
+topics            the last id of each topic
+write_concern     quorum arithmetic
+events, effects   the inputs and outputs of `step`
+messages          the messages between nodes
+types, errors     ids, epochs and ticks; the exception hierarchy
+text              sanitises untrusted text for logs
+"""

@@ -1,4 +1,6 @@
-"""The log in another engine: what is committed, copied into a NATS JetStream stream for ever.
+"""Copies committed entries continuously to a NATS JetStream stream.
 
-NETWORK.
+copier     the copy loop; start here
+jetstream  the target stream
+publisher  a minimal NATS publisher for high throughput
 """

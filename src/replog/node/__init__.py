@@ -1,0 +1,19 @@
+"""One running node, which connects the pure core to the disk, the network and the clock.
+
+node                 the `Node` that the HTTP routes call; start here
+bootstrap            builds the core from the settings and the data directory
+directory            opens and locks the data directory
+driver               feeds events and ticks to the core
+executor             performs the core's effects
+disk_worker          the thread that writes to the disk
+links                turns link callbacks into events
+pending_requests     client requests that wait for the core
+reads, topics        serve entries and topics to readers
+retention            trims the log periodically
+host_monitor         detects a hung disk and the open-file limit
+status               the models of health responses and receipts
+timeline             recent events and latencies
+entry_trace          debug logging for each entry
+restore_from_peers   rebuilds a data directory from other nodes
+restore_from_backup  creates a new log from a backup
+"""

@@ -1,0 +1,21 @@
+"""The log and the node's state on disk.
+
+log               opens, appends to, syncs, reads and truncates the log; start here
+format            the line format of segment files (format 1)
+batches           encodes and verifies batches
+segments          one segment and its sparse index
+segment_set       the segments that can be served
+files             the filesystem interface and the file names
+writer            appends to the active segment and syncs it
+reader, lookup    read entries; find a batch by id or by time
+scan              recovery, step 1: scans one file
+survey            recovery, step 2: links the files and finds gaps
+recovery          recovery, step 3: decides what to keep, and applies that
+repair            truncates the log, or replaces a damaged range
+node_state        `node.json`, and the durable and commit marks
+topic_index       the SQLite index of topics
+idempotency_keys  the keys stored in batch trailers
+entry_metadata    the topic, time, author and salt of an entry
+consumers         stored consumer offsets
+backup            backup directories
+"""

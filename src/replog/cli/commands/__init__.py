@@ -1,0 +1,11 @@
+"""The commands of `replog`. Most modules have the name of their command; these hold several.
+
+serve      `serve` and `up`
+read       `get`, `tail` and `topics`
+consumers  `consume` and `consumers`
+status     `status` and `top`
+audit      `prove` and `export`
+verify     `verify` and `check`
+
+A command imports heavy modules inside its function, so that `replog --help` stays fast.
+"""

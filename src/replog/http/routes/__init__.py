@@ -1,0 +1,18 @@
+"""The routes of the HTTP API.
+
+append     `POST /logs`; `append_body` and `append_options` parse the request
+acks       `GET /logs/{id}/acks`
+read       `GET /logs`; the other `read_*` modules parse and describe the request
+stream     `GET /logs/stream`
+topics     `/topics`
+consumers  `/consumers`
+members    `/members`
+cluster    `/cluster`
+health     `/health`, the probes and the replication delay
+metrics    `/metrics`
+segments   `/segments`
+trim       `/trim`
+openapi    `/openapi.json`
+pages      `/` and `/docs`
+console    the web console
+"""
