@@ -19,19 +19,21 @@ def kinds(moments):
     return [moment.kind for moment in moments]
 
 
-def line(url, message, **more):
-    said = {"time": "2026-01-02T03:04:05.678Z", "url": url, "message": message, **more}
-    return fact_in(json.dumps(said))
+def line(url, **fields):
+    record = {"time": "2026-01-02T03:04:05.678Z", "url": url, "message": "any text", **fields}
+    return fact_in(json.dumps(record))
 
 
-def test_a_line_of_a_log_becomes_a_fact_or_nothing():
-    received = line(B, f"entry 7: received from {A}", step="received", entry_id=7)
+def test_log_records_are_recognized_by_their_fields_whatever_the_message_says():
+    received = line(B, step="received", entry_id=7, sender=A)
     assert (received.kind, received.node, received.other, received.id) == ("received", B, A, 7)
-    assert line(B, f"entry 7: acknowledged to {A}", step="acknowledged", entry_id=7) is None
-    assert line(A, f"entry 7: acknowledged by {B}", step="acknowledged", entry_id=7).kind == "acked"
-    assert line(C, "votes for b in epoch 3").kind == "vote"
-    assert line(C, "no vote for b in epoch 3: it lacks entries of this node").kind == "no"
-    assert line(C, "something else") is None
+    assert line(B, step="acknowledged", entry_id=7) is None
+    assert line(A, step="acknowledged", entry_id=7, sender=B).kind == "acked"
+    vote = line(C, event="vote-granted", candidate="b", epoch=3)
+    assert (vote.kind, vote.other) == ("vote", "b")
+    assert line(C, event="vote-rejected", candidate="b", epoch=3).kind == "no"
+    assert line(C, event="log-truncated", last_id=5).id == 5
+    assert line(C, message="votes for b in epoch 3") is None
     assert fact_in("Traceback (most recent call last):") is None
 
 

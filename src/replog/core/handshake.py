@@ -9,6 +9,7 @@ from __future__ import annotations
 from replog.core.effects import (
     CloseLink,
     Effect,
+    LogEvent,
     LogLevel,
     LogMessage,
     MakeVisible,
@@ -131,19 +132,21 @@ class Handshake:
         state.link = None
         self._forget_proof(LinkPhase.ALONE)
         self._health.link_lost()
-        self._say(LogLevel.WARNING, f"link to master {state.master_url} ended: {reason}", out)
+        text = f"link to master {state.master_url} ended: {reason}"
+        self._say(LogMessage(LogLevel.WARNING, text, LogEvent.LINK_LOST), out)
 
-    def _say(self, level: LogLevel, text: str, out: list[Effect]) -> None:
+    def _say(self, message: LogMessage, out: list[Effect]) -> None:
         """Say each thing once until a stream starts: what fails is dialled again for ever."""
         if len(self._said) >= SAID_MAX:
             self._said.clear()
-        if text not in self._said:
-            self._said.add(text)
-            out.append(LogMessage(level, text))
+        if message.text not in self._said:
+            self._said.add(message.text)
+            out.append(message)
 
     def refused(self, refusal: Refusal, out: list[Effect]) -> None:
         """The master will not go on; it may say so at each of its dials."""
-        self._say(LogLevel.ERROR, f"the master refused this node: {refusal.detail}", out)
+        text = f"the master refused this node: {refusal.detail}"
+        self._say(LogMessage(LogLevel.ERROR, text), out)
 
     # --- welcome and report -------------------------------------------------------------
 
@@ -152,7 +155,8 @@ class Handshake:
         state = self._state
         refusal = self._refusal(welcome)
         if refusal is not None:
-            self._say(LogLevel.WARNING, f"refused master {welcome.url}: {refusal.detail}", out)
+            text = f"refused master {welcome.url}: {refusal.detail}"
+            self._say(LogMessage(LogLevel.WARNING, text, LogEvent.LINK_REFUSED), out)
             out.append(Send(link, refusal))
             self.close(link, refusal.detail, out)
             return
@@ -166,7 +170,9 @@ class Handshake:
         state.master_url, state.master_peer_url = welcome.url, welcome.peer_url
         state.elects = welcome.elects
         self._health.contact(state.now)
-        self._say(LogLevel.INFO, f"following master {welcome.url} in epoch {welcome.epoch}", out)
+        text = f"following master {welcome.url} in epoch {welcome.epoch}"
+        fields: dict[str, str | int] = {"peer": welcome.url, "epoch": welcome.epoch}
+        self._say(LogMessage(LogLevel.INFO, text, LogEvent.MASTER_ACCEPTED, fields), out)
         if state.log_id is None:
             state.log_id = welcome.log_id
             out.append(StoreLogId(welcome.log_id))
@@ -375,7 +381,7 @@ class Handshake:
         state.receive_buffer.restart(head)
         state.repair.forget_from(head)
         if is_shorter:
-            out.append(
-                LogMessage(LogLevel.WARNING, f"moved what was after {head} to the quarantine")
-            )
+            text = f"moved what was after {head} to the quarantine"
+            fields = {"last_id": head.last_id}
+            out.append(LogMessage(LogLevel.WARNING, text, LogEvent.LOG_TRUNCATED, fields))
         self.maybe_report(out)

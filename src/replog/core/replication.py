@@ -12,6 +12,7 @@ from replog.core.effects import (
     CloseLink,
     Effect,
     FindHeads,
+    LogEvent,
     LogLevel,
     LogMessage,
     Send,
@@ -105,7 +106,8 @@ class Replicator:
         if peer is None:
             return
         if peer.state in WELCOMED:
-            out.append(LogMessage(LogLevel.WARNING, f"link to {peer.url} is down: {reason}"))
+            text = f"link to {peer.url} is down: {reason}"
+            out.append(LogMessage(LogLevel.WARNING, text, LogEvent.LINK_LOST))
         peer.link_closed()
         if peer.health.link_lost():
             self._say_health(peer, out)
@@ -114,9 +116,8 @@ class Replicator:
         peer = self.peers[index]
         if peer.problem != reason:
             peer.problem = reason
-            out.append(
-                LogMessage(LogLevel.WARNING, f"cannot reach {peer.url}: {reason}; trying on")
-            )
+            text = f"cannot reach {peer.url}: {reason}; trying on"
+            out.append(LogMessage(LogLevel.WARNING, text, LogEvent.DIAL_FAILED))
 
     def refuse(
         self, peer: Peer, refusal: Refusal, out: list[Effect], *, verdict: LinkState
@@ -125,7 +126,8 @@ class Replicator:
         assert peer.link is not None
         link = peer.link
         if peer.problem != refusal.detail:
-            out.append(LogMessage(LogLevel.ERROR, f"link to {peer.url} refused: {refusal.detail}"))
+            text = f"link to {peer.url} refused: {refusal.detail}"
+            out.append(LogMessage(LogLevel.ERROR, text, LogEvent.LINK_REFUSED))
         peer.problem = refusal.detail
         peer.verdict = verdict
         out += [Send(link, refusal), CloseLink(link, refusal.detail)]
@@ -456,7 +458,7 @@ class Replicator:
             peer.said_health = peer.health.state
             level = LogLevel.INFO if is_first else LogLevel.WARNING
             said = "is there" if is_first else _SAID_OF_HEALTH[peer.health.state]
-            out.append(LogMessage(level, f"{peer.url} {said}"))
+            out.append(LogMessage(level, f"{peer.url} {said}", LogEvent.PEER_HEALTH_CHANGED))
 
     # --- what is known ------------------------------------------------------------------
 

@@ -7,8 +7,6 @@ other: an election takes 5 ms, and a person needs a second for each of its steps
 
 from __future__ import annotations
 
-import json
-import re
 from bisect import bisect_right
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -17,6 +15,8 @@ from itertools import groupby
 from typing import Final
 
 import msgspec
+
+from replog.core.effects import LogEvent
 
 ORDER: Final = (
     "cut", "joined", "dead", "up", "late", "down", "stands", "tries", "vote", "elected", "follows",
@@ -33,17 +33,17 @@ QUESTIONS: Final = 3
 CLIENT: Final = "client"
 NAMES: Final = "ABCDEFG"
 
-_ELECTION: Final = (
-    (re.compile(r"this node stands for master in epoch \d+"), "stands"),
-    (re.compile(r"votes for (?P<other>\w+) in epoch \d+"), "vote"),
-    (re.compile(r"no vote for (?P<other>\w+) in epoch \d+"), "no"),
-    (re.compile(r"this node is the master in epoch \d+"), "elected"),
-    (re.compile(r"following master \S+ in epoch \d+"), "follows"),
-    (re.compile(r"this node is the master no more"), "down"),
-    (re.compile(r"opened \S+ node (?P<other>\w+), log"), "up"),
-    (re.compile(r"(?:cut back to|moved what was after) .*?(?P<id>\d+) \(epoch"), "gone"),
-)
-_STEPS: Final = frozenset({"appended", "received", "stored", "acknowledged", "committed", "shown"})
+_KIND_BY_EVENT: Final[Mapping[str, str]] = {
+    LogEvent.NODE_OPENED: "up",
+    LogEvent.ELECTION_STARTED: "stands",
+    LogEvent.VOTE_GRANTED: "vote",
+    LogEvent.VOTE_REJECTED: "no",
+    LogEvent.ELECTED: "elected",
+    LogEvent.MASTER_ACCEPTED: "follows",
+    LogEvent.STEPPED_DOWN: "down",
+    LogEvent.LOG_TRUNCATED: "gone",
+}
+_STEPS: Final = frozenset({"appended", "received", "stored", "committed", "shown"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,25 +66,34 @@ class Observation:
     text: str = ""
 
 
+class _LogRecord(msgspec.Struct):
+    """The fields of a node's JSON log record that the lesson reads. The message is not one."""
+
+    time: datetime
+    url: str
+    event: str = ""
+    node_id: str = ""
+    candidate: str = ""
+    last_id: int = 0
+    step: str = ""
+    entry_id: int = 0
+    sender: str = ""
+
+
 def fact_in(line: str) -> Observation | None:
-    """Return what a line of a node's log, in JSON, tells; None where nothing is shown of it."""
+    """Parse a line of a node's JSON log; return None if the lesson does not show it."""
     try:
-        said = json.loads(line)
-        at_ms = datetime.fromisoformat(said["time"]).timestamp() * 1000
-        node, message = said["url"], said["message"]
-    except (ValueError, KeyError, TypeError):
+        record = msgspec.json.decode(line, type=_LogRecord)
+    except msgspec.DecodeError:
         return None
-    if (step := said.get("step")) is not None:
-        if step not in _STEPS or " acknowledged to " in message:
-            return None
-        kind = "acked" if step == "acknowledged" else step
-        other = message.rpartition(" ")[2] if "http" in message else ""
-        return Observation(at_ms, kind, node, other, said["entry_id"])
-    for pattern, kind in _ELECTION:
-        if found := pattern.search(message):
-            told = found.groupdict()
-            return Observation(at_ms, kind, node, told.get("other", ""), int(told.get("id", 0)))
-    return None
+    at_ms = record.time.timestamp() * 1000
+    if record.step in _STEPS:
+        return Observation(at_ms, record.step, record.url, record.sender, record.entry_id)
+    if record.step == "acknowledged" and record.sender:  # logged by the master on receipt
+        return Observation(at_ms, "acked", record.url, record.sender, record.entry_id)
+    if (kind := _KIND_BY_EVENT.get(record.event)) is None:
+        return None
+    return Observation(at_ms, kind, record.url, record.candidate or record.node_id, record.last_id)
 
 
 # --- what a browser gets --------------------------------------------------------------------------

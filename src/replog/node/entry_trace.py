@@ -74,12 +74,15 @@ class EntryTrace:
             case BatchesSent(link, head):
                 self._note_sent(link, head)
             case Received(link, Batches(_, after, head)):
-                more = f" from {self._link_name(link)}"
-                _step("received", after.last_id, head.last_id, more=more)
+                sender = self._link_name(link)
+                _step(
+                    "received", after.last_id, head.last_id, more=f" from {sender}", sender=sender
+                )
             case Received(link, Acknowledgement(head)):
                 before = self._acknowledged.get(link, EntryId(head.last_id - 1))
+                sender = self._link_name(link)
                 self._acknowledged[link] = _step(
-                    "acknowledged", before, head.last_id, more=f" by {self._link_name(link)}"
+                    "acknowledged", before, head.last_id, more=f" by {sender}", sender=sender
                 )
             case LinkClosed(link):
                 self._sent.pop(link, None)
@@ -117,17 +120,21 @@ class EntryTrace:
                     pass
 
 
-def _step(step: str, before: EntryId, last: EntryId, *, more: str = "") -> EntryId:
+def _step(
+    step: str, before: EntryId, last: EntryId, *, more: str = "", sender: str = ""
+) -> EntryId:
     """Write that every entry after `before` up to `last` made this step; return `last`.
 
     Args:
         more: what the line says after the step, which stands alone in the record's `step`.
+        sender: the node whose message caused the step; it becomes the record's `sender` field.
     """
+    fields = {"step": step, "sender": sender} if sender else {"step": step}
     if last - before > SINGLY_MAX:
-        extra = {"step": step, "entry_id": last}
+        extra = {**fields, "entry_id": last}
         _entry_log.debug("entries %d to %d: %s%s", before + 1, last, step, more, extra=extra)
         return last
     for entry_id in range(before + 1, last + 1):
-        extra = {"step": step, "entry_id": entry_id}
+        extra = {**fields, "entry_id": entry_id}
         _entry_log.debug("entry %d: %s%s", entry_id, step, more, extra=extra)
     return max(before, last)

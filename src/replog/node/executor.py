@@ -177,9 +177,10 @@ class EffectExecutor:
             case Trim(first_id):
                 if not self._disk_log.is_trimmed(first_id):
                     self._writer.submit(effect)
-            case LogMessage(level, text):
+            case LogMessage(level, text, event, fields):
                 is_news = not self.is_quiet or level is LogLevel.ERROR
-                _log.log(LEVELS[level] if is_news else logging.DEBUG, "%s", text)
+                extra = None if event is None else {"event": event, **fields}
+                _log.log(LEVELS[level] if is_news else logging.DEBUG, "%s", text, extra=extra)
             case Dial() | StopDialling():
                 self._dial(effect)
             case CloseLink(link, reason):

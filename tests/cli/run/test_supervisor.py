@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import logging
 import os
 import shutil
 import signal
@@ -21,16 +22,19 @@ from replog.cli.run.supervisor import (
     end_processes,
     environment_of_nodes,
     listen,
+    parse_log_record,
     plan_nodes,
     reasons_not_ready,
     refuse_running,
     remove_data,
     tell,
 )
+from replog.core.effects import LogEvent
 from replog.core.errors import DirectoryLockedError
 from replog.core.types import NodeId
 from replog.http.server import listener as server
 from replog.node.node import STOP_WITHIN_S
+from replog.observability import JsonFormatter, PlainFormatter
 from replog.storage.files import PosixFilesystem
 from replog.storage.node_state import NodeState, store_node_state
 from replog.testing import free_ports
@@ -395,3 +399,22 @@ def test_fresh_deletes_nothing_where_a_node_has_a_disk_of_its_own(tmp_path):
 
 def test_fresh_without_an_earlier_run_is_no_error(tmp_path):
     assert remove_data(str(tmp_path / "none")) == 0
+
+
+def test_a_json_record_keeps_its_event_and_is_printed_like_a_plain_one():
+    record = logging.makeLogRecord(
+        {
+            "msg": "any\ttext",
+            "levelname": "ERROR",
+            "event": LogEvent.ELECTED,
+            "exc_info": (OSError, OSError("disk"), None),
+        }
+    )
+    parsed = parse_log_record(JsonFormatter(node="a:1", url="http://a:1").format(record))
+    assert (parsed.level, parsed.event) == ("ERROR", "elected")
+    assert parsed.text == PlainFormatter(node="a:1", is_coloured=False).format(record)
+
+
+def test_output_that_is_not_a_log_record_is_not_parsed():
+    for line in ("Traceback (most recent call last):", "", "42", '{"time": "now"}'):
+        assert parse_log_record(line) is None

@@ -42,6 +42,7 @@ from replog.cli.output import (
 )
 from replog.cli.run.process import end_signals, write_in_background
 from replog.config import ENVIRONMENT_PREFIX
+from replog.core.effects import LogEvent
 from replog.core.errors import DirectoryLockedError
 from replog.core.text import printable
 from replog.http.local_client import HOST, request
@@ -254,10 +255,10 @@ STOP_WITHIN_S = 0.85
 """A node gives its streams 0.4 s, its links 0.2 s and its disk 0.2 s, and the whole cluster is to
 be gone within one second. A node that is killed loses nothing: it is made for that."""
 SCREEN_VARIABLES = ("DISPLAY", "WAYLAND_DISPLAY", "BROWSER")
-LOG_LINE = re.compile(r"\S+ (DEBUG|INFO|WARNING|ERROR|CRITICAL) +\S+  (.*)")
-NEW_MASTER = "this node is the master in epoch "
-OF_ANOTHER_NODE = re.compile(r"(link to|cannot reach|refused) |\S+ (is|may be) (away|back)$")
-"""What the others say of a node that ended. `replog up` says so itself, and that it is back."""
+PEER_EVENTS = frozenset(
+    {LogEvent.LINK_LOST, LogEvent.LINK_REFUSED, LogEvent.DIAL_FAILED, LogEvent.PEER_HEALTH_CHANGED}
+)
+"""What the other nodes log when a node exits. `replog up` reports the exit itself instead."""
 LOG_LINE_BYTES_MAX = 1024 * 1024
 
 
@@ -438,7 +439,7 @@ class Supervisor:
             sys.executable,
             *("-m", "replog", "serve", *node.arguments),
             *("--log-level", "debug" if is_told else "info"),
-            *("--log-format", "plain" if self._lesson is None else "json"),
+            *("--log-format", "json"),
             *("--until-stdin-ends", "--listen-fd", str(listener.fileno())),
             pass_fds=(listener.fileno(),),
             env=environment_of_nodes(os.environ),
@@ -458,22 +459,22 @@ class Supervisor:
             text = line.decode(errors="replace").rstrip("\n")
             if self._lesson is not None:
                 self._lesson.hear(text)
-                text = plain_line(text)
-            found = LOG_LINE.match(text)  # else it is a trace, or why the node did not start
-            said = "" if found is None else found[2]
-            if OF_ANOTHER_NODE.match(said) and self._lesson is None:  # which hears all at once
-                await asyncio.sleep(LOOK_EVERY_S)  # that one's end may be known a moment later
-            if said.startswith(NEW_MASTER) and self._is_ready and not self._is_ending:
+            if (record := parse_log_record(text)) is None:
+                note(text)  # a crash, or the reason why the node did not start
+                continue
+            if record.event in PEER_EVENTS and self._lesson is None:  # the lesson cannot wait
+                await asyncio.sleep(LOOK_EVERY_S)  # the peer's exit may be noticed a moment later
+            if record.event == LogEvent.ELECTED and self._is_ready and not self._is_ending:
                 note(f"{style.green('✓')} {node.url} is the master now")
-            if found is None or self._is_news(node, level=found[1], said=said):
-                note(text.replace(" WARNING ", f" {style.yellow('WARNING')} ", 1))
+            if self._is_news(node, record):
+                note(record.text.replace(" WARNING ", f" {style.yellow('WARNING')} ", 1))
 
-    def _is_news(self, node: PlannedNode, *, level: str, said: str) -> bool:
+    def _is_news(self, node: PlannedNode, record: LogRecord) -> bool:
         levels = logging.getLevelNamesMapping()
         if self._is_ending:
-            return levels[level] > logging.WARNING
-        is_known = bool(self._missing) and OF_ANOTHER_NODE.match(said) is not None
-        return levels[level] >= levels[node.log_level.upper()] and not is_known
+            return levels[record.level] > logging.WARNING
+        is_known = bool(self._missing) and record.event in PEER_EVENTS
+        return levels[record.level] >= levels[node.log_level.upper()] and not is_known
 
     # --- what the lesson does to them: see `Processes` in `replog.cli.stage` ----------------------
 
@@ -687,14 +688,27 @@ async def reasons_not_ready(node: PlannedNode) -> str:
     return str(members.get("detail") or "is not ready")
 
 
-def plain_line(line: str) -> str:
-    """Return a line of a node's log in JSON in plain text; another one as it is."""
+@dataclass(frozen=True, slots=True)
+class LogRecord:
+    """A record of a node's log. `text` is the whole record in the plain log format."""
+
+    level: str
+    event: str | None
+    text: str
+
+
+def parse_log_record(line: str) -> LogRecord | None:
+    """Parse a line of a node's JSON log; return None for any other output."""
     try:
-        said = json.loads(line)
-        clock = datetime.fromisoformat(said["time"]).astimezone().strftime("%H:%M:%S.%f")[:-3]
-        return f"{clock} {said['level'].upper():<7} {said['node']}  {printable(said['message'])}"
+        fields = json.loads(line)
+        clock = datetime.fromisoformat(fields["time"]).astimezone().strftime("%H:%M:%S.%f")[:-3]
+        level = fields["level"].upper()
+        text = f"{clock} {level:<7} {fields['node']}  {printable(fields['message'])}"
     except (ValueError, KeyError, TypeError):
-        return line
+        return None
+    if trace := fields.get("trace"):
+        text += f"\n{trace}"
+    return LogRecord(level, fields.get("event"), text)
 
 
 def _death(node: PlannedNode, status: int) -> str:
