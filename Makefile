@@ -65,10 +65,13 @@ test-oldest: ## the fast tests that call libraries, on the oldest that requireme
 	@.venv-oldest/bin/python -m pytest -q -n auto --dist worksteal -m "$(FAST)" $(CALLS)
 	@.venv-oldest/bin/python -m pytest -q -n auto -m "not slow" tests/mirror tests/notary tests/processes/test_metrics.py
 
-test-newest: ## the same tests on the newest that requirements/*.in allow
+test-newest: $(TEST) ## the same tests on the newest libraries; the commands' options must not change
 	@$(MAKE) VENV=.venv-newest setup
 	@.venv-newest/bin/python -m pip install --quiet --disable-pip-version-check \
 	  --upgrade --upgrade-strategy eager -r requirements/runtime.in
+	@$(PY) -m tests.cli.options >.venv-newest/options-pinned.txt
+	@.venv-newest/bin/python -m tests.cli.options >.venv-newest/options-newest.txt
+	@diff -u .venv-newest/options-pinned.txt .venv-newest/options-newest.txt
 	@.venv-newest/bin/python -m pytest -q -n auto --dist worksteal -m "$(FAST)" $(CALLS)
 
 bench: $(TEST) ## what docs/reference/benchmarks.md reports, measured here

@@ -307,8 +307,8 @@ def test_a_reader_never_jumps_over_entries_that_are_missing(desk):
             with pytest.raises(TrimmedError) as caught:
                 read()
             assert caught.value.first_id == 3
-        for entries in (client.read(), client.read(last=9), client.read(3)):
-            assert [entry.id for entry in entries] == [3, 4, 5]
+        for reading in (client.read(), client.read(last=9), client.read(3)):
+            assert [entry.id for entry in reading] == [3, 4, 5]
     with desk.client(A, B, C) as client:
         assert client.get(2) == Entry(2, "m2"), "of the node that has it"
 

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import functools
-import inspect
 import os
 import secrets
 import socket
@@ -69,8 +68,6 @@ def _iterates(
     def with_its_words(method: Callable[P, R]) -> Callable[P, R]:
         perform = functools.wraps(call)(method)
         perform.__annotations__ = {**call.__annotations__, "return": returns}  # it is shared
-        signature = inspect.signature(call).replace(return_annotation=returns)
-        vars(perform)["__signature__"] = signature
         return method
 
     return with_its_words

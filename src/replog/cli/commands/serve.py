@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import gc
 import os
-from inspect import Parameter, Signature
 from typing import Annotated
 
 import typer
@@ -22,15 +21,11 @@ from replog.cli.output import (
     taking,
 )
 from replog.config import (
-    ACCEPT_LOSS,
     DELAY,
     DELAY_S_MAX,
     FAILOVER,
     LOG_LEVEL,
-    SECONDARIES,
     TABLE,
-    TAKE_OVER,
-    Setting,
     in_home,
     load_settings,
     warning_of_tilde,
@@ -56,55 +51,69 @@ METAVARS = {
     "batch_bytes_max": "BYTES",
     "followers_max": "N",
 }
-SWITCHES = {TAKE_OVER, ACCEPT_LOSS}
 
 
-def _flag(setting: Setting[object]) -> Parameter:
-    """Flags are texts: `load_settings` reads all sources alike, with one kind of error."""
+def _option(name: str) -> object:
+    """Return the option for a setting.
+
+    Options pass on plain text, so that `load_settings` validates every source in the same way.
+    """
+    setting = next(setting for setting in TABLE if setting.name == name)
     default = "" if setting.default in {None, (), False} else f", default {setting.default}"
-    option: object = typer.Option(
+    return typer.Option(
         setting.flag,
-        metavar=METAVARS.get(setting.name, setting.name.upper()),
+        metavar=METAVARS.get(name, name.upper()),
         help=f"{setting.help} [{setting.variable}{default}]",
     )
-    kind: object = str | None
-    if setting is SECONDARIES:
-        kind = list[str] | None
-    elif setting in SWITCHES:
-        kind = bool
-    return _parameter(setting.name, Annotated[kind, option], default=kind is not bool and None)
 
 
-def _parameter(name: str, annotation: object, *, default: object) -> Parameter:
-    return Parameter(name, Parameter.KEYWORD_ONLY, annotation=annotation, default=default)
-
-
-CONFIG = typer.Option(
-    "--config",
-    metavar="FILE",
-    envvar="REPLOG_CONFIG",
-    help="TOML file of settings; their names there are small and without REPLOG_",
-)
-
-
-def _signature() -> Signature:
-    """A flag for each setting of the table, and what only serve takes."""
-    until_stdin_ends = typer.Option("--until-stdin-ends", hidden=True)
-    listen_fd = typer.Option("--listen-fd", hidden=True)
-    parameters = [
-        *(_flag(setting) for setting in TABLE),
-        _parameter("config", Annotated[str | None, CONFIG], default=None),
-        _parameter("until_stdin_ends", Annotated[bool, until_stdin_ends], default=False),
-        _parameter("listen_fd", Annotated[int | None, listen_fd], default=None),
-    ]
-    return Signature(parameters)
+ConfigOption = Annotated[
+    str | None,
+    typer.Option(
+        "--config",
+        metavar="FILE",
+        envvar="REPLOG_CONFIG",
+        help="TOML file of settings; their names there are small and without REPLOG_",
+    ),
+]
 
 
 def serve(
-    config: str | None,
-    until_stdin_ends: bool,
-    listen_fd: int | None,
-    **given: str | list[str] | bool | None,
+    *,
+    role: Annotated[str | None, _option("role")] = None,
+    host: Annotated[str | None, _option("host")] = None,
+    port: Annotated[str | None, _option("port")] = None,
+    data_dir: Annotated[str | None, _option("data_dir")] = None,
+    secondaries: Annotated[list[str] | None, _option("secondaries")] = None,
+    write_concern: Annotated[str | None, _option("write_concern")] = None,
+    advertise_url: Annotated[str | None, _option("advertise_url")] = None,
+    peer_url: Annotated[str | None, _option("peer_url")] = None,
+    quorum: Annotated[str | None, _option("quorum")] = None,
+    failover: Annotated[str | None, _option("failover")] = None,
+    take_over: Annotated[bool, _option("take_over")] = False,
+    accept_loss: Annotated[bool, _option("accept_loss")] = False,
+    delay: Annotated[str | None, _option("delay")] = None,
+    tokens: Annotated[str | None, _option("tokens")] = None,
+    tls_cert: Annotated[str | None, _option("tls_cert")] = None,
+    tls_key: Annotated[str | None, _option("tls_key")] = None,
+    log_level: Annotated[str | None, _option("log_level")] = None,
+    log_format: Annotated[str | None, _option("log_format")] = None,
+    default_timeout: Annotated[str | None, _option("default_timeout")] = None,
+    message_bytes_max: Annotated[str | None, _option("message_bytes_max")] = None,
+    waiting_appends_max: Annotated[str | None, _option("waiting_appends_max")] = None,
+    request_bytes_in_flight_max: Annotated[
+        str | None, _option("request_bytes_in_flight_max")
+    ] = None,
+    batch_entries_max: Annotated[str | None, _option("batch_entries_max")] = None,
+    batch_bytes_max: Annotated[str | None, _option("batch_bytes_max")] = None,
+    key_window: Annotated[str | None, _option("key_window")] = None,
+    keep_age: Annotated[str | None, _option("keep_age")] = None,
+    keep_bytes: Annotated[str | None, _option("keep_bytes")] = None,
+    keep_entries: Annotated[str | None, _option("keep_entries")] = None,
+    followers_max: Annotated[str | None, _option("followers_max")] = None,
+    config: ConfigOption = None,
+    until_stdin_ends: Annotated[bool, typer.Option("--until-stdin-ends", hidden=True)] = False,
+    listen_fd: Annotated[int | None, typer.Option("--listen-fd", hidden=True)] = None,
 ) -> None:
     """Run one node until Ctrl-C or SIGTERM.
 
@@ -117,17 +126,14 @@ def serve(
     Start them in any order. A setting is taken from its flag, else from its variable in the
     environment, else from the --config file.
     """
-    flags = {setting: _text(value) for setting, value in given.items()}
+    arguments = locals()
+    flags = {setting.name: _text(arguments[setting.name]) for setting in TABLE}
     settings = load_settings(flags=flags, environment=os.environ, config_path=config)
     gc.disable()  # importing makes no garbage; `run` enables it again
     from replog.cli.run.node_process import Parent, run
 
     parent = Parent(until_stdin_ends=until_stdin_ends, listen_fd=listen_fd)
     run(settings, parent=parent)
-
-
-# typer reads a signature as `inspect` does, so that a new row of the table is a new flag.
-setattr(serve, "__signature__", _signature())  # noqa: B010 - functions have no such attribute
 
 
 def _text(value: str | list[str] | bool | None) -> str | None:
