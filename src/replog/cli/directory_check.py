@@ -13,8 +13,7 @@ import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from replog.cli.commands.verify import CheckResult
-from replog.cli.output import ExitCode, count, fail
+from replog.cli.output import CheckResult, ExitCode, count, fail
 from replog.core.errors import StorageError
 from replog.core.messages import Damage
 from replog.core.types import GENESIS, NO_ENTRY, EntryId, Head, LogId

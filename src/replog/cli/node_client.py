@@ -6,12 +6,14 @@ NETWORK. All HTTP is `replog.client`'s, which is imported when a node is asked: 
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Self, TypeVar
+from typing import TYPE_CHECKING, Annotated, Self, TypeVar
 from urllib.parse import urlsplit
+
+import typer
 
 import replog
 from replog.cli.output import (
@@ -236,13 +238,26 @@ class NodeClient:
 # --- a node beside a master that is away --------------------------------------------------------
 
 
-def answering(urls: Sequence[str]) -> str:
-    """Return the first one whose node answers, or the first one of all where none does."""
+def _first_reachable(given: str) -> str:
+    """Return the first of the comma-separated URLs whose node responds, or else the first URL."""
+    if "," not in given:
+        return given
+    urls = [url.strip() for url in given.split(",")]
     for url in urls:
         with suppress(CommandError), NodeClient(url, timeout_s=SECONDARY_WITHIN_S) as node:
             node.health()
             return url
     return urls[0]
+
+
+UrlOption = Annotated[
+    str,
+    typer.Option(
+        "--url", envvar="REPLOG_URL", metavar="URL", parser=_first_reachable,
+        help=f"the node to ask, or several with commas between [{DEFAULT_URL}]",
+        show_default=False, show_envvar=True,
+    ),
+]  # fmt: skip
 
 
 def ask_any(url: str, question: Callable[[NodeClient], T]) -> T:

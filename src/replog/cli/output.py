@@ -130,23 +130,6 @@ def entry_from(least: int) -> Callable[[object], str]:
     return taking(parse, f"an id from {least} on, or a place such as 43-1f3a9c2b")
 
 
-def _answering(given: str) -> str:
-    """Return the one of several URLs whose node is to be asked."""
-    if "," not in given:
-        return given
-    from replog.cli.node_client import answering
-
-    return answering([url.strip() for url in given.split(",")])
-
-
-UrlOption = Annotated[
-    str,
-    typer.Option(
-        "--url", envvar="REPLOG_URL", metavar="URL", parser=_answering,
-        help=f"the node to ask, or several with commas between [{DEFAULT_URL}]",
-        show_default=False, show_envvar=True,
-    ),
-]  # fmt: skip
 OutputOption = Annotated[
     Format | None,
     typer.Option("-o", "--output", help="what is printed: for people, JSON, or the data alone"),
@@ -216,6 +199,23 @@ class Style:
 
     def _paint(self, code: str, text: str) -> str:
         return f"\x1b[{code}m{text}\x1b[0m" if self.is_coloured else text
+
+
+@dataclass(frozen=True, slots=True)
+class CheckResult:
+    """What is said of one thing that was checked.
+
+    Attributes:
+        cells: of its row in a table, its name first.
+        remarks: a line each, beside the table.
+        members: all of it, as JSON.
+    """
+
+    cells: Sequence[str]
+    summary: str
+    is_good: bool
+    remarks: Sequence[str]
+    members: dict[str, object]
 
 
 def style_of(stream: TextIO, environment: Mapping[str, str] = os.environ) -> Style:

@@ -1,6 +1,7 @@
 """One request to a node of this machine.
 
-NETWORK. Plain sockets: an HTTP library costs a command 0.1 s to import.
+NETWORK. It uses plain sockets because `replog up` must start its nodes quickly: `peer_client`
+imports the server's modules, and an HTTP library takes 0.1 s to import.
 """
 
 from __future__ import annotations

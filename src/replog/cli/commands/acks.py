@@ -18,14 +18,13 @@ import typer
 
 import replog
 from replog.cli.commands.status import ENDED_LINKS, health_of, state_of
-from replog.cli.node_client import NodeClient
+from replog.cli.node_client import NodeClient, UrlOption
 from replog.cli.output import (
     DEFAULT_URL,
     ExitCode,
     Format,
     JsonOption,
     OutputOption,
-    UrlOption,
     at_url,
     chosen,
     count,

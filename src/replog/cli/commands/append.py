@@ -20,7 +20,7 @@ import typer
 
 import replog
 from replog.cli.commands.acks import explained, gets_there, listed, not_yet_on
-from replog.cli.node_client import NodeClient
+from replog.cli.node_client import NodeClient, UrlOption
 from replog.cli.output import (
     DEFAULT_URL,
     CommandError,
@@ -30,7 +30,6 @@ from replog.cli.output import (
     JsonOption,
     OutputOption,
     ProgressLine,
-    UrlOption,
     at_url,
     chosen,
     count,

@@ -15,12 +15,11 @@ from urllib.parse import urlencode
 import typer
 
 from replog.cli.commands.read import moment_of
-from replog.cli.node_client import NodeClient, ask_any
+from replog.cli.node_client import NodeClient, UrlOption, ask_any
 from replog.cli.output import (
     DEFAULT_URL,
     CommandError,
     ExitCode,
-    UrlOption,
     count,
     fail,
     note,

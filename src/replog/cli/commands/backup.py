@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from replog.cli.node_client import NodeClient, ask_any
+from replog.cli.node_client import NodeClient, UrlOption, ask_any
 from replog.cli.output import (
     DEFAULT_URL,
     ExitCode,
@@ -20,7 +20,6 @@ from replog.cli.output import (
     JsonOption,
     OutputOption,
     ProgressLine,
-    UrlOption,
     at_url,
     chosen,
     count,

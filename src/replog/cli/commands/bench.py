@@ -22,7 +22,7 @@ from typing import Annotated, TypeVar
 import typer
 
 import replog
-from replog.cli.node_client import NodeClient
+from replog.cli.node_client import NodeClient, UrlOption
 from replog.cli.output import (
     DEFAULT_URL,
     CommandError,
@@ -30,7 +30,6 @@ from replog.cli.output import (
     Format,
     JsonOption,
     OutputOption,
-    UrlOption,
     chosen,
     count,
     fail,

@@ -9,8 +9,8 @@ import re
 import sys
 
 import replog
-from replog.cli.node_client import ask_any
-from replog.cli.output import DEFAULT_URL, CommandError, UrlOption, note, style_of
+from replog.cli.node_client import UrlOption, ask_any
+from replog.cli.output import DEFAULT_URL, CommandError, note, style_of
 from replog.core.text import without_login
 
 SHEET = """\

@@ -21,14 +21,13 @@ import typer
 
 import replog
 from replog.cli.commands.read import moment_of
-from replog.cli.node_client import NodeClient
+from replog.cli.node_client import NodeClient, UrlOption
 from replog.cli.output import (
     DEFAULT_URL,
     ExitCode,
     Format,
     JsonOption,
     OutputOption,
-    UrlOption,
     chosen,
     fail,
     note,

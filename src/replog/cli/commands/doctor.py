@@ -23,7 +23,7 @@ import typer
 import replog
 from replog.cli.commands.consumers import consumers_of
 from replog.cli.commands.status import AWAY, ENDED_LINKS, master_in, urls_of, voters_line
-from replog.cli.node_client import NodeClient, NoNodeError, ask_any, master_of
+from replog.cli.node_client import NodeClient, NoNodeError, UrlOption, ask_any, master_of
 from replog.cli.output import (
     DEFAULT_DATA_DIR,
     DEFAULT_URL,
@@ -33,7 +33,6 @@ from replog.cli.output import (
     InDoubtError,
     JsonOption,
     OutputOption,
-    UrlOption,
     chosen,
     count,
     duration,

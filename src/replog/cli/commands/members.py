@@ -19,7 +19,7 @@ from urllib.parse import quote
 import typer
 
 from replog.cli.commands.status import health_in_words, members_of, text
-from replog.cli.node_client import NodeClient, NoNodeError, ask_any
+from replog.cli.node_client import NodeClient, NoNodeError, UrlOption, ask_any
 from replog.cli.output import (
     DEFAULT_URL,
     CommandError,
@@ -29,7 +29,6 @@ from replog.cli.output import (
     JsonOption,
     OutputOption,
     ProgressLine,
-    UrlOption,
     chosen,
     count,
     fail,

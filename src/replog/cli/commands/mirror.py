@@ -14,11 +14,11 @@ from urllib.parse import urlsplit
 import typer
 
 import replog
+from replog.cli.node_client import UrlOption
 from replog.cli.output import (
     DEFAULT_URL,
     ExitCode,
     ProgressLine,
-    UrlOption,
     at_url,
     count,
     fail,

@@ -12,7 +12,8 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 import replog
-from replog.cli.output import DEFAULT_URL, ExitCode, ProgressLine, UrlOption, fail, note
+from replog.cli.node_client import UrlOption
+from replog.cli.output import DEFAULT_URL, ExitCode, ProgressLine, fail, note
 from replog.cli.run.process import end_signals
 
 if TYPE_CHECKING:

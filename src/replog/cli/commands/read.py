@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Annotated, Self
 import typer
 
 import replog
-from replog.cli.node_client import NodeClient, ask_any
+from replog.cli.node_client import NodeClient, UrlOption, ask_any
 from replog.cli.output import (
     DEFAULT_URL,
     CommandError,
@@ -25,7 +25,6 @@ from replog.cli.output import (
     Format,
     JsonOption,
     OutputOption,
-    UrlOption,
     at_url,
     chosen,
     entry_from,

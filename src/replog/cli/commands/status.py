@@ -21,14 +21,13 @@ from typing import TYPE_CHECKING, Annotated, Protocol
 import typer
 
 import replog
-from replog.cli.node_client import NodeClient, ask_any
+from replog.cli.node_client import NodeClient, UrlOption, ask_any
 from replog.cli.output import (
     DEFAULT_URL,
     CommandError,
     Format,
     JsonOption,
     OutputOption,
-    UrlOption,
     aligned,
     at_url,
     chosen,

@@ -11,11 +11,10 @@ from typing import Annotated
 import typer
 
 from replog.cli.commands.consumers import consumers_of
-from replog.cli.node_client import NodeClient
+from replog.cli.node_client import NodeClient, UrlOption
 from replog.cli.output import (
     DEFAULT_URL,
     ExitCode,
-    UrlOption,
     count,
     entry_from,
     fail,

@@ -11,12 +11,12 @@ import os
 import sys
 from collections import Counter
 from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import Annotated
 
 import typer
 
 from replog.cli.output import (
+    CheckResult,
     CommandError,
     ExitCode,
     Format,
@@ -31,23 +31,6 @@ from replog.cli.output import (
 
 SHOWN = 10
 """Findings of each kind that are printed for people: one fault can break thousands of lines."""
-
-
-@dataclass(frozen=True, slots=True)
-class CheckResult:
-    """What is said of one thing that was checked.
-
-    Attributes:
-        cells: of its row in a table, its name first.
-        remarks: a line each, beside the table.
-        members: all of it, as JSON.
-    """
-
-    cells: Sequence[str]
-    summary: str
-    is_good: bool
-    remarks: Sequence[str]
-    members: dict[str, object]
 
 
 def verify(

@@ -7,8 +7,9 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING
 
+from replog.core.append.leader_view import LeaderView
+from replog.core.append.request import Append
 from replog.core.effects import (
     AnswerAppend,
     Effect,
@@ -24,17 +25,13 @@ from replog.core.state import RaftState
 from replog.core.types import EntryId, Tick
 from replog.core.write_concern import acknowledged_id
 
-if TYPE_CHECKING:  # it has these appends
-    from replog.core.leader import Leader
-from replog.core.append.request import Append
-
 # --- who is answered, and when (R10) ---------------------------------------------------------
 
 
 class AckTracker:
     """The appends of one master that are durable here, and who asks about such ones."""
 
-    def __init__(self, state: RaftState, replicas: Replicator, leader: Leader) -> None:
+    def __init__(self, state: RaftState, replicas: Replicator, leader: LeaderView) -> None:
         self._state = state
         self._replicas = replicas
         self._leader = leader

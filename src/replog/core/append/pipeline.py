@@ -7,8 +7,23 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from enum import Enum, auto
-from typing import TYPE_CHECKING
 
+from replog.core.append.acks import AckTracker
+from replog.core.append.batcher import (
+    Batcher,
+)
+from replog.core.append.deduplication import KeyWindow, first_found
+from replog.core.append.leader_view import LeaderView
+from replog.core.append.refusals import (
+    moved_on,
+    reused,
+    too_late,
+    trimmed,
+    unknown_id,
+    unread,
+    unserved,
+)
+from replog.core.append.request import Append
 from replog.core.consumers import NO_CHANGES
 from replog.core.effects import (
     AnswerAppend,
@@ -33,24 +48,6 @@ from replog.core.replication import Replicator
 from replog.core.state import RaftState
 from replog.core.types import EntryId, Tick, earliest_deadline, ticks
 from replog.core.write_concern import WriteConcern, copies_needed
-
-if TYPE_CHECKING:  # it has these appends
-    from replog.core.leader import Leader
-from replog.core.append.acks import AckTracker
-from replog.core.append.batcher import (
-    Batcher,
-)
-from replog.core.append.deduplication import KeyWindow, first_found
-from replog.core.append.refusals import (
-    moved_on,
-    reused,
-    too_late,
-    trimmed,
-    unknown_id,
-    unread,
-    unserved,
-)
-from replog.core.append.request import Append
 
 LATE_AFTER = ticks(0.7)
 """How long after its timeout an append is answered that is not durable here: a node that passed it
@@ -95,7 +92,7 @@ class AppendPipeline:
         self,
         state: RaftState,
         replicas: Replicator,
-        leader: Leader,
+        leader: LeaderView,
         *,
         default_concern: WriteConcern,
         window: KeyWindow,

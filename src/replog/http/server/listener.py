@@ -78,10 +78,9 @@ def listen(host: str, port: int) -> list[socket.socket]:
     listeners: list[socket.socket] = []
     failure: OSError | None = None
     for family, _, _, _, address in dict.fromkeys(found):
-        if port == 0 and listeners:
-            address = (address[0], port_of(listeners), *address[2:])  # noqa: PLW2901  # same port
+        shared_port = port_of(listeners) if listeners else port
         try:
-            listeners.append(_listen_at(family, address))
+            listeners.append(_listen_at(family, (address[0], shared_port, *address[2:])))
         except OSError as error:
             failure = error
             if error.errno not in (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT):

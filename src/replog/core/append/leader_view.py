@@ -1,0 +1,33 @@
+"""What the handling of appends reads from the leader that owns it.
+
+PURE.
+"""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+from replog.core.consumers import ConsumerOffsets
+from replog.core.effects import Refused
+from replog.core.membership import Members
+from replog.core.types import Epoch, NodeId
+
+
+class LeaderView(Protocol):
+    """The part of `Leader` that appends depend on. `Leader` documents each member."""
+
+    epoch: Epoch
+    members: Members | None
+    voters: frozenset[NodeId]
+    nodes: int
+    offsets: ConsumerOffsets
+
+    @property
+    def is_serving(self) -> bool: ...
+
+    @property
+    def is_stopping(self) -> bool: ...
+
+    def deposed(self) -> Refused | None: ...
+
+    def blocked(self) -> Refused | None: ...
