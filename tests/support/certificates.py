@@ -1,4 +1,4 @@
-"""Certificates for nodes in tests, made as docs/operations/security.md does.
+"""Certificates for nodes in tests, made as docs/operations/deploy.md does.
 
 SHELL. It needs openssl.
 """
