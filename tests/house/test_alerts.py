@@ -55,4 +55,4 @@ def test_each_alert_has_a_paragraph_that_says_what_to_do():
     alerts = re.findall(r"- alert: (\w+)", (ROOT / "deploy" / "alerts.yaml").read_text())
     operations = (ROOT / "docs/operations/monitoring.md").read_text()
     assert len(alerts) == 10
-    assert re.findall(r"^\*\*(Replog\w+)\*\*: ", operations, re.MULTILINE) == alerts
+    assert re.findall(r"^### (Replog\w+)$", operations, re.MULTILINE) == alerts
