@@ -157,17 +157,20 @@ def test_every_cell_of_the_tutorial_prints_what_stands_below_it(tmp_path: Path) 
 
 @pytest.mark.slow
 @needs("lsof", "curl")
-def test_the_lines_of_the_readme_that_kill_a_node_work_a_second_time(tmp_path: Path) -> None:
-    [lines] = re.findall(r"^    kill -9 .*\n    curl .*\n", README, re.MULTILINE)
-    cell = Cell("sh", lines, "")
+def test_the_readme_examples_print_what_is_shown(tmp_path: Path) -> None:
+    append, read, delay, kill, *rest = cells(README)
     with (
         up(tmp_path, "--failover", "new") as running,
         closing(Notebook(running.urls, tmp_path, running.said)) as terminal,
     ):
-        assert '{"id":1,"message":"still here"}' in terminal.run(cell)
-        back = f"✓ {running.urls[0]} is back, as a secondary\n"
-        wait_until(lambda: back in running.said(), "the node is back", explain=running.said)
-        assert '{"id":2,"message":"still here"}' in terminal.run(cell)
+        assert_prints_what_is_shown(terminal, [append, read])
+        output = terminal.run(delay)
+        assert is_as_shown(output, delay.output.replace("took 2.0…", "took …")), output
+        assert float(re.findall(r"took (\S+) s", output)[0]) >= 1.9
+        assert_prints_what_is_shown(terminal, [kill])
+        rejoined = f"{running.urls[1]}/logs/3/acks?w=all&wait=60"
+        assert call("GET", rejoined).json()["met"], running.said()
+        assert_prints_what_is_shown(terminal, rest)
 
 
 @pytest.mark.slow
