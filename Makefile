@@ -11,7 +11,7 @@ TEST  := $(VENV)/set-up-dev
 FAST  := not slow and not processes and not docker
 OLDEST = $$(sed -n 's/^\([a-z0-9-]*\)>=\([0-9.]*\).*/\1==\2/p' requirements/*.in)
 ARGUMENTS := --write
-VERSIONS := 3.11 3.12 3.13
+VERSIONS := 3.11 3.12 3.13 3.14
 CALLS := $(addprefix tests/,cli client http transport test_config.py test_tokens.py) # the tests of what calls libraries
 
 help: ## what can be made
@@ -51,7 +51,7 @@ format: $(TEST) ## put the format right
 	@$(PY) -m ruff format .
 	@$(PY) -m ruff check --fix --quiet .
 
-test-fast: $(TEST) ## the fast tests on each of Python 3.11, 3.12, 3.13 that is here
+test-fast: $(TEST) ## the fast tests on each of Python 3.11 to 3.14 that is installed
 	@for version in $(VERSIONS); do \
 	  PYTHON="$$(sh requirements/setup.sh --find $$version)" || { echo "Python $$version: not here, skipped"; continue; }; \
 	  export PYTHON; \
@@ -74,6 +74,11 @@ test-newest: $(TEST) ## the same tests on the newest libraries; the commands' op
 	@diff -u .venv-newest/options-pinned.txt .venv-newest/options-newest.txt
 	@.venv-newest/bin/python -m pytest -q -n auto --dist worksteal -m "$(FAST)" $(CALLS)
 
+test-smoke: ## a short check of the Python that PYTHON names, including a real failover
+	@PIP_COMPILE=0 $(MAKE) VENV=.venv-smoke setup
+	@.venv-smoke/bin/python -m pytest -q tests/processes/test_local_cluster_failover.py \
+	  tests/cli/test_main.py tests/cli/commands/test_serve.py tests/client/test_clients.py
+
 bench: $(TEST) ## what docs/reference/benchmarks.md reports, measured here
 	@$(PY) -m benchmarks
 
@@ -94,4 +99,4 @@ clean: ## remove what was set up and cached; replog-data stays
 	@rm -rf .venv .venv-* .mypy_cache .ruff_cache .pytest_cache .import_linter_cache .hypothesis build dist
 	@find src tests -name __pycache__ -type d -prune -exec rm -rf {} +
 
-.PHONY: help setup up test test-long test-all check format test-fast test-oldest test-newest bench bench-peers prove fuzz lock clean
+.PHONY: help setup up test test-long test-all check format test-fast test-oldest test-newest test-smoke bench bench-peers prove fuzz lock clean

@@ -1,4 +1,4 @@
-# Three nodes, each with a disk of its own; they elect a new master when one falls: docs/operations/containers.md.
+# Three nodes, each with its own volume, with failover enabled. See docs/operations/containers.md.
 # No depends_on between them: a master must start, and serve, while its secondaries are down.
 x-node: &node
   build: .
@@ -38,6 +38,7 @@ services:
       REPLOG_ADVERTISE_URL: http://localhost:${SECONDARY_1_PORT:-8001}
       REPLOG_PEER_URL: http://secondary-1:8001
       REPLOG_DELAY: ${SECONDARY_1_DELAY:-0}
+      REPLOG_WRITE_CONCERN: ${WRITE_CONCERN:-}
       REPLOG_LOG_LEVEL: ${LOG_LEVEL:-info}
       REPLOG_LOG_FORMAT: ${LOG_FORMAT:-plain}
 
@@ -51,6 +52,7 @@ services:
       REPLOG_ADVERTISE_URL: http://localhost:${SECONDARY_2_PORT:-8002}
       REPLOG_PEER_URL: http://secondary-2:8002
       REPLOG_DELAY: ${SECONDARY_2_DELAY:-0}
+      REPLOG_WRITE_CONCERN: ${WRITE_CONCERN:-}
       REPLOG_LOG_LEVEL: ${LOG_LEVEL:-info}
       REPLOG_LOG_FORMAT: ${LOG_FORMAT:-plain}
 

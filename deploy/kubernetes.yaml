@@ -126,5 +126,6 @@ metadata:
   name: replog
 spec:
   maxUnavailable: 1
+  unhealthyPodEvictionPolicy: AlwaysAllow # a crash-looping pod must not block a drain
   selector:
     matchLabels: {app: replog}

@@ -1,6 +1,6 @@
 #!/bin/sh
 # Resolves requirements/*.in into hash-pinned *.txt for Python 3.11, the oldest supported;
-# the same files install on 3.12 and 3.13, on Linux and macOS. UPGRADE=1 takes newer releases.
+# the same files install on 3.12 to 3.14, on Linux and macOS. UPGRADE=1 takes newer releases.
 set -eu
 cd "$(dirname "$0")"
 venv=../.venv-lock

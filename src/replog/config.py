@@ -14,6 +14,7 @@ import os
 import socket
 import tomllib
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import asdict, dataclass
 from enum import StrEnum
 from ipaddress import ip_address
@@ -618,6 +619,27 @@ def load_settings(
     )
 
 
+def wants_json_log(
+    *, flags: Mapping[str, str | None], environment: Mapping[str, str], config_path: str | None
+) -> bool:
+    """Return whether the log format is JSON, even if other settings are invalid."""
+    file: Mapping[str, object] = {}
+    with suppress(ConfigurationError):
+        file = _read_toml(config_path) if config_path else {}
+    given = Sources(flags=flags, environment=environment, file=file).given(LOG_FORMAT)
+    return given is not None and given.text.strip().lower() == "json"
+
+
+def cluster_wide(settings: Settings) -> dict[str, str]:
+    """Return the settings that should be equal on all nodes, because any may become the master."""
+    table = (
+        DEFAULT_TIMEOUT, MESSAGE_BYTES_MAX, BATCH_ENTRIES_MAX, BATCH_BYTES_MAX, KEY_WINDOW,
+        KEEP_AGE, KEEP_BYTES, KEEP_ENTRIES,
+    )  # fmt: skip
+    values = {setting.name: shown(getattr(settings, setting.name)) for setting in table}
+    return {WRITE_CONCERN.name: shown(settings.write_concern), **values}
+
+
 def unusual(settings: Settings) -> dict[str, object]:
     """Return what differs from its default, by name."""
     scheme = "http" if settings.tls_cert is None else "https"
@@ -670,8 +692,7 @@ def warning_of_tilde(directory: str) -> str | None:
     )
 
 
-def read_file(path: str) -> Mapping[str, object]:
-    """Return the members of a TOML file; each must be the name of a setting."""
+def _read_toml(path: str) -> Mapping[str, object]:
     try:
         with open(path, "rb") as stream:
             data = stream.read().replace(b"\0", b"\xff")  # of UTF-16, which may lack its mark
@@ -684,6 +705,12 @@ def read_file(path: str) -> Mapping[str, object]:
         ) from error
     except tomllib.TOMLDecodeError as error:
         raise ConfigurationError(f"--config {path}: is no TOML: {error}") from error
+    return members
+
+
+def read_file(path: str) -> Mapping[str, object]:
+    """Return the keys and values of a TOML file. Each key must be the name of a setting."""
+    members = _read_toml(path)
     names = [setting.name for setting in TABLE]
     for name in members:
         if name not in names:

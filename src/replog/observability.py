@@ -10,11 +10,15 @@ import json
 import logging
 import os
 import sys
+import threading
 import time
 from collections.abc import Mapping
 from typing import TextIO
 
 from replog.core.text import printable
+
+START_FAILED = "start-failed"
+"""The `event` of the record that says why a node could not start."""
 
 _COLOURS = {logging.DEBUG: "2", logging.WARNING: "33", logging.ERROR: "31", logging.CRITICAL: "31"}
 
@@ -109,3 +113,21 @@ def set_up_logging(
     logging.getLogger("replog").setLevel(level)
     logging.captureWarnings(capture=True)
     logging.raiseExceptions = False  # a closed terminal must not end the node in tracebacks
+
+
+def start_failure_as_json(message: str, *, url: str) -> str:
+    """Return the JSON log line for a node that cannot start; logging need not be set up."""
+    fields = {"name": "replog.serve", "levelname": "ERROR", "msg": message, "event": START_FAILED}
+    formatter = JsonFormatter(node=url.partition("://")[2], url=url)
+    return formatter.format(logging.makeLogRecord(fields))
+
+
+def log_uncaught_exceptions() -> None:
+    """Send the tracebacks that Python would print as plain text to the log instead."""
+
+    def log(error: BaseException | None) -> None:
+        logging.getLogger("replog.serve").error("internal error", exc_info=error)
+
+    sys.excepthook = lambda _kind, error, _trace: log(error)
+    sys.unraisablehook = lambda unraisable: log(unraisable.exc_value)
+    threading.excepthook = lambda uncaught: log(uncaught.exc_value)

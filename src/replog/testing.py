@@ -6,6 +6,7 @@ SHELL. It needs the extra `server`: pip install 'replog[server]'.
 from __future__ import annotations
 
 import http.client
+import json
 import os
 import random
 import shutil
@@ -18,12 +19,14 @@ import time
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import cache
-from itertools import cycle
+from itertools import cycle, pairwise
 from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-HOST = "127.0.0.1"
+from replog.http.local_client import HOST, can_fail_over
+from replog.tokens import TokensFile
+
 PORTS = range(15_000, 32_000)
 """Below the ports that a kernel hands to outgoing connections, which could take ours while a
 node restarts."""
@@ -43,6 +46,8 @@ class LocalCluster:
     Args:
         secondaries: how many, besides the master: "secondary-1", "secondary-2" …
         directory: where the data goes and stays; None is a directory that goes with the cluster.
+        failover: whether the nodes elect a new master when the master fails. It requires two or
+            more secondaries. The `with` block starts once the cluster can fail over.
         master_options: further options of `replog serve` for the master.
         secondary_options: the same for each secondary, ["--delay", "0.5"] for one.
     """
@@ -52,9 +57,14 @@ class LocalCluster:
         secondaries: int = 2,
         *,
         directory: str | Path | None = None,
+        failover: bool = False,
         master_options: Sequence[str] = (),
         secondary_options: Sequence[str] = (),
     ) -> None:
+        if failover and secondaries < 2:
+            raise ValueError(f"failover requires at least 2 secondaries, got {secondaries}")
+        if failover:
+            master_options = ["--failover", "on", *master_options]
         self._is_temporary = directory is None
         made = tempfile.mkdtemp(prefix="replog-") if directory is None else directory
         self.directory = Path(made)
@@ -87,6 +97,7 @@ class LocalCluster:
                 self.start(name, wait=False)
             for name in self.names:
                 self.wait_ready(name)
+            self._wait_for_voters()
         except BaseException:
             self.close()
             raise
@@ -166,12 +177,39 @@ class LocalCluster:
         return self.directory / f"{name}.log"
 
     def _is_ready(self, name: str) -> bool:
+        return self._get(name, "/readyz") is not None
+
+    def _wait_for_voters(self) -> None:
+        """Wait until the cluster can fail over, if failover is enabled."""
+        if len(self.names) < 3:
+            return
+        match self._master_option("--failover"), self._get("master", "/health"):
+            case ("on", _) | (_, {"voting": dict()}):
+                pass
+            case _:
+                return
+        end = time.monotonic() + READY_WITHIN_S
+        while not can_fail_over([self._get(name, "/health") for name in self.names]):
+            if time.monotonic() > end:
+                raise RuntimeError(f"not all nodes became voters\n{self.log('master')[-4000:]}")
+            time.sleep(POLL_INTERVAL_S)
+
+    def _master_option(self, flag: str) -> str | None:
+        words = [part for word in self._options["master"] for part in word.split("=", 1)]
+        return dict(pairwise(words)).get(flag)
+
+    def _get(self, name: str, path: str) -> object:
+        """Return the JSON body of a node's response, or None unless the status is 200."""
+        tokens = self._master_option("--tokens") if path == "/health" else None
+        token = None if tokens is None else TokensFile(tokens).tokens.node_token
+        headers = {} if token is None else {"Authorization": f"Bearer {token}"}
         connection = http.client.HTTPConnection(HOST, self._ports[name], timeout=5)
         try:
-            connection.request("GET", "/readyz")
-            return connection.getresponse().status == 200
+            connection.request("GET", path, headers=headers)
+            response = connection.getresponse()
+            return json.load(response) if response.status == 200 else None
         except (OSError, http.client.HTTPException):
-            return False
+            return None
         finally:
             connection.close()
 

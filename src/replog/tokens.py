@@ -189,13 +189,14 @@ class TokensFile:
 
     Attributes:
         tokens: the last good content.
+        error: why the current content was rejected, or "".
     """
 
     def __init__(self, path: str) -> None:
         """Read it. Raises: ConfigurationError."""
         self._path = path
         self._data = self._read()
-        self._fault = ""
+        self.error = ""
         self.tokens = parse_tokens(self._data, path=path)
 
     def _read(self) -> bytes:
@@ -217,14 +218,14 @@ class TokensFile:
             self._say(str(error))
             return False
         has_changed = tokens != self.tokens
-        self._data, self._fault, self.tokens = data, "", tokens
+        self._data, self.error, self.tokens = data, "", tokens
         if has_changed:
             log.warning("%s was changed: its tokens count from now on", self._path)
         return has_changed
 
     def _say(self, fault: str) -> None:
-        if fault != self._fault:
-            self._fault = fault
+        if fault != self.error:
+            self.error = fault
             log.error("%s; the tokens of before still count", fault)
 
 

@@ -8,7 +8,9 @@ from __future__ import annotations
 import json
 import re
 from pathlib import Path
+from unittest.mock import ANY
 
+from replog import __version__
 from tests.support import stories
 from tests.support.cluster import MASTER, S1, S2, Node, ProcessCluster, call, wait_live
 from tests.support.waiting import wait_until
@@ -66,7 +68,7 @@ def every_member_is_what_it_says(cluster: ProcessCluster) -> None:
         "status": "ok", "log_id": master["log_id"], "epoch": master["epoch"],
         "first_id": 1, "last_id": 3, "last_epoch": master["epoch"], "committed_id": 3,
         "head": last_hash(cluster.master), "voting": None, "missing_id": 0, "trim_paused": None,
-        "damage": [], "reasons": [],
+        "damage": [], "reasons": [], "version": __version__, "settings": ANY, "tokens_error": None,
     }  # fmt: skip
     told, of_s1 = health(cluster), health(cluster, S1)
     one, other = told.pop("secondaries")

@@ -100,6 +100,11 @@ class Access:
         """What this node shows to others."""
         return None if self._file is None else self._file.tokens.node_token
 
+    @property
+    def tokens_error(self) -> str | None:
+        """Why the token file was rejected when it was last read."""
+        return None if self._file is None else self._file.error or None
+
     def look(self) -> None:
         """Let the tokens count that are in the file now."""
         if self._file is not None:

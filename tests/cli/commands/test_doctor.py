@@ -61,6 +61,35 @@ def test_nodes_with_one_log_are_well(examined):
     assert verdict == ["✓ 3 nodes, one log, nothing to do"]
 
 
+VOTING = {"voting": {"voters": 2, "required": 2, "reachable": 2}}
+
+
+@pytest.mark.parametrize(
+    ("of_master", "of_secondary", "named", "exit_code"),
+    [
+        ({"version": "1.1.0"}, {"version": "1.0.0"}, "1.1.0", 0),
+        ({}, {"tokens_error": "tokens, line 3"}, "tokens, line 3", 1),
+        ({"settings": {"keep_age": "600"}}, {"settings": {"keep_age": "none"}}, "keep_age", 0),
+        (
+            {"settings": {"write_concern": "all"}} | VOTING,
+            {"settings": {"write_concern": "none"}},
+            "write_concern = majority",
+            1,
+        ),
+    ],
+)
+def test_a_node_with_another_configuration_is_reported(
+    examined, of_master, of_secondary, named, exit_code
+):
+    master, secondary = examined(ShownLog(ONE), ShownLog(ONE))
+    master.health |= of_master
+    secondary.health = of_secondary
+    result = doctor(master, "--json")
+    [finding] = json.loads(result.stdout)["findings"]
+    assert (finding["url"], result.exit_code) == (secondary.url, exit_code)
+    assert named in finding["text"]
+
+
 def test_a_secondary_that_is_asked_brings_in_its_master_and_the_others(examined):
     master, one, two = examined(ShownLog(ONE), ShownLog(ONE), ShownLog(ONE))
     one.health = {"master": {"url": master.url}}

@@ -16,6 +16,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
+from typing import TypedDict
 from urllib.parse import urlsplit
 
 import typer
@@ -73,7 +74,12 @@ def doctor(
         for member in members
         if member is not reference and member.is_there
     ]
-    findings = [*examine(members), *open_nodes(members), *examine_consumers(reference)]
+    findings = [
+        *examine(members),
+        *examine_configuration(members),
+        *open_nodes(members),
+        *examine_consumers(reference),
+    ]
     differing = [one for one in found if one.is_different]
     if form.is_json:
         print(json.dumps(_as_json(members, found, findings), ensure_ascii=False), flush=True)
@@ -508,6 +514,42 @@ def _seen(seen: replog.SecondaryStatus, *, is_there: bool) -> Iterator[Finding]:
     if seen.delay_s:
         advice = f"""curl -X PUT -d '{{"seconds":0}}' {url}/delay"""
         yield Finding(url, f"an injected delay of {duration(seen.delay_s)}", advice)
+
+
+class Configuration(TypedDict, total=False):
+    """The fields of `GET /health` that describe a node's setup. Older releases have none."""
+
+    version: str | None
+    settings: dict[str, str]
+    tokens_error: str | None
+
+
+def examine_configuration(members: list[Member]) -> Iterator[Finding]:
+    """Report rejected token files, and versions or cluster-wide settings that differ."""
+    reference = reference_of(members)
+    expected: Configuration = json.loads(reference.told)
+    has_failover = any(member.health.voting is not None for member in members)
+    for member in members:
+        if not member.is_there:
+            continue
+        actual: Configuration = json.loads(member.told)
+        if error := actual.get("tokens_error"):
+            text = f"rejected its token file and still uses the previous tokens: {printable(error)}"
+            yield Finding(member.url, text, "fix the file; the node reloads it within 5 seconds")
+        if actual.get("version") != expected.get("version"):
+            own, other = (one.get("version") or "unknown (older)" for one in (actual, expected))
+            text = f"runs version {own}, but {reference.url} runs version {other}"
+            yield Finding(member.url, text, "upgrade all nodes to one version", is_passing=True)
+        for name, value in expected.get("settings", {}).items():
+            own, other = actual.get("settings", {}).get(name, value), value
+            if name == "write_concern":
+                if not has_failover:
+                    continue  # only the master's value ever applies
+                own, other = ("majority" if one == "none" else one for one in (own, other))
+            if own != other:
+                text = f"has {name} = {own}, but {reference.url} has {name} = {other}"
+                advice = "use one value on all nodes, or it will change when the master changes"
+                yield Finding(member.url, text, advice, is_passing=not has_failover)
 
 
 def open_nodes(members: list[Member]) -> Iterator[Finding]:

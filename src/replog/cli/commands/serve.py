@@ -26,11 +26,15 @@ from replog.config import (
     FAILOVER,
     LOG_LEVEL,
     TABLE,
+    UsageError,
     in_home,
     load_settings,
+    wants_json_log,
     warning_of_tilde,
     whole_number,
 )
+from replog.core.errors import ReplogError
+from replog.observability import start_failure_as_json
 
 METAVARS = {
     "data_dir": "DIR",
@@ -128,12 +132,20 @@ def serve(
     """
     arguments = locals()
     flags = {setting.name: _text(arguments[setting.name]) for setting in TABLE}
-    settings = load_settings(flags=flags, environment=os.environ, config_path=config)
-    gc.disable()  # importing makes no garbage; `run` enables it again
-    from replog.cli.run.node_process import Parent, run
+    url = ""
+    try:
+        settings = load_settings(flags=flags, environment=os.environ, config_path=config)
+        url = settings.advertise_url
+        gc.disable()  # importing makes no garbage; `run` enables it again
+        from replog.cli.run.node_process import Parent, run
 
-    parent = Parent(until_stdin_ends=until_stdin_ends, listen_fd=listen_fd)
-    run(settings, parent=parent)
+        run(settings, parent=Parent(until_stdin_ends=until_stdin_ends, listen_fd=listen_fd))
+    except ReplogError as error:
+        if not wants_json_log(flags=flags, environment=os.environ, config_path=config):
+            raise
+        note(start_failure_as_json(str(error), url=url))
+        code = ExitCode.USAGE if isinstance(error, UsageError) else ExitCode.ENVIRONMENT
+        raise typer.Exit(code) from None
 
 
 def _text(value: str | list[str] | bool | None) -> str | None:

@@ -35,7 +35,7 @@ from replog.http.limits import Limits
 from replog.http.server.listener import listen, serve
 from replog.node.directory import SEGMENTS_NAME, STATE_NAME
 from replog.node.node import Node, start_node
-from replog.observability import set_up_logging
+from replog.observability import log_uncaught_exceptions, set_up_logging
 from replog.storage.files import PosixFilesystem
 from replog.storage.node_state import load_node_state
 from replog.storage.topic_index import SQLITE_MIN
@@ -96,6 +96,8 @@ def run(settings: Settings, *, parent: Parent) -> NoReturn:
         node=settings.advertise_url.partition("://")[2],  # its role may change
         url=settings.advertise_url,
     )
+    if settings.log_format == "json":
+        log_uncaught_exceptions()
     if ignored := ignored_variables(os.environ):
         _log.warning("ignored in the environment, being no settings: %s", ", ".join(ignored))
     if sqlite3.sqlite_version_info < SQLITE_MIN:
@@ -131,7 +133,7 @@ async def _serve(settings: Settings, parent: Parent) -> bool:
     certificate = None if cert is None else Certificate(cert, key)
     # The port first: a second node of the same command must not touch the data directory.
     listeners = _listeners(settings, parent)
-    _bound(access, listeners, settings.advertise_url)
+    _guard_host_names(access, listeners, settings)
     try:
         node = await _start(settings, access)
     except BaseException:
@@ -179,16 +181,26 @@ async def _serve(settings: Settings, parent: Parent) -> bool:
     return node.fatal.is_set()
 
 
-def _bound(access: Access, listeners: Sequence[socket.socket], url: str) -> None:
-    """Let browsers ask a node of this machine alone under its names, or say who reaches it."""
-    if all(is_loopback(one.getsockname()[0]) for one in listeners):
+def _guard_host_names(
+    access: Access, listeners: Sequence[socket.socket], settings: Settings
+) -> None:
+    """Protect a local node against DNS rebinding, and warn about an open one on a network.
+
+    A node in a container listens on every address, even if its port is published on loopback only.
+    Its advertised URL then shows that it is meant for this machine.
+    """
+    own, peer = (
+        urlsplit(url).hostname or "" for url in (settings.advertise_url, settings.peer_url)
+    )
+    is_local = all(is_loopback(one.getsockname()[0]) for one in listeners)
+    if is_local or is_loopback(own):
         machine = socket.gethostname().lower()
-        own = urlsplit(url).hostname or ""
-        names = {"localhost", own, machine, f"{machine.partition('.')[0]}.local"}
+        names = {"localhost", own, peer, machine, f"{machine.partition('.')[0]}.local"}
         access.names = frozenset(names)
-    elif access.is_open:
+    if not is_local and access.is_open:
         _log.warning(
-            "whoever reaches this node may read, append and change the nodes: see --tokens"
+            "authentication is disabled: anyone who can reach this node can read, append and "
+            "change the membership. Enable it with --tokens"
         )
 
 

@@ -45,7 +45,8 @@ from replog.config import ENVIRONMENT_PREFIX
 from replog.core.effects import LogEvent
 from replog.core.errors import DirectoryLockedError
 from replog.core.text import printable
-from replog.http.local_client import HOST, request
+from replog.http.local_client import HOST, can_fail_over, request
+from replog.observability import START_FAILED
 from replog.storage.files import PosixFilesystem
 
 if TYPE_CHECKING:  # without a lesson nobody waits for its modules
@@ -460,7 +461,7 @@ class Supervisor:
             if self._lesson is not None:
                 self._lesson.hear(text)
             if (record := parse_log_record(text)) is None:
-                note(text)  # a crash, or the reason why the node did not start
+                note(text)  # output of the interpreter, such as a crash
                 continue
             if record.event in PEER_EVENTS and self._lesson is None:  # the lesson cannot wait
                 await asyncio.sleep(LOOK_EVERY_S)  # the peer's exit may be noticed a moment later
@@ -571,13 +572,21 @@ class Supervisor:
         return {name: str(health.get("role")) for name, health in told.items()}
 
     async def _first_roles(self) -> dict[str, str]:
-        """Return what each node is, once one is the master, and others can take its place."""
-        awaits_others = self._failover != "off" and len(self._nodes) >= FAILOVER_TAKES
-        until = time.monotonic() + EXPLAIN_AFTER_S
+        """Return each node's role, once there is a master and another node could replace it."""
+        deadline = time.monotonic() + EXPLAIN_AFTER_S
         while True:
             roles = await self._roles()
-            is_whole = "master" in roles.values() and (self._has_failover or not awaits_others)
-            if is_whole or time.monotonic() > until:
+            is_enabled = self._has_failover or self._failover != "off"
+            is_waiting = is_enabled and len(self._nodes) >= FAILOVER_TAKES
+            if is_waiting:
+                answers = [await request(node.port, "GET", "/health") for node in self._nodes]
+                is_waiting = not can_fail_over([health for _, health in answers])
+                self._has_failover |= not is_waiting
+            if "master" in roles.values() and not is_waiting:
+                return roles
+            if time.monotonic() > deadline:
+                if is_waiting:
+                    note("not all nodes are voters yet, so failover may not work: replog members")
                 return roles
             await asyncio.sleep(POLL_INTERVAL_S)
 
@@ -704,6 +713,8 @@ def parse_log_record(line: str) -> LogRecord | None:
         clock = datetime.fromisoformat(fields["time"]).astimezone().strftime("%H:%M:%S.%f")[:-3]
         level = fields["level"].upper()
         text = f"{clock} {level:<7} {fields['node']}  {printable(fields['message'])}"
+        if fields.get("event") == START_FAILED:
+            text = f"replog: {fields['message']}"
     except (ValueError, KeyError, TypeError):
         return None
     if trace := fields.get("trace"):

@@ -5,6 +5,7 @@ NETWORK.
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Annotated, Final
 
 import msgspec
@@ -194,7 +195,9 @@ def health_router(node: Node, passing_on: Forwarder, access: Access) -> APIRoute
         On a master `secondaries` lists every configured one, in the order of the
         configuration. `delay_s` and `master` are members of a secondary's answer only.
         """
-        return json_response(health_members(node.health()))
+        return json_response(
+            health_members(replace(node.health(), tokens_error=access.tokens_error))
+        )
 
     @router.get(
         "/livez",

@@ -21,6 +21,7 @@ import socket
 import struct
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import lru_cache
 from http import HTTPStatus
@@ -660,8 +661,12 @@ def bound_unread(connection: socket.socket, *, after_s: float) -> None:
     sweeps see it later.
     """
     if sys.platform == "linux":
-        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, ceil(1000 * after_s))
-        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, KERNEL_BYTES_MAX)
+        # Some builds of Python, such as conda-forge's, lack these names. The numbers are Linux's.
+        user_timeout = getattr(socket, "TCP_USER_TIMEOUT", 18)
+        unsent_limit = getattr(socket, "TCP_NOTSENT_LOWAT", 25)
+        for option, value in (user_timeout, ceil(1000 * after_s)), (unsent_limit, KERNEL_BYTES_MAX):
+            with suppress(OSError):  # a sandboxed kernel may not implement the option
+                connection.setsockopt(socket.IPPROTO_TCP, option, value)
 
 
 class _Request:

@@ -1,0 +1,19 @@
+"""Which host names a node accepts from browsers."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from replog.cli.run.node_process import _guard_host_names
+from replog.config import load_settings
+from replog.http.auth import Access
+
+
+@pytest.mark.parametrize(
+    ("url", "is_guarded"), [("http://localhost:8000", True), ("http://a.example:8000", False)]
+)
+def test_a_node_in_a_container_is_guarded_if_it_advertises_a_loopback_url(url, is_guarded):
+    flags = {"role": "master", "data_dir": "data", "advertise_url": url}
+    access, listener = Access(), SimpleNamespace(getsockname=lambda: ("0.0.0.0", 8000))
+    _guard_host_names(access, [listener], load_settings(flags=flags, environment={}))
+    assert (access.names is not None) is is_guarded
