@@ -221,8 +221,8 @@ def test_a_wrong_value_in_the_file_is_named_with_the_file(tmp_path):
 @pytest.mark.parametrize(
     ("text", "said"),
     [
-        ("prot = 1", 'unknown setting "prot"; the known ones are role, host'),
-        ("port =", "is no TOML"),
+        ("prot = 1", 'unknown setting "prot"; valid settings are role, host'),
+        ("port =", "is not valid TOML"),
         ("[port]\nvalue = 1", "expected a whole number"),
         ("port = true", "expected a whole number"),
     ],
@@ -244,7 +244,7 @@ def test_a_missing_setting_is_named_with_every_way_to_give_it(missing, flag):
     environment = {n: v for n, v in MASTER.items() if n != f"REPLOG_{missing.upper()}"}
     with pytest.raises(UsageError) as error:
         load(environment)
-    assert str(error.value).startswith(f"{flag} is missing: give it, or REPLOG_{missing.upper()},")
+    assert str(error.value).startswith(f"{flag} is missing: pass it, set REPLOG_{missing.upper()},")
 
 
 def test_what_a_role_would_ignore_is_refused():
@@ -252,7 +252,7 @@ def test_what_a_role_would_ignore_is_refused():
     of_masters |= {"take_over": "true", "accept_loss": "true"}
     refused = [(SECONDARY, flag) for flag in of_masters.items()] + [(MASTER, ("delay", "1"))]
     for environment, (name, text) in refused:
-        with pytest.raises(UsageError, match="does not take this setting"):
+        with pytest.raises(UsageError, match="does not accept this setting"):
             load(environment, **{name: text})
 
 
@@ -369,5 +369,5 @@ def test_a_file_may_begin_with_a_byte_order_mark(tmp_path):
 def test_a_file_in_another_encoding_is_refused_in_one_clear_line(tmp_path, encoding):
     path = tmp_path / "node.toml"
     path.write_bytes('data_dir = "für"'.encode(encoding))
-    with pytest.raises(ConfigurationError, match=r"node\.toml: is no text in UTF-8.*$"):
+    with pytest.raises(ConfigurationError, match=r"node\.toml: is not UTF-8 text.*$"):
         load(config_path=str(path))

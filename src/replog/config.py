@@ -216,134 +216,136 @@ ROLE: Setting[Role | None] = Setting(
     parse=choice("master", "secondary"),
     expects="master or secondary",
     default=None,
-    help="master: orders appends. secondary: follows a master and needs to know nobody",
+    help="The role in which the node starts: master or secondary.",
 )
 HOST = Setting(
     name="host",
     parse=text_of_some_length,
     expects="a host name or an address",
     default="127.0.0.1",
-    help="address to listen on",
+    help="The address to listen on.",
 )
 PORT = Setting(
     name="port",
     parse=whole_number(1, 65535),
     expects="a whole number from 1 to 65535",
     default=8000,
-    help="port to listen on, for clients and for the link alike",
+    help="The port for both clients and other nodes.",
 )
 DATA_DIR: Setting[str | None] = Setting(
     name="data_dir",
     parse=text_of_some_length,
     expects="the path of a directory",
     default=None,
-    help="directory of this node's log; made where it is missing",
+    help="The data directory, which is created if necessary.",
 )
 SECONDARIES: Setting[tuple[str, ...]] = Setting(
     name="secondaries",
     parse=node_urls,
     expects="different URLs like http://127.0.0.1:8001, separated by commas",
     default=(),
-    help="URL of a secondary; a master's flag may be given again for each",
+    help="The URL of a secondary to replicate to. Can be repeated. Master only.",
 )
 WRITE_CONCERN: Setting[WriteConcern] = Setting(
     name="write_concern",
     parse=write_concern,
-    expects='a number of nodes from 1 on, "majority" or "all"',
+    expects='a number of nodes (1 or more), "majority" or "all"',
     default="all",
-    help="how many nodes must hold an entry before its append is answered, if it does not say; "
-    "with failover the default is majority",
+    help="How many nodes must fsync an entry before it is acknowledged, unless the "
+    "request sets w. With failover, the default is majority.",
 )
 ADVERTISE_URL: Setting[str | None] = Setting(
     name="advertise_url",
     parse=node_url,
     expects="a URL like http://127.0.0.1:8000",
     default=None,
-    help="URL under which clients reach this node; else made of host and port",
+    help="The URL at which clients reach this node. Defaults to the host and port.",
 )
 PEER_URL: Setting[str | None] = Setting(
     name="peer_url",
     parse=node_url,
     expects="a URL like http://master:8000",
     default=None,
-    help="URL under which the other nodes reach this one; else the one for clients",
+    help="The URL at which other nodes reach this node. Defaults to the advertised URL.",
 )
 QUORUM: Setting[Quorum] = Setting(
     name="quorum",
     parse=choice("none", "majority"),
     expects="none or majority",
     default="none",
-    help="nodes that a master must reach to take appends at all",
+    help="With majority, the master rejects appends unless it can reach a majority.",
 )
 FAILOVER: Setting[Failover] = Setting(
     name="failover",
     parse=choice("off", "new", "on"),
     expects="off, new or on",
     default="off",
-    help="whether another node takes over when the master falls. new: for logs that begin now",
+    help="Elect a new master when the master fails: off, new (only for a new log) or on "
+    "(also for an existing log).",
 )
 TAKE_OVER = Setting(
     name="take_over",
     parse=truth,
     expects="true or false, yes or no, 1 or 0",
     default=False,
-    help="take another master's place, or start on a secondary's directory; counts for one start",
+    help="Force this node to become the master. Applies to one start only.",
 )
 ACCEPT_LOSS = Setting(
     name="accept_loss",
     parse=truth,
     expects="true or false, yes or no, 1 or 0",
     default=False,
-    help="start as master without lost entries, or without lost nodes; counts for one start",
+    help="Start as master although entries or nodes are lost. Applies to one start only.",
 )
 DELAY = Setting(
     name="delay",
     parse=seconds(0, DELAY_S_MAX),
     expects=f"seconds from 0 to {DELAY_S_MAX}, like 1.5 or 500ms",
     default=0.0,
-    help="how long a secondary holds each batch before it stores it, for experiments",
+    help="How long a secondary holds each batch before storing it, for experiments.",
 )
 TOKENS: Setting[str | None] = Setting(
     name="tokens",
     parse=text_of_some_length,
     expects="the path of a file",
     default=None,
-    help="file of the tokens that requests must show, the same on all nodes; else none is needed",
+    help="The token file, the same on all nodes. Without it, authentication is disabled.",
 )
 TLS_CERT: Setting[str | None] = Setting(
     name="tls_cert",
     parse=text_of_some_length,
     expects="the path of a file",
     default=None,
-    help="certificate, as PEM, with those that vouch for it: the port speaks https alone then",
+    help="The PEM certificate chain. When it is set, the node accepts only HTTPS.",
 )
 TLS_KEY: Setting[str | None] = Setting(
     name="tls_key",
     parse=text_of_some_length,
     expects="the path of a file",
     default=None,
-    help="key of the certificate, where that is in a file of its own",
+    help="The private key, if it is not in the certificate file.",
 )
 LOG_LEVEL: Setting[LogLevel] = Setting(
     name="log_level",
     parse=choice("debug", "info", "warning", "error"),
     expects="debug, info, warning or error",
     default="info",
-    help="least important lines that are logged",
+    help="The minimum level of log messages: debug, info, warning or error.",
 )
 LOG_FORMAT: Setting[LogFormat] = Setting(
     name="log_format",
     parse=choice("plain", "json"),
     expects="plain or json",
     default="plain",
-    help="plain: lines for people. json: one object a line",
+    help="The log format: plain, or json for one object per line.",
 )
 DEFAULT_TIMEOUT: Setting[float | None] = Setting(
     name="default_timeout",
     parse=optional(seconds(0, TIMEOUT_S_MAX)),
     expects=f"none, or seconds from 0 to {TIMEOUT_S_MAX}, like 1.5 or 500ms",
     default=None,
-    help="seconds after which an append that gives no timeout is answered 202; none: no limit",
+    help="How long an append without its own timeout waits before it returns 202. "
+    "With none, it waits indefinitely.",
 )
 MESSAGE_BYTES_MAX = Setting(
     name="message_bytes_max",
@@ -351,22 +353,22 @@ MESSAGE_BYTES_MAX = Setting(
     parse=bytes_of(1, 5 * MIB),
     expects=f"bytes from 1 to {5 * MIB}, like 1000000, 1MB or 1MiB",
     default=MIB,
-    help="largest message that is taken, in bytes of UTF-8",
+    help="The maximum message size, in bytes of UTF-8.",
 )
 WAITING_APPENDS_MAX = Setting(
     name="waiting_appends_max",
     parse=whole_number(1, 1_000_000),
     expects="a whole number from 1 to 1000000",
     default=10_000,
-    help="appends that may wait for the same number of nodes (their w); beyond, 503",
+    help="The maximum number of waiting appends per write concern. Further ones get 503.",
 )
 REQUEST_BYTES_IN_FLIGHT_MAX = Setting(
     name="request_bytes_in_flight_max",
     parse=bytes_of(MIB, 1024 * MIB),
     expects=f"bytes from {MIB} to {1024 * MIB}, like 64000000, 64MB or 64MiB",
     default=64 * MIB,
-    help="bytes of request bodies that may arrive together, and of appends that may wait for the "
-    "same number of nodes; beyond, 503",
+    help="The maximum total size of request bodies being received, and of waiting appends "
+    "per write concern. Further requests get 503.",
 )
 BATCH_ENTRIES_MAX = Setting(
     name="batch_entries_max",
@@ -374,49 +376,50 @@ BATCH_ENTRIES_MAX = Setting(
     parse=whole_number(1, 100_000),
     expects="a whole number from 1 to 100000",
     default=10_000,
-    help="entries that one request may append together; beyond, 413",
+    help="The maximum number of entries per request. Larger requests get 413.",
 )
 BATCH_BYTES_MAX = Setting(
     name="batch_bytes_max",
     parse=bytes_of(1, 24 * MIB),
     expects=f"bytes from 1 to {24 * MIB}, like 8000000, 8MB or 8MiB",
     default=16 * MIB,
-    help="largest body of a request that appends several entries; beyond, 413",
+    help="The maximum body size of a batch. Larger requests get 413.",
 )
 KEY_WINDOW = Setting(
     name="key_window",
     parse=whole_number(1, 10_000_000),
     expects="a whole number of entries from 1 to 10000000",
     default=100_000,
-    help="last entries whose idempotency keys a master knows: 300 bytes of memory a key",
+    help="How many recent entries have their idempotency keys remembered. Each key uses "
+    "300 bytes of memory.",
 )
 KEEP_AGE: Setting[float | None] = Setting(
     name="keep_age",
     parse=optional(seconds(600, AGE_S_MAX)),
-    expects="none, or seconds from 600 on, like 12h or 30d",
+    expects="none, or at least 600 seconds, like 12h or 30d",
     default=None,
-    help="entries that are older are deleted, the same on all nodes; none: never for their age",
+    help="Delete entries older than this. Use the same value on all nodes.",
 )
 KEEP_BYTES: Setting[int | None] = Setting(
     name="keep_bytes",
     parse=optional(bytes_of(1, 2**53)),
-    expects="none, or bytes from 1 on, like 500MB or 20GiB",
+    expects="none, or at least 1 byte, like 500MB or 20GiB",
     default=None,
-    help="the oldest entries are deleted while so many bytes are left; none: never for their size",
+    help="Delete the oldest segments, keeping at least this many bytes.",
 )
 KEEP_ENTRIES: Setting[int | None] = Setting(
     name="keep_entries",
     parse=optional(whole_number(1, 2**53)),
-    expects="none, or a whole number from 1 on",
+    expects="none, or a whole number of 1 or more",
     default=None,
-    help="the oldest entries are deleted while so many are left; none: never for their number",
+    help="Delete the oldest segments, keeping at least this many entries.",
 )
 FOLLOWERS_MAX = Setting(
     name="followers_max",
     parse=whole_number(1, 100_000),
     expects="a whole number from 1 to 100000",
     default=2_000,
-    help="streams and long polls that may be open together; beyond, 503",
+    help="The maximum number of open streams and long polls. Further ones get 503.",
 )
 
 TABLE: tuple[Setting[object], ...] = (
@@ -701,10 +704,10 @@ def _read_toml(path: str) -> Mapping[str, object]:
         raise ConfigurationError(f"--config {path}: cannot be read: {error.strerror}") from error
     except UnicodeDecodeError as error:
         raise ConfigurationError(
-            f"--config {path}: is no text in UTF-8: save it with that encoding"
+            f"--config {path}: is not UTF-8 text: save it with that encoding"
         ) from error
     except tomllib.TOMLDecodeError as error:
-        raise ConfigurationError(f"--config {path}: is no TOML: {error}") from error
+        raise ConfigurationError(f"--config {path}: is not valid TOML: {error}") from error
     return members
 
 
@@ -715,7 +718,7 @@ def read_file(path: str) -> Mapping[str, object]:
     for name in members:
         if name not in names:
             raise ConfigurationError(
-                f'{path}: unknown setting "{name}"; the known ones are {", ".join(names)}'
+                f'{path}: unknown setting "{name}"; valid settings are {", ".join(names)}'
             )
     return members
 
@@ -757,7 +760,7 @@ def _required(sources: Sources, setting: Setting[T | None]) -> T:
     value = sources.read(setting)
     if value is None:
         raise UsageError(
-            f"{setting.flag} is missing: give it, or {setting.variable}, or {setting.name} "
+            f"{setting.flag} is missing: pass it, set {setting.variable}, or set {setting.name} "
             f"in a file named with --config; expected {setting.expects}"
         )
     return value
@@ -770,7 +773,7 @@ def _refuse_what_the_role_does_not_take(sources: Sources, role: Role) -> None:
     for setting in others:
         given = sources.given(setting)
         if given is not None and sources.read(setting) != setting.default:
-            raise error_in(given, f"a {role} does not take this setting; leave it away")
+            raise error_in(given, f"a {role} does not accept this setting; remove it")
 
 
 def _reachable_write_concern(sources: Sources, *, nodes: int) -> WriteConcern | None:

@@ -1,11 +1,13 @@
 """The command line as a whole: help, version, usage."""
 
+import re
 import subprocess
 import sys
 
 import pytest
 
 import replog
+from replog.config import TABLE
 from tests.cli.runner import invoke
 from tests.support.cluster import clean_environment
 
@@ -30,10 +32,16 @@ def test_help_of_each_command_shows_an_example(command):
     assert f"\n  replog {command} " in result.stdout
 
 
-def test_what_each_command_does_is_said_whole_in_the_list_of_them():
-    commands = invoke("--help").stdout.partition("\nCommands:\n")[2]
-    assert [line.split()[0] for line in commands.splitlines()] == COMMANDS
-    assert "..." not in commands
+def test_help_lists_every_command_once_under_a_task():
+    text = invoke("--help").stdout.partition("\nRun nodes:\n")[2].partition("Exit codes:")[0]
+    assert sorted(re.findall(r"^  (\w+)  ", text, re.MULTILINE)) == sorted(COMMANDS)
+    assert "Other:" not in text
+
+
+def test_help_of_serve_lists_every_setting_under_a_task():
+    text = invoke("serve", "--help").stdout.partition("\nNode:\n")[2].partition("\nOther:\n")[0]
+    listed = re.findall(r"^  (--[a-z-]+)", text, re.MULTILINE)
+    assert sorted(listed) == sorted(["--config", *(setting.flag for setting in TABLE)])
 
 
 @pytest.mark.parametrize("arguments", [["nonsense"], ["append"], ["get", "--form", "1"]])

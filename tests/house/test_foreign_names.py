@@ -26,6 +26,7 @@ DOCUMENTED_MODULES = {
     "prometheus_client.registry": "prometheus_client, custom collectors",
     "starlette.exceptions": "Starlette, exceptions",
     "starlette.types": "Starlette, middleware",
+    "typer.core": "Typer, commands, the `cls` argument",
     "typer.main": "Typer, using Click",
 }
 """Modules inside of libraries that the source may name, and the page that shows them."""

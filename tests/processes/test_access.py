@@ -200,7 +200,7 @@ def test_doctor_says_which_nodes_are_open_to_a_network(tmp_path: Path, is_guarde
         wait_until(lambda: answers(f"{url}/readyz"), "the node is ready", explain=cluster.explain)
         told = invoke("doctor", "--url", url, env={"REPLOG_TOKEN": token})
     assert told.exit_code == 0, told.output
-    assert ("whoever reaches it may do everything there" in told.stdout) is not is_guarded
+    assert ("anyone who can reach it has full access" in told.stdout) is not is_guarded
 
 
 def test_a_client_shows_its_token_and_hears_what_it_lacks(

@@ -71,7 +71,7 @@ def test_what_is_wrong_is_named_and_a_misspelt_variable_is_a_warning(tmp_path: P
         assert said in error_line(replog(*arguments, settings=settings), status=status)
     done = replog(*words, "--host", "no-such-host.invalid", settings={"REPLOG_PRT": "1"})
     assert "no-such-host.invalid" in error_line(done, status=1)
-    assert "ignored in the environment, being no settings: REPLOG_PRT" in done.stderr
+    assert "ignoring environment variables that are not settings: REPLOG_PRT" in done.stderr
 
 
 OPEN = """

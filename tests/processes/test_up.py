@@ -222,4 +222,4 @@ def test_a_log_without_failover_goes_on_without_the_lesson(tmp_path: Path) -> No
         assert not answers(f"http://127.0.0.1:{running.port + 90}/")
         end(running, signal.SIGTERM)
     with up(tmp_path, "--lab", "--secondaries", "1") as running:
-        assert "three nodes to seven" in running.said()
+        assert "three to seven nodes" in running.said()

@@ -1,6 +1,7 @@
 """The `replog` command.
 
 main             the table of commands
+help             groups the commands and options in `--help`
 commands         one module for each command, or for a few related ones
 run              runs one node or a local cluster
 output           common options, tables and exit codes

@@ -36,6 +36,7 @@ from replog.cli.commands.status import status, top
 from replog.cli.commands.token import token
 from replog.cli.commands.trim import trim
 from replog.cli.commands.verify import check, verify
+from replog.cli.help import GroupedCommands, GroupedServeOptions
 from replog.cli.output import CommandError, ExitCode, drop_output, note
 from replog.config import UsageError
 from replog.core.errors import ReplogError
@@ -48,6 +49,10 @@ ASKED_BY_SHELLS = "_REPLOG_COMPLETE"
 OUTPUT_ERRORS = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EIO, errno.EFBIG})
 
 app = typer.Typer(
+    cls=GroupedCommands,
+    epilog="Exit codes: 0 success, 1 environment error (port, disk, configuration or node), "
+    "2 usage error, 3 not found, 4 stored but write concern not yet met, 5 no node reachable, "
+    "6 precondition failed, 7 verification failed, 130 interrupted.",
     no_args_is_help=True,
     pretty_exceptions_enable=False,
     rich_markup_mode=None,  # rich help pages cost 0.15 s
@@ -65,34 +70,16 @@ def about(
     *,
     version: Annotated[
         bool,
-        typer.Option("--version", help="print the version", callback=_show_version, is_eager=True),
+        typer.Option("--version", help="Print the version.", callback=_show_version, is_eager=True),
     ] = False,
 ) -> None:
-    """A replicated log: one master, any number of secondaries, durable, in order.
+    """A durable, replicated, append-only log.
 
     \b
-    replog up --failover new                      a cluster on this machine
-    replog append "order 17 paid" -w majority     an entry, held by a majority when it returns
-    replog get --from 100                         the entries, from any node
-    replog tail                                   the last ten, and what comes from now on
-    replog topics                                 the topics of the entries
-    replog consume mailer -- ./send-mail          a command for each entry, each time it comes
-    replog consumers                              how far each consumer is
-    replog status                                 who is there, and how far
-    replog doctor                                 what is wrong, and what to do
-    replog members                                who elects the master; add and remove nodes
-    replog cheat                                  the same with curl
-    replog verify replog-data/*                   every hash, and that the copies are identical
-    replog backup /backup/orders                  a copy of the log; again: what is new
-    replog mirror --to nats://nats:4222/orders    the log, live in a NATS JetStream stream
-    replog notary /srv/notary                     signatures of the log, for audits
-    replog export audit-2026 --notary URL         an extract that proves itself
-    replog check run.jsonl                        a recorded run: was any promise broken?
-
-    \b
-    Exit codes: 0 ok, 1 the environment (port, disk, configuration, node), 2 usage, 3 not found,
-    4 stored but not yet on enough nodes, 5 no node reachable, 6 precondition failed,
-    7 verification failed, 130 Ctrl-C.
+    Get started:
+      replog up --failover new
+      replog append "hello"
+      replog tail
     """
 
 
@@ -105,9 +92,11 @@ class Shell(StrEnum):
 
 
 def completion(
-    shell: Annotated[Shell, typer.Argument(metavar="bash|zsh|fish", help="your shell")],
+    shell: Annotated[
+        Shell, typer.Argument(metavar="bash|zsh|fish", help="The shell to print a script for.")
+    ],
 ) -> None:
-    """Print a script that completes commands in your shell.
+    """Print a shell completion script.
 
     \b
     replog completion bash > ~/.local/share/bash-completion/completions/replog
@@ -156,7 +145,7 @@ def _end(text: str, code: ExitCode) -> None:
     raise typer.Exit(code) from None
 
 
-app.command()(_guarded(serve, is_server=True))
+app.command(cls=GroupedServeOptions)(_guarded(serve, is_server=True))
 app.command()(_guarded(up, is_server=True))
 app.command()(_guarded(append, is_server=False))
 app.command()(_guarded(get, is_server=False))

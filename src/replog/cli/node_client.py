@@ -64,7 +64,7 @@ class NoNodeError(CommandError):
         self._what = f"no node answers at {url} ({reason})"
         super().__init__(
             f"{self._what}; is it running? `{own_command()} up --failover new` starts a cluster, "
-            f"`{own_command()} serve` one node; --url asks another one",
+            f"`{own_command()} serve` a single node, and --url selects another node",
             ExitCode.NO_NODE_REACHABLE,
         )
         self.url = url
@@ -98,7 +98,7 @@ class NodeClient:
         asked = url_of(url)
         if asked is None:
             shown = printable(without_login(url))
-            text = f'--url: got "{shown}", which is no URL of a node: one looks like {DEFAULT_URL}'
+            text = f'--url: got "{shown}", expected a URL such as {DEFAULT_URL}'
             fail(text, ExitCode.USAGE)
         self.on_retry: Callable[[replog.ClientError], object] | None = None
         self._client_of = partial(
@@ -145,7 +145,7 @@ class NodeClient:
             other = secondary_of(self.url)
             if other is None or other.voting is None:
                 raise
-        note(f"{self.url} is away: going on at {other.url}")
+        note(f"{self.url} is unreachable: continuing with {other.url}")
         self.client.close()
         self.url, self.client = other.url, self._client_of(other.url)
         return change()
@@ -198,7 +198,7 @@ class NodeClient:
         except ValueError:
             value = None
         if not isinstance(value, dict):
-            fail("the answer is no JSON object: is this a node?", ExitCode.ENVIRONMENT)
+            fail("the response is not a JSON object: is this a replog node?", ExitCode.ENVIRONMENT)
         return value
 
     def health(self) -> replog.NodeStatus:
@@ -254,7 +254,7 @@ UrlOption = Annotated[
     str,
     typer.Option(
         "--url", envvar="REPLOG_URL", metavar="URL", parser=_first_reachable,
-        help=f"the node to ask, or several with commas between [{DEFAULT_URL}]",
+        help=f"The node's URL, or several separated by commas. [{DEFAULT_URL}]",
         show_default=False, show_envvar=True,
     ),
 ]  # fmt: skip
@@ -272,7 +272,7 @@ def ask_any(url: str, question: Callable[[NodeClient], T]) -> T:
         other = secondary_of(url.rstrip("/"))
         if other is None:
             raise
-    note(f"{without_login(url)} is away: this is what {other.url} knows")
+    note(f"{without_login(url)} is unreachable: showing the view of {other.url}")
     with NodeClient(other.url) as node:
         return question(node)
 

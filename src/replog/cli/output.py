@@ -127,20 +127,20 @@ def entry_from(least: int) -> Callable[[object], str]:
             raise ValueError(text)
         return text
 
-    return taking(parse, f"an id from {least} on, or a place such as 43-1f3a9c2b")
+    return taking(parse, f"an id of {least} or more, or a cursor such as 43-1f3a9c2b")
 
 
 OutputOption = Annotated[
     Format | None,
-    typer.Option("-o", "--output", help="what is printed: for people, JSON, or the data alone"),
+    typer.Option("-o", "--output", help="The output format. raw prints only the data."),
 ]
-JsonOption = Annotated[bool, typer.Option("--json", help="short for -o jsonl: an object a line")]
+JsonOption = Annotated[bool, typer.Option("--json", help="Same as -o jsonl: one object per line.")]
 
 
 def chosen(output: Format | None, *, as_json: bool) -> Format:
     """Return the format that two options name together."""
     if as_json and output not in {None, Format.JSONL}:
-        fail(f"--json is short for -o jsonl, and -o {output} asks for another", ExitCode.USAGE)
+        fail(f"--json is short for -o jsonl, which conflicts with -o {output}", ExitCode.USAGE)
     return Format.JSONL if as_json else output or Format.TABLE
 
 

@@ -167,7 +167,7 @@ def test_where_masters_are_elected_an_append_goes_on_beside_a_node_that_is_gone(
     node.stored_batch(8, 8) if text == "-" else node.stored(8)
     result = gone.run("append", text, stdin=stdin)
     assert (result.exit_code, result.stdout) == (0, "8\n"), result.stderr
-    assert result.stderr == f"{gone.url} is away: going on at {node.url}\n"
+    assert result.stderr == f"{gone.url} is unreachable: continuing with {node.url}\n"
     assert len(node.asked) == 1
 
 
@@ -185,8 +185,7 @@ def test_a_url_that_is_none_is_usage_and_one_line_shows_one(command, url):
     result = invoke(*command, "--url", url, stdin="a line\n")
     assert (result.exit_code, result.stdout) == (2, "")
     assert result.stderr == (
-        f'replog: --url: got "{url}", which is no URL of a node: '
-        "one looks like http://127.0.0.1:8000\n"
+        f'replog: --url: got "{url}", expected a URL such as http://127.0.0.1:8000\n'
     )
 
 
@@ -196,7 +195,7 @@ def test_a_url_that_is_none_is_usage_and_one_line_shows_one(command, url):
 def test_what_cannot_be_printed_in_a_url_is_usage_and_shown_as_an_escape(url, shown):
     result = invoke("append", "x", "--url", url)
     assert (result.exit_code, result.stdout) == (2, "")
-    assert result.stderr.startswith(f'replog: --url: got "{shown}", which is no URL of a node: ')
+    assert result.stderr.startswith(f'replog: --url: got "{shown}", ')
 
 
 def test_a_node_may_stand_under_a_path(node):

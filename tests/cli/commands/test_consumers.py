@@ -43,7 +43,7 @@ def test_another_node_is_asked_where_the_one_that_was_named_is_gone(node, monkey
     node.own_health = json.dumps(health).encode()
     result = gone.run("consumers")
     assert (result.stdout, result.exit_code) == (TABLE, 0)
-    assert result.stderr == f"{gone.url} is away: going on at {node.url}\n"
+    assert result.stderr == f"{gone.url} is unreachable: continuing with {node.url}\n"
 
 
 def test_status_has_them_below_the_nodes(node):
@@ -104,7 +104,7 @@ def test_doctor_names_those_that_need_somebody(monkeypatch):
         "nobody runs the consumer nightly, with 3 entries to go",
         "nobody runs the consumer killed since web1:7 fell silent, with 3 entries to go",
         "the consumer late has not handled entries 2 to 3, and they are deleted\n  to go on",
-        "to go on without them: replog consumers set late --from start",
+        "to skip them: replog consumers set late --from start",
     ):
         assert said in result.stdout
 

@@ -170,10 +170,10 @@ def test_a_long_log_is_halved_and_not_read(examined):
     ("members", "words", "code"),
     [
         ({"link": "diverged"}, "its link to the master is diverged\n  keep both", 1),
-        ({"link": "down"}, "it answers here, and its link to the master is down\n  wait", 1),
-        ({"lag": 3}, "3 entries behind\n  it catches up by itself", 0),
+        ({"link": "down"}, "it answers here, and its link to the master is down\n  if this", 1),
+        ({"lag": 3}, "3 entries behind\n  it catches up automatically", 0),
         ({"delay_s": 2.0}, "an injected delay of 2.0 s\n  curl -X PUT", 1),
-        ({"unreached": ["http://c"]}, "does not reach http://c\n  let each node reach", 1),
+        ({"unreached": ["http://c"]}, "does not reach http://c\n  make sure", 1),
     ],
 )
 def test_what_the_master_sees_of_a_secondary_is_told(examined, members, words, code):
@@ -196,7 +196,7 @@ def test_a_node_that_could_not_be_compared_is_not_called_well(examined):
     result = doctor(master)
     assert result.exit_code == 1
     why = f"not compared: {other.url} answered 503"
-    assert f"\n! {other.url}: {why}\n  mend that, or run this again" in result.stdout
+    assert f"\n! {other.url}: {why}\n  fix that, or run this command again" in result.stdout
     assert "nothing to do" not in result.stdout
 
 
@@ -221,7 +221,7 @@ def test_a_node_that_does_not_answer_is_told_and_the_others_are_compared(examine
     assert f"{gone.url}\tsecondary\taway\t-\t-\t-\t-\n" in result.stdout
     assert f"{same.url}\tsecondary\tok\t6\t6\t{same.hash_at(6)[:12]}\tidentical\n" in result.stdout
     refused = "away: connection refused: nothing listens there\n"
-    assert f"! {gone.url}: {refused}  start it again: it catches up by itself" in result.stdout
+    assert f"! {gone.url}: {refused}  start it again: it catches up automatically" in result.stdout
 
 
 def test_a_node_that_only_its_master_reaches_is_well(examined):
@@ -266,8 +266,8 @@ def test_a_node_that_hangs_is_not_to_be_started_beside_itself(stack, examined):
     master.health = {"secondaries": [seen(silent.url)]}
     result = doctor(master)
     assert result.exit_code == 1
-    assert f"! {silent.url}: away: it took the connection, and gave no" in result.stdout
-    assert "\n  its process is there: it was paused" in result.stdout
+    assert f"! {silent.url}: away: it accepted the connection but did not" in result.stdout
+    assert "\n  the process exists but is paused" in result.stdout
 
 
 def test_of_a_master_that_does_not_answer_it_is_said_what_goes_on_and_what_starts_it(
@@ -292,7 +292,7 @@ def test_of_a_master_that_does_not_answer_it_is_said_what_goes_on_and_what_start
     assert f"\n    {line}\n" in result.stdout
     other.log_id = "another"
     assert line not in doctor(other).stdout
-    assert "it catches up by itself" not in result.stdout
+    assert "it catches up automatically" not in result.stdout
     assert f"! {other.url}" not in result.stdout  # that it has no master is no news then
 
 
@@ -312,7 +312,7 @@ def test_without_a_majority_it_names_the_nodes_to_start_and_nothing_else(examine
         f"{old.url}\tsecondary\taway\t-\t-\t-\t-",
         f"{other.url}\tsecondary\taway\t-\t-\t-\t-",
         f"! {left.url}: there is no master: 1 of 3 voters answers; appends need 2",
-        f"  start {old.url} or {other.url} again; reads go on meanwhile",
+        f"  start {old.url} or {other.url} again; reads continue meanwhile",
     ]
 
 
@@ -324,7 +324,7 @@ def test_while_nodes_elect_a_master_nobody_has_to_start_one(examined):
         log.health |= {"members": [old.url, one.url, two.url], "node_id": log.url, **voting(2)}
     [told] = json.loads(doctor(two, "--json").stdout)["findings"]
     assert told["text"] == "there is no master: 2 of 3 voters answer; appends need 2"
-    assert told["advice"] == "they elect one: run this again in a moment"
+    assert told["advice"] == "an election is in progress: try again shortly"
     one.health["reasons"] = ["the end of its log is lost"]
     [told] = json.loads(doctor(two, "--json").stdout)["findings"]
     assert told["advice"] == "the end of its log is lost"
@@ -369,7 +369,7 @@ def test_a_secondary_is_asked_for_a_master_of_this_machine_that_is_away(examined
     monkeypatch.setattr(asked, "secondaries_beside", lambda _: [other.url])
     for command in ("doctor", "status"):
         result = invoke(command, "--url", gone.url)
-        assert f"{gone.url} is away: this is what {other.url} knows\n" in result.stderr
+        assert f"{gone.url} is unreachable: showing the view of {other.url}\n" in result.stderr
         assert {other.url, gone.url} <= set(result.stdout.split())
     as_json = invoke("status", "--json", "--url", gone.url)
     assert (as_json.exit_code, as_json.stdout) == (5, "")
@@ -442,4 +442,4 @@ def test_missing_older_entries_are_told_and_are_no_fault(examined):
     result = doctor(log)
     assert result.exit_code == 0
     assert f"! {log.url}: entries up to 2 are missing here: reads begin with 3" in result.stdout
-    assert "Put their files back into segments/" in result.stdout
+    assert "put their files back into segments/" in result.stdout

@@ -119,7 +119,7 @@ def test_without_the_master_of_this_machine_reads_go_on_at_a_secondary(node, mon
     node.answers = [entries] if command == ["get"] else [Answer(b"", committed=1), entries]
     result = gone.run(*command)
     assert (result.exit_code, result.stdout) == (0, "1\ta\n"), result.stderr
-    assert result.stderr == f"{gone.url} is away: this is what {node.url} knows\n"
+    assert result.stderr == f"{gone.url} is unreachable: showing the view of {node.url}\n"
 
 
 def test_two_formats_at_once_are_usage(node):

@@ -32,7 +32,7 @@ def test_each_node_is_a_row(node):
         ["http://b", "secondary", "copy", "healthy", "12"],
         ["http://c", "secondary", "voter", "healthy", "-"],
     ]
-    assert "of two voters both must answer" in result.stderr
+    assert "with two voters" in result.stderr
 
 
 def test_a_fixed_master_is_said(node):
@@ -46,7 +46,7 @@ def test_a_node_that_joins_is_waited_for_until_it_has_its_vote(node):
     node.answers = [nodes(first), *[nodes(first, copy)] * 3, nodes(first, voter)]
     result = node.run("members", "add", NEW + "/", "--json")
     assert (result.exit_code, json.loads(result.stdout)["nodes"]) == (0, [first, voter])
-    assert f"{NEW} has a vote" in result.stderr
+    assert f"{NEW} is now a voter" in result.stderr
     assert asked(node) == ["GET /members", "POST /members", *["GET /members"] * 3]
     assert json.loads(node.asked[1][1]) == {"node": NEW}
 

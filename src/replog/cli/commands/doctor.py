@@ -55,14 +55,14 @@ def doctor(
     output: OutputOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Ask all nodes, compare their logs, and say what to do.
+    """Diagnose problems and suggest fixes.
 
     \b
-    replog doctor                                 the cluster that a node belongs to
-    replog doctor --json | jq .findings           what is wrong, for programs
+    replog doctor                                 check every node of the cluster
+    replog doctor --json | jq .findings           print the findings as JSON
 
-    It changes nothing. Where two nodes differ it finds the first entry in which they do, shows
-    it from both, and ends with exit code 7; with 1 where something else needs a person.
+    This command changes nothing. If two logs differ, it prints the first differing entry from both
+    and exits with code 7. It exits with code 1 if any other problem needs attention.
     """
     form = chosen(output, as_json=as_json)
     members = ask_any(url, survey)
@@ -122,7 +122,7 @@ def _print(
         if one.is_different:
             print(f"{style.red('✗')} {one.url}: {one.relation}\n  {one.advice}", file=stream)
         if one.is_broken_off:
-            advice = "mend that, or run this again: by then it may say itself what is wrong"
+            advice = "fix that, or run this command again: the node may report the cause by then"
             print(f"{style.yellow('!')} {one.url}: {one.relation}\n  {advice}", file=stream)
     for finding in findings:
         sign = style.red("✗") if finding.is_damage else style.yellow("!")
@@ -179,40 +179,40 @@ MOVES_WITHIN_S = 1.0
 """A consumer whose place does not move for so long may stand still."""
 
 _ADVICE_OF_STATUS = {
-    "starting": "wait: a master asks its secondaries what they hold before it takes appends",
-    "no-master": "start the master; one that runs does not know this node: name it there with "
-    "--secondary or, with failover, let it join with `replog members add`",
-    "no-quorum": "bring nodes back; it resumes by itself",
-    "superseded": "stop it, or the other master; the right one starts with --take-over",
-    "log-found-elsewhere": "put its directory back, or fill it: replog restore --from URL DATA_DIR",
-    "disk-full": "free space; it resumes by itself. `replog trim --to ID` deletes the oldest "
-    "entries, in whole files of 16 MiB",
-    "stopping": "it was told to stop: start it again",
+    "starting": "wait: the master checks its secondaries' logs before it accepts appends",
+    "no-master": "start the master. If it is running, it does not know this node: add the node "
+    "with --secondary or, with failover, with `replog members add`",
+    "no-quorum": "restart the unreachable nodes; appends resume automatically",
+    "superseded": "stop one of the two masters, and restart the correct one with --take-over",
+    "log-found-elsewhere": "put its directory back, or run: replog restore --from URL DATA_DIR",
+    "disk-full": "free disk space; appends resume automatically. `replog trim --to ID` deletes "
+    "the oldest entries, in whole files of 16 MiB",
+    "stopping": "the node is shutting down: start it again",
 }
 _ADVICE_OF_LOST = {
-    True: "it is the master: start it again on its data directory. Until then reads go on, and no "
-    "append is taken",
-    False: "start it again: it catches up by itself, and appends with w=all wait for it",
+    True: "it is the master: start it again on its data directory. Until then, reads continue "
+    "and appends are rejected",
+    False: "start it again: it catches up automatically, and appends with w=all wait for it",
 }
 _ADVICE_OF_SILENT = (
-    "its process is there: it was paused (`kill -CONT PID` lets it go on), is stopping, or hangs "
-    "on its disk; where it stays so, end it with `kill -9 PID` and start it again"
+    "the process exists but is paused (`kill -CONT PID` resumes it), stopping, or blocked on its "
+    "disk. If this persists, kill it with `kill -9 PID` and start it again"
 )
 _ADVICE_OF_HIDDEN = (
-    "nothing is wrong with it: its master reaches it, and calls it healthy. To compare its log as "
-    "well, run this where the master runs"
+    "the master can reach this node and reports it as healthy. To compare its log too, run this "
+    "command on the master's machine"
 )
 _ADVICE_OF_ELECTED = (
-    "its master dials it: look at the network between both, and at the URL in `replog members`"
+    "the master cannot connect to it: check the network, and its URL in `replog members`"
 )
 _ADVICE_OF_UNREACHED = (
-    "let each node reach every other one at its --peer-url: else nobody may be able to take over "
-    "when the master falls"
+    "make sure that every node can reach every other node at its --peer-url, or failover "
+    "may not work"
 )
 _ADVICE_OF_LINK = {
     "diverged": "keep both directories, and decide which log is the right one; then empty the "
     "other node's directory and let it refill",
-    "refused": "mend that: the master dials it again by itself",
+    "refused": "fix the cause; the master reconnects automatically",
 }
 _REIGNS = frozenset({"ok", "no-quorum", "disk-full", "disk-hangs", "out-of-files"})
 """What a master says that gives the next ids, now or soon."""
@@ -341,7 +341,7 @@ def _ask(url: str, role: str = "secondary", *, told_by: str) -> Member:
         except NoNodeError as error:
             lost = replace(lost, reason=lost.reason or error.reason)
         except InDoubtError:
-            reason = "it took the connection, and gave no answer"
+            reason = "it accepted the connection but did not respond"
             return replace(lost, reason=reason, is_silent=True)
         except CommandError as error:
             return replace(lost, reason=str(error))
@@ -390,9 +390,9 @@ def _with_the_only_log(members: list[Member]) -> Finding | None:
     voting = last.health.voting
     if voting is not None and len(holding) >= (voting.required or 0):
         return None  # they elect one
-    text = f"it has the log, and {' and '.join(empty)} came back without theirs: nobody can lead"
+    text = f"it has the log, and {' and '.join(empty)} lost theirs, so no master can be elected"
     advice = (
-        "let it go on alone, and the others get the log from it: stop it, and start it again with "
+        "restart this node, from which the others will then copy the log, with "
         "--role master --take-over"
     )
     return Finding(last.url, text, advice)
@@ -411,12 +411,12 @@ def _without_master(members: list[Member]) -> Finding | None:
     text = f"there is no master: {voters_line(voting)}"
     if missing <= 0:
         said = [reason for one in voters for reason in one.health.reasons[-1:]]
-        return Finding(url, text, (*said, "they elect one: run this again in a moment")[0])
+        return Finding(url, text, (*said, "an election is in progress: try again shortly")[0])
     away = [one for one in members if not one.is_there]
     urls = [one.url for one in away]
     which = " or ".join(urls) if missing == 1 else f"{missing} of {', '.join(urls)}"
     lines = "".join(one.start_line for one in away)
-    return Finding(url, text, f"start {which} again; reads go on meanwhile{lines}")
+    return Finding(url, text, f"start {which} again; reads continue meanwhile{lines}")
 
 
 def _examine(members: list[Member]) -> list[Finding]:
@@ -467,7 +467,7 @@ def _findings(member: Member, there: set[str], *, is_master: bool) -> Iterator[F
             url,
             f"damage from id {damage.first_id} on: {damage.segment} at byte {damage.offset}: "
             f"{damage.reason}",
-            "with another node reachable it is repaired by itself; look at the disk",
+            "it is repaired automatically if another node is reachable; check the disk",
             is_damage=True,
         )
     if health.damage and len(health.reasons) > len(health.damage):
@@ -477,8 +477,8 @@ def _findings(member: Member, there: set[str], *, is_master: bool) -> Iterator[F
             url,
             f"entries up to {health.missing_id} are missing here: reads begin with "
             f"{health.first_id}, and the idempotency keys of the missing ones are forgotten",
-            "nothing else is wrong. Put their files back into segments/ and start the node again, "
-            "or a node that has them: each gives them to the others by itself. To do without them: "
+            "put their files back into segments/ and restart the node, or start a node that has "
+            "them; the other nodes then copy them. To discard them instead: "
             f"replog trim --to {health.first_id}",
             is_passing=True,
         )
@@ -486,8 +486,8 @@ def _findings(member: Member, there: set[str], *, is_master: bool) -> Iterator[F
         from replog.core.retention import ONLY_WHOLE_FILES
 
         is_well = health.trim_paused.startswith(ONLY_WHOLE_FILES)
-        advice = "mend that: the node looks again every few seconds"
-        advice = "nothing is wrong: they go with their file, once it is full" if is_well else advice
+        advice = "fix the cause; the node retries every few seconds"
+        advice = "no action needed: they are deleted once their file is full" if is_well else advice
         text = f"old entries stay: {health.trim_paused}"
         yield Finding(url, text, advice, is_passing=is_well)
     if health.status not in _DEPOSED:
@@ -503,10 +503,10 @@ def _seen(seen: replog.SecondaryStatus, *, is_there: bool) -> Iterator[Finding]:
         yield Finding(url, f"its link to the master is {link}{problem}", _ADVICE_OF_LINK[link])
     elif link != "streaming" and is_there:
         text = f"it answers here, and its link to the master is {seen.link}"
-        advice = "wait a moment; then look at the network between both, and at the master's log"
+        advice = "if this persists, check the network between the nodes and the master's log"
         yield Finding(url, text, advice)
     elif link == "streaming" and seen.lag:
-        advice = "it catches up by itself; run this again to see it get less"
+        advice = "it catches up automatically; run this command again to see the progress"
         yield Finding(url, f"{count(seen.lag, 'entry')} behind", advice, is_passing=True)
     if seen.unreached:
         text = f"does not reach {', '.join(seen.unreached)}"
@@ -558,8 +558,8 @@ def open_nodes(members: list[Member]) -> Iterator[Finding]:
         if member.is_there and not is_loopback(
             _told_without_token(member.health.url) or "localhost"
         ):
-            text = "whoever reaches it may do everything there"
-            advice = "let the nodes want tokens (--tokens), unless their network is your own"
+            text = "authentication is disabled, so anyone who can reach it has full access"
+            advice = "enable authentication with --tokens, unless the network is trusted"
             yield Finding(member.url, text, advice, is_passing=True)
 
 
@@ -573,19 +573,19 @@ def examine_consumers(member: Member) -> Iterator[Finding]:
         name, lacks = f"the consumer {one.name}", f"{count(one.lag, 'entry')} to go"
         if one.handled_id + 1 < member.health.first_id:
             ids = f"entries {one.handled_id + 1} to {member.health.first_id - 1}"
-            advice = f"to go on without them: replog consumers set {one.name} --from start"
+            advice = f"to skip them: replog consumers set {one.name} --from start"
             yield found(f"{name} has not handled {ids}, and they are deleted", advice)
         if one.failed:
             told = ": ".join(map(str, filter(None, min(one.failed.items()))))  # "" for some tokens
             text = f"{name} has set {count(len(one.failed), 'entry')} aside: {told}"
-            advice = "mend its program and start it again: it tries them once more. All errors: "
+            advice = "fix and restart the consumer, which retries them. All errors: "
             yield found(text, f"{advice}replog consumers --json")
         if one.lag and (one.is_silent or not one.holder):
-            advice = f"start it, or forget it: replog consumers delete {one.name}"
+            advice = f"start it, or delete it: replog consumers delete {one.name}"
             last = f" since {one.holder} fell silent" if one.is_silent else ""
             yield found(f"nobody runs {name}{last}, with {lacks}", advice, is_passing=True)
         elif one.lag and one.name in before and before[one.name].handled_id == one.handled_id:
-            advice = f"look what {one.holder} says: it may try one entry again and again"
+            advice = f"check the output of {one.holder}: it may be retrying one entry"
             yield found(f"{name} stands still, with {lacks}", advice, is_passing=True)
 
 

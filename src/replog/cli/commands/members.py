@@ -58,28 +58,29 @@ class Change(StrEnum):
 
 def members(
     change: Annotated[
-        Change | None, typer.Argument(metavar="add|remove|lead", help="what is to change")
+        Change | None, typer.Argument(metavar="add|remove|lead", help="The change to make.")
     ] = None,
-    name: Annotated[
-        str | None, typer.Argument(metavar="URL", help="of the node that it is about")
-    ] = None,
+    name: Annotated[str | None, typer.Argument(metavar="URL", help="The node to change.")] = None,
     url: UrlOption = DEFAULT_URL,
     output: OutputOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """List the nodes that share the log, or change them.
+    """List, add or remove nodes, or transfer leadership.
 
     \b
-    replog members                                who has a vote, and who only copies
-    replog members add http://10.0.0.8:8000       returns once the node has its vote
-    replog members remove http://10.0.0.5:8000    the master as well: another one takes over
+    replog members                                list voters and non-voting nodes
+    replog members add http://10.0.0.8:8000       returns once the node is a voter
+    replog members remove http://10.0.0.5:8000    also works for the master
     replog members lead http://10.0.0.6:8000      makes this node the master
 
-    Appends go on meanwhile. The nodes must elect their master: `replog serve --failover on`.
+    Appends continue during a change. Changes require failover: `replog serve --failover on`.
     """
     form = chosen(output, as_json=as_json)
     if change is not None and name is None:
-        fail(f"say which node: replog members {change} http://127.0.0.1:8003", ExitCode.USAGE)
+        fail(
+            f"the node's URL is missing, as in: replog members {change} http://127.0.0.1:8003",
+            ExitCode.USAGE,
+        )
     nodes, told = ask_any(url, lambda node: _begin(node.url))
     if change is not None and name is not None:
         told = _carry_out(nodes, told, change, _spelt(name))
@@ -93,9 +94,9 @@ def members(
     sys.stdout.flush()
     voters = sum(row.get("vote") is True for row in rows)
     if told.get("number") is None:
-        note("the master is fixed: `replog serve --failover on` lets others take over")
+        note("failover is disabled: enable it with `replog serve --failover on`")
     elif voters == 2:
-        note("of two voters both must answer: add a third one, so that appends go on without one")
+        note("with two voters, appends stop if either one fails: add a third node")
 
 
 def _cells(row: Row, *, is_raw: bool) -> tuple[str, ...]:
@@ -190,10 +191,14 @@ def _carry_out(nodes: _Nodes, told: Row, change: Change, name: str) -> Row:
             told = nodes.look()
     except KeyboardInterrupt:
         line.end()
-        note(f"it may go on without this command: `{own_command()} members` shows {name}")
+        note(f"the change may still complete: `{own_command()} members` shows {name}")
         raise
     line.end()
-    done = {Change.ADD: "has a vote", Change.REMOVE: "has left: stop it", Change.LEAD: "leads"}
+    done = {
+        Change.ADD: "is now a voter",
+        Change.REMOVE: "was removed: you can stop it",
+        Change.LEAD: "is now the master",
+    }
     note(f"{style_of(sys.stderr).green('✓')} {name} {done[change]}")
     return told
 
@@ -211,13 +216,15 @@ def _progress(told: Row, change: Change, name: str) -> str:
     if _master_in(told) is None:
         return "there is no master now: waiting for an election"
     if change is not Change.ADD:
-        return f"waiting: {name} is to {'leave' if change is Change.REMOVE else 'lead'}"
+        return (
+            f"waiting for {name} to {'leave' if change is Change.REMOVE else 'become the master'}"
+        )
     row = _row_of(told, name)
     if row is None:
-        return f"waiting: the master connects to {name}"
+        return f"waiting for the master to connect to {name}"
     lag = row.get("lag")
     behind = f" {count(lag, 'entry')} to go" if isinstance(lag, int) else ""
-    return f"{name} copies the log, and gets its vote then:{behind or ' it has just begun'}"
+    return f"{name} is catching up before it becomes a voter:{behind or ' just started'}"
 
 
 def _master_in(told: Row) -> str | None:

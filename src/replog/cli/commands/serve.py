@@ -77,7 +77,7 @@ ConfigOption = Annotated[
         "--config",
         metavar="FILE",
         envvar="REPLOG_CONFIG",
-        help="TOML file of settings; their names there are small and without REPLOG_",
+        help="A TOML file of settings, with names such as data_dir.",
     ),
 ]
 
@@ -119,7 +119,7 @@ def serve(
     until_stdin_ends: Annotated[bool, typer.Option("--until-stdin-ends", hidden=True)] = False,
     listen_fd: Annotated[int | None, typer.Option("--listen-fd", hidden=True)] = None,
 ) -> None:
-    """Run one node until Ctrl-C or SIGTERM.
+    """Run a single node.
 
     \b
     replog serve --role secondary --port 8001 --data-dir data-1
@@ -127,8 +127,8 @@ def serve(
     replog serve --role master --port 8000 --data-dir data-0 --failover new \\
         --secondary http://127.0.0.1:8001 --secondary http://127.0.0.1:8002
 
-    Start them in any order. A setting is taken from its flag, else from its variable in the
-    environment, else from the --config file.
+    Start the nodes in any order, and stop them with Ctrl-C or SIGTERM. A flag overrides its
+    environment variable, which overrides the --config file.
     """
     arguments = locals()
     flags = {setting.name: _text(arguments[setting.name]) for setting in TABLE}
@@ -165,7 +165,7 @@ PortOption = Annotated[
         metavar="PORT",
         min=1,
         max=65535,
-        help="the master's; the secondaries take the next ones",
+        help="The first node's port. The other nodes use the following ports.",
     ),
 ]
 FailoverOption = Annotated[
@@ -174,18 +174,18 @@ FailoverOption = Annotated[
         "--failover",
         metavar="WHEN",
         parser=taking(FAILOVER.parse, FAILOVER.expects),
-        help=f"{FAILOVER.help}; on: for every log",
+        help=FAILOVER.help,
     ),
 ]
 LabOption = Annotated[
     bool,
-    typer.Option("--lab", help="play a lesson in the browser, which writes entries and ends nodes"),
+    typer.Option(
+        "--lab", help="Run the interactive lesson, which appends entries and kills nodes."
+    ),
 ]
 RoomOption = Annotated[
     str,
-    typer.Option(
-        "--room", metavar="ADDRESS", help="with --lab: this machine's, where others may watch"
-    ),
+    typer.Option("--room", metavar="ADDRESS", help="With --lab, let others watch at this address."),
 ]
 LogLevelOption = Annotated[
     str,
@@ -193,7 +193,7 @@ LogLevelOption = Annotated[
         "--log-level",
         metavar="LEVEL",
         parser=taking(LOG_LEVEL.parse, LOG_LEVEL.expects),
-        help=f"of the nodes: {LOG_LEVEL.expects}",
+        help=f"The nodes' log level: {LOG_LEVEL.expects}.",
     ),
 ]
 
@@ -202,49 +202,46 @@ def up(
     secondaries: Annotated[
         int,
         typer.Option(
-            "--secondaries", metavar="N", min=0, max=99, help="how many, besides the master"
+            "--secondaries", metavar="N", min=0, max=99, help="The number of secondaries."
         ),
     ] = DEFAULT_SECONDARIES,
     port: PortOption = DEFAULT_PORT,
     data_dir: Annotated[
-        str, typer.Option("--data-dir", metavar="DIR", help="holds a directory for each node")
+        str, typer.Option("--data-dir", metavar="DIR", help="Where to keep the nodes' data.")
     ] = DEFAULT_DATA_DIR,
     delay: Annotated[
         list[str] | None,
-        typer.Option(
-            "--delay", metavar="N=SECONDS", help="inject latency into secondary N; can be repeated"
-        ),
+        typer.Option("--delay", metavar="N=SECONDS", help="Delay secondary N. Can be repeated."),
     ] = None,
     failover: FailoverOption = FAILOVER.default,
     fresh: Annotated[
-        bool, typer.Option("--fresh", help="delete the data of the last run first")
+        bool, typer.Option("--fresh", help="Delete the data of earlier runs first.")
     ] = False,
     open_console: Annotated[
-        bool, typer.Option("--open", help="show the console in the browser")
+        bool, typer.Option("--open", help="Open the console in a browser.")
     ] = False,
     lab: LabOption = False,
     room: RoomOption = "",
     log_level: LogLevelOption = "warning",
 ) -> None:
-    """Start a cluster on this machine; Ctrl-C ends it.
+    """Start a local cluster.
 
     \b
     replog up --failover new                      a master on 8000, secondaries on 8001 and 8002
-    replog up --failover new --fresh              an empty log
+    replog up --failover new --fresh              start with an empty log
     replog up --failover new --secondaries 4      five nodes, on 8000 to 8004
-    replog up --failover new --delay 1=2.0        secondary 1 answers two seconds late
-    replog up --failover new --lab --open         with a lesson to play in the browser
+    replog up --failover new --delay 1=2.0        secondary 1 acknowledges two seconds late
+    replog up --failover new --lab --open         open the interactive lesson
 
-    With --failover another node takes over when the master dies; `on` switches it on for a log that
-    is there already. A node that dies is started again. Data is kept between runs. Settings in
-    REPLOG_… variables do not reach these nodes.
+    Ctrl-C stops the cluster. A node that crashes is restarted, and data is kept between runs.
+    The nodes ignore REPLOG_* environment variables.
     """
     from replog.cli.run.supervisor import LESSON_AT, Supervisor, plan_nodes
 
     if lab and not _has_roles(secondaries):
         lab, room = False, ""
     elif room and not lab:
-        fail("--room is for those who watch the lesson: add --lab", ExitCode.USAGE)
+        fail("--room only applies to the lesson: add --lab", ExitCode.USAGE)
     if (last := port + (LESSON_AT + 1 if lab else secondaries)) > 65535:
         fail(f"--port: the ports would end at {last}, beyond 65535", ExitCode.USAGE)
     if room in {"0.0.0.0", "::"}:  # noqa: S104 - it is refused
@@ -277,7 +274,7 @@ def _has_roles(secondaries: int) -> bool:
     """Return whether the lesson can be played with so many; say so if not."""
     if 2 <= secondaries <= 6:
         return True
-    note("without the lesson: it takes three nodes to seven, --secondaries 2 to 6")
+    note("without the lesson: it requires three to seven nodes (--secondaries 2 to 6)")
     return False
 
 

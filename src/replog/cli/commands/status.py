@@ -80,12 +80,12 @@ def status(
     output: OutputOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Show every node: role, health, epoch, last id, lag.
+    """Show each node's role, health and replication lag.
 
     \b
     replog status                                 the cluster, as its master sees it
     replog status --url http://127.0.0.1:8001     a secondary's own view
-    replog status --json | jq .status             what GET /health answers
+    replog status --json | jq .status             the response of GET /health
     """
     form = chosen(output, as_json=as_json)
     if form.is_json:
@@ -260,7 +260,7 @@ def remarks(health: replog.NodeStatus) -> list[str]:
 
 def voters_line(voting: Reach) -> str:
     if voting.voters == 1:
-        return "one voter: no other node takes over until more have joined"
+        return "only one voter: failover is not possible until more nodes join"
     answer = "answers" if voting.reachable == 1 else "answer"
     return f"{voting.reachable} of {voting.voters} voters {answer}; appends need {voting.required}"
 
@@ -355,19 +355,19 @@ def top(
         typer.Option(
             "--interval",
             metavar="SECONDS",
-            parser=taking(seconds(0.1, inf), "seconds from 0.1 on, like 1.5 or 500ms"),
-            help="between two looks",
+            parser=taking(seconds(0.1, inf), "at least 0.1 seconds, like 1.5 or 500ms"),
+            help="The time between refreshes.",
         ),
     ] = 1.0,
     url: UrlOption = DEFAULT_URL,
     output: OutputOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Show status again and again, with entries a second.
+    """Show live status and throughput.
 
     \b
     replog top                                    every second
-    replog top --interval 5                       every five
+    replog top --interval 5                       every five seconds
     replog top | cat                              not on a terminal: one look, after an interval
     replog top --json                             what GET /health answers, an object a look
     """
@@ -455,7 +455,7 @@ def _screen(watch: _Watch) -> list[str]:
     header, rows = watch.look()
     clock = time.strftime("%H:%M:%S")
     return [
-        f"  replog top   {clock}   Ctrl-C ends it",
+        f"  replog top   {clock}   Ctrl-C to quit",
         "",
         *aligned([header, *rows], NUMBERS | {RATE}),
         "",

@@ -99,11 +99,11 @@ def run(settings: Settings, *, parent: Parent) -> NoReturn:
     if settings.log_format == "json":
         log_uncaught_exceptions()
     if ignored := ignored_variables(os.environ):
-        _log.warning("ignored in the environment, being no settings: %s", ", ".join(ignored))
+        _log.warning("ignoring environment variables that are not settings: %s", ", ".join(ignored))
     if sqlite3.sqlite_version_info < SQLITE_MIN:
         needed = ".".join(map(str, SQLITE_MIN))
         _log.error(
-            "Python has SQLite %s here, and topics need %s: no call with a topic will be answered",
+            "Python has SQLite %s, but topics require %s: requests with a topic will fail",
             sqlite3.sqlite_version,
             needed,
         )
