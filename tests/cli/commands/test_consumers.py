@@ -103,7 +103,7 @@ def test_doctor_names_those_that_need_somebody(monkeypatch):
         "the consumer archive has set 1 entry aside: 2: bad",
         "nobody runs the consumer nightly, with 3 entries to go",
         "nobody runs the consumer killed since web1:7 fell silent, with 3 entries to go",
-        "the consumer late has not handled entries 2 to 3, and they are deleted\n  to go on",
+        "the consumer late has not handled entries 2 to 3, and they are deleted\n  to skip",
         "to skip them: replog consumers set late --from start",
     ):
         assert said in result.stdout
