@@ -25,6 +25,8 @@ from types import TracebackType
 from typing import Self
 
 from replog.http.local_client import HOST, can_fail_over
+from replog.storage.files import PosixFilesystem
+from replog.storage.node_state import load_node_state
 from replog.tokens import TokensFile
 
 PORTS = range(15_000, 32_000)
@@ -181,13 +183,10 @@ class LocalCluster:
 
     def _wait_for_voters(self) -> None:
         """Wait until the cluster can fail over, if failover is enabled."""
-        if len(self.names) < 3:
+        state = load_node_state(PosixFilesystem(), str(self.directory / "master" / "node.json"))
+        is_stored = state is not None and state.has_failover
+        if len(self.names) < 3 or not (is_stored or self._master_option("--failover") == "on"):
             return
-        match self._master_option("--failover"), self._get("master", "/health"):
-            case ("on", _) | (_, {"voting": dict()}):
-                pass
-            case _:
-                return
         end = time.monotonic() + READY_WITHIN_S
         while not can_fail_over([self._get(name, "/health") for name in self.names]):
             if time.monotonic() > end:
