@@ -9,6 +9,7 @@ from dataclasses import replace
 from hashlib import sha256
 from pathlib import Path
 
+from replog.client.pagination import matches_topic
 from replog.core.consumers import CommandContext, ConsumerOffsets
 from replog.core.effects import Pending, RefusalReason, Refused, Stored
 from replog.core.errors import DamagedLogError, StorageError
@@ -95,7 +96,11 @@ class FakeTopics:
 
     def _ids(self, name):
         last_id = len(self._node.lines)
-        return [one for one, topic in self.by_id.items() if topic == name and one <= last_id]
+        return [
+            one
+            for one, topic in self.by_id.items()
+            if matches_topic(name, topic) and one <= last_id
+        ]
 
     def ids(self, name, first, last, *, count):
         return [one for one in self._ids(name) if first <= one <= last][:count]

@@ -98,8 +98,15 @@ class Topical:
         orders = [one for one in listed if one.topic.startswith("order-")]
         assert by_count == sorted(orders, key=lambda one: (-one.count, one.topic))
         for topic, ids in truth.items():
-            assert index.ids(topic, EntryId(1), EntryId(last), count=10**6) == ids
             assert index.last_of(topic, EntryId(last)) == max(ids, default=0)
+        by_prefix = {
+            f"{prefix}*": sorted(
+                one for name, ids in truth.items() if name.startswith(prefix) for one in ids
+            )
+            for prefix in ("order-", "order-1", "ü", 'a"', "none")
+        }
+        for topic, ids in (truth | by_prefix).items():
+            assert index.ids(topic, EntryId(1), EntryId(last), count=10**6) == ids
             for at in range(0, len(ids), 7):
                 assert index.ids(topic, ids[at], EntryId(last), count=3) == ids[at : at + 3]
                 assert index.first_of_last(topic, at + 1, EntryId(last)) == ids[-at - 1]
@@ -118,6 +125,8 @@ def test_the_index_says_what_the_trailers_say_whenever_it_is_asked(tmp_path, see
     monkeypatch.setattr(module, "STEP_BYTES", random.choice((1, 500, 4000)))
     monkeypatch.setattr(module, "PIECE_TOPICS_MAX", random.choice((1, 3, 10**5)))
     monkeypatch.setattr(module, "LISTED_FROM_MEMORY_MAX", random.choice((0, 1000)))
+    monkeypatch.setattr(module, "MERGED_IDS_MIN", (0, 256)[seed % 2])
+    monkeypatch.setattr(module, "MERGED_PREFIXES_MAX", (16, 2)[seed % 3 == 0])
     topical = Topical(tmp_path)
     committed = 0
     for number in range(24):
@@ -146,6 +155,21 @@ def test_only_committed_entries_are_indexed_and_conditions_see_the_others(topica
     ]
     assert topical.log.topics.last_of("a", EntryId(3)) == 3
     assert topical.log.topics.last_of("c", EntryId(3)) == 0
+
+
+def test_paging_through_a_prefix_merges_each_stored_piece_once(tmp_path, monkeypatch):
+    topical = Topical(tmp_path, segment_bytes_max=20_000)
+    for batch in range(10):
+        topical.put(*(f"order-{batch}-{number}" for number in range(100)))
+    topical.catch_up()
+    merged, stored_ids = [], module._stored_ids
+    monkeypatch.setattr(
+        module, "_stored_ids", lambda *args: merged.append(args[2]) or stored_ids(*args)
+    )
+    for first in range(1, 1001, 10):
+        ids = topical.log.topics.ids("order-*", first, 1000, count=10)
+        assert ids == list(range(first, first + 10))
+    assert len(merged) == len(set(merged)) > 1
 
 
 # --- the trailer --------------------------------------------------------------------------------

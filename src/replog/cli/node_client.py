@@ -216,11 +216,12 @@ class NodeClient:
     def health_as_told(self) -> Answer:
         return self.ask("GET", "/health", within_s=self._timeout_s)
 
-    def held(self) -> range:
-        """Return the ids that the node shows."""
-        from replog.client.wire import committed_of
+    def held(self, topic: str | None = None) -> range:
+        """Return the ids of the whole log. A topic-limited token must give one of its topics."""
+        from replog.client.wire import committed_of, path_of
 
-        answer = self.ask("GET", "/logs?limit=0")  # not HEAD: it leaves out a problem
+        path = "/logs?limit=0" if topic is None else path_of("/logs", {"last": 0, "topic": topic})
+        answer = self.ask("GET", path)  # not HEAD: it leaves out a problem
         return range(int(answer.headers.get("log-first", "1")), committed_of(answer) + 1)
 
     def explained(self, error: replog.ClientError) -> CommandError:

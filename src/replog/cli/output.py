@@ -154,12 +154,13 @@ def parse_concern(text: str | None) -> replog.WriteConcern | None:
 
 def parse_topic(text: str | None, name: str = "--topic", *, may_be_all: bool = False) -> str | None:
     """Return what the option `name` says. Raises: CommandError: no topic has such a name."""
-    if text is None or (may_be_all and text == "*"):
-        return text
+    if text is None:
+        return None
+    from replog.client.pagination import topic_filter_of
     from replog.client.wire import topic_of
 
     try:
-        return topic_of(text)
+        return topic_filter_of(text) if may_be_all else topic_of(text)
     except ValueError as error:
         fail(f"{name}: {error}", ExitCode.USAGE)
 

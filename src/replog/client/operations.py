@@ -309,8 +309,8 @@ class Operations:
             last: the last so many entries, in place of `from_`.
             since: an RFC 3339 time, in place of `from_`: what was stored then or later.
             until: an RFC 3339 time: only what was stored before it.
-            topic: only its entries, which `limit` and `last` count then; "*" is all entries, each
-                with its topic.
+            topic: only its entries, which `limit` and `last` count then; "order-*" is all topics
+                with that prefix, and "*" is all entries. Each entry has its topic.
             details: each with its topic, time and author.
             page: how many entries a request fetches; None makes pages of about 2 MiB.
         """
@@ -338,7 +338,7 @@ class Operations:
             from_: the first id, 1 for everything, or the `place` of an earlier iteration; None
                 begins with what comes once the iteration has begun, which is when the first entry
                 is asked for.
-            topic: only its entries; "*" is all entries, each with its topic.
+            topic: only its entries; "order-*" is a prefix, and "*" is all entries, as in `read`.
             details: each with its topic, time and author.
             retry_for: seconds without any node after which it raises; None is never, once a
                 node was reached.

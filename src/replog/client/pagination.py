@@ -18,6 +18,7 @@ from replog.client.wire import (
     ANSWER_WITHIN_S,
     HEALTH,
     LOG_DIGITS,
+    TOPIC_BYTES_MAX,
     WITH_DETAILS,
     Answer,
     Call,
@@ -41,11 +42,35 @@ from replog.client.wire import (
     log_of,
     page_request,
     stream_request,
+    topic_of,
     topics_request,
 )
 
 Entries: TypeAlias = AsyncGenerator[Part, None]
 Topics: TypeAlias = AsyncGenerator[list[Topic], None]
+
+EVERY_TOPIC = "*"
+
+
+def topic_filter_of(text: str) -> str:
+    """Return `text` if it is a topic, a prefix followed by `*`, or `*`. Raises: ValueError."""
+    if text != EVERY_TOPIC:
+        try:
+            topic_of(text.removesuffix("*"))
+        except ValueError:
+            raise ValueError(
+                f"a topic has 1 to {TOPIC_BYTES_MAX} bytes of UTF-8 without control characters, "
+                f"and * may only end a prefix such as order-*, got {text[:50]!r}"
+            ) from None
+    return text
+
+
+def matches_topic(topic_filter: str, topic: str | None) -> bool:
+    """Return whether a node selects an entry with `topic` for `topic_filter`."""
+    if topic_filter.endswith("*"):
+        return (topic or "").startswith(topic_filter[:-1])
+    return topic == topic_filter
+
 
 # --- page by page -------------------------------------------------------------------------------
 
@@ -149,10 +174,14 @@ def _page(where: Mapping[str, Value], query: Mapping[str, Value]) -> Request:
     return page_request({**where, **query})
 
 
-async def committed(asking: Retrier, fresh: Freshness) -> int:
-    """Return up to where a node shows the log."""
+async def committed(asking: Retrier, fresh: Freshness, *, topic: str | None = None) -> int:
+    """Return the last committed id of the whole log.
+
+    A token that is limited to some topics is accepted only if `topic` is a filter that it may read.
+    """
+    where: dict[str, Value] = {"limit": 0} if topic is None else {"last": 0, "topic": topic}
     # Not HEAD: a refusal would come without the problem that says why.
-    answer = await ask(asking, partial(_page, {"limit": 0}), fresh)
+    answer = await ask(asking, partial(_page, where), fresh)
     return committed_of(answer)
 
 
@@ -180,8 +209,6 @@ SILENCE_S = 30.0
 SILENT_BEATS = 3
 """After so many signs of life without an entry, 15 to 30 s, a follower looks around."""
 
-EVERY_TOPIC = "*"
-
 MASTER_WITHIN_S = 2.0
 """How long a master is looked for, to begin behind what is new there."""
 
@@ -197,14 +224,27 @@ async def follow_log(
     topic: str | None,
     details: bool,
     retry_for_s: float | None,
+    on_skip: Callable[[int], None] | None = None,
 ) -> Entries:
-    """Give each entry from `first` on once; None is behind what is committed now."""
+    """Yield each entry from `first` on once. None starts after what is committed now.
+
+    Args:
+        on_skip: called after a heartbeat of a filtered stream, with an id up to which every
+            matching entry has been yielded.
+    """
     if first is None:
         # Fixed here: a stream that breaks before its first entry must not begin later.
-        first = 1 + await end_of_log(asking)
+        first = 1 + await end_of_log(asking, topic=topic)
     next_id, log = id_and_log(first)
     follower = _Follower(
-        asking, next_id, topic, retry_for_s, asking.patience(), log, details=details
+        asking,
+        next_id,
+        topic,
+        retry_for_s,
+        asking.patience(),
+        log,
+        details=details,
+        on_skip=on_skip,
     )
     while True:
         failures = Failures()
@@ -218,31 +258,37 @@ async def follow_log(
             raise error
 
 
-async def end_of_log(asking: Retrier) -> int:
-    """Return up to where the master shows the log, or any node where none hears a master."""
+async def end_of_log(asking: Retrier, *, topic: str | None = None) -> int:
+    """Return `committed` as the master confirms it, or as any node knows it without a master."""
     seen = asking.nodes.seen_id or None
     try:
         fresh = Freshness(seen, level="master", timeout_s=MASTER_WITHIN_S)
-        return await committed(asking, fresh)
+        return await committed(asking, fresh, topic=topic)
     except (UnavailableError, UnreachableError):
-        return await committed(asking, Freshness(seen))
+        return await committed(asking, Freshness(seen), topic=topic)
 
 
-async def first_id(asking: Retrier, where: int | str) -> int:
-    """Return the entry that `start`, `now`, an id, a place or an RFC 3339 time names."""
+async def first_id(asking: Retrier, where: int | str, *, topic: str | None = None) -> int:
+    """Return the id that `start`, `now`, an id, a cursor or an RFC 3339 time stands for.
+
+    With the filter `topic`, `start` and a time stand for the first matching entry from there on.
+    """
     if isinstance(where, int):
         return where
     if is_place(where):
-        await ask(
-            asking, partial(_page, {"from": where, "limit": 0}), Freshness()
-        )  # is it this log's?
+        # The node refuses a cursor of another log.
+        await ask(asking, partial(_page, {"from": where, "limit": 0, "topic": topic}), Freshness())
         return id_and_log(where)[0]
+    # The end is fetched first, so that an entry that arrives between the requests is not skipped.
+    end = await end_of_log(asking, topic=topic) if where == "now" or topic is not None else None
     if where != "now":
         since = None if where == "start" else where
-        entry = await first_of(asking, ReadRange(None, 1, None, since, None, None))
+        entry = await first_of(
+            asking, ReadRange(None, 1, None, since, None, topic), min_id=end or 0
+        )
         if entry is not None:
             return entry.id
-    return 1 + await end_of_log(asking)
+    return 1 + (await end_of_log(asking) if end is None else end)
 
 
 async def first_of(asking: Retrier, where: ReadRange, *, min_id: int = 0) -> Entry | None:
@@ -275,6 +321,7 @@ class _Follower:
     log_id: str
     url: str = ""
     details: bool = False
+    on_skip: Callable[[int], None] | None = None
 
     async def open_one(self, failures: Failures) -> Stream | None:
         """Return the stream of a node; None where none is there, and `failures` say why.
@@ -360,6 +407,8 @@ class _Follower:
                     self.asking.nodes.saw(self.next_id - 1)
                 yield Part(entries, self.log_id[:LOG_DIGITS])  # none is a sign of life
                 beats = 0 if data.strip() else beats + 1
+                if self._has_gaps and (beats == SILENT_BEATS or (beats and self.on_skip)):
+                    await self._pass_others()
                 if beats == SILENT_BEATS:
                     beats = 0
                     if await self._is_cut_off():
@@ -383,8 +432,6 @@ class _Follower:
 
     async def _is_cut_off(self) -> bool:
         """Return whether another node shows more, or gets what is new where this one does not."""
-        if self._has_gaps:
-            await self._pass_others()
         others = [other for other in self.asking.nodes.to_read() if other != self.url]
         others = others or await self.asking.meet_others(Failures())
         own = await self.asking.status(self.url) if others else None
@@ -418,6 +465,8 @@ class _Follower:
         page = await self._next_page(self.url)
         if page is not None and not page.body:
             self.next_id = max(self.next_id, committed_of(page) + 1)
+            if self.on_skip is not None:
+                self.on_skip(self.next_id - 1)
 
     async def _next_page(self, url: str) -> Answer | None:
         """Return the page with the next entry of the topic, which is empty where there is none."""

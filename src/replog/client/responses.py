@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TypeAlias
 from urllib.parse import urljoin
 
@@ -21,6 +21,7 @@ from replog.client.errors import (
     NotTheMasterError,
     OtherLogError,
     Problem,
+    RequestError,
     SupersededError,
     TooLargeError,
     TrimmedError,
@@ -77,6 +78,10 @@ class PermanentFailure:
     error: ClientError
 
 
+class OutdatedNodeError(RequestError):
+    """The node runs a version that does not support a filter of this read."""
+
+
 NODE_SPECIFIC_ERRORS = (
     SupersededError, LogFoundElsewhereError, TrimmedError, NotAllowedError, OtherLogError,
 )  # fmt: skip
@@ -107,6 +112,9 @@ def judge(outcome: Answer | Failed) -> Verdict:
             after_s = _retry_after_s(outcome) or 0.0
             return RetryLater(UnreachableError(text), after_s=after_s, may_be_stored=True)
         return TryOtherNode(NotANodeError(text))
+    if (feature := _missing_feature(problem)) is not None:
+        detail = f"This node runs an older version that cannot {feature}. Upgrade the node."
+        return TryOtherNode(OutdatedNodeError(replace(problem, detail=detail)))
     refused = error_of(problem)
     if isinstance(refused, NotTheMasterError):
         return TryOtherNode(refused, None if refused.master is None else url_of(refused.master))
@@ -117,6 +125,17 @@ def judge(outcome: Answer | Failed) -> Verdict:
     if problem.is_retryable:
         return RetryLater(refused, after_s=problem.retry_after_s or 0.0)
     return PermanentFailure(refused)
+
+
+_REFUSED_PREFIX = re.compile(r'[*…]", and must be the name of a topic, .* or \* alone')
+"""How versions without prefix reads refuse one. They shorten a long value."""
+
+
+def _missing_feature(problem: Problem) -> str | None:
+    """Return what an older node cannot do, if that is why it refused a read."""
+    if problem.members.get("parameter") == "topic" and _REFUSED_PREFIX.search(problem.detail):
+        return "read by topic prefix"
+    return None
 
 
 WAYS_OUT: Mapping[int, str] = {

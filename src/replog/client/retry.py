@@ -26,6 +26,7 @@ from replog.client.errors import (
 )
 from replog.client.responses import (
     NODE_SPECIFIC_ERRORS,
+    OutdatedNodeError,
     PermanentFailure,
     RetryLater,
     TryOtherNode,
@@ -344,6 +345,9 @@ class Failures:
 
     def hopeless(self) -> ClientError | None:
         """Return the error that no waiting cures, where all that answered said one."""
+        answered = [error for error in self.errors if isinstance(error, ProblemError)]
+        if answered and all(isinstance(error, OutdatedNodeError) for error in answered):
+            return answered[0]  # An unreachable node is probably just as old.
         told = [error for error in self.errors if isinstance(error, NODE_SPECIFIC_ERRORS)]
         return told[0] if told and not self.can_get_better else None
 

@@ -16,6 +16,8 @@ node_state        `node.json`, and the durable and commit marks
 topic_index       the SQLite index of topics
 idempotency_keys  the keys stored in batch trailers
 entry_metadata    the topic, time, author and salt of an entry
+metadata_reader   reads entries by id, with that metadata
+cache             a cache that is bounded by size
 consumers         stored consumer offsets
 backup            backup directories
 """

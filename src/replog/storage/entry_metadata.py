@@ -5,16 +5,17 @@ PURE. docs/internals/storage-format.md has the form of a leaf, which never chang
 
 from __future__ import annotations
 
+from bisect import bisect_right
+from collections.abc import Sequence
 from hashlib import sha256
+from operator import itemgetter
 
 import msgspec
 
 from replog.storage.batches import BatchSpan
-from replog.storage.format import Origin, encode_message, origin_in
+from replog.storage.format import ENTRY_END, Origin, encode_message, origin_in
 
 _SALT = b',"salt":"'
-_LINE_END = b"}\n"
-"""Stands nowhere else: a newline in a message is escaped."""
 
 
 class MetadataFields(msgspec.Struct, frozen=True, gc=False):
@@ -30,6 +31,11 @@ class MetadataFields(msgspec.Struct, frozen=True, gc=False):
     salt: bool = False
     json: bool = False
 
+    @property
+    def has_origin(self) -> bool:
+        """Whether any field is wanted that `Origin` holds."""
+        return self.time or self.by or self.salt
+
 
 LEAF = MetadataFields(topic=True, time=True, by=True, salt=True)
 TOPICS = MetadataFields(topic=True)
@@ -37,58 +43,57 @@ TOPICS = MetadataFields(topic=True)
 
 def detailed(payload: bytes, batch: BatchSpan, wanted: MetadataFields) -> list[bytes]:
     """Return the entries of a batch in `payload`, a line each without its newline."""
-    lines = payload[batch.entries_start : batch.entries_stop].split(_LINE_END)
+    lines = payload[batch.entries_start : batch.entries_stop].split(ENTRY_END)
     del lines[-1]
     if wanted.json:
         lines = [*map(with_json, lines)]
     if wanted.topic and batch.topics_written:
         for name, ids in batch.topics.items():
-            ending = b',"topic":%b' % encode_message(name)
+            ending = topic_field(name)
             for entry_id in ids:
                 lines[entry_id - batch.first_id] += ending
-    said = EntryMetadata(payload[batch.entries_stop : batch.stop], wanted)
-    if said.has_authors:
-        return [b"%b%b}" % (line, said.of(id_)) for id_, line in enumerate(lines, batch.first_id)]
-    if not said.salt:
-        ending = said.common + b"}"
-        return [line + ending for line in lines]
-    before, salt = said.common + _SALT, said.salt  # `Said.of` without its call, for notaries
-    return [
-        line + before + sha256(salt + b"%d" % id_).hexdigest()[:32].encode() + b'"}'
-        for id_, line in enumerate(lines, batch.first_id)
-    ]
+    origin = origin_in(payload[batch.entries_stop : batch.stop]) if wanted.has_origin else Origin()
+    return EntryMetadata(origin, wanted).close_lines(
+        lines, range(batch.first_id, batch.last_id + 1)
+    )
+
+
+def topic_field(name: str) -> bytes:
+    """Return the JSON field with an entry's topic, including the comma before it."""
+    return b',"topic":%b' % encode_message(name)
 
 
 class EntryMetadata:
-    """The members behind the topic, as the trailer of a batch says them.
+    """The fields that follow the topic in the entries of one batch: time, author and salt."""
 
-    Attributes:
-        common: those that its entries share.
-        salt: what the salt of each is made of, with its id behind it; b"" for none.
-        has_authors: they do not share their author.
-    """
+    def __init__(self, origin: Origin, wanted: MetadataFields) -> None:
+        self._common = b',"time":"%b"' % origin.time.encode() if wanted.time else b""
+        """The fields that are the same in every entry."""
+        self._authors = origin.authors if wanted.by else ()
+        """Empty unless the entries have different authors."""
+        if len(self._authors) == 1 and self._authors[0][0] == origin.first:
+            self._common += _by(self._authors[0][1])
+            self._authors = ()
+        self._salt = b"%b/" % origin.salt.encode() if wanted.salt and origin.salt else b""
 
-    def __init__(self, trailer: bytes, wanted: MetadataFields) -> None:
-        has_more = wanted.time or wanted.by or wanted.salt
-        origin = origin_in(trailer) if has_more else Origin()
-        self.common = b',"time":"%b"' % origin.time.encode() if wanted.time else b""
-        authors = origin.authors if wanted.by else ()
-        if len(authors) == 1 and authors[0][0] == origin.first:
-            self.common += _by(authors[0][1])
-            authors = ()
-        self._authors = authors[::-1]
-        self.salt = b"%b/" % origin.salt.encode() if wanted.salt and origin.salt else b""
-        self.has_authors = bool(authors)
-
-    def of(self, entry_id: int) -> bytes:
-        """Return all of one entry."""
-        by = b""
+    def close_lines(self, lines: list[bytes], ids: Sequence[int]) -> list[bytes]:
+        """Add the fields and the closing brace to the line of each id."""
+        common, salt = self._common, self._salt
         if self._authors:
-            by = _by(next((name for first, name in self._authors if first <= entry_id), None))
-        if not self.salt:
-            return self.common + by
-        digits = sha256(self.salt + b"%d" % entry_id).hexdigest()[:32].encode()
-        return b'%b%b%b%b"' % (self.common, by, _SALT, digits)
+            pairs = zip(ids, lines, strict=False)
+            lines, common = [line + common + self._author_field(id_) for id_, line in pairs], b""
+        if not salt:
+            ending = common + b"}"
+            return [line + ending for line in lines]
+        before = common + _SALT
+        return [
+            line + before + sha256(salt + b"%d" % id_).hexdigest()[:32].encode() + b'"}'
+            for id_, line in zip(ids, lines, strict=False)
+        ]
+
+    def _author_field(self, entry_id: int) -> bytes:
+        at = bisect_right(self._authors, entry_id, key=itemgetter(0))
+        return _by(self._authors[at - 1][1]) if at else b""
 
 
 def _by(name: str | None) -> bytes:

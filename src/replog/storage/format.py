@@ -95,6 +95,11 @@ NUMBER_MAX = 2**53 - 1
 HEADER_BEGINNING = b'{"segment":{'
 ENTRY_BEGINNING = b'{"id":'
 TRAILER_BEGINNING = b'{"batch":{'
+TOPICS_BEGINNING = b',"topics":{'
+"""Occurs only in trailers, because a quotation mark in a message or a key is escaped."""
+
+ENTRY_END = b"}\n"
+"""Occurs only at the end of a line, because a newline in a message is escaped."""
 
 LINE_END = b'"}}\n'
 HASH_AND_END_BYTES = 64 + len(LINE_END)
@@ -263,6 +268,11 @@ def encode_messages(texts: Iterable[str]) -> tuple[bytes, ...]:
 def entry_line(id: EntryId, message: bytes) -> bytes:
     """Return the line of one entry; `message` is a JSON string as `encode_message` makes."""
     return b'{"id":%d,"message":%b}\n' % (id, message)
+
+
+def entry_beginning(id: int) -> bytes:
+    """Return the bytes that start the line of one entry. They occur nowhere else in a segment."""
+    return b'{"id":%d,"message":' % id
 
 
 def header_line(

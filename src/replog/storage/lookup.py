@@ -11,17 +11,25 @@ import errno
 from binascii import hexlify
 from bisect import bisect_left
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Self, TypeVar
 
 import msgspec
 
 from replog.core.errors import DamagedLogError, StorageError, TrimmedError
 from replog.core.types import GENESIS, EntryId, Head
-from replog.storage.batches import BatchBoundary, BatchSpan, BatchWalker
+from replog.storage.batches import (
+    NEXT_TRAILER,
+    BadBatch,
+    BatchBoundary,
+    BatchSpan,
+    BatchWalker,
+    Unfinished,
+)
 from replog.storage.files import File
-from replog.storage.format import LINE_END, format_time
+from replog.storage.format import LINE_END, LineError, entry_beginning, format_time
 from replog.storage.segment_set import SegmentSet
-from replog.storage.segments import Segment, read_stretch
+from replog.storage.segments import SPACING_BYTES, Segment, read_stretch
 
 TIME_MS_MAX = 253_402_300_799_999
 """The last millisecond that the form of the format can write: the year 9999 ends."""
@@ -59,6 +67,16 @@ def missing(contents: SegmentSet, id: EntryId) -> DamagedLogError:
             f"(id {contents.damage[0].first_id} on); it is fetched from another node"
         )
     return DamagedLogError(f"id {id} is not in the log, which ends at {contents.head.last_id}")
+
+
+@contextmanager
+def parsing(contents: SegmentSet, id: EntryId) -> Iterator[None]:
+    """Report a parse error in the segment of `id` as damage: its bytes were verified earlier."""
+    try:
+        yield
+    except (BadBatch, LineError, Unfinished, ValueError) as error:
+        segment = contents.holding(id)
+        raise missing(contents, id) if segment is None else contents.found_bad(segment) from error
 
 
 class OpenSegment:
@@ -127,6 +145,15 @@ class OpenSegment:
         self.verify(stop)
         end = self.segment.stop
         return end if end.offset <= stop else self.segment.index.within(stop)
+
+    def end_of_batches(self, start: BatchBoundary, size: int) -> BatchBoundary:
+        """Return a batch boundary about `size` bytes after `start`, and at least one batch on."""
+        self.verify(start.offset + max(size, SPACING_BYTES) + 1)  # Adds a later point to the index.
+        index = self.segment.index
+        end = index.within(start.offset + size)
+        if end.offset <= start.offset:
+            end = index.behind(start.offset) or self.segment.stop
+        return end
 
     def batches(self, after: BatchBoundary) -> Iterator[tuple[BatchSpan, BatchBoundary]]:
         """Yield the batches behind a batch end, and where each ends, verified now.
@@ -208,6 +235,29 @@ def batch_of(contents: SegmentSet, id: EntryId) -> BatchSpan:
             raise missing(contents, id)
         with OpenSegment(contents, segment) as opened:
             return opened.batch_of(id)
+
+    return again(look)
+
+
+def batches_at(contents: SegmentSet, id: EntryId, size: int) -> tuple[bytes, BatchBoundary]:
+    """Return about `size` bytes of verified batches, starting with that of `id`, and their end.
+
+    Raises:
+        DamagedLogError: the bytes fail verification, or `id` is not in the log.
+    """
+
+    def look() -> tuple[bytes, BatchBoundary]:
+        segment = contents.holding(id)
+        if segment is None:
+            raise missing(contents, id)
+        with OpenSegment(contents, segment) as opened:
+            start = opened.point_before(id)
+            end = opened.end_of_batches(start, size)
+            payload = opened.read(start.offset, end.offset)
+        previous_trailer = payload.rfind(NEXT_TRAILER, 0, max(0, payload.find(entry_beginning(id))))
+        if previous_trailer != -1:
+            payload = payload[payload.find(b"\n", previous_trailer + 1) + 1 :]
+        return payload, end
 
     return again(look)
 

@@ -1,8 +1,10 @@
-"""Which entries have which topic: an index of the trailers, and the entries of one topic.
+"""Which entries have which topic: an index of the batch trailers.
 
 DISK. For any thread. The index is derived. `topics.db` has what committed segments say, as one row
 for each topic and piece of the log; what is newer is in memory. Where the file is missing, broken
 or another log's, it is made anew. An entry is shown under a topic only if its trailer says so.
+
+A topic filter is the name of a topic, or a prefix followed by `*`. No name contains a `*`.
 
 SQLite writes that file by itself, past `files`: nothing that was acknowledged rests on it.
 """
@@ -11,11 +13,13 @@ from __future__ import annotations
 
 import os
 import sqlite3
+import sys
 from array import array
 from binascii import unhexlify
-from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from bisect import bisect_left, bisect_right, insort
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import ExitStack, suppress
+from itertools import chain, islice
 from posixpath import join
 from threading import Lock
 from time import sleep
@@ -28,25 +32,19 @@ from replog.core.errors import StorageError, TrimmedError
 from replog.core.topics import Topics
 from replog.core.types import GENESIS, NO_ENTRY, EntryId, Epoch, Head, LogId
 from replog.storage.batches import (
-    NEXT_TRAILER,
-    BadBatch,
     BatchBoundary,
-    Unfinished,
-    spans,
     trailer_after,
 )
-from replog.storage.entry_metadata import TOPICS, EntryMetadata, MetadataFields, detailed, with_json
+from replog.storage.cache import SizedCache
 from replog.storage.format import (
     HEADER_BEGINNING,
-    LineError,
+    TOPICS_BEGINNING,
     Trailer,
-    encode_message,
     parse_header,
 )
-from replog.storage.lookup import OpenSegment, again, contains, missing
-from replog.storage.reader import CHUNK_BYTES
+from replog.storage.lookup import OpenSegment, again, batches_at, contains, parsing
 from replog.storage.segment_set import SegmentSet
-from replog.storage.segments import SPACING_BYTES, Segment
+from replog.storage.segments import Segment
 
 NAME: Final = "topics.db"
 
@@ -62,8 +60,13 @@ PIECE_TOPICS_MAX: Final = 100_000
 
 LISTED_FROM_MEMORY_MAX: Final = 1000
 
-_MARK: Final = b',"topics":{'
-"""Stands in trailers alone: a quotation mark in a message or a key is escaped there."""
+EVERY_ENTRY: Final = "*"
+"""The topic filter that matches all entries, including those without a topic."""
+
+ID_CACHE_BYTES_MAX: Final = 16 * 1024 * 1024
+MERGED_IDS_MIN: Final = 256
+"""The ids of a prefix are merged again for each read if there are fewer of them than this."""
+MERGED_PREFIXES_MAX: Final = 16
 
 _SCHEMA: Final = """
 PRAGMA journal_mode = WAL;
@@ -102,6 +105,11 @@ class Topic(msgspec.Struct, frozen=True, gc=False):
     last_id: Annotated[EntryId, Meta(description="The last one.")]
 
 
+def prefix_of(topic_filter: str) -> str | None:
+    """Return the prefix of a filter such as `order-*`, or None if the filter names one topic."""
+    return topic_filter[:-1] if topic_filter.endswith("*") else None
+
+
 # --- batches with topics ----------------------------------------------------------------------
 
 
@@ -109,49 +117,19 @@ def batches_from(
     opened: OpenSegment, start: BatchBoundary, size: int
 ) -> tuple[bytes, BatchBoundary]:
     """Return verified batches behind `start`, about `size` bytes, and where they end."""
-    index = opened.segment.index
-    opened.verify(start.offset + max(size, SPACING_BYTES) + 1)  # a later end is known then
-    end = index.within(start.offset + size)
-    if end.offset <= start.offset:
-        end = index.behind(start.offset) or opened.segment.stop
+    end = opened.end_of_batches(start, size)
     return opened.read(start.offset, end.offset), end
-
-
-def _batches_at(contents: SegmentSet, id: EntryId, size: int) -> tuple[bytes, BatchBoundary]:
-    """Return verified batches, among the first of which is that of `id`, and where they end.
-
-    Raises: DamagedLogError.
-    """
-
-    def look() -> tuple[bytes, BatchBoundary]:
-        segment = contents.holding(id)
-        if segment is None:
-            raise missing(contents, id)
-        with OpenSegment(contents, segment) as opened:
-            return batches_from(opened, opened.point_before(id), size)
-
-    return again(look)
-
-
-@contextmanager
-def _parsing(contents: SegmentSet, id: EntryId) -> Iterator[None]:
-    """Take bytes that are not what they were when they were verified for damage (R13)."""
-    try:
-        yield
-    except (BadBatch, LineError, Unfinished, ValueError) as error:
-        segment = contents.holding(id)
-        raise missing(contents, id) if segment is None else contents.found_bad(segment) from error
 
 
 def _with_topics(payload: bytes) -> Iterator[tuple[Trailer, Topics]]:
     """Yield the trailers of verified batches that have topics, and these."""
-    at = payload.find(_MARK)
+    at = payload.find(TOPICS_BEGINNING)
     while at != -1:
         start = payload.rfind(b"\n", 0, at) + 1
         _, trailer, stop = trailer_after(payload, start, start)
         if topics := trailer.topics:
             yield trailer, topics
-        at = payload.find(_MARK, stop)
+        at = payload.find(TOPICS_BEGINNING, stop)
 
 
 def first_with_topic(contents: SegmentSet) -> EntryId:
@@ -180,6 +158,60 @@ def first_with_topic(contents: SegmentSet) -> EntryId:
 # --- the index --------------------------------------------------------------------------------
 
 
+class _MemoryPiece:
+    """The newest piece of the index, which is not in the file yet."""
+
+    def __init__(self) -> None:
+        self.by_name: dict[str, list[EntryId]] = {}
+        self._sorted_names: list[str] = []
+        """The oldest keys of `by_name`. The others are added when a prefix is looked up."""
+        self._by_prefix: dict[str, list[EntryId]] = {}
+        """Kept up to date for the prefixes with many entries, least recently used first."""
+
+    def add(self, topics: Topics) -> None:
+        """Add the entries of the next batch."""
+        by_name = self.by_name
+        for name, ids in topics.items():
+            known = by_name.get(name)
+            if known is None:
+                by_name[name] = [*ids]
+            else:
+                known += ids
+        if self._by_prefix:
+            prefixes = tuple(self._by_prefix)
+            names = [name for name in topics if name.startswith(prefixes)]
+            for prefix in prefixes if names else ():
+                matching = (topics[name] for name in names if name.startswith(prefix))
+                self._by_prefix[prefix] += sorted(chain.from_iterable(matching))
+
+    def ids(self, topic_filter: str) -> Sequence[EntryId]:
+        """Return the matching ids in ascending order."""
+        prefix = prefix_of(topic_filter)
+        if prefix is None:
+            return self.by_name.get(topic_filter, ())
+        ids = self._by_prefix.pop(prefix, None)
+        if ids is None:
+            ids = sorted(chain.from_iterable(map(self.by_name.__getitem__, self._names(prefix))))
+        if len(ids) >= MERGED_IDS_MIN:
+            self._by_prefix[prefix] = ids
+            if len(self._by_prefix) > MERGED_PREFIXES_MAX:
+                del self._by_prefix[next(iter(self._by_prefix))]
+        return ids
+
+    def _names(self, prefix: str) -> list[str]:
+        names = self._sorted_names
+        added = [*islice(reversed(self.by_name), len(self.by_name) - len(names))]
+        if len(added) > 100:  # From about here on, one sort is cheaper than many insertions.
+            names += added
+            names.sort()
+        else:
+            for name in added:
+                insort(names, name)
+        start = bisect_left(names, prefix)
+        stop = bisect_right(names, prefix, start, key=lambda name: name[: len(prefix)])
+        return names[start:stop]
+
+
 class TopicIndex:
     """The topics of one log.
 
@@ -198,9 +230,13 @@ class TopicIndex:
         """The first entry that the log had, from where on all topics are known, and up to where."""
         self._known = GENESIS
         """A batch end up to which they are known: `_next_id` may be further, between two others."""
-        self._newer: dict[str, list[EntryId]] = {}
+        self._newer = _MemoryPiece()
         self._piece = NO_ENTRY
         """What is not in the file yet, and the first entry that it may have."""
+        self._cache = SizedCache[tuple[str, EntryId | None], Sequence[EntryId]](
+            ID_CACHE_BYTES_MAX, lambda ids: sys.getsizeof(ids) + _CACHE_KEY_BYTES
+        )
+        """The ids of a filter in one piece, and under None its pieces. A write clears it."""
         self._is_closed = self._is_cut = False
         self.is_wanted = os.path.exists(self._path)
 
@@ -231,37 +267,34 @@ class TopicIndex:
 
         found, next_id = self._locked(look)
         while next_id <= last_id:
-            payload, end = _batches_at(self._contents, next_id, STEP_BYTES)
-            with _parsing(self._contents, next_id):
+            payload, end = batches_at(self._contents, next_id, STEP_BYTES)
+            with parsing(self._contents, next_id):
                 for trailer, topics in _with_topics(payload):
                     if next_id <= trailer.last_id <= last_id and name in topics:
                         found = topics[name][-1]
             next_id = EntryId(end.head.last_id + 1)
         return found
 
-    def ids(self, name: str, first: EntryId, last: EntryId, *, count: int) -> list[EntryId]:
-        """Return the first `count` entries of a topic from `first` to `last`.
+    def ids(self, topic: str, first: EntryId, last: EntryId, *, count: int) -> list[EntryId]:
+        """Return the first `count` ids from `first` to `last` that match the filter `topic`.
 
         Raises: BehindError; as `advance`.
         """
 
         def look(database: sqlite3.Connection) -> list[EntryId]:
-            pieces: list[EntryId] = []
-            for piece in _pieces(database, name):
-                pieces.append(piece)
-                if piece <= first:
-                    break
             found: list[EntryId] = []
-            while pieces and len(found) < count:
-                found += _within(_ids(database, pieces.pop(), name), first, last)
-            if len(found) < count:
-                found += _within(self._newer.get(name, []), first, last)
-            return found[:count]
+            for piece in self._pieces_between(database, topic, first, last):
+                ids = self._ids_in(database, topic, piece)
+                start = bisect_left(ids, first)
+                found += ids[start : min(bisect_right(ids, last), start + count - len(found))]
+                if len(found) == count:
+                    break
+            return found
 
         return self._locked(look, last)
 
-    def first_of_last(self, name: str, count: int, last: EntryId) -> EntryId:
-        """Return the first of the last `count` entries of a topic up to `last`; 0 is none.
+    def first_of_last(self, topic: str, count: int, last: EntryId) -> EntryId:
+        """Return the first of the last `count` matching ids up to `last`, or 0 if none matches.
 
         Raises: as `ids`.
         """
@@ -269,13 +302,13 @@ class TopicIndex:
 
         def look(database: sqlite3.Connection) -> EntryId:
             first, left = NO_ENTRY, count
-            ids = _within(self._newer.get(name, []), NO_ENTRY, last)
-            for piece in _pieces(database, name):
-                if len(ids) >= left:
-                    break
-                first, left = (ids[0] if ids else first), left - len(ids)
-                ids = _within(_ids(database, piece, name), NO_ENTRY, last)
-            return ids[-min(left, len(ids))] if ids else first
+            for piece in reversed(self._pieces_between(database, topic, NO_ENTRY, last)):
+                ids = self._ids_in(database, topic, piece)
+                stop = bisect_right(ids, last)
+                if stop >= left:
+                    return ids[stop - left]
+                first, left = (ids[0] if stop else first), left - stop
+            return first
 
         return self._locked(look, last)
 
@@ -288,7 +321,7 @@ class TopicIndex:
         def look(database: sqlite3.Connection) -> list[Topic]:
             asked = "SELECT name FROM topics WHERE name > ? AND name >= ? ORDER BY name LIMIT ?"
             found = {name for (name,) in database.execute(asked, (after, prefix, count))}
-            found.update(self._newer)
+            found.update(self._newer.by_name)
             names = sorted(name for name in found if name > after and name.startswith(prefix))
             return [self._topic(database, name) for name in names[:count]]
 
@@ -301,15 +334,15 @@ class TopicIndex:
         """
 
         def look(database: sqlite3.Connection) -> list[Topic]:
-            if len(self._newer) > LISTED_FROM_MEMORY_MAX:
+            if len(self._newer.by_name) > LISTED_FROM_MEMORY_MAX:
                 self._write(database)
             asked = (
                 "SELECT name FROM topics WHERE substr(name, 1, ?) = ? "
                 "ORDER BY count DESC, name LIMIT ?"
             )
-            given = len(prefix), prefix, count + len(self._newer)
+            given = len(prefix), prefix, count + len(self._newer.by_name)
             found = {name for (name,) in database.execute(asked, given)}
-            found.update(name for name in self._newer if name.startswith(prefix))
+            found.update(name for name in self._newer.by_name if name.startswith(prefix))
             topics = [self._topic(database, name) for name in found]
             return sorted(topics, key=lambda one: (-one.count, one.topic))[:count]
 
@@ -329,6 +362,32 @@ class TopicIndex:
         """Make the index anew: it says what the log does not."""
         with self._lock:
             self._remove()
+
+    # --- lookups by topic filter ----------------------------------------------------------
+
+    def _pieces_between(
+        self, database: sqlite3.Connection, topic: str, first: EntryId, last: EntryId
+    ) -> list[EntryId]:
+        """Return the pieces that can have matching ids from `first` to `last`, oldest first."""
+        if first >= self._piece:
+            return [self._piece]
+        stored = self._cache.get((topic, None))
+        if stored is None:
+            stored = _id_array(_stored_pieces(database, topic))[::-1]
+            self._cache.put((topic, None), stored)
+        pieces = [*stored[max(0, bisect_right(stored, first) - 1) : bisect_right(stored, last)]]
+        return [*pieces, self._piece] if last >= self._piece else pieces
+
+    def _ids_in(
+        self, database: sqlite3.Connection, topic: str, piece: EntryId
+    ) -> Sequence[EntryId]:
+        if piece == self._piece:
+            return self._newer.ids(topic)
+        ids = self._cache.get((topic, piece))
+        if ids is None:
+            ids = _stored_ids(database, topic, piece)
+            self._cache.put((topic, piece), ids)
+        return ids
 
     # --- the file -------------------------------------------------------------------------
 
@@ -394,10 +453,10 @@ class TopicIndex:
         if self._next_id > last_id:
             return True
         try:
-            payload, end = _batches_at(contents, self._next_id, STEP_BYTES)
+            payload, end = batches_at(contents, self._next_id, STEP_BYTES)
         except TrimmedError:
             return False  # just now: the next call goes on behind that
-        with _parsing(contents, self._next_id):
+        with parsing(contents, self._next_id):
             self._take(database, payload, last_id)
         if end.head.last_id <= last_id:
             self._known = end.head
@@ -412,19 +471,13 @@ class TopicIndex:
                 break
             if trailer.last_id < self._next_id:
                 continue
-            newer = self._newer
-            for name, ids in topics.items():
-                known = newer.get(name)
-                if known is None:
-                    newer[name] = [*ids]
-                else:
-                    known += ids
+            self._newer.add(topics)
             taken += len(topics)
             if taken >= TAKEN_AT_ONCE:
                 taken = 0
                 sleep(0)  # else the event loop, and with it appends, wait up to 5 ms for a thread
             self._known = Head(trailer.epoch, trailer.last_id, unhexlify(trailer.hash))
-            if len(self._newer) >= PIECE_TOPICS_MAX:
+            if len(self._newer.by_name) >= PIECE_TOPICS_MAX:
                 self._write(database)
 
     def _maybe_write(self, database: sqlite3.Connection) -> None:
@@ -439,14 +492,15 @@ class TopicIndex:
     def _write(self, database: sqlite3.Connection) -> None:
         """Write what is newer as one piece."""
         first, known = self._piece, self._known
-        newer = [(name, self._newer[name]) for name in sorted(self._newer)]
+        newer = [(name, self._newer.by_name[name]) for name in sorted(self._newer.by_name)]
         with database:
             for start in range(0, len(newer), _ROWS):
                 _write_rows(database, first, newer[start : start + _ROWS])
             place = self._contents.log_id, self._first_id, known.last_id, known.hash
             database.execute("DELETE FROM place")
             database.execute("INSERT INTO place VALUES (?, ?, ?, ?)", place)
-        self._newer, self._piece = {}, EntryId(known.last_id + 1)
+        self._newer, self._piece = _MemoryPiece(), EntryId(known.last_id + 1)
+        self._cache.clear()
 
     def _forget_before(self, database: sqlite3.Connection, beginning: Head) -> None:
         """The log begins with a segment, and so does a piece."""
@@ -463,18 +517,20 @@ class TopicIndex:
             # Older segments may come back: then all is to be read anew.
             database.execute("UPDATE place SET first_id = max(first_id, ?)", (first_id,))
         self._first_id = max(self._first_id, first_id)
+        self._cache.clear()
         if first_id > self._piece:  # what is newer is gone too, or this copy was away for long
-            self._newer, self._known = {}, beginning
+            self._newer, self._known = _MemoryPiece(), beginning
             self._piece = self._next_id = first_id
 
     def _topic(self, database: sqlite3.Connection, name: str) -> Topic:
-        newer = self._newer.get(name, [])
+        newer = self._newer.by_name.get(name, [])
         asked = "SELECT count, last_id FROM topics WHERE name = ?"
         count, last_id = database.execute(asked, (name,)).fetchone() or (0, NO_ENTRY)
         return Topic(name, count + len(newer), newer[-1] if newer else EntryId(last_id))
 
     def _close(self) -> None:
-        self._newer = {}
+        self._newer = _MemoryPiece()
+        self._cache.clear()
         if self._database is not None:
             self._database.close()
             self._database = None
@@ -489,6 +545,8 @@ class TopicIndex:
 _IDS: Final = "q"
 _ID_BYTES: Final = array(_IDS).itemsize
 """How the ids of a piece stand in the file: others would be smaller, and take longer to make."""
+
+_CACHE_KEY_BYTES: Final = 500
 
 _ROWS: Final = 300
 """Written by one statement."""
@@ -542,100 +600,46 @@ def _place(database: sqlite3.Connection) -> _Place | None:
     return None if row is None else _Place(row[0], row[1], Head(Epoch(0), row[2], row[3]))
 
 
-def _pieces(database: sqlite3.Connection, name: str) -> Iterator[EntryId]:
-    """Yield the pieces that have a topic, the last one first."""
-    row = database.execute("SELECT piece FROM topics WHERE name = ?", (name,)).fetchone()
+def _name_range(topic: str) -> tuple[bytes, bytes]:
+    """Return the lowest and highest UTF-8 text that match a filter. No name has the byte 0xFF."""
+    prefix = prefix_of(topic)
+    if prefix is None:
+        return topic.encode(), topic.encode()
+    return prefix.encode(), prefix.encode() + b"\xff"
+
+
+_MATCHING_ROWS: Final = (
+    "SELECT entries FROM pieces "
+    "WHERE first = ? AND topic BETWEEN CAST(? AS TEXT) AND CAST(? AS TEXT)"
+)
+
+
+def _stored_pieces(database: sqlite3.Connection, topic: str) -> Iterator[EntryId]:
+    """Yield the pieces in the file that have entries of the filter `topic`, newest first."""
+    if prefix_of(topic) is not None:
+        piece, names = sys.maxsize, _name_range(topic)
+        previous = "SELECT max(first) FROM pieces WHERE first < ?"
+        while (piece := database.execute(previous, (piece,)).fetchone()[0]) is not None:
+            if database.execute(f"{_MATCHING_ROWS} LIMIT 1", (piece, *names)).fetchone():
+                yield EntryId(piece)
+        return
+    row = database.execute("SELECT piece FROM topics WHERE name = ?", (topic,)).fetchone()
     while row is not None and row[0] is not None:
         piece = row[0]
         asked = "SELECT before FROM pieces WHERE first = ? AND topic = ?"
-        row = database.execute(asked, (piece, name)).fetchone()
-        if row is not None:  # else it was trimmed
+        row = database.execute(asked, (piece, topic)).fetchone()
+        if row is not None:  # Otherwise the piece was trimmed.
             yield EntryId(piece)
 
 
-def _ids(database: sqlite3.Connection, piece: EntryId, name: str) -> list[EntryId]:
-    asked = "SELECT entries FROM pieces WHERE first = ? AND topic = ?"
-    row = database.execute(asked, (piece, name)).fetchone()
-    if row is None or type(row[0]) is not bytes or len(row[0]) % _ID_BYTES:
-        raise sqlite3.DatabaseError(f"the piece {piece} of {name} is not whole")
-    ids = array(_IDS)
-    ids.frombytes(row[0])
-    return cast("list[EntryId]", ids.tolist())
+def _stored_ids(database: sqlite3.Connection, topic: str, piece: EntryId) -> Sequence[EntryId]:
+    """Return the ascending ids of the filter `topic` in one of its `_stored_pieces`."""
+    blobs = [blob for (blob,) in database.execute(_MATCHING_ROWS, (piece, *_name_range(topic)))]
+    if not blobs or any(type(blob) is not bytes or len(blob) % _ID_BYTES for blob in blobs):
+        raise sqlite3.DatabaseError(f"the piece {piece} of {topic} is incomplete")
+    ids = _id_array(b"".join(blobs))
+    return ids if len(blobs) == 1 else _id_array(sorted(ids))
 
 
-def _within(ids: Sequence[EntryId], first: EntryId, last: EntryId) -> list[EntryId]:
-    return list(ids[bisect_left(ids, first) : bisect_right(ids, last)])
-
-
-# --- entries with their topics ----------------------------------------------------------------
-
-
-def lines_of(
-    contents: SegmentSet, name: str, ids: Sequence[EntryId], wanted: MetadataFields = TOPICS
-) -> tuple[bytes, EntryId]:
-    """Return the lines of some entries of one topic, ascending, each with that, and the last id.
-
-    At least one of them, and of more about as many as fit into `CHUNK_BYTES`.
-
-    Raises:
-        TopicsNotReadyError: a trailer does not say that an entry has this topic.
-        DamagedLogError: they do not verify.
-    """
-    payload, last_id, size = b"", NO_ENTRY, 0
-    said_at, said = -1, EntryMetadata(b"", TOPICS)
-    lines: list[bytes] = []
-    written = encode_message(name)
-    for entry_id in ids:
-        if entry_id > last_id:
-            payload, end = _batches_at(contents, entry_id, SPACING_BYTES)
-            last_id, said_at = end.head.last_id, -1
-        with _parsing(contents, entry_id):
-            line, is_its, trailer_at = _entry_in(payload, entry_id, written)
-        if not is_its:
-            raise TopicsNotReadyError(f"entry {entry_id} has not the topic {name}")
-        if wanted is not TOPICS and trailer_at != said_at:
-            trailer = payload[trailer_at : payload.index(b"\n", trailer_at)]
-            said_at, said = trailer_at, EntryMetadata(trailer, wanted)
-        line = with_json(line[:-1]) if wanted.json else line[:-1]
-        lines.append(b'%b,"topic":%b%b}\n' % (line, written, said.of(entry_id)))
-        size += len(line)
-        if size >= CHUNK_BYTES:
-            break
-    return b"".join(lines), entry_id
-
-
-def _entry_in(payload: bytes, entry_id: EntryId, topic: bytes) -> tuple[bytes, bool, int]:
-    """Return an entry line without its end, whether it has a topic, and where its trailer is.
-
-    Of the trailer only this is read: a batch may have thousands of topics.
-    """
-    beginning = b'{"id":%d,' % entry_id
-    start = 0 if payload.startswith(beginning) else payload.index(b"\n" + beginning) + 1
-    stop = payload.index(b"\n", start)
-    trailer_at = payload.index(NEXT_TRAILER, stop) + 1
-    end = payload.index(b"\n", trailer_at)
-    for before in (b"{", b","):  # not a part of another one, in which the quotation mark is escaped
-        its = b"%b%b:[" % (before, topic)
-        at = payload.find(its, trailer_at, end)
-        if at != -1:
-            ids = payload[at + len(its) : payload.index(b"]", at + len(its))]
-            return payload[start:stop], b"%d" % entry_id in ids.split(b","), trailer_at
-    trailer_after(payload, trailer_at, trailer_at)  # or it has rotted meanwhile
-    return payload[start:stop], False, trailer_at
-
-
-def lines_with(
-    contents: SegmentSet, first: EntryId, last: EntryId, wanted: MetadataFields
-) -> tuple[bytes, EntryId]:
-    """Return the lines of some entries from `first` on, with what is wanted, and the last of them.
-
-    Raises: DamagedLogError.
-    """
-    payload, end = _batches_at(contents, first, SPACING_BYTES)
-    last = min(last, end.head.last_id)
-    lines: list[bytes] = []
-    with _parsing(contents, first):
-        for batch in spans(payload):
-            its = detailed(payload, batch, wanted)
-            lines += its[max(first - batch.first_id, 0) : max(last + 1 - batch.first_id, 0)]
-    return b"%b\n" % b"\n".join(lines), last
+def _id_array(ids: bytes | Iterable[EntryId]) -> Sequence[EntryId]:
+    return cast("Sequence[EntryId]", array(_IDS, ids))

@@ -144,6 +144,30 @@ def test_reads_of_a_topic_count_its_entries_and_links_keep_it(orders):
     assert told(orders, "/logs?topic=nothing") == []
 
 
+def test_a_prefix_selects_all_topics_that_start_with_it(orders):
+    for topic in ("order-2", "order", "order-"):
+        orders.append(b'{"message":"x","topic":"%b"}' % topic.encode())
+    expected = [*range(1, 31, 3), 31, 33]
+
+    def ids(query):
+        return [entry["id"] for entry in told(orders, f"/logs?topic=order-*{query}")]
+
+    assert ids("") == expected
+    assert ids("&last=3") == expected[-3:]
+    assert ids("&from=27&limit=2") == [28, 31]
+    found = [entry for page in pages(orders, "/logs?topic=order-*&limit=5") for entry in page]
+    assert [entry["id"] for entry in found] == expected
+    assert [entry["topic"] for entry in found[-3:]] == ["order-ü&1", "order-2", "order-"]
+    assert told(orders, "/logs?topic=nothing*") == []
+
+
+@pytest.mark.parametrize("path", ["/logs", "/logs/stream"])
+def test_a_star_is_refused_anywhere_but_at_the_end_of_a_filter(master, path):
+    for topic in ("*.paid", "order-*.paid", "order-**", "**", "x" * 256 + "*"):
+        answer = ask(master, f"{path}?topic={topic}")
+        assert (answer.status, answer.problem()["parameter"]) == (400, "topic")
+
+
 def test_all_entries_are_shown_with_their_topics_and_without(orders):
     with_topics, without = told(orders, "/logs?topic=*"), told(orders, "/logs")
     assert isinstance(with_topics, list)
@@ -161,9 +185,10 @@ def test_topics_are_listed_by_name_in_pages_or_by_count(orders):
     assert told(orders, "/topics?sort=count&limit=1") in ([order], [stock])
 
 
-def test_a_read_may_wait_for_an_entry_of_its_topic(orders):
+@pytest.mark.parametrize("topic", [b"stock", b"sto*"])
+def test_a_read_may_wait_for_an_entry_of_its_topic(orders, topic):
     with orders.connect() as waiting, orders.connect() as other:
-        waiting.send(b"GET /logs?topic=stock&from=30&wait=30 HTTP/1.1\r\nHost: x\r\n\r\n")
+        waiting.send(b"GET /logs?topic=%b&from=30&wait=30 HTTP/1.1\r\nHost: x\r\n\r\n" % topic)
         other.append(b'{"message":"other"}')
         other.append(b'{"message":"awaited","topic":"stock"}')
         found = json.loads(waiting.answer().body)
@@ -177,6 +202,7 @@ def test_only_calls_with_a_topic_are_refused_while_the_index_is_made(orders, mon
     for target in ("/logs?topic=stock", "/logs?topic=stock&wait=1", "/topics"):
         answer = ask(orders, target)
         assert (answer.status, answer.problem()["type"]) == (503, "/problems/not-ready")
+    assert told(orders, "/logs?topic=stock&last=0") == []
     assert told(orders, "/logs?last=1") == [{"id": 30, "message": "30"}]
     assert orders.append(b'{"message":"x","topic":"stock"}').status == 200
 
@@ -200,6 +226,14 @@ def test_a_stream_of_a_topic_has_its_entries_alone_each_once_however_often_it_is
         with Stream(orders.port, "?topic=stock&from=1", headers) as stream:
             got += [next_entry(stream) for _ in range(count)]
     assert got == [{"id": n, "message": str(n), "topic": "stock"} for n in range(2, 30, 3)]
+
+
+def test_a_stream_of_a_prefix_delivers_stored_and_new_entries(orders):
+    with Stream(orders.port, "?topic=order-*&from=26") as stream:
+        assert next_entry(stream)["id"] == 28
+        orders.append(b'{"message":"x","topic":"order"}')
+        orders.append(b'{"message":"y","topic":"order-9"}')
+        assert next_entry(stream) == {"id": 32, "message": "y", "topic": "order-9"}
 
 
 def test_a_stream_of_a_topic_waits_for_the_index(orders, monkeypatch):

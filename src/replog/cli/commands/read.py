@@ -48,7 +48,9 @@ _UNITS = {"s": "seconds", "m": "minutes", "h": "hours", "d": "days", "w": "weeks
 TopicOption = Annotated[
     str | None,
     typer.Option(
-        "--topic", metavar="TOPIC", help="only its entries; '*' is all entries with their topics"
+        "--topic",
+        metavar="TOPIC",
+        help="only this topic; 'order-*' is a prefix, and '*' is all entries with their topics",
     ),
 ]
 TimeOption = Annotated[
@@ -95,6 +97,7 @@ def get(
     replog get --since 2026-11-22T08:00:00Z       or since a time; a day alone begins in UTC
     replog get --since 2026-11-22 --until 1w      from that day to a week ago
     replog get --topic order-17                   the entries of one topic
+    replog get --topic 'order-*'                  the entries of all topics with a prefix
     replog get --url http://127.0.0.1:8001        the same, from a secondary
     replog get --json | jq -r .message            exact messages
     replog get -o raw > messages.txt              the messages alone, a line each
@@ -102,7 +105,7 @@ def get(
 
     A line is the id, a tab, and the message; what is not printable in a message (line ends
     too) is written as an escape, so that a line stays a line. On a terminal the time, in your
-    time zone, stands between the two; with --topic '*' the topic does. --json keeps the message
+    time zone, stands between the two; with a * in --topic the topic does. --json keeps the message
     exact, and has the topic, the time, and the name of the token that appended it.
     """
     if sum(one is not None for one in (first, last, since)) > 1:
@@ -122,7 +125,7 @@ def get(
         form,
         limit=limit or last,
         is_exact=exact,
-        has_topics=topic == "*",
+        has_topics=_is_pattern(topic),
         has_times=has_times or sys.stdout.isatty(),
     )
     with printer:
@@ -131,9 +134,14 @@ def get(
         ask_any(url, partial(_say_if_missing, where.topic))
 
 
+def _is_pattern(topic: str | None) -> bool:
+    """Return whether a filter can match several topics, so that each row must show its own."""
+    return topic is not None and topic.endswith("*")
+
+
 def _say_if_missing(topic: str, node: NodeClient) -> None:
-    """Tell a topic that nobody has used, maybe a slip, from one without such entries."""
-    if next((one.topic for one in node.client.topics(topic)), None) != topic:
+    """Point out a filter that matches nothing in the whole log, because it may be a typo."""
+    if not list(node.client.read(last=1, topic=topic)):
         note(f'no entry has the topic "{printable(topic)}"; `{own_command()} topics` lists all')
 
 
@@ -225,6 +233,7 @@ def tail(
     replog tail --from 100                        from id 100 on
     replog tail --from 101-1f3a9c2b               where another one ended, in the same log
     replog tail --topic order-17                  the same of one topic
+    replog tail --topic 'order-*'                 or of all topics with a prefix
     replog tail --json | jq -r .message           each entry at once, also through a pipe
     replog tail --from now --limit 1              wait for the next entry
 
@@ -245,7 +254,7 @@ def tail(
             _follow(node, printer, place=place, topic=topic)
 
     form, has_times = chosen(output, as_json=as_json), has_times or sys.stdout.isatty()
-    with Printer(form, limit=limit, has_topics=topic == "*", has_times=has_times) as printer:
+    with Printer(form, limit=limit, has_topics=_is_pattern(topic), has_times=has_times) as printer:
         try:
             ask_any(url, print_what_it_has)
         finally:
@@ -288,7 +297,7 @@ def _first(node: NodeClient, place: str, topic: str | None) -> str | int | None:
         return 1
     if not place.startswith("-"):
         return place
-    held = node.held()
+    held = node.held(topic)
     if topic is None:
         return max(held.start, held.stop + int(place))
     last = node.client.read(limit=1, last=-int(place), topic=topic)

@@ -26,8 +26,8 @@ from replog.http.responses import json_response
 from replog.node.node import Node
 from replog.node.status import Happening, Health, Role, Second, says
 from replog.node.timeline import EVENTS_MAX
-from replog.node.topics import EVERY_ENTRY
 from replog.storage.entry_metadata import MetadataFields
+from replog.storage.topic_index import EVERY_ENTRY
 from replog.tokens import Holder, Right
 
 PATH: Final = "/cluster"

@@ -21,7 +21,7 @@ import msgspec
 from starlette.types import Receive, Scope, Send
 
 from replog.core.errors import DamagedLogError, ReplogError, StorageError
-from replog.core.types import EntryId
+from replog.core.types import NO_ENTRY, EntryId
 from replog.http.body import read_nothing
 from replog.http.cursors import place_of
 from replog.http.problems import (
@@ -45,8 +45,8 @@ from replog.http.server.parser import Headers, RequestHead
 from replog.node.node import Node
 from replog.node.reads import ReadInterruptedError
 from replog.node.status import Freshness, ReadPoint
-from replog.node.topics import EVERY_ENTRY
 from replog.storage.format import id_of_last
+from replog.storage.topic_index import EVERY_ENTRY
 
 log = logging.getLogger("replog.http")
 
@@ -201,10 +201,13 @@ class ReadRoutes:
             first = await self._first(request, committed)
             if request.last:
                 first = await topics.first_of_last(topic, request.last, committed)
-            last = await topics.first_of_last(topic, 1, committed)
-            if not last or last < first or request.last == 0:
+            # Clients send last=0 to learn where the log ends. That must not wait for the index.
+            last = (
+                NO_ENTRY if request.last == 0 else await topics.first_of_last(topic, 1, committed)
+            )
+            if not last or last < first:
                 first, last = EntryId(committed + 1), committed
-            if request.limit is not None:
+            elif request.limit is not None:
                 last, next_id = await topics.page(topic, first, last, request.limit)
         except StorageError as error:
             raise unreadable(error) from error

@@ -28,9 +28,9 @@ from replog.http.problems import (
 from replog.http.responses import BELOW_LOGS, LOGS_PATH
 from replog.http.routes.append_options import topic_fault
 from replog.node.status import ANY, Freshness
-from replog.node.topics import EVERY_ENTRY
 from replog.storage.entry_metadata import LEAF, TOPICS, MetadataFields
 from replog.storage.format import TOPIC_BYTES_MAX
+from replog.storage.topic_index import EVERY_ENTRY
 
 FRESH_WITHIN_S = 10
 """How long a read waits to be as fresh as it asks, unless it says."""
@@ -120,15 +120,22 @@ _LEVEL = one_word(
     ("committed", "master"),
     default="committed",
 )
+
+
+def _topic_filter(text: str) -> str | None:
+    is_valid = text == EVERY_ENTRY or topic_fault(text.removesuffix("*")) is None
+    return text if is_valid else None
+
+
 TOPIC = Parameter(
     "topic",
-    "The entries of this topic alone, each with it: `from` and `since` stay places in the log, "
-    "limit and last count these entries, and wait waits for one. `*` shows all entries, each with "
-    "its topic where it has one.",
-    {"type": "string", "minLength": 1, "maxLength": TOPIC_BYTES_MAX},
-    lambda text: text if text == EVERY_ENTRY or topic_fault(text) is None else None,
-    f"the name of a topic, at most {TOPIC_BYTES_MAX} bytes of UTF-8 without control characters, "
-    "or * alone",
+    "Return only the entries of this topic, or with `order-*` of all topics with that prefix. "
+    "`limit` and `last` count matching entries, and `wait` waits for one. `*` returns all entries. "
+    "Each entry includes its topic.",
+    {"type": "string", "minLength": 1, "maxLength": TOPIC_BYTES_MAX + 1},
+    _topic_filter,
+    f"the name of a topic (at most {TOPIC_BYTES_MAX} bytes of UTF-8 without control characters), "
+    "a prefix followed by * such as order-*, or * for all entries",
 )
 
 

@@ -1,0 +1,315 @@
+"""Read entries by id, together with the metadata in their batch trailers.
+
+DISK. Any thread may use it.
+
+The cost of a read follows the number of entries that it returns, and not the size of their
+batches. A block is the run of batches between two points of a segment's sparse index. A small
+block is read whole. A large block ends with a large batch, of which only the trailer and the
+requested lines are read. Large trailers are cached, so paging through a batch parses them once.
+"""
+
+from __future__ import annotations
+
+import re
+from binascii import hexlify
+from bisect import bisect_right
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from replog.core.types import EntryId
+from replog.storage.batches import NEXT_TRAILER, BatchBoundary, trailer_after
+from replog.storage.cache import SizedCache
+from replog.storage.entry_metadata import EntryMetadata, MetadataFields, topic_field, with_json
+from replog.storage.format import (
+    ENTRY_END,
+    HASH_AND_END_BYTES,
+    LINE_END,
+    TOPICS_BEGINNING,
+    Origin,
+    entry_beginning,
+    origin_in,
+)
+from replog.storage.lookup import OpenSegment, again, missing, parsing
+from replog.storage.reader import CHUNK_BYTES
+from replog.storage.segment_set import SegmentSet
+from replog.storage.segments import SPACING_BYTES, Bounds
+from replog.storage.topic_index import EVERY_ENTRY, TopicsNotReadyError, prefix_of
+
+SMALL_BLOCK_BYTES_MAX: Final = 2 * SPACING_BYTES
+PROBE_BYTES: Final = 4096
+"""The first read when a line or a trailer is searched in a large batch."""
+GAP_BYTES_MAX: Final = 16 * 1024
+"""Requested lines that are farther apart on average are located one by one."""
+
+CACHED_TRAILER_BYTES_MIN: Final = 2048
+TRAILER_CACHE_BYTES_MAX: Final = 32 * 1024 * 1024
+PARTIAL_PARSE_BYTES_MAX: Final = 1024
+"""If the topics of a read take more room in a trailer, all topics of that trailer are parsed."""
+
+_ID_RANGE: Final = re.compile(rb'\{"batch":\{"first":([0-9]+),"last":([0-9]+),')
+_ANY_ENTRY: Final = re.compile(rb'\{"id":([0-9]+),"message":')
+_TOPIC_MEMBER: Final = re.compile(rb'[{,]("(?:[^"\\]++|\\.)*+"):\[([0-9,]++)\]')
+
+
+class _LazyTrailer:
+    """A trailer line whose parts are parsed when they are first needed."""
+
+    __slots__ = ("_origin", "_topic_fields", "first_id", "last_id", "line")
+
+    def __init__(self, line: bytes) -> None:
+        id_range = _ID_RANGE.match(line)
+        if id_range is None:
+            raise ValueError("the line is not a trailer")
+        self.line = line
+        self.first_id, self.last_id = EntryId(int(id_range[1])), EntryId(int(id_range[2]))
+        self._origin: Origin | None = None
+        self._topic_fields: list[bytes] | None = None
+
+    def memory_bytes(self) -> int:
+        """Estimate the size when all is parsed. Each topic and each author opens one list."""
+        entries = self.last_id + 1 - self.first_id
+        return 2 * len(self.line) + 8 * entries + 150 * self.line.count(b"[")
+
+    def origin(self) -> Origin:
+        if self._origin is None:
+            self._origin = origin_in(self.line)
+        return self._origin
+
+    def topic_fields(self, ids: Sequence[EntryId], topic: str) -> list[bytes]:
+        """Return the JSON field `,"topic":"name"` for each id, or b"" if it has no topic.
+
+        Raises:
+            TopicsNotReadyError: an entry does not match the filter `topic`, so the index is wrong.
+        """
+        if topic == EVERY_ENTRY:
+            return self._parsed_fields(ids)
+        prefix = prefix_of(topic)
+        beginning = topic_field(topic) if prefix is None else topic_field(prefix)[:-1]
+        # A colon follows the closing quote of every name, so a search for a name that starts
+        # with a colon could mistake a closing quote for an opening one.
+        if self._topic_fields is None and not topic.startswith(":"):
+            found = self._search_fields(beginning.partition(b":")[2])
+            if all(entry_id in found for entry_id in ids):
+                return [found[entry_id] for entry_id in ids]
+        fields = self._parsed_fields(ids)
+        if not all(field.startswith(beginning) for field in fields):
+            raise TopicsNotReadyError(f"an entry from {ids[0]} on does not have the topic {topic}")
+        return fields
+
+    def _search_fields(self, name_beginning: bytes) -> dict[int, bytes]:
+        """Parse only the first few topics whose encoded name starts with `name_beginning`.
+
+        A batch can have thousands of other topics. Names are sorted, so the matches are adjacent.
+        """
+        line, found = self.line, dict[int, bytes]()
+        at = line.find(TOPICS_BEGINNING) + len(TOPICS_BEGINNING) - 1
+        if not line.startswith(name_beginning, at + 1):
+            at = line.find(b"]," + name_beginning, at) + 1
+        stop = at + PARTIAL_PARSE_BYTES_MAX
+        while member := _TOPIC_MEMBER.match(line, at, stop):
+            if not member[1].startswith(name_beginning):
+                break
+            found |= dict.fromkeys(map(int, member[2].split(b",")), b',"topic":' + member[1])
+            at = member.end()
+        return found
+
+    def _parsed_fields(self, ids: Sequence[EntryId]) -> list[bytes]:
+        fields, first_id = self._topic_fields, self.first_id
+        if fields is None:
+            fields = [b""] * (self.last_id + 1 - first_id)
+            for name, topic_ids in trailer_after(self.line, 0, 0)[1].topics.items():
+                field = topic_field(name)
+                for entry_id in topic_ids:
+                    fields[entry_id - first_id] = field
+            self._topic_fields = fields
+        return [fields[entry_id - first_id] for entry_id in ids]
+
+
+_Groups = Iterator[tuple[_LazyTrailer, list[bytes]]]
+"""Entry lines without their closing brace, grouped by batch."""
+
+
+class MetadataReader:
+    """Reads the committed entries of one log with their topic, time, author or salt."""
+
+    def __init__(self, contents: SegmentSet) -> None:
+        self._contents = contents
+        self._trailers = SizedCache[bytes, _LazyTrailer](
+            TRAILER_CACHE_BYTES_MAX, _LazyTrailer.memory_bytes
+        )
+        """Keyed by the hash of the batch, so a truncation cannot make a value stale."""
+
+    def lines(
+        self, topic: str, ids: Sequence[EntryId], wanted: MetadataFields
+    ) -> tuple[bytes, EntryId]:
+        """Return the lines of the first of the ascending `ids`, and the last id among them.
+
+        The result has at least one line, and ends soon after `CHUNK_BYTES`.
+
+        Raises:
+            TopicsNotReadyError: a trailer says that an entry does not match the filter `topic`.
+            DamagedLogError: the entries are trimmed or fail verification.
+        """
+        return again(lambda: self._lines_of_segment(topic, ids, wanted))
+
+    def _lines_of_segment(
+        self, topic: str, ids: Sequence[EntryId], wanted: MetadataFields
+    ) -> tuple[bytes, EntryId]:
+        segment = self._contents.holding(ids[0])
+        if segment is None:
+            raise missing(self._contents, ids[0])
+        ids = ids[: bisect_right(ids, segment.stop.head.last_id)]
+        parts: list[bytes] = []
+        count = size = 0
+        with OpenSegment(self._contents, segment) as opened, parsing(self._contents, ids[0]):
+            while count < len(ids) and size < CHUNK_BYTES:
+                for trailer, lines in self._read_block(opened, ids[count:]):
+                    read_ids = ids[count : count + len(lines)]
+                    parts.append(_with_metadata(lines, read_ids, trailer, topic, wanted))
+                    count += len(lines)
+                    size += len(parts[-1])
+        return b"".join(parts), ids[count - 1]
+
+    def _read_block(self, opened: OpenSegment, ids: Sequence[EntryId]) -> _Groups:
+        """Yield the first of `ids`, at least one, from the block that holds `ids[0]`."""
+        start = opened.point_before(ids[0])
+        end = opened.end_of_batches(start, SPACING_BYTES)
+        stop = end.offset
+        if end.offset - start.offset > SMALL_BLOCK_BYTES_MAX:
+            trailer = self._last_trailer(opened, start, end)
+            first_id, entries_stop = EntryId(start.head.last_id + 1), stop - len(trailer.line)
+            bounds = Bounds(start.offset, entries_stop, first_id, trailer.last_id)
+            if ids[0] >= trailer.first_id:
+                yield trailer, _lines_of_large_batch(opened, bounds, ids)
+                return
+            if trailer.first_id <= trailer.last_id:  # Read only the batches before the large one.
+                stop = _offset_of_line(opened, bounds, trailer.first_id)
+                ids = ids[: bisect_right(ids, trailer.first_id - 1)]
+        ids = ids[: bisect_right(ids, end.head.last_id)]
+        yield from self._split_batches(opened.read(start.offset, stop), ids)
+
+    def _split_batches(self, payload: bytes, ids: Sequence[EntryId]) -> _Groups:
+        """Yield all of `ids` from `payload`, which consists of whole batches."""
+        count = at = 0
+        while count < len(ids):
+            start = payload.index(entry_beginning(ids[count]), at)
+            entries_stop = payload.index(NEXT_TRAILER, start) + 1
+            at = payload.index(b"\n", entries_stop) + 1
+            trailer = self._trailer(payload[entries_stop:at])
+            batch_ids = ids[count : bisect_right(ids, trailer.last_id, count)]
+            lines = _pick_lines(payload[start:entries_stop], batch_ids) if batch_ids else []
+            if not lines or len(lines) < len(batch_ids) or batch_ids[0] < trailer.first_id:
+                raise ValueError("the entries do not agree with their trailer")
+            yield trailer, lines
+            count += len(lines)
+
+    def _last_trailer(
+        self, opened: OpenSegment, start: BatchBoundary, end: BatchBoundary
+    ) -> _LazyTrailer:
+        """Return the trailer that ends at `end`, reading backwards from there."""
+        trailer = self._trailers.get(hexlify(end.head.hash))
+        size = PROBE_BYTES
+        while trailer is None:
+            tail = opened.read(max(start.offset, end.offset - size), end.offset)
+            at = tail.rfind(b"\n", 0, -1)
+            if at != -1:
+                trailer = self._trailer(tail[at + 1 :])
+            elif len(tail) < size:
+                raise ValueError("the block has no trailer")
+            size *= 4
+        if trailer.last_id != end.head.last_id:
+            raise ValueError("the trailer does not agree with the sparse index")
+        return trailer
+
+    def _trailer(self, line: bytes) -> _LazyTrailer:
+        if len(line) < CACHED_TRAILER_BYTES_MIN:
+            return _LazyTrailer(line)
+        batch_hash = line[-HASH_AND_END_BYTES : -len(LINE_END)]
+        trailer = self._trailers.get(batch_hash)
+        if trailer is None:
+            trailer = _LazyTrailer(line)
+            self._trailers.put(batch_hash, trailer)
+        return trailer
+
+
+def _with_metadata(
+    lines: list[bytes],
+    ids: Sequence[EntryId],
+    trailer: _LazyTrailer,
+    topic: str,
+    wanted: MetadataFields,
+) -> bytes:
+    """Return complete entry lines for `lines` of one batch, which lack their closing brace."""
+    if wanted.json:
+        lines = [*map(with_json, lines)]
+    if wanted.topic:
+        lines = [*map(bytes.__add__, lines, trailer.topic_fields(ids, topic))]
+    if not wanted.has_origin:
+        return ENTRY_END.join(lines) + ENTRY_END
+    return b"\n".join(EntryMetadata(trailer.origin(), wanted).close_lines(lines, ids)) + b"\n"
+
+
+def _lines_of_large_batch(
+    opened: OpenSegment, bounds: Bounds, ids: Sequence[EntryId]
+) -> list[bytes]:
+    """Return the lines of the first of `ids`, at least one, with a single read if they are near."""
+    line_bytes = (bounds.stop - bounds.start) // (bounds.last_id + 1 - bounds.first_id) + 1
+    ids = ids[: bisect_right(ids, min(bounds.last_id, ids[0] + CHUNK_BYTES // line_bytes))]
+    if (ids[-1] + 1 - ids[0] - len(ids)) * line_bytes > len(ids) * GAP_BYTES_MAX:
+        ids = ids[:1]
+    start = _offset_of_line(opened, bounds, ids[0])
+    size = (ids[-1] + 1 - ids[0]) * line_bytes + PROBE_BYTES
+    while not (lines := _pick_lines(opened.read(start, min(start + size, bounds.stop)), ids)):
+        if start + size >= bounds.stop:
+            raise ValueError(f"the line of entry {ids[0]} does not end")
+        size *= 4
+    return lines
+
+
+def _offset_of_line(opened: OpenSegment, bounds: Bounds, entry_id: EntryId) -> int:
+    """Return the byte offset of an entry's line within `bounds`.
+
+    Interpolation finds the line at once if lines have similar lengths. Every second step is a
+    bisection, which keeps the number of reads logarithmic if they do not.
+    """
+    size, is_interpolating = PROBE_BYTES, True
+    while True:
+        middle = (bounds.start + bounds.stop) // 2
+        guess = bounds.offset_of(entry_id) if is_interpolating else middle
+        start = max(bounds.start, guess - size // 2)
+        window = opened.read(start, min(start + size, bounds.stop))
+        at = window.find(entry_beginning(entry_id))
+        if at != -1:
+            return start + at
+        if len(window) == bounds.stop - bounds.start:
+            raise ValueError(f"entry {entry_id} is not in its batch")
+        other = _ANY_ENTRY.search(window)
+        if other is None:  # The window lies inside one long line.
+            size *= 2
+        elif (other_id := int(other[1])) > entry_id:
+            stop, last_id = start + other.start(), EntryId(other_id - 1)
+            bounds = Bounds(bounds.start, stop, bounds.first_id, last_id)
+        else:
+            first_id = EntryId(min(other_id + 1, entry_id))
+            bounds = Bounds(start + other.end(), bounds.stop, first_id, bounds.last_id)
+        is_interpolating = not is_interpolating
+
+
+def _pick_lines(data: bytes, ids: Sequence[EntryId]) -> list[bytes]:
+    """Return the lines of those first `ids` that are complete in `data`, without closing braces.
+
+    `data` starts with the line of `ids[0]` and contains no trailer.
+    """
+    if ids[-1] + 1 - ids[0] == len(ids):
+        lines = data.split(ENTRY_END, len(ids))[:-1]
+        if len(lines) > 1 and not lines[-1].startswith(entry_beginning(ids[len(lines) - 1])):
+            raise ValueError(f"the entries from {ids[0]} on are not consecutive")
+        return lines
+    lines, stop = [], 0
+    for entry_id in ids:
+        start = data.find(entry_beginning(entry_id), stop)
+        stop = data.find(b"\n", start)
+        if start == -1 or stop == -1:
+            break
+        lines.append(data[start : stop - 1])
+    return lines
