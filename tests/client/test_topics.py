@@ -272,6 +272,16 @@ def test_a_follower_of_a_topic_goes_on_behind_its_last_entry_and_gets_each_once(
     ]
 
 
+def test_a_subscriber_of_a_prefix_moves_from_an_older_node_to_an_upgraded_one(desk):
+    detail = 'The parameter topic is "t*", and must be the name of a topic, at most …, or * alone.'
+    body = {"type": "/problems/bad-parameter", "detail": detail, "parameter": "topic"}
+    headers = {"content-type": "application/problem+json"}
+    desk.cluster.fail(URLS[0], lambda *_: httpx2.Response(400, json=body, headers=headers))
+    desk.cluster.fail(URLS[1], stream(line(2), line(4)))
+    with desk.client() as client:
+        assert follow(client, 2, 1, topic="t*") == of_topic(2, 4)
+
+
 def test_a_stream_of_a_topic_that_goes_back_is_not_believed(desk):
     desk.cluster.fail(URLS[0], stream(line(4) + line(2)))
     desk.cluster.fail(URLS[1], stream(line(2), line(4)))

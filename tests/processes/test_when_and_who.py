@@ -115,6 +115,18 @@ def test_reads_show_what_they_ask_for_and_in_one_order(audited: Audited) -> None
         assert len(leaf["salt"]) == 32
 
 
+def test_a_topic_limited_token_reads_and_follows_its_own_prefix_only(audited: Audited) -> None:
+    batch = [{"message": "x", "topic": topic} for topic in ("order-1", "other", "order-2")]
+    last = audited.append(0, "orders", batch)
+    with Client(audited.cluster.urls, token=audited.tokens["shop"]) as client:
+        found = client.read(last=2, topic="order-*", min_id=last)
+        assert [entry.topic for entry in found] == ["order-1", "order-2"]
+        assert next(client.follow(last - 1, topic="order-*")).id == last
+        for too_wide in ("order*", "*"):
+            with pytest.raises(NotAllowedError):
+                list(client.read(topic=too_wide))
+
+
 def test_a_read_ends_before_a_time(audited: Audited) -> None:
     last = audited.append(0, "orders", {"message": "the last one before"})
     entry = audited.read(f"/{last}?with=time&min_id={last}")

@@ -40,7 +40,15 @@ def new_log(**given):
 
 
 def append(
-    log, *texts, epoch=None, committed_id=NOTHING, time_ms=TIME_MS, members=None, keys=(), topics=()
+    log,
+    *texts,
+    epoch=None,
+    committed_id=NOTHING,
+    time_ms=TIME_MS,
+    members=None,
+    keys=(),
+    topics=(),
+    authors=(),
 ):
     """Append a batch. One of nothing at all brings a list of nodes, or opens an epoch, in turn."""
     if epoch is None:
@@ -57,6 +65,7 @@ def append(
         members=members,
         keys=dict(keys),
         topics=dict(topics),
+        authors=authors,
     )
     assert log.head == batch.head
     return batch.head

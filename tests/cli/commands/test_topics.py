@@ -65,6 +65,7 @@ def test_a_lost_answer_is_looked_for_in_the_topic(node):
     [
         (["--topic", "t 1"], "1\ta\\tb\n2\tc\n"),
         (["--topic", "*"], "1\tt 1\ta\\tb\n2\t\tc\n"),
+        (["--topic", "t*"], "1\tt 1\ta\tb\n2\t\tc\n"),
         (["--topic", "*", "--json"], PAGE.decode()),
         (["--topic", "*", "-o", "raw"], "a\tb\nc\n"),
     ],
@@ -90,7 +91,7 @@ def test_the_last_entries_that_tail_begins_with_are_the_topics(node):
     node.answers = [Answer(b"", committed=900), entry, Answer(PAGE)]
     assert node.run("tail", "--topic", "t 1", "--limit", "2").stdout == "1\ta\\tb\n2\tc\n"
     assert [asked.partition("&min_id")[0] for asked, _ in node.asked] == [
-        "GET /logs?limit=0",
+        "GET /logs?last=0&topic=t+1",
         "GET /logs?last=10&limit=1&topic=t+1",
         "GET /logs/stream?from=1&topic=t+1",
     ]
@@ -105,14 +106,27 @@ def test_a_topic_without_entries_is_followed_from_now_on(node):
 
 @pytest.mark.parametrize(("topic", "is_said"), [("order-1", True), ("order-17", False)])
 def test_a_topic_that_nobody_has_used_is_told_from_one_without_such_entries(node, topic, is_said):
-    node.answers = [Answer(b"", committed=9), Answer(TOPICS)]
+    node.answers = [Answer(b"", committed=9), Answer(b"" if is_said else PAGE, committed=9)]
     result = node.run("get", "--topic", topic, "--since", "1w")
     assert (result.exit_code, result.stdout) == (0, "")
     assert (f'no entry has the topic "{topic}"' in result.stderr) is is_said
 
 
+@pytest.mark.parametrize("command", [["get"], ["tail"], ["tail", "--from", "1"]])
+def test_a_prefix_read_tells_the_user_to_upgrade_an_older_node(node, command):
+    detail = (
+        'The parameter topic is "order-*", and must be the name of a topic, at most 255 bytes of '
+        "UTF-8 without control characters, or * alone."
+    )
+    problem = {"type": "/problems/bad-parameter", "detail": detail, "parameter": "topic"}
+    node.answers = [Answer(json.dumps(problem).encode(), status=400)]
+    result = node.run(*command, "--topic", "order-*")
+    assert result.exit_code != 0
+    assert "older version that cannot read by topic prefix" in result.stderr
+
+
 @pytest.mark.parametrize("command", [["get"], ["tail"], ["append", "x"]])
-@pytest.mark.parametrize("topic", ["", "a*", "a\nb", "\udcff"])
+@pytest.mark.parametrize("topic", ["", "a*b", "a\nb", "\udcff"])
 def test_what_is_no_topic_is_usage(node, command, topic):
     result = node.run(*command, "--topic", topic)
     assert (result.exit_code, node.asked) == (2, [])
