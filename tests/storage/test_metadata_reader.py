@@ -16,7 +16,7 @@ from replog.storage.files import PosixFilesystem
 from replog.storage.lookup import OpenSegment
 from tests.storage.logs import append, open_log
 
-NAMES = (None, "a", "a-1", "a-2", 'a"', "a],", ":[1]", "b", "ü")
+NAMES = (None, "a", "a-1", "a-2", 'a"', "a],", ":1", "b", "ü")
 MESSAGE = "x" * 100
 
 

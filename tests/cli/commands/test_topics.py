@@ -65,7 +65,7 @@ def test_a_lost_answer_is_looked_for_in_the_topic(node):
     [
         (["--topic", "t 1"], "1\ta\\tb\n2\tc\n"),
         (["--topic", "*"], "1\tt 1\ta\\tb\n2\t\tc\n"),
-        (["--topic", "t*"], "1\tt 1\ta\tb\n2\t\tc\n"),
+        (["--topic", "t*"], "1\tt 1\ta\\tb\n2\t\tc\n"),
         (["--topic", "*", "--json"], PAGE.decode()),
         (["--topic", "*", "-o", "raw"], "a\tb\nc\n"),
     ],
