@@ -117,6 +117,11 @@ class FakeTopics:
         found = self.names(prefix, last, after="", count=len(self.by_id))
         return sorted(found, key=lambda one: -one.count)[:count]
 
+    def of_batches(self, first, last):
+        return [
+            {self.by_id[one]: [one]} for one in range(first, last + 1) if one in self.by_id
+        ], last
+
     def lines_of(self, topic, ids, wanted):
         lines = [self.lines_with(one, one, wanted)[0] for one in ids]
         return b"".join(lines), ids[-1]
@@ -173,6 +178,7 @@ class FakeNode:
         self.has_master = True
         self.holds_reads = False
         self.waiting = 0
+        self.has_waiting_appends = False
         self.abandoned = 0
         self.reasons = ()
         self.chunk_entries = 2

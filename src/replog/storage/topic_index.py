@@ -44,7 +44,7 @@ from replog.storage.format import (
 )
 from replog.storage.lookup import OpenSegment, again, batches_at, contains, parsing
 from replog.storage.segment_set import SegmentSet
-from replog.storage.segments import Segment
+from replog.storage.segments import SPACING_BYTES, Segment
 
 NAME: Final = "topics.db"
 
@@ -255,6 +255,18 @@ class TopicIndex:
         """
         self.is_wanted = True
         return self._locked(lambda database: self._advance(database, last_id))
+
+    def of_batches(self, first: EntryId, last: EntryId) -> tuple[list[Topics], EntryId]:
+        """Return the topics of some batches from entry `first` on, and the last id covered.
+
+        This reads the trailers, so it works while the index is being built.
+
+        Raises: DamagedLogError.
+        """
+        payload, end = batches_at(self._contents, first, SPACING_BYTES)
+        with parsing(self._contents, first):
+            found = [topics for _, topics in _with_topics(payload)]
+        return found, min(last, end.head.last_id)
 
     def last_of(self, name: str, last_id: EntryId) -> EntryId:
         """Return the last entry of a topic up to `last_id`, which need not be committed; 0 is none.

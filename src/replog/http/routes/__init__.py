@@ -3,7 +3,7 @@
 append     `POST /logs`; `append_body` and `append_options` parse the request
 acks       `GET /logs/{id}/acks`
 read       `GET /logs`; the other `read_*` modules parse and describe the request
-stream     `GET /logs/stream`
+stream     `GET /logs/stream`; `topic_router` wakes the subscribers of topics
 topics     `/topics`
 consumers  `/consumers`
 members    `/members`

@@ -77,6 +77,9 @@ _VARY = (b"vary", b"Accept, Accept-Encoding")
 WaitUntilVisible = Callable[[EntryId, float], Awaitable[None]]
 """Returns when the entry is visible, or after so many seconds."""
 
+WaitForTopic = Callable[[str, EntryId, float], Awaitable[None]]
+"""Returns when an entry from the id on matches the topic filter, or after the given seconds."""
+
 _Pieces = AsyncGenerator[tuple[bytes, bool], None]
 """Pieces of one answer, each with "this is the last one"."""
 
@@ -138,9 +141,12 @@ def _packs_long(body: _Body, wish: ReadHeaders) -> bool:
 class ReadRoutes:
     """The reads of one node."""
 
-    def __init__(self, node: Node, wait_until_visible: WaitUntilVisible) -> None:
+    def __init__(
+        self, node: Node, wait_until_visible: WaitUntilVisible, wait_for_topic: WaitForTopic
+    ) -> None:
         self._node = node
         self._wait_until_visible = wait_until_visible
+        self._wait_for_topic = wait_for_topic
         self._beginnings = asyncio.Semaphore(BEGINNINGS_MAX)
         self._long_answers = 0
 
@@ -195,7 +201,9 @@ class ReadRoutes:
         topics = self._node.topics
         try:
             if request.wait_s is not None:
-                await self._wait_for_topic(request, topic, request.wait_s)
+                await self._wait_for_topic(
+                    topic, request.first or self._node.first_id, request.wait_s
+                )
             point = await self._point(request.freshness)
             committed, next_id = await self._last(request, point.committed_id), None
             first = await self._first(request, committed)
@@ -224,16 +232,6 @@ class ReadRoutes:
         else:
             answer = self._whole(body, headers, wish)
             await send_answer(send, answer.status, answer.headers, answer.body)
-
-    async def _wait_for_topic(self, request: ReadRequest, topic: str, seconds: float) -> None:
-        """Return when a topic has an entry from `first` on, or after so many seconds."""
-        clock = asyncio.get_running_loop().time
-        ends_at = clock() + seconds
-        while not self._node.stopping.is_set():
-            shown, first = self._node.feed.shown_id, request.first or self._node.first_id
-            if await self._node.topics.ids(topic, first, shown, count=1) or clock() >= ends_at:
-                return
-            await self._wait_until_visible(EntryId(shown + 1), ends_at - clock())
 
     async def _point(self, freshness: Freshness) -> ReadPoint:
         """Return where the read ends, when this node is as fresh as it asks.

@@ -10,9 +10,9 @@ import asyncio
 import logging
 import re
 import time
-from collections.abc import AsyncGenerator, Iterator
+from collections.abc import AsyncGenerator, Iterator, Sequence
 from contextlib import aclosing, contextmanager, suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from enum import Enum, StrEnum
 from typing import Final
 
@@ -34,11 +34,12 @@ from replog.http.problems import ProblemError, refusal
 from replog.http.responses import CLOSE, IS_SHARED, NO_STORE, send_answer
 from replog.http.routes.read import first_from
 from replog.http.routes.read_request import TOPIC, WITH, preferred, shown_with
+from replog.http.routes.topic_router import TopicRouter, Watch, wake
 from replog.node.node import Node
 from replog.node.reads import ReadInterruptedError
-from replog.storage.entry_metadata import MetadataFields
+from replog.storage.entry_metadata import TOPICS, MetadataFields
 from replog.storage.format import ENTRY_BEGINNING, id_of_last
-from replog.storage.topic_index import TopicsNotReadyError
+from replog.storage.topic_index import EVERY_ENTRY, TopicsNotReadyError
 
 log = logging.getLogger("replog.http")
 
@@ -94,6 +95,13 @@ REST: Final = 6.0
 
 REST_S_MAX: Final = 0.003
 """… but no longer: a round of 2,000 followers takes half a second even where the loop is busy."""
+
+ROUND_REST_S_MAX: Final = 0.1
+"""While no append waits, a round rests once at its end: as long as it worked, up to this limit."""
+
+SLICE_READ_WAIT_S: Final = 0.005
+"""How long a slice waits for a read that it started. Otherwise the following slices would queue up
+behind that read, and then all run at once."""
 
 
 # --- what is sent ---------------------------------------------------------------------------
@@ -160,13 +168,12 @@ def bye(reason: StreamEndReason, next_id: EntryId) -> bytes:
 
 
 class SharedChunk:
-    """Some entries from `first` on, as bytes that all followers share."""
+    """Entry lines that subscribers share, and the id at which their streams continue."""
 
-    __slots__ = ("_events", "_lines", "first", "next_id")
+    __slots__ = ("_events", "_lines", "next_id")
 
-    def __init__(self, first: EntryId, lines: bytes) -> None:
-        self.first = first
-        self.next_id = EntryId(id_of_last(lines) + 1)
+    def __init__(self, lines: bytes, next_id: EntryId) -> None:
+        self.next_id = next_id
         self._lines = lines
         self._events: bytes | None = None
 
@@ -180,6 +187,21 @@ class SharedChunk:
 
 
 # --- who follows ----------------------------------------------------------------------------
+
+
+@dataclass(frozen=True, slots=True)
+class Selection:
+    """What a stream delivers. Subscribers with equal selections share their reads.
+
+    Attributes:
+        topic: a topic filter, or None for all entries without metadata.
+    """
+
+    topic: str | None = None
+    wanted: MetadataFields = TOPICS
+
+
+WHOLE_LOG: Final = Selection()
 
 
 class Subscribers:
@@ -201,7 +223,11 @@ class Subscribers:
         self._waiting: dict[asyncio.Future[None], EntryId] = {}
         self._rounds: asyncio.Task[None] | None = None
         self._stop: asyncio.Task[None] | None = None
-        self._stretches: dict[tuple[EntryId, EntryId], asyncio.Task[SharedChunk]] = {}
+        self._stretches: dict[tuple[Selection, EntryId, EntryId], asyncio.Task[SharedChunk]] = {}
+        self._latest_read: asyncio.Task[SharedChunk] | None = None
+        self.router = TopicRouter(
+            node, wait_until_visible=self.wait, wake_in_slices=self._wake_in_slices
+        )
         self._far = asyncio.Lock()
         self.count = 0
         self.shown_id = NO_ENTRY
@@ -233,6 +259,26 @@ class Subscribers:
             with self.place():
                 await self.wait(id, seconds)
 
+    async def wait_for_topic(self, topic: str, first: EntryId, seconds: float) -> None:
+        """Let a read wait at most `seconds` for an entry from `first` on that matches `topic`.
+
+        Raises: ProblemError, StorageError.
+        """
+        clock = asyncio.get_running_loop().time
+        ends_at = clock() + seconds
+        with self.router.watch(topic) as watch:
+            while not self._node.stopping.is_set():
+                if first < watch.complete_from:
+                    unknown_to = EntryId(watch.complete_from - 1)
+                    if await self._node.topics.ids(topic, first, unknown_to, count=1):
+                        return
+                    first = EntryId(unknown_to + 1)
+                elif watch.ids_from(first) or clock() >= ends_at:
+                    return
+                else:
+                    with self.place():
+                        await watch.wait(ends_at - clock())
+
     async def wait(self, id: EntryId, seconds: float) -> None:
         """Return in a round that shows entry `id`, after `seconds`, or when the node stops."""
         if self._node.stopping.is_set():
@@ -244,7 +290,7 @@ class Subscribers:
         if not self._waiting:
             self._node.feed.subscribe(self._begin_rounds)
         self._waiting[woken] = id
-        timer = loop.call_later(seconds, _wake, woken)
+        timer = loop.call_later(seconds, wake, woken)
         if id <= self._node.feed.shown_id:
             self._begin_rounds()
         try:
@@ -259,7 +305,7 @@ class Subscribers:
         """All at once: the server gives them 0.3 s together."""
         await self._node.stopping.wait()
         for woken in self._waiting:
-            _wake(woken)
+            wake(woken)
 
     def _begin_rounds(self) -> None:
         if self._rounds is None:
@@ -273,36 +319,79 @@ class Subscribers:
             if not due:
                 self._rounds = None
                 return
-            for start in range(0, len(due), SLICE):
-                began = time.perf_counter()  # the loop's own clock stands still meanwhile
-                for woken in due[start : start + SLICE]:
-                    _wake(woken)
-                await asyncio.sleep(0)  # their turn, then everybody else's
-                await asyncio.sleep(min(REST_S_MAX, REST * (time.perf_counter() - began)))
+            await self._wake_in_slices(due)
 
-    async def stretch(self, first: EntryId) -> SharedChunk:
-        """Return some entries from `first` on, which is shown.
+    async def _wake_in_slices(self, due: Sequence[asyncio.Future[None]]) -> None:
+        """Wake a slice at a time. Rest between slices while an append waits, else at the end."""
+        unrested_s = 0.0
+        for start in range(0, len(due), SLICE):
+            began = time.perf_counter()  # The loop's own clock stands still meanwhile.
+            self._latest_read = None
+            for woken in due[start : start + SLICE]:
+                wake(woken)
+            await asyncio.sleep(0)  # The slice runs, and then everything else that is ready.
+            took_s = time.perf_counter() - began
+            if start + SLICE < len(due):
+                await self._wait_for_latest_read()
+            if self._node.has_waiting_appends:
+                await asyncio.sleep(min(REST_S_MAX, REST * took_s))
+            else:
+                unrested_s += took_s
+        await asyncio.sleep(min(ROUND_REST_S_MAX, unrested_s))
 
-        However many ask for the same, it is read once.
+    async def _wait_for_latest_read(self) -> None:
+        if self._latest_read is not None:
+            await asyncio.wait([self._latest_read], timeout=SLICE_READ_WAIT_S)
+
+    async def stretch(
+        self,
+        first: EntryId,
+        selection: Selection = WHOLE_LOG,
+        *,
+        last: EntryId | None = None,
+        ids: list[EntryId] | None = None,
+    ) -> SharedChunk:
+        """Return the first selected entries from `first` on. Equal requests share one read.
+
+        Args:
+            last: where the range ends; by default at `shown_id`.
+            ids: the selected ids in the range, if they are known without the index.
 
         Raises:
-            DamagedLogError: the log does not verify at `first`.
+            StorageError: the log fails verification at `first`, or the index is not ready.
             ReadInterruptedError: the node stops.
         """
-        range_ = first, self.shown_id
-        reading = self._stretches.pop(range_, None)
+        key = selection, first, self.shown_id if last is None else last
+        reading = self._stretches.pop(key, None)
         if reading is None:
-            reading = asyncio.get_running_loop().create_task(self._read(*range_))
-        self._stretches[range_] = reading  # as the last one: what was used longest ago goes first
+            read = self._read(*key, ids)
+            self._latest_read = reading = asyncio.get_running_loop().create_task(read)
+        self._stretches[key] = reading  # The least recently used read comes first.
         if len(self._stretches) > STRETCHES_MAX:
             del self._stretches[next(iter(self._stretches))]
         try:
-            return await asyncio.shield(reading)  # a hang-up must not take it from others
-        except (StorageError, ReadInterruptedError):
-            self._stretches.pop(range_, None)
+            return await asyncio.shield(reading)  # A disconnect must not cancel it for others.
+        except Exception:
+            self._stretches.pop(key, None)  # The next subscriber tries again.
             raise
 
-    async def _read(self, first: EntryId, last: EntryId) -> SharedChunk:
+    async def _read(
+        self, selection: Selection, first: EntryId, last: EntryId, ids: list[EntryId] | None
+    ) -> SharedChunk:
+        topic, topics = selection.topic, self._node.topics
+        if topic is None:
+            lines = await self._read_plain(first, last)
+        elif ids is not None:
+            async with self._far:
+                lines, _ = await topics.lines(topic, ids, selection.wanted)
+        else:
+            chunks = topics.entries(topic, first, last, selection.wanted)
+            async with self._far, aclosing(chunks):
+                lines = await anext(chunks, b"")
+        lines = self._share(lines)
+        return SharedChunk(lines, EntryId((id_of_last(lines) if lines else last) + 1))
+
+    async def _read_plain(self, first: EntryId, last: EntryId) -> bytes:
         page = self._node.page_at_hand(first, last)
         if page is not None:
             lines = page.lines
@@ -313,7 +402,7 @@ class Subscribers:
                 lines = await anext(chunks, b"")
         if not lines:
             raise DamagedLogError(f"entry {first} was to be read, and nothing came")
-        return SharedChunk(first, self._share(lines))
+        return lines
 
     def _share(self, lines: bytes) -> bytes:
         """Return as many lines as one follower may have on its way, one at least."""
@@ -321,21 +410,6 @@ class Subscribers:
         if len(lines) <= share:
             return lines
         return lines[: lines.rfind(b"\n", 0, share) + 1 or lines.find(b"\n") + 1]
-
-    async def of_topic(
-        self, topic: str, first: EntryId, last: EntryId, wanted: MetadataFields
-    ) -> bytes:
-        """Return the first entries of a topic from `first` to `last`; see `Topics.entries`."""
-        async with (
-            self._far,
-            aclosing(self._node.topics.entries(topic, first, last, wanted)) as chunks,
-        ):
-            return self._share(await anext(chunks, b""))
-
-
-def _wake(woken: asyncio.Future[None]) -> None:
-    if not woken.done():
-        woken.set_result(None)
 
 
 # --- from the request to the last entry -----------------------------------------------------
@@ -354,7 +428,7 @@ class StreamRoutes:
     async def follow(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Answer `GET` or `HEAD /logs/stream`; raises as `AppendRoutes.append` does."""
         given = PARAMETERS.parse(scope["query_string"])
-        shown = shown_with(TOPIC(given), WITH(given))
+        selection = Selection(*shown_with(TOPIC(given), WITH(given)))
         accept = b",".join(value for name, value in scope["headers"] if name == b"accept")
         form = _form(accept)
         if form is StreamForm.EVENTS and BY_PLACE in scope:
@@ -381,7 +455,7 @@ class StreamRoutes:
             with self.followers.place():
                 start = {"type": "http.response.start", "status": 200, "headers": headers}
                 await send({**start, IS_SHARED: True})
-                await self._send_entries(EntryId(first), form, send, *shown)
+                await self._send_entries(EntryId(first), form, send, selection)
         except ProblemError as error:
             if StreamForm.EVENTS.value.encode() not in accept:
                 raise
@@ -391,19 +465,14 @@ class StreamRoutes:
             await send_answer(send, 200, headers, body)
 
     async def _send_entries(
-        self,
-        next_id: EntryId,
-        form: StreamForm,
-        send: Send,
-        topic: str | None,
-        wanted: MetadataFields,
+        self, next_id: EntryId, form: StreamForm, send: Send, selection: Selection
     ) -> None:
         """Send what is visible from `next_id` on until the node ends it, and then why."""
         reason = StreamEndReason.STOPPING
-        if topic is None:
-            parts = self._parts(next_id, form)
+        if selection.topic is None or selection.topic == EVERY_ENTRY:
+            parts = self._parts(next_id, form, selection)
         else:
-            parts = self._of(topic, wanted, next_id, form)
+            parts = self._topic_parts(next_id, form, selection, selection.topic)
         try:
             await _send_part(send, beginning(next_id) if form is StreamForm.EVENTS else b"")
             async with aclosing(parts):
@@ -433,7 +502,7 @@ class StreamRoutes:
             async with asyncio.timeout(BYE_S):
                 await send({"type": "http.response.body", "body": last_word})
 
-    async def _parts(self, next_id: EntryId, form: StreamForm) -> _Parts:
+    async def _parts(self, next_id: EntryId, form: StreamForm, selection: Selection) -> _Parts:
         """Yield the entries from `next_id` on as they become visible, each time with the next id.
 
         Raises: StorageError, ReadInterruptedError.
@@ -442,37 +511,47 @@ class StreamRoutes:
         while not stopping.is_set():
             await followers.wait(next_id, HEARTBEAT_S)
             if next_id <= followers.shown_id:
-                stretch = await followers.stretch(next_id)
+                stretch = await followers.stretch(next_id, selection)
                 body, next_id = stretch.body(form), stretch.next_id
                 del stretch  # a client that takes nothing must not hold its other form too
                 yield body, next_id
             elif not stopping.is_set():
                 yield form.heartbeat, next_id
 
-    async def _of(
-        self, topic: str, wanted: MetadataFields, next_id: EntryId, form: StreamForm
+    async def _topic_parts(
+        self, next_id: EntryId, form: StreamForm, selection: Selection, topic: str
     ) -> _Parts:
-        """Yield what `_parts` does, with what is wanted, of one topic alone or of all entries."""
-        followers, stopping = self.followers, self._node.stopping
-        clock = asyncio.get_running_loop().time
-        silent_at = clock() + HEARTBEAT_S
-        while not stopping.is_set():
-            await followers.wait(next_id, max(0.0, silent_at - clock()))
-            shown_id, lines = followers.shown_id, b""
-            if next_id <= shown_id:
-                try:
-                    lines = await followers.of_topic(topic, next_id, shown_id, wanted)
-                except TopicsNotReadyError:  # the index is being made
-                    await followers.wait(EntryId(shown_id + 1), INDEX_PAUSE_S)
-                else:
-                    next_id = EntryId((id_of_last(lines) if lines else shown_id) + 1)
-            if lines:
-                yield (lines if form is StreamForm.LINES else events(lines)), next_id
-            elif clock() >= silent_at and not stopping.is_set():
-                yield form.heartbeat, next_id
-            else:
-                continue
-            silent_at = clock() + HEARTBEAT_S
+        """Yield like `_parts`, but only the entries that match the filter `topic`."""
+        stopping, clock = self._node.stopping, asyncio.get_running_loop().time
+        heartbeat_at = clock() + HEARTBEAT_S
+        with self.followers.router.watch(topic) as watch:
+            while not stopping.is_set():
+                wait_s = max(0.0, heartbeat_at - clock())
+                chunk = await self._next_chunk(watch, selection, next_id, wait_s)
+                body, next_id = chunk.body(form), chunk.next_id
+                del chunk  # A stalled client must not hold the other form, too.
+                if body or (clock() >= heartbeat_at and not stopping.is_set()):
+                    yield body or form.heartbeat, next_id
+                    heartbeat_at = clock() + HEARTBEAT_S
+
+    async def _next_chunk(
+        self, watch: Watch, selection: Selection, first: EntryId, wait_s: float
+    ) -> SharedChunk:
+        """Return matching entries from `first` on, or an empty chunk after waiting for some."""
+        followers, routed_id = self.followers, self.followers.router.routed_id
+        if self._node.feed.shown_id < routed_id:  # Damage hides entries until it is repaired.
+            await followers.wait(routed_id, wait_s)
+        elif first < watch.complete_from:
+            try:
+                return await followers.stretch(first, selection, last=routed_id)
+            except TopicsNotReadyError:  # The index is being built.
+                await watch.wait(INDEX_PAUSE_S)
+        elif ids := watch.ids_from(first):
+            return await followers.stretch(ids[0], selection, last=ids[-1], ids=ids)
+        else:
+            first = max(first, EntryId(routed_id + 1))
+            await watch.wait(wait_s)
+        return SharedChunk(b"", first)
 
 
 def _with_places(send: Send, log: bytes) -> Send:

@@ -1,0 +1,148 @@
+"""Wake only those subscribers whose topic filter a new entry matches.
+
+NETWORK. One task reads the topics of each new batch once, however many subscribers there are. It
+hands out ids only. Subscribers read the entries themselves, and ask the topic index for any range
+that the router does not know, so a failure here costs time but never skips an entry.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from bisect import bisect_left
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from typing import Final
+
+from replog.core.errors import StorageError
+from replog.core.topics import Topics
+from replog.core.types import NO_ENTRY, EntryId
+from replog.node.node import Node
+
+log = logging.getLogger("replog.http")
+
+RECENT_IDS_MAX: Final = 256
+"""Ids kept per filter. A subscriber that is further behind gets enough from one index lookup."""
+IDLE_WAIT_S: Final = 3600.0
+
+
+def wake(waiter: asyncio.Future[None]) -> None:
+    if not waiter.done():
+        waiter.set_result(None)
+
+
+@dataclass(slots=True)
+class Watch:
+    """The recent entries of one topic filter, shared by its subscribers.
+
+    Invariant: `ids` holds every matching id from `complete_from` to the router's `routed_id`.
+    """
+
+    complete_from: EntryId
+    ids: list[EntryId] = field(default_factory=list)
+    waiters: set[asyncio.Future[None]] = field(default_factory=set)
+    users: int = 0
+
+    def ids_from(self, first: EntryId) -> list[EntryId]:
+        return self.ids[bisect_left(self.ids, first) :]
+
+    def add(self, ids: list[EntryId]) -> None:
+        self.ids += sorted(ids)
+        if len(self.ids) > RECENT_IDS_MAX:
+            self.complete_from = EntryId(self.ids[-RECENT_IDS_MAX - 1] + 1)
+            del self.ids[:-RECENT_IDS_MAX]
+
+    async def wait(self, seconds: float) -> None:
+        """Return when the watch has changed, after `seconds`, or when the node stops."""
+        loop = asyncio.get_running_loop()
+        waiter = loop.create_future()
+        self.waiters.add(waiter)
+        timer = loop.call_later(seconds, wake, waiter)
+        try:
+            await waiter
+        finally:
+            timer.cancel()
+            self.waiters.remove(waiter)
+
+
+class TopicRouter:
+    """Routes the ids of new entries to the watches of one node. It runs while there are any.
+
+    Attributes:
+        routed_id: the last entry whose topic has been matched against the watches.
+    """
+
+    def __init__(
+        self,
+        node: Node,
+        *,
+        wait_until_visible: Callable[[EntryId, float], Awaitable[None]],
+        wake_in_slices: Callable[[Sequence[asyncio.Future[None]]], Awaitable[None]],
+    ) -> None:
+        self._node = node
+        self._wait_until_visible = wait_until_visible
+        self._wake_in_slices = wake_in_slices
+        self._watches: dict[str, Watch] = {}
+        self._prefix_lengths: set[int] = set()
+        self._task: asyncio.Task[None] | None = None
+        self._has_logged_failure = False
+        self.routed_id = NO_ENTRY
+
+    @contextmanager
+    def watch(self, topic: str) -> Iterator[Watch]:
+        """Collect the new entries of a topic or a prefix while the context is open."""
+        if self._task is None:
+            self.routed_id = self._node.feed.shown_id
+            self._task = asyncio.get_running_loop().create_task(self._run())
+        watch = self._watches.setdefault(topic, Watch(EntryId(self.routed_id + 1)))
+        if topic.endswith("*"):
+            self._prefix_lengths.add(len(topic) - 1)
+        watch.users += 1
+        try:
+            yield watch
+        finally:
+            watch.users -= 1
+            if not watch.users:
+                del self._watches[topic]
+            if not self._watches:
+                self._task.cancel()
+                self._task = None
+                self._prefix_lengths.clear()
+
+    async def _run(self) -> None:
+        while not self._node.stopping.is_set():
+            first, last = EntryId(self.routed_id + 1), self._node.feed.shown_id
+            if first > last:
+                await self._wait_until_visible(first, IDLE_WAIT_S)
+                continue
+            try:
+                batches, last = await self._node.topics.of_batches(first, last)
+                changed = self._route(batches, first, last)
+                self._has_logged_failure = False
+            except Exception as error:
+                # Subscribers read the range through the index, and report damage themselves.
+                if not isinstance(error, StorageError) and not self._has_logged_failure:
+                    log.exception("cannot route entries %d to %d to subscribers", first, last)
+                    self._has_logged_failure = True
+                changed = [*self._watches.values()]
+                for watch in changed:
+                    watch.complete_from, watch.ids = EntryId(last + 1), []
+            self.routed_id = last
+            await self._wake_in_slices([waiter for watch in changed for waiter in watch.waiters])
+        for watch in self._watches.values():
+            for waiter in watch.waiters:
+                wake(waiter)
+
+    def _route(self, batches: list[Topics], first: EntryId, last: EntryId) -> list[Watch]:
+        """Add the ids from `first` to `last` to the matching watches, and return those watches."""
+        matched: dict[str, list[EntryId]] = {}
+        watches, lengths = self._watches, self._prefix_lengths
+        for topics in batches:
+            for name, ids in topics.items():
+                for topic in (name, *[f"{name[:size]}*" for size in lengths if size <= len(name)]):
+                    if topic in watches:
+                        matched.setdefault(topic, []).extend(ids)
+        for topic, matched_ids in matched.items():
+            watches[topic].add([one for one in matched_ids if first <= one <= last])
+        return [watches[topic] for topic in matched]
