@@ -76,6 +76,9 @@ def matches_topic(topic_filter: str, topic: str | None) -> bool:
 
 FRESH_WITHIN_S = 10.0
 
+SEARCH_WITHIN_S = 300.0
+"""How long a search without a timeout waits for a response: the node may scan its whole log."""
+
 FIRST_PAGE = 100
 PAGE_MAX = 10_000
 PAGE_BYTES = 2 << 20
@@ -103,6 +106,12 @@ class ReadRange:
     topic: str | None
     until: str | None = None
     details: bool = False
+    by: str | None = None
+    contains: str | None = None
+
+    @property
+    def is_search(self) -> bool:
+        return self.by is not None or self.contains is not None
 
     def __post_init__(self) -> None:
         if sum(value is not None for value in (self.from_, self.last, self.since)) > 1:
@@ -114,13 +123,20 @@ class ReadRange:
 
 
 async def ask(
-    asking: Retrier, make: MakeRequest, fresh: Freshness, *, bytes_max: int | None = None
+    asking: Retrier,
+    make: MakeRequest,
+    fresh: Freshness,
+    *,
+    bytes_max: int | None = None,
+    is_search: bool = False,
 ) -> Answer:
     """Ask any node that is as fresh as `fresh` says."""
     fresh_within_s = FRESH_WITHIN_S if fresh.timeout_s is None else fresh.timeout_s
 
     def make_call(url: str, wait_s: float) -> Call:
         silence_s = asking.silence_s(wait_s, left_s=fresh.timeout_s)
+        if is_search:
+            silence_s = max(silence_s, fresh.timeout_s or SEARCH_WITHIN_S)
         return Call(url, make(fresh.query(wait_s)), silence_s, bytes_max)
 
     return await asking.any_node(make_call, within_s=fresh.timeout_s, fresh_within_s=fresh_within_s)
@@ -133,7 +149,7 @@ async def read_pages(asking: Retrier, where: ReadRange, fresh: Freshness) -> Ent
     start: dict[str, Value]  # without any of these, the first entry that is there
     start = {"from": where.from_, "last": where.last, "since": where.since}
     kept: dict[str, Value]
-    kept = {"until": where.until, "topic": where.topic}
+    kept = {"until": where.until, "topic": where.topic, "by": where.by, "contains": where.contains}
     kept["with"] = WITH_DETAILS if where.details else None
     page = where.page or FIRST_PAGE
     end, next_id = None, 0
@@ -144,7 +160,8 @@ async def read_pages(asking: Retrier, where: ReadRange, fresh: Freshness) -> Ent
         if size <= 0:
             return
         wanted = partial(_page, {**start, "limit": size, **kept})
-        answer = await ask(asking, wanted, fresh, bytes_max=PAGE_BYTES_MAX if size > 1 else None)
+        bytes_max = PAGE_BYTES_MAX if size > 1 else None
+        answer = await ask(asking, wanted, fresh, bytes_max=bytes_max, is_search=where.is_search)
         entries = decode_page(answer)
         if not entries and answer.is_cut:
             page = 1  # an entry that is larger than a page: alone it is taken whole
@@ -165,7 +182,7 @@ async def read_pages(asking: Retrier, where: ReadRange, fresh: Freshness) -> Ent
             left -= len(entries)
         asking.nodes.saw(entries[-1].id)
         yield Part(entries, log_of(answer))
-        is_all = where.topic is None and where.until is None
+        is_all = where.topic is None and where.until is None and not where.is_search
         if not is_all and not answer.is_cut and not has_more(answer):
             return  # what was asked for ends here, though the log may not
 

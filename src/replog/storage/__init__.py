@@ -17,6 +17,7 @@ topic_index       the SQLite index of topics
 idempotency_keys  the keys stored in batch trailers
 entry_metadata    the topic, time, author and salt of an entry
 metadata_reader   reads entries by id, with that metadata
+search            scans for entries by author or text
 cache             a cache that is bounded by size
 consumers         stored consumer offsets
 backup            backup directories

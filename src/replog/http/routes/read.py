@@ -15,7 +15,9 @@ import logging
 import zlib
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing
-from typing import Final
+from dataclasses import replace
+from functools import partial
+from typing import Final, NamedTuple
 
 import msgspec
 from starlette.types import Receive, Scope, Send
@@ -44,6 +46,7 @@ from replog.http.routes.read_request import (
 from replog.http.server.parser import Headers, RequestHead
 from replog.node.node import Node
 from replog.node.reads import ReadInterruptedError
+from replog.node.search import Search
 from replog.node.status import Freshness, ReadPoint
 from replog.storage.format import id_of_last
 from replog.storage.topic_index import EVERY_ENTRY
@@ -134,6 +137,33 @@ class _Body(msgspec.Struct, frozen=True, gc=False):
     hash: bytes
 
 
+class _Range(NamedTuple):
+    """The ids that a filtered read sends. `last` matches, unless it is below `first`."""
+
+    first: EntryId
+    last: EntryId
+    next_id: EntryId | None
+    """The first match that `limit` cuts off."""
+
+
+_NO_MATCH: Final = _Range(EntryId(1), NO_ENTRY, None)
+
+
+async def _search_range(
+    request: ReadRequest, search: Search, first: EntryId, end: EntryId
+) -> _Range:
+    """Find the range, starting at a match so that the first piece of the response comes quickly."""
+    if request.last:
+        start = await search.first_of_last(request.last, first, end)
+    else:
+        start = (await search.page(first, end, 0))[1] or NO_ENTRY
+    if not start:
+        return _NO_MATCH
+    if request.limit is None:
+        return _Range(start, await search.first_of_last(1, start, end), None)
+    return _Range(start, *await search.page(start, end, request.limit))
+
+
 def _packs_long(body: _Body, wish: ReadHeaders) -> bool:
     return wish.may_gzip and len(body.text) > GZIP_INLINE_BYTES_MAX
 
@@ -169,8 +199,8 @@ class ReadRoutes:
         request = parse_request(scope["path"], scope["query_string"])
         wish = parse_wish(scope["headers"])
         await read_nothing(receive)
-        if request.topic is not None and request.topic != EVERY_ENTRY:
-            await self._read_topic(request, request.topic, wish, scope, send)
+        if request.search is not None or request.topic not in {None, EVERY_ENTRY}:
+            await self._read_filtered(request, wish, scope, send)
             return
         if request.wait_s is not None:
             await self._wait_until_visible(request.first or self._node.first_id, request.wait_s)
@@ -194,31 +224,31 @@ class ReadRoutes:
             return self._node.entries(part.first, part.last)
         return self._node.topics.entries(request.topic, part.first, part.last, request.wanted)
 
-    async def _read_topic(
-        self, request: ReadRequest, topic: str, wish: ReadHeaders, scope: Scope, send: Send
+    async def _read_filtered(
+        self, request: ReadRequest, wish: ReadHeaders, scope: Scope, send: Send
     ) -> None:
-        """Answer a read of one topic's entries. Raises: ProblemError."""
-        topics = self._node.topics
+        """Serve a read with a topic filter or search terms. Raises: ProblemError."""
+        topics, topic = self._node.topics, request.topic or EVERY_ENTRY
+        search = request.search and Search(topics, request.search, request.topic)
         try:
             if request.wait_s is not None:
                 await self._wait_for_topic(
                     topic, request.first or self._node.first_id, request.wait_s
                 )
             point = await self._point(request.freshness)
-            committed, next_id = await self._last(request, point.committed_id), None
-            first = await self._first(request, committed)
-            if request.last:
-                first = await topics.first_of_last(topic, request.last, committed)
+            committed = await self._last(request, point.committed_id)
+            first = await self._first(replace(request, last=None), committed)
             # Clients send last=0 to learn where the log ends. That must not wait for the index.
-            last = (
-                NO_ENTRY if request.last == 0 else await topics.first_of_last(topic, 1, committed)
-            )
-            if not last or last < first:
-                first, last = EntryId(committed + 1), committed
-            elif request.limit is not None:
-                last, next_id = await topics.page(topic, first, last, request.limit)
+            if request.last == 0:
+                last, next_id = NO_ENTRY, None
+            elif search is None:
+                first, last, next_id = await self._topic_range(request, topic, first, committed)
+            else:
+                first, last, next_id = await _search_range(request, search, first, committed)
         except StorageError as error:
             raise unreadable(error) from error
+        except ReadInterruptedError as error:
+            raise ProblemError(Problem(PROBLEMS["stopping"], str(error))) from error
         part = _Part(first, last, wish.form, is_one=False, is_fixed=False)
         headers = self._headers(
             request, wish.form, point, next_id or max(request.first or 1, committed + 1)
@@ -227,11 +257,25 @@ class ReadRoutes:
             headers.append((b"link", request.next_link(next_id)))
         body = self._body_at_hand(part, topic)
         if body is None:
-            chunks = topics.entries(topic, first, last, request.wanted)
+            entries = partial(topics.entries, topic) if search is None else search.entries
+            chunks = entries(first, last, request.wanted)
             await self._send_from_disk(part, headers, wish, scope, send, chunks=chunks)
         else:
             answer = self._whole(body, headers, wish)
             await send_answer(send, answer.status, answer.headers, answer.body)
+
+    async def _topic_range(
+        self, request: ReadRequest, topic: str, first: EntryId, end: EntryId
+    ) -> _Range:
+        topics = self._node.topics
+        if request.last:
+            first = await topics.first_of_last(topic, request.last, end)
+        last = await topics.first_of_last(topic, 1, end)
+        if not last or last < first:
+            return _NO_MATCH
+        if request.limit is None:
+            return _Range(first, last, None)
+        return _Range(first, *await topics.page(topic, first, last, request.limit))
 
     async def _point(self, freshness: Freshness) -> ReadPoint:
         """Return where the read ends, when this node is as fresh as it asks.

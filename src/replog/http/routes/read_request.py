@@ -30,10 +30,14 @@ from replog.http.routes.append_options import topic_fault
 from replog.node.status import ANY, Freshness
 from replog.storage.entry_metadata import LEAF, TOPICS, MetadataFields
 from replog.storage.format import TOPIC_BYTES_MAX
+from replog.storage.search import SearchTerms
 from replog.storage.topic_index import EVERY_ENTRY
 
 FRESH_WITHIN_S = 10
 """How long a read waits to be as fresh as it asks, unless it says."""
+
+SEARCH_BYTES_MAX = 1024
+"""Limit of `by` and `contains`, which are repeated in the Link header."""
 
 WISH_BYTES_MAX = 1024
 """A longer `Accept` or `Accept-Encoding` counts as none. Browsers send 150 bytes."""
@@ -139,6 +143,22 @@ TOPIC = Parameter(
 )
 
 
+def _search_parameter(name: str, meaning: str) -> Parameter[str]:
+    return Parameter(
+        name,
+        f"{meaning} `limit` and `last` count matching entries. Not together with `wait`.",
+        {"type": "string", "minLength": 1, "maxLength": SEARCH_BYTES_MAX},
+        lambda text: text if 0 < len(text.encode()) <= SEARCH_BYTES_MAX else None,
+        f"text of 1 to {SEARCH_BYTES_MAX} bytes of UTF-8",
+    )
+
+
+_BY = _search_parameter("by", "Return only the entries that the token with this name appended.")
+_CONTAINS = _search_parameter(
+    "contains", "Return only the entries whose message contains this literal, case-sensitive text."
+)
+
+
 def _details(text: str) -> MetadataFields | None:
     names = {*text.split(",")}
     if names == {"leaf"}:
@@ -178,10 +198,14 @@ _TIMEOUT = seconds(
 )
 _FRESHNESS = (_MIN_ID, _MAX_LAG_MS, _LEVEL, _TIMEOUT)
 _FRESHNESS_NAMES = frozenset(one.name for one in _FRESHNESS)
-PARAMETERS = Parameters(_FROM, _LIMIT, _LAST, _SINCE, _UNTIL, _WAIT, TOPIC, WITH, *_FRESHNESS)
+PARAMETERS = Parameters(
+    _FROM, _LIMIT, _LAST, _SINCE, _UNTIL, _WAIT, TOPIC, _BY, _CONTAINS, WITH, *_FRESHNESS
+)
 ENTRY_PARAMETERS = Parameters(_ID, WITH, *_FRESHNESS)
 
-_KEPT_IN_LINKS = tuple(one.name for one in (_UNTIL, _WAIT, TOPIC, WITH, *_FRESHNESS))
+_KEPT_IN_LINKS = tuple(
+    one.name for one in (_UNTIL, _WAIT, TOPIC, _BY, _CONTAINS, WITH, *_FRESHNESS)
+)
 
 
 # --- what a read asks for -------------------------------------------------------------------
@@ -247,6 +271,7 @@ class ReadRequest:
     topic: str | None = None
     wanted: MetadataFields = TOPICS
     until_ms: int | None = None
+    search: SearchTerms | None = None
 
     @property
     def is_repeatable(self) -> bool:
@@ -255,8 +280,8 @@ class ReadRequest:
 
     @property
     def waits_for_nothing(self) -> bool:
-        others = (self.wait_s, self.since_ms, self.until_ms, self.topic)
-        return self.freshness is ANY and others == (None, None, None, None)
+        others = (self.wait_s, self.since_ms, self.until_ms, self.topic, self.search)
+        return self.freshness is ANY and others == (None, None, None, None, None)
 
     def next_link(self, first: int) -> bytes:
         """Return the Link to the page that begins with `first` (RFC 8288).
@@ -300,6 +325,8 @@ def parse_read(query: bytes) -> ReadRequest:
     _refuse_together(given, _LAST, (_FROM, _SINCE, _WAIT))
     _refuse_together(given, _SINCE, (_FROM, _WAIT))
     _refuse_together(given, _UNTIL, (_WAIT,))
+    _refuse_together(given, _WAIT, (_BY, _CONTAINS))
+    by, contains = _BY(given), _CONTAINS(given)
     topic, wanted = shown_with(TOPIC(given), WITH(given))
     return ReadRequest(
         None if first is None else EntryId(first),
@@ -312,6 +339,7 @@ def parse_read(query: bytes) -> ReadRequest:
         topic=topic,
         wanted=wanted,
         until_ms=_UNTIL(given),
+        search=SearchTerms(by, contains) if by or contains else None,
     )
 
 
@@ -331,7 +359,7 @@ def _freshness(given: Mapping[str, str]) -> Freshness:
 
 
 def _refuse_together(
-    given: Mapping[str, str], one: Parameter[int], others: Iterable[Parameter[float]]
+    given: Mapping[str, str], one: Parameter[object], others: Iterable[Parameter[object]]
 ) -> None:
     for other in others:
         if one.name in given and other.name in given:
