@@ -798,12 +798,11 @@ def test_a_search_goes_on_to_the_first_hit_and_can_be_stopped(
         console.says("#log", "the needle")
         console.says("#bar", "^1 found in the last 3,001 entries")
         asked: list[Route] = []
-        page.route("**/cluster?*from=*", asked.append)
+        page.route("**/logs?*contains=*", asked.append)
         page.fill("#find", "nowhere")
         page.press("#find", "Enter")
-        page.click("text=Stop")
         # Playwright calls the handler of a route only within a call of its own.
         wait_until(lambda: page.evaluate("true") and bool(asked), "the search has begun")
-        asked[0].continue_()
-        console.says("#bar", "^Nothing in the last 100 entries; scroll on")
+        page.click("text=Stop")
+        console.says("#bar", "^Nothing in the last .*; scroll on")
         console.close()

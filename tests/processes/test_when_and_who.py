@@ -116,15 +116,38 @@ def test_reads_show_what_they_ask_for_and_in_one_order(audited: Audited) -> None
 
 
 def test_a_topic_limited_token_reads_and_follows_its_own_prefix_only(audited: Audited) -> None:
-    batch = [{"message": "x", "topic": topic} for topic in ("order-1", "other", "order-2")]
+    batch = [{"message": "x", "topic": topic} for topic in ("order-a", "other", "order-b")]
     last = audited.append(0, "orders", batch)
     with Client(audited.cluster.urls, token=audited.tokens["shop"]) as client:
         found = client.read(last=2, topic="order-*", min_id=last)
-        assert [entry.topic for entry in found] == ["order-1", "order-2"]
+        assert [entry.topic for entry in found] == ["order-a", "order-b"]
         assert next(client.follow(last - 1, topic="order-*")).id == last
         for too_wide in ("order*", "*"):
             with pytest.raises(NotAllowedError):
                 list(client.read(topic=too_wide))
+
+
+def test_a_search_combines_with_topics_metadata_and_paging(audited: Audited) -> None:
+    batch = [
+        {"message": f'say "hit" {n}' if n % 2 else "miss", "topic": f"s-{n % 3}"} for n in range(9)
+    ]
+    base = audited.append(0, "orders", batch) - 8
+    last = audited.append(0, "web", batch)
+    with Client(audited.cluster.urls, token=audited.tokens["orders"]) as client:
+
+        def found(**options):
+            return [one.id - base for one in client.read(min_id=last, contains='"hit"', **options)]
+
+        assert found() == found(page=3) == found(details=True) == [1, 3, 5, 7, 10, 12, 14, 16]
+        assert found(by="web", page=1) == [10, 12, 14, 16]
+        assert found(topic="s-1") == [1, 7, 10, 16]
+        assert found(topic="s-*", by="orders", last=3, page=2) == [3, 5, 7]
+        assert found(by="nobody") == found(until="2000-01-01") == []
+    assert len(audited.read(f"?contains=%22hit&min_id={last}")) == 8
+    assert len(audited.read("?contains=%22HIT&case=ignore")) == 8
+    assert audited.read("?contains=%22HIT") == []
+    for query in ("contains=", "by=", "contains=x&wait=1"):
+        assert audited.ask(0, "orders", f"/logs?{query}").status_code == 400
 
 
 def test_a_read_ends_before_a_time(audited: Audited) -> None:

@@ -291,6 +291,8 @@ class Operations:
         since: str | None = None,
         until: str | None = None,
         topic: str | None = None,
+        by: str | None = None,
+        contains: str | None = None,
         details: bool = False,
         min_id: Place | None = None,
         max_lag: float | None = None,
@@ -311,13 +313,15 @@ class Operations:
             until: an RFC 3339 time: only what was stored before it.
             topic: only its entries, which `limit` and `last` count then; "order-*" is all topics
                 with that prefix, and "*" is all entries. Each entry has its topic.
+            by: only the entries that the token with this name appended.
+            contains: only the entries whose message contains this literal, case-sensitive text.
             details: each with its topic, time and author.
             page: how many entries a request fetches; None makes pages of about 2 MiB.
         """
         fresh = self._fresh(
             self.nodes.seen_id if min_id is None else min_id, max_lag, level, timeout
         )
-        where = ReadRange(from_, limit, last, since, page, topic, until, details)
+        where = ReadRange(from_, limit, last, since, page, topic, until, details, by, contains)
         return read_pages(self.asking, where, fresh)
 
     def follow(

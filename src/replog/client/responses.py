@@ -133,7 +133,10 @@ _REFUSED_PREFIX = re.compile(r'[*…]", and must be the name of a topic, .* or \
 
 def _missing_feature(problem: Problem) -> str | None:
     """Return what an older node cannot do, if that is why it refused a read."""
-    if problem.members.get("parameter") == "topic" and _REFUSED_PREFIX.search(problem.detail):
+    parameter = problem.members.get("parameter")
+    if parameter in ("by", "contains") and "is unknown: this call takes" in problem.detail:
+        return "search by author or text"
+    if parameter == "topic" and _REFUSED_PREFIX.search(problem.detail):
         return "read by topic prefix"
     return None
 

@@ -9,6 +9,7 @@ disk_worker          the thread that writes to the disk
 links                turns link callbacks into events
 pending_requests     client requests that wait for the core
 reads, topics        serve entries and topics to readers
+search               serves reads that filter by author or text
 retention            trims the log periodically
 host_monitor         detects a hung disk and the open-file limit
 status               the models of health responses and receipts

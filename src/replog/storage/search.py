@@ -38,11 +38,13 @@ class SearchTerms:
 
     Attributes:
         by: the name of the token that appended the entry.
-        contains: literal, case-sensitive text in the decoded message.
+        contains: literal text in the decoded message.
+        ignores_case: `contains` is compared after Unicode case folding.
     """
 
     by: str | None = None
     contains: str | None = None
+    ignores_case: bool = False
 
 
 def scan(
@@ -66,7 +68,8 @@ def scan(
         if terms.by is not None:
             lines = _by_author(payload[start:], batches, terms.by)
         if terms.contains is not None:
-            lines = _containing(lines, terms.contains)
+            select = _containing_in_any_case if terms.ignores_case else _containing
+            lines = select(lines, terms.contains)
     return (lines if last == end.head.last_id else lines_between(lines, first, last)), last
 
 
@@ -116,5 +119,17 @@ def _containing(lines: bytes, text: str) -> bytes:
         return b""
     found = [line for line in lines.split(b"\n") if encoded in line]
     if b"\\" in lines or _ENVELOPE_BYTES.issuperset(encoded):
-        found = [line for line in found if text in _decode_text(line[line.index(b':"') + 1 : -1])]
+        found = [line for line in found if text in _message_of(line)]
     return b"\n".join([*found, b""])
+
+
+def _containing_in_any_case(lines: bytes, text: str) -> bytes:
+    folded = text.casefold()
+    if encode_message(folded)[1:-1].decode() not in lines.decode().casefold():
+        return b""
+    found = [line for line in lines.splitlines() if folded in _message_of(line).casefold()]
+    return b"\n".join([*found, b""])
+
+
+def _message_of(line: bytes) -> str:
+    return _decode_text(line[line.index(b':"') + 1 : -1])

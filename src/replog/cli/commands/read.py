@@ -6,6 +6,7 @@ SHELL. Memory holds one piece of the log.
 from __future__ import annotations
 
 import re
+import shlex
 import sys
 from contextlib import closing
 from dataclasses import dataclass, replace
@@ -78,6 +79,18 @@ def get(
         typer.Option("--until", metavar="TIME", help="print what was stored before that time"),
     ] = None,
     topic: TopicOption = None,
+    by: Annotated[
+        str | None,
+        typer.Option(
+            "--by", metavar="NAME", help="print only the entries that this token appended"
+        ),
+    ] = None,
+    contains: Annotated[
+        str | None,
+        typer.Option(
+            "--contains", metavar="TEXT", help="print only the messages that contain this text"
+        ),
+    ] = None,
     has_times: TimeOption = False,
     exact: Annotated[
         bool,
@@ -98,6 +111,7 @@ def get(
     replog get --since 2026-11-22 --until 1w      from that day to a week ago
     replog get --topic order-17                   the entries of one topic
     replog get --topic 'order-*'                  the entries of all topics with a prefix
+    replog get --by billing --contains refund     search by author and by text
     replog get --url http://127.0.0.1:8001        the same, from a secondary
     replog get --json | jq -r .message            exact messages
     replog get -o raw > messages.txt              the messages alone, a line each
@@ -120,6 +134,8 @@ def get(
         since and moment_of(since),
         until and moment_of(until),
         parse_topic(topic, may_be_all=True),
+        _search_text("--by", by),
+        _search_text("--contains", contains),
     )
     printer = Printer(
         form,
@@ -132,6 +148,12 @@ def get(
         ask_any(url, lambda node: _read(node, printer, where))
     if not printer.written and where.topic not in {None, "*"}:
         ask_any(url, partial(_say_if_missing, where.topic))
+
+
+def _search_text(option: str, text: str | None) -> str | None:
+    if text is not None and (not text or text != text.encode(errors="replace").decode()):
+        fail(f"{option}: expected UTF-8 text that is not empty", ExitCode.USAGE)
+    return text
 
 
 def _is_pattern(topic: str | None) -> bool:
@@ -154,6 +176,15 @@ class _Where:
     since: str | None
     until: str | None
     topic: str | None
+    by: str | None
+    contains: str | None
+
+    @property
+    def filter_options(self) -> str:
+        """The options that repeat the filters on another command line."""
+        given = {"--by": self.by, "--contains": self.contains}
+        options = (f" {name} {shlex.quote(text)}" for name, text in given.items() if text)
+        return of_topic(self.topic) + "".join(options)
 
 
 def _read(node: NodeClient, printer: Printer, where: _Where) -> None:
@@ -174,6 +205,8 @@ def _read(node: NodeClient, printer: Printer, where: _Where) -> None:
             since=where.since,
             until=where.until,
             topic=where.topic,
+            by=where.by,
+            contains=where.contains,
             details=printer.has_details,
         )
         try:
@@ -186,7 +219,7 @@ def _read(node: NodeClient, printer: Printer, where: _Where) -> None:
                 raise
             if printer.written == before:
                 text = f"the answer broke off behind entry {printer.last_id}, and then:"
-                behind = f"--from {printer.place}{of_topic(where.topic)}{at_url(node.url)}"
+                behind = f"--from {printer.place}{where.filter_options}{at_url(node.url)}"
                 go_on = f"{own_command()} get {behind}"
                 raise CommandError(
                     f"{text} {node.explained(error)}\n  {go_on}", ExitCode.NO_NODE_REACHABLE

@@ -229,7 +229,7 @@ class ReadRoutes:
     ) -> None:
         """Serve a read with a topic filter or search terms. Raises: ProblemError."""
         topics, topic = self._node.topics, request.topic or EVERY_ENTRY
-        search = request.search and Search(topics, request.search, request.topic)
+        search = None if request.search is None else Search(topics, request.search, request.topic)
         try:
             if request.wait_s is not None:
                 await self._wait_for_topic(

@@ -155,7 +155,13 @@ def _search_parameter(name: str, meaning: str) -> Parameter[str]:
 
 _BY = _search_parameter("by", "Return only the entries that the token with this name appended.")
 _CONTAINS = _search_parameter(
-    "contains", "Return only the entries whose message contains this literal, case-sensitive text."
+    "contains", "Return only the entries whose message contains this literal text."
+)
+_CASE = one_word(
+    "case",
+    "With `ignore`, `contains` ignores upper and lower case.",
+    ("match", "ignore"),
+    default="match",
 )
 
 
@@ -199,12 +205,12 @@ _TIMEOUT = seconds(
 _FRESHNESS = (_MIN_ID, _MAX_LAG_MS, _LEVEL, _TIMEOUT)
 _FRESHNESS_NAMES = frozenset(one.name for one in _FRESHNESS)
 PARAMETERS = Parameters(
-    _FROM, _LIMIT, _LAST, _SINCE, _UNTIL, _WAIT, TOPIC, _BY, _CONTAINS, WITH, *_FRESHNESS
+    _FROM, _LIMIT, _LAST, _SINCE, _UNTIL, _WAIT, TOPIC, _BY, _CONTAINS, _CASE, WITH, *_FRESHNESS
 )
 ENTRY_PARAMETERS = Parameters(_ID, WITH, *_FRESHNESS)
 
 _KEPT_IN_LINKS = tuple(
-    one.name for one in (_UNTIL, _WAIT, TOPIC, _BY, _CONTAINS, WITH, *_FRESHNESS)
+    one.name for one in (_UNTIL, _WAIT, TOPIC, _BY, _CONTAINS, _CASE, WITH, *_FRESHNESS)
 )
 
 
@@ -326,7 +332,7 @@ def parse_read(query: bytes) -> ReadRequest:
     _refuse_together(given, _SINCE, (_FROM, _WAIT))
     _refuse_together(given, _UNTIL, (_WAIT,))
     _refuse_together(given, _WAIT, (_BY, _CONTAINS))
-    by, contains = _BY(given), _CONTAINS(given)
+    search = SearchTerms(_BY(given), _CONTAINS(given), ignores_case=_CASE(given) == "ignore")
     topic, wanted = shown_with(TOPIC(given), WITH(given))
     return ReadRequest(
         None if first is None else EntryId(first),
@@ -339,7 +345,7 @@ def parse_read(query: bytes) -> ReadRequest:
         topic=topic,
         wanted=wanted,
         until_ms=_UNTIL(given),
-        search=SearchTerms(by, contains) if by or contains else None,
+        search=search if search.by or search.contains else None,
     )
 
 
