@@ -264,6 +264,7 @@ class ReadRequest:
         is_one: it asks for the entry `first` alone, which is no list.
         topic: the entries of this one alone; "*" is all.
         wanted: what they are shown with, where `topic` is given.
+        search: the conditions on author and text, if there are any.
     """
 
     first: EntryId | None = None

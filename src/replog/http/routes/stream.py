@@ -91,7 +91,7 @@ SLICE: Final = 16
 """Followers that are woken together: they take the event loop for less than half a millisecond."""
 
 REST: Final = 6.0
-"""After a slice the round rests so many times as long as that took."""
+"""While an append waits, a round rests this many times as long as each slice took."""
 
 REST_S_MAX: Final = 0.003
 """… but no longer: a round of 2,000 followers takes half a second even where the loop is busy."""
