@@ -21,7 +21,7 @@ def document(text: str, journals: Mapping[Harness, Journal]) -> str:
     before, _, rest = text.partition(BEGIN)
     told, _, after = rest.partition(END)
     lines = [
-        "| row | harness | what is shown | cases | broke a promise |",
+        "| Row | Harness | Property | Cases | Violations |",
         "|---:|---|---|---:|---:|",
     ]
     for harness, journal in sorted(journals.items(), key=lambda pair: pair[0].row):

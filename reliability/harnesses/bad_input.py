@@ -193,7 +193,7 @@ HARNESSES = (
     Harness(
         name="bad-input",
         row=11,
-        promise="no input breaks reading",
+        promise="no input makes the log unreadable",
         how="a corpus of JSON's traps, and made-up neighbours of it, to all nodes; after each, and "
         "after restarts, every node is read: 200, strict JSON, equal, and what was stored",
         unit="runs of the corpus",

@@ -319,7 +319,7 @@ HARNESSES = (
     Harness(
         name="clocks",
         row=14,
-        promise="clocks do not matter: no order, timeout or health by wall clocks",
+        promise="ordering, timeouts and health do not depend on wall clocks",
         how="a clock of its own for each node under load: jumps, drift, a century, 1970, paces",
         unit="runs",
         cases=CASES + len(BRIEF),

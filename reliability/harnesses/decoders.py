@@ -91,7 +91,7 @@ def _harness(target: Target) -> Harness:
     return Harness(
         name=f"decode-{target.name}",
         row=15,
-        promise=f"decoders are total: {target.what}",
+        promise=f"decodes any input safely: {target.what}",
         how="inputs like good ones, and all that are kept; only the documented errors, memory "
         "within a bound, readers that agree, and what is decoded encodes to what it was",
         unit="runs",

@@ -88,7 +88,7 @@ HARNESSES = (
     Harness(
         name="dropped-packets",
         row=8,
-        promise="partitions: safe, then live, as kernels make them",
+        promise="the cluster stays safe and recovers when packets are dropped",
         how="network namespaces on a switch that drops packets, both ways or one way",
         unit="partitions",
         cases=CASES + 1,

@@ -98,7 +98,7 @@ HARNESSES = (
     Harness(
         name="error-paths",
         row=16,
-        promise="every branch has run, those of errors too",
+        promise="tests cover every branch, including error paths",
         how="the tests of core, of storage and of transport, each alone, measured by branch",
         unit="packages",
         cases=len(PACKAGES),

@@ -230,7 +230,7 @@ HARNESSES = (
     Harness(
         name="failovers",
         row=8,
-        promise="while a majority is well, appends go on",
+        promise="appends continue while a majority is healthy",
         how="a minute without network, lines of 1 to 8 Mbit/s, a master's disk that hangs or is "
         "full, voters that never meet; the nodes elect their master",
         unit="faults",

@@ -232,7 +232,7 @@ HARNESSES = (
     Harness(
         name="full-disks",
         row=13,
-        promise="a full disk refuses, serves, and resumes by itself",
+        promise="a node with a full disk serves reads and resumes automatically",
         how="8 MiB tmpfs under one secondary, the master or all run full of appends, of other "
         "files or of names, again right after it resumed, and across a restart",
         unit="full disks",

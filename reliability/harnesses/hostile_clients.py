@@ -368,7 +368,7 @@ HARNESSES = (
     Harness(
         name="hostile-clients",
         row=12,
-        promise="hostile clients harm nobody",
+        promise="hostile clients do not affect other clients",
         how="endless, slow and huge bodies, bombs, half requests, floods, readers that stop, idle "
         "connections, pipelines, smuggled requests, strangers on links: the node is rid of them "
         "within 15 s, in +64 MiB (+96 MiB with 10,000 idle), links undisturbed, p99 of honest "

@@ -355,7 +355,7 @@ HARNESSES = (
     Harness(
         name="partitions",
         row=8,
-        promise="partitions: safe, then live",
+        promise="the cluster stays safe and recovers after a partition",
         how="each connection through a proxy that holds, loses, corrupts, delays and resets",
         unit="partitions",
         cases=CASES + len(BRIEF),

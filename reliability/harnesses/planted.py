@@ -41,7 +41,7 @@ HARNESSES = (
     Harness(
         name="planted-bugs",
         row=2,
-        promise="the tests can see",
+        promise="the tests detect deliberate bugs",
         how="a bug patched into core, log or links, one at a time; see docs/internals/simulator.md",
         unit="bugs",
         cases=len(PLANTED),

@@ -216,7 +216,7 @@ HARNESSES = (
     Harness(
         name="power-cuts",
         row=3,
-        promise="what was acknowledged survives a loss of power",
+        promise="acknowledged entries survive a power failure",
         how="ext4 under one, two or all nodes is shut down in the middle of the load, with or "
         "without its drive's cache; the disks are looked at before any node starts",
         unit="cuts",

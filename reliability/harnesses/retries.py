@@ -241,7 +241,7 @@ HARNESSES = (
     Harness(
         name="retries",
         row=10,
-        promise="P6, P8: no stuck waiter, no duplicate; each answer is ok, refused or pending",
+        promise="P6, P8: retries never hang or create duplicates",
         how="retries under keys across kills and delays, by clients that wait or give up",
         unit="retries",
         cases=10_000 // RETRIES,

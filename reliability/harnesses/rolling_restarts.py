@@ -148,7 +148,7 @@ HARNESSES = (
     Harness(
         name="rolling-restarts",
         row=9,
-        promise="nothing acknowledged is lost, every answer is honest, every end is clean",
+        promise="rolling restarts lose nothing, and nodes exit cleanly",
         how="each node in turn ends by SIGTERM and starts again, the master as well, under load; "
         "in a quarter of them it is ended once more while it starts",
         unit="rolling restarts",

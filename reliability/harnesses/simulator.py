@@ -57,7 +57,7 @@ HARNESSES = (
     Harness(
         name="elections",
         row=1,
-        promise="elected masters: safe, then live",
+        promise="elections are safe, and succeed once faults stop",
         how="nodes that elect their masters, change their list, end, are cut off and lose disks",
         unit="histories",
         cases=100,

@@ -121,7 +121,7 @@ HARNESSES = (
     Harness(
         name="slow-secondary",
         row=13,
-        promise="nobody who asked for less waits for a slow disk",
+        promise="a slow secondary does not delay appends with a lower w",
         how="each fdatasync of one secondary takes 2 s; reads, and appends at w=2, are answered "
         "inside one, and all nodes stay healthy",
         unit="slow syncs looked into",
@@ -133,7 +133,7 @@ HARNESSES = (
     Harness(
         name="slow-master",
         row=13,
-        promise="a slow disk of the master holds up no read and no heartbeat",
+        promise="a slow disk on the master delays no read or heartbeat",
         how="one fdatasync of the master in a hundred takes 5 s; reads are answered inside one, "
         "and all nodes stay healthy",
         unit="slow syncs looked into",

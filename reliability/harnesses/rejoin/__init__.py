@@ -90,7 +90,7 @@ HARNESSES = (
     Harness(
         name="rejoins",
         row=7,
-        promise="rejoin is exact",
+        promise="a returning node ends up with an identical log",
         how="a secondary comes back after 0, 1 and 1,000 entries, with a tail of its own, an old "
         "directory, a hole, a wiped disk; it or the master is killed while it catches up",
         unit="rejoins",
@@ -101,7 +101,7 @@ HARNESSES = (
     Harness(
         name="rejoin-far",
         row=7,
-        promise="however far behind",
+        promise="a node catches up however far behind it is",
         how="a secondary comes back after 1,000,000 entries, with its log or with an empty disk",
         unit="rejoins",
         cases=4,

@@ -191,7 +191,7 @@ HARNESSES = (
     Harness(
         name="rejoin-latency",
         row=7,
-        promise=f"appends' p99 stays below {RATIO_MAX} times what it is",
+        promise=f"p99 append latency stays below {RATIO_MAX} times normal during catch-up",
         how="appends of 4 paced clients at w=2 while an emptied secondary, on a core of its own, "
         "catches up with 150,000 entries of 1 kB, beside as long a time just after, 4 pairs; a "
         "fifth pair where all share all cores is told only",

@@ -199,7 +199,7 @@ HARNESSES = (
     Harness(
         name="rot-bits",
         row=6,
-        promise="rot is found, not served, repaired",
+        promise="corruption is detected, not served, and repaired",
         how="one bit turned over in each byte of a 64 KiB segment, sealed and last, on a master "
         "and a secondary",
         unit="flips",
@@ -212,7 +212,7 @@ HARNESSES = (
     Harness(
         name="rot-truncations",
         row=6,
-        promise="a lost end is found, and repaired",
+        promise="a truncated log is detected and repaired",
         how="a 64 KiB segment cut off at each byte, with the same settings",
         unit="truncations",
         cases=_CASES,

@@ -240,7 +240,7 @@ HARNESSES = (
     Harness(
         name="rot-clusters",
         row=6,
-        promise="rot is named, mended from another node, and never spread",
+        promise="corruption is repaired from a peer and never spreads",
         how="bits, stretches, ends and files of eight segments spoiled on one, two or three of "
         "three nodes, stopped or running, or the same bytes on all",
         unit="clusters",

@@ -173,7 +173,7 @@ HARNESSES = (
     Harness(
         name="rot-files",
         row=6,
-        promise="whole files lost, emptied, swapped or stale are mended",
+        promise="lost, emptied, swapped or stale files are repaired",
         how="segments lost, emptied, zeroed, swapped, replaced, stale; each bit of node.json, each "
         "byte of the marks; lock, quarantine and strange names, on a master and a secondary",
         unit="cases",
