@@ -8,6 +8,9 @@ VENV  := .venv
 PY    := $(VENV)/bin/python
 RUN   := $(VENV)/set-up
 TEST  := $(VENV)/set-up-dev
+DOCS  := .venv-docs/set-up
+# The pages, and the files that they link to.
+SITE_FILES := *.md LICENSE docs examples deploy benchmarks/peers/baseline.py src/replog/notary/verify.py
 FAST  := not slow and not processes and not docker
 OLDEST = $$(sed -n 's/^\([a-z0-9-]*\)>=\([0-9.]*\).*/\1==\2/p' requirements/*.in)
 ARGUMENTS := --write
@@ -85,18 +88,29 @@ bench: $(TEST) ## what docs/reference/benchmarks.md reports, measured here
 bench-peers: $(TEST) ## this log beside etcd, JetStream, Redis: a quarter of an hour
 	@$(PY) -m benchmarks.peers $(ARGUMENTS)
 
-prove: $(TEST) ## what docs/internals/testing.md reports, in full: hours; goes on where it ended
+prove: $(TEST) ## what docs/internals/testing.md reports, in full: a day; goes on where it ended
 	@$(PY) -m reliability --write $(ROWS)
 
 fuzz: $(TEST) ## grow reliability/corpus by inputs that reach new code, a minute a decoder (Linux)
 	@$(PY) -m pip install --quiet --disable-pip-version-check --require-hashes -r requirements/fuzzing.txt
 	@$(PY) -m reliability.fuzzing.grow $(DECODERS)
 
+docs: $(DOCS) ## build the manual as a static site with search, in build/site
+	@rm -rf build/pages && mkdir -p build/pages
+	@tar -cf - --exclude __pycache__ $(SITE_FILES) | tar -xf - -C build/pages
+	@.venv-docs/bin/zensical build --clean --strict
+	@echo "To read it: python3 -m http.server --bind 127.0.0.1 --directory build/site 8080"
+
+$(DOCS): requirements/docs.txt | $(RUN)
+	@$(PY) -m venv .venv-docs
+	@.venv-docs/bin/python -m pip install --quiet --disable-pip-version-check --require-hashes -r $<
+	@touch $@
+
 lock: ## resolve requirements/*.in anew into the hash-pinned requirements/*.txt
 	@sh requirements/lock.sh
 
 clean: ## remove what was set up and cached; replog-data stays
-	@rm -rf .venv .venv-* .mypy_cache .ruff_cache .pytest_cache .import_linter_cache .hypothesis build dist
+	@rm -rf .venv .venv-* .mypy_cache .ruff_cache .pytest_cache .import_linter_cache .hypothesis .cache build dist
 	@find src tests -name __pycache__ -type d -prune -exec rm -rf {} +
 
-.PHONY: help setup up test test-long test-all check format test-fast test-oldest test-newest test-smoke bench bench-peers prove fuzz lock clean
+.PHONY: help setup up test test-long test-all check format test-fast test-oldest test-newest test-smoke bench bench-peers prove fuzz docs lock clean

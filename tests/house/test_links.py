@@ -1,10 +1,11 @@
 """Every relative link in a Markdown file points to a file and a heading that exist."""
 
 import re
+import tomllib
 
 import pytest
 
-from tests.house.source import name_of, project_files
+from tests.house.source import ROOT, name_of, project_files
 
 PAGES = [path for path in project_files() if path.suffix == ".md"]
 FENCED_BLOCK = re.compile(r"^ *```.*?^ *```", re.DOTALL | re.MULTILINE)
@@ -33,6 +34,14 @@ def broken_links(page):
 @pytest.mark.parametrize("page", PAGES, ids=name_of)
 def test_relative_links_and_anchors_resolve(page):
     assert broken_links(page) == []
+
+
+def test_the_readme_and_the_site_navigation_list_every_page():
+    manual = {name_of(page) for page in (ROOT / "docs").rglob("*.md")}
+    navigation = tomllib.loads((ROOT / "zensical.toml").read_text())["project"]["nav"]
+    page_name = re.compile(r"docs/[\w/-]+\.md")
+    assert set(page_name.findall(str(navigation))) == manual
+    assert set(page_name.findall((ROOT / "README.md").read_text())) == manual
 
 
 def test_missing_files_and_headings_are_reported(tmp_path):
