@@ -6,7 +6,6 @@ entries a second. Their bytes are the same on all nodes, so reading goes on at a
 
 from __future__ import annotations
 
-import threading
 from collections import deque
 from dataclasses import dataclass
 from http import HTTPStatus
@@ -71,7 +70,7 @@ class VerifiedReader:
 
     def __init__(self, client: replog.AsyncClient) -> None:
         """Read through the connections of `client`."""
-        nodes = NodePool(client.urls, lock=threading.Lock())
+        nodes = NodePool(client.urls)
         self._asking = Retrier(nodes, client.connections, retry_for_s=None)
         self._places: deque[_Place] = deque(maxlen=PLACES_KEPT)
         self._size = READ_BYTES

@@ -6,7 +6,6 @@ sent: `step` performs one such step.
 
 from __future__ import annotations
 
-import contextlib
 import json
 from dataclasses import dataclass
 from types import coroutine
@@ -61,7 +60,7 @@ class Table:
         self.now = 0.0
         self.keys = 0
         self.retries = []
-        nodes = NodePool(urls or [A], lock=contextlib.nullcontext())
+        nodes = NodePool(urls or [A])
         nodes.log_at, nodes.is_told = 0, True  # as after the first append, which asks for it
         self.calls = Operations(Retrier(nodes, self, retry_for_s))
 

@@ -358,7 +358,7 @@ def test_a_url_has_one_spelling():
 
 def test_wrong_arguments_are_refused_before_anything_is_sent(desk):
     with desk.client() as client:
-        with pytest.raises(TypeError, match="a message is a str, got bytes"):
+        with pytest.raises(TypeError, match="got bytes"):
             client.append(b"not text")
         with pytest.raises(TypeError, match="got int"):
             client.append_many(["a", 7])

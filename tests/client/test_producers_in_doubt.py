@@ -77,7 +77,7 @@ def test_a_producer_whose_loop_ends_tells_what_to_repeat_and_under_which_key():
         await slow[0].has_arrived.wait()
 
     asyncio.run(scenario())  # cancels the task that sends
-    failure = made[0]._pile.failure
+    failure = made[0]._queue.failure
     assert isinstance(failure, InDoubtError)
     assert failure.messages == tuple(TEXTS)
     with knowing(Client(A, transport=httpx2.MockTransport(slow[0].cluster))) as client:
@@ -254,14 +254,14 @@ def test_a_program_that_could_not_send_says_how_much_is_not_stored():
 
 
 def test_ctrl_c_ends_the_last_wait_and_the_loss_is_said(monkeypatch, capsys):
-    def interrupted(timeout):
+    def interrupted(is_met, timeout_s):
         raise KeyboardInterrupt
 
     cluster = FakeCluster(always=dict.fromkeys(URLS, refuse))
     with Client(URLS, transport=httpx2.MockTransport(cluster)) as client:
         producer = Producer(client, linger=60)
         producer.append("x")
-        monkeypatch.setattr(producer._pile.waiting()[0].done, "wait", interrupted)
+        monkeypatch.setattr(producer, "_wait", interrupted)
         assert not producer.finish()
     assert "not known to be stored: 1 (no answer yet from http://a or" in capsys.readouterr().err
 

@@ -7,6 +7,8 @@ responses    decides whether a response is final or should be retried
 connections  the HTTP transport
 pagination   reads the log in pages, and follows it
 producers    `Producer` and `AsyncProducer`, which batch appends
+batching     the queue in which a producer's appends wait
+arguments    converts messages, keys and times
 consumer     `consume`: leases, offsets and failed entries
 wire         request and result types
 errors       the public exceptions

@@ -30,6 +30,7 @@ from typing import Concatenate, ParamSpec, Self, TypeAlias, TypeVar
 
 import httpx2
 
+from replog.client.arguments import plain
 from replog.client.connections import (
     Blocking,
     BlockingTransport,
@@ -56,8 +57,20 @@ def _calls_of(
     urls: tuple[str, ...], connections: Connections, retry_for: float | None
 ) -> Operations:
     first_to_read = secrets.randbelow(len(urls))
-    nodes = NodePool(urls, lock=threading.Lock(), first_to_read=first_to_read)
+    nodes = NodePool(urls, first_to_read=first_to_read)
     return Operations(Retrier(nodes, connections, retry_for_s=retry_for))
+
+
+def _call(
+    call: Callable[Concatenate[Operations, P], T],
+    calls: Operations,
+    /,
+    *args: P.args,
+    **kwargs: P.kwargs,
+) -> T:
+    """Call an operation with plain strings in place of enums and other `str` subclasses."""
+    plain_kwargs = {name: plain(value) for name, value in kwargs.items()}
+    return call(calls, *map(plain, args), **plain_kwargs)  # type: ignore[arg-type]  # same types
 
 
 def _iterates(
@@ -130,7 +143,7 @@ def _awaited(
 ) -> Callable[Concatenate[AsyncClient, P], Coroutine[object, None, T]]:
     @functools.wraps(call)
     async def method(client: AsyncClient, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        return await call(client.calls, *args, **kwargs)
+        return await _call(call, client.calls, *args, **kwargs)
 
     return method
 
@@ -142,7 +155,7 @@ def _awaited_each(
 ) -> Callable[Concatenate[AsyncClient, P], R]:
     @_iterates(call, returns)
     def method(client: AsyncClient, /, *args: P.args, **kwargs: P.kwargs) -> R:
-        return kind(call(client.calls, *args, **kwargs))
+        return kind(_call(call, client.calls, *args, **kwargs))
 
     return method
 
@@ -329,7 +342,7 @@ def _blocking(
 ) -> Callable[Concatenate[Client, P], T]:
     @functools.wraps(call)
     def method(client: Client, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        return run(call(client.calls, *args, **kwargs))
+        return run(_call(call, client.calls, *args, **kwargs))
 
     return method
 
@@ -341,7 +354,7 @@ def _blocking_each(
 ) -> Callable[Concatenate[Client, P], R]:
     @_iterates(call, returns)
     def method(client: Client, /, *args: P.args, **kwargs: P.kwargs) -> R:
-        return kind(call(client.calls, *args, **kwargs))
+        return kind(_call(call, client.calls, *args, **kwargs))
 
     return method
 
@@ -412,7 +425,8 @@ class Client:
     """A client of a replicated log. Threads may share one.
 
     Args:
-        urls: of one node or of several; appends find the master, reads take any.
+        urls: of one or more nodes, as a list or a comma-separated string. Appends find the
+            master, and reads use any node.
         retry_for: how many seconds a call goes on after its first failure; None is for ever,
             0 tries each node once. Waiting for `w` is no failure.
         connect_timeout: seconds.

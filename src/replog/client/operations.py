@@ -10,6 +10,7 @@ from dataclasses import dataclass, field, replace
 from math import inf
 from typing import Generic, TypeVar
 
+from replog.client.arguments import Json, Key, Time, key_text, list_of, text_of, time_text
 from replog.client.errors import (
     ClientError,
     ClosedError,
@@ -44,7 +45,6 @@ from replog.client.wire import (
     Consumer,
     Entry,
     Freshness,
-    Json,
     Level,
     NodeStatus,
     Place,
@@ -63,7 +63,6 @@ from replog.client.wire import (
     encode_batch,
     id_and_log,
     path_of,
-    text_of,
     topic_of,
 )
 
@@ -84,7 +83,7 @@ class Operations:
         *,
         w: WriteConcern | None = None,
         timeout: float | None = None,
-        key: str | None = None,
+        key: Key | None = None,
         expect: Place | None = None,
         topic: str | None = None,
         retry_for: float | None = None,
@@ -94,11 +93,11 @@ class Operations:
         Safe to call with retries: every append carries a key, so it is stored once.
 
         Args:
-            message: a string, or a dict or a list, which is stored as its compact JSON.
+            message: a string; or a dict, list or dataclass, which is stored as compact JSON.
             w: 1, 2 …, "majority" or "all"; None leaves it to the node ("all" by default).
             timeout: seconds after which it comes back, pending, or with an error where no node
                 was reached; None waits for `w` as long as it takes.
-            key: your own idempotency key, 1 to 255 bytes; None makes one.
+            key: your own idempotency key, a UUID or 1 to 255 bytes of text; None generates one.
             expect: store it only if this is the last id of the log; with a topic, only if that has
                 no entry behind this id. 0 means none at all.
             topic: what the entry belongs to, 1 to 255 bytes; the first entry makes it.
@@ -130,8 +129,8 @@ class Operations:
         *,
         w: WriteConcern | None = None,
         timeout: float | None = None,
-        key: str | None = None,
-        keys: Iterable[str] | None = None,
+        key: Key | None = None,
+        keys: Iterable[Key] | None = None,
         expect: Place | None = None,
         topic: str | None = None,
         topics: Iterable[str | None] | None = None,
@@ -149,9 +148,9 @@ class Operations:
             topics: in place of `topic`, one for each message, or None for it. With `expect` they
                 must all be the same.
         """
-        listed = [text_of(message) for message in messages]
-        own_keys = None if keys is None else list(keys)
-        own_topics = None if topics is None else [_topic(one) for one in topics]
+        listed = [text_of(message) for message in list_of(messages, "messages")]
+        own_keys = None if keys is None else [key_text(one) for one in list_of(keys, "keys")]
+        own_topics = None if topics is None else [_topic(one) for one in list_of(topics, "topics")]
         if not listed:
             raise ValueError("append_many needs at least one message")
         if own_keys is not None and (key is not None or len(own_keys) != len(listed)):
@@ -190,14 +189,8 @@ class Operations:
     def new_key(self) -> str:
         return self._surroundings.new_key()
 
-    def _key(self, given: str | None) -> str:
-        if given is None:
-            return self.new_key()
-        if not 1 <= len(given.encode()) <= 255:
-            raise ValueError(
-                f"an idempotency key has {len(given.encode())} bytes, expected 1 to 255"
-            )
-        return given
+    def _key(self, given: Key | None) -> str:
+        return self.new_key() if given is None else key_text(given)
 
     async def _append(
         self,
@@ -288,8 +281,8 @@ class Operations:
         limit: int | None = None,
         *,
         last: int | None = None,
-        since: str | None = None,
-        until: str | None = None,
+        since: Time | None = None,
+        until: Time | None = None,
         topic: str | None = None,
         by: str | None = None,
         contains: str | None = None,
@@ -309,8 +302,9 @@ class Operations:
             from_: the first id, or the `place` of an earlier iteration; None is the beginning.
             limit: how many entries at the most.
             last: the last so many entries, in place of `from_`.
-            since: an RFC 3339 time, in place of `from_`: what was stored then or later.
-            until: an RFC 3339 time: only what was stored before it.
+            since: start at this time instead of at `from_`. It is a datetime with a time zone, an
+                RFC 3339 time, or an age such as "15m" or "7d".
+            until: stop before this time, which is given like `since`.
             topic: only its entries, which `limit` and `last` count then; "order-*" is all topics
                 with that prefix, and "*" is all entries. Each entry has its topic.
             by: only the entries that the token with this name appended.
@@ -321,6 +315,8 @@ class Operations:
         fresh = self._fresh(
             self.nodes.seen_id if min_id is None else min_id, max_lag, level, timeout
         )
+        since = None if since is None else time_text(since, "since")
+        until = None if until is None else time_text(until, "until")
         where = ReadRange(from_, limit, last, since, page, topic, until, details, by, contains)
         return read_pages(self.asking, where, fresh)
 

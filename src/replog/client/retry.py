@@ -6,7 +6,6 @@ PURE. `responses.py` classifies each response.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from typing import Generic, Protocol, TypeVar
 
@@ -167,18 +166,17 @@ class RetryBudget:
 
 
 class NodePool:
-    """The nodes of a client and what it learned of them. Shared by its calls and threads.
+    """The nodes of a client, and what the client has learned about them.
+
+    Threads and signal handlers share a pool without a lock, which could deadlock in a handler or
+    after a fork. Each change is a single assignment, and a lost change costs at most a request.
 
     Args:
-        first_to_read: position in `urls` at which reads begin, so that clients spread.
-        lock: held around changes that must not cross.
+        first_to_read: the position in `urls` at which reads start, so that clients spread out.
     """
 
-    def __init__(
-        self, urls: Sequence[str], *, lock: AbstractContextManager[object], first_to_read: int = 0
-    ) -> None:
+    def __init__(self, urls: Sequence[str], *, first_to_read: int = 0) -> None:
         assert urls
-        self._lock = lock
         self.urls = tuple(dict.fromkeys(urls))
         self._master: str | None = None
         self._reads_at = first_to_read % len(self.urls)
@@ -225,9 +223,8 @@ class NodePool:
 
     def met(self, node: NodeStatus) -> bool:
         """Take a node for one of the client's, if it has this log: another one may be there."""
-        with self._lock:
-            if node.log_id == self.log_id and node.url not in self.urls:
-                self.urls = (*self.urls, node.url)
+        if node.log_id == self.log_id and node.url not in self.urls:
+            self.urls = (*self.urls, node.url)
         return node.url in self.urls
 
     def answers_reads(self, url: str) -> None:
@@ -235,17 +232,16 @@ class NodePool:
 
     def failed_reads(self, url: str) -> None:
         """Let the next read begin at the node behind `url`."""
-        with self._lock:
-            if self.urls[self._reads_at] == url:
-                self._reads_at = (self._reads_at + 1) % len(self.urls)
+        if self.urls[self._reads_at] == url:
+            self._reads_at = (self._reads_at + 1) % len(self.urls)
 
     def appended(self, id: int) -> None:
         self.log_at = max(id, self.log_at or 0)  # a replayed one may be long ago
         self.saw(id)
 
     def saw(self, id: int) -> None:
-        with self._lock:
-            self.seen_id = max(self.seen_id, id)
+        if id > self.seen_id:  # noqa: PLR1730 - CPython may switch threads after a call to max()
+            self.seen_id = id
 
 
 def most_telling(errors: Sequence[ClientError]) -> ClientError:

@@ -17,6 +17,7 @@ from urllib.parse import quote, urlencode, urlsplit
 
 import msgspec
 
+from replog.client.arguments import plain
 from replog.client.errors import NotANodeError
 
 JSON = "application/json"
@@ -38,10 +39,6 @@ WriteConcern: TypeAlias = int | Literal["majority", "all"]
 """How many nodes, the master counted, must hold an entry on disk before the answer."""
 
 Level: TypeAlias = Literal["committed", "master"]
-
-
-Json: TypeAlias = str | Mapping[str, object] | list[object]
-"""What a message may be. An object and an array are stored as their compact text."""
 
 
 class Entry(
@@ -67,7 +64,7 @@ class Entry(
     by: str | None = None
 
     def json(self) -> object:
-        """Return what the message says as JSON. Raises: ValueError: it is none."""
+        """Parse the message as JSON, and raise `ValueError` if it is not JSON."""
         return json.loads(self.message)
 
     def __eq__(self, other: object) -> bool:
@@ -360,6 +357,16 @@ _LOGIN = re.compile(r"(?:(?<=//)|^(?!\w+://)).*@")
 """What may be a name and a password in a text that is no URL."""
 
 
+_NEXT_URL = re.compile(r"\s*,\s*(?=https?://)", re.IGNORECASE)
+"""A comma between two URLs. Other commas may be part of a password."""
+
+
+def split_urls(given: str | Sequence[str]) -> list[str]:
+    """Return the URLs in a comma-separated string, or in a sequence of such strings."""
+    texts = [given] if isinstance(given, str) else given
+    return [url for text in texts for url in _NEXT_URL.split(plain(text).rstrip(", "))]
+
+
 def urls_of(given: str | Sequence[str]) -> tuple[str, ...]:
     """Return the URLs of nodes, their scheme in small letters, without login and slash at the end.
 
@@ -367,7 +374,7 @@ def urls_of(given: str | Sequence[str]) -> tuple[str, ...]:
         ValueError: one of them is no URL of a node, or there is none.
     """
     urls = []
-    for text in [given] if isinstance(given, str) else given:
+    for text in split_urls(given):
         url = url_of(text)
         if url is None:
             shown = _LOGIN.sub("", text)
@@ -387,6 +394,7 @@ def url_of(text: str) -> str | None:
     except ValueError:
         return None
     is_more = parts.query or parts.fragment or not text.isprintable() or " " in text
+    is_more = is_more or "," in (parts.hostname or "")
     if parts.scheme not in {"http", "https"} or not is_host or is_more:
         return None
     return parts.scheme + text[len(parts.scheme) :].rstrip("/")
@@ -481,32 +489,23 @@ class AppendOptions:
         return {"w": self.w, "timeout": self.timeout_s, "expect": self.expect, "topic": self.topic}
 
 
-def text_of(message: object) -> str:
-    """Return a message as text. Raises: TypeError: it is a number or bytes, say, or holds bytes."""
-    if isinstance(message, str):
-        return message
-    if not isinstance(message, dict | list):
-        raise TypeError(f"a message is a str, got {type(message).__name__}")
-    return json.dumps(message, ensure_ascii=False, allow_nan=False, separators=(",", ":"))
-
-
 TOPIC_BYTES_MAX = 255
 _TOPIC = re.compile(r"[^\x00-\x1f\x7f-\x9f*\ud800-\udfff]+")
 
 
 @lru_cache(maxsize=10_000)  # a producer asks for each append, of few topics again and again
 def topic_of(topic: str) -> str:
-    """Return the topic of an append as it is.
+    """Return the topic of an append as a plain string.
 
     Raises:
-        ValueError: it is none. One such would fail the whole batch of a producer.
+        ValueError: it is invalid, and would make the node refuse a producer's whole batch.
     """
     if _TOPIC.fullmatch(topic) is None or len(topic.encode()) > TOPIC_BYTES_MAX:
         raise ValueError(
             f"a topic has 1 to {TOPIC_BYTES_MAX} bytes of UTF-8 without control characters and *, "
             f"got {topic[:50]!r}"
         )
-    return topic
+    return plain(topic)
 
 
 def append_request(message: str, key: str, terms: AppendOptions) -> Request:

@@ -17,7 +17,7 @@ from replog.cli.commands import append as append_command
 from replog.cli.commands.append import BAR_WIDTH, BATCH_LINES_MAX, Input, Lines, bar
 from replog.cli.node_client import NodeClient
 from replog.cli.output import CommandError, Format
-from replog.client.producers import BATCH_BYTES
+from replog.client.batching import BATCH_BYTES
 from tests.cli.scripted_node import Answer, gone_node
 from tests.support.waiting import wait_until
 

@@ -10,7 +10,6 @@ import json
 from collections import deque
 from contextlib import suppress
 from functools import partial
-from threading import Lock
 from urllib.parse import parse_qsl, urlsplit
 
 from replog.client.consumer import ConsumeOptions, consume
@@ -94,7 +93,7 @@ class Process:
     def __init__(self, world, name, handle=None, **terms):
         self.world, self.name, self.is_alive, self.running = world, name, True, []
         urls = [f"http://{one}" for one in world.nodes]
-        self.asking = Retrier(NodePool(urls, lock=Lock()), self, retry_for_s=None)
+        self.asking = Retrier(NodePool(urls), self, retry_for_s=None)
         self.wanted = ConsumeOptions("mailer", handle or self.handle, name, **terms)
 
     def begin(self):

@@ -559,7 +559,7 @@ class Input:
         Raises:
             BadLineError: at the first line that is none; those of its batch are not given.
         """
-        from replog.client.producers import AROUND_BYTES, BATCH_BYTES, encode
+        from replog.client.batching import AROUND_BYTES, BATCH_BYTES, encode
 
         batch: list[str] = []
         size = 0

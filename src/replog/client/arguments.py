@@ -1,0 +1,143 @@
+"""Convert the values that Python programs pass to the client into what a request can carry.
+
+PURE, except that relative times read the clock. Every function raises `TypeError` or `ValueError`
+for a value that it cannot convert, so that bad input fails before a request is sent.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+import re
+from collections.abc import Iterable, Mapping
+from datetime import UTC, date, datetime, time, timedelta
+from decimal import Decimal
+from enum import Enum
+from typing import Any, ClassVar, Protocol, TypeAlias, TypeVar, cast
+from uuid import UUID
+
+T = TypeVar("T")
+
+
+# `Any` is unavoidable below, because dicts and lists are invariant in their type arguments.
+class Dataclass(Protocol):
+    """An instance of any dataclass."""
+
+    __dataclass_fields__: ClassVar[dict[str, dataclasses.Field[Any]]]  # type: ignore[explicit-any]
+
+
+Json: TypeAlias = str | Mapping[Any, object] | list[Any] | Dataclass  # type: ignore[explicit-any]
+"""A message. Anything but a string is stored as compact JSON."""
+
+Key: TypeAlias = str | UUID
+"""An idempotency key."""
+
+Time: TypeAlias = str | datetime
+"""An aware datetime, an RFC 3339 time, a day, or an age such as "90s", "15m", "12h", "7d", "2w"."""
+
+KEY_BYTES_MAX = 255
+
+_AGE = re.compile(r"([0-9]{1,5})([smhdw])")
+_AGE_UNITS = {"s": "seconds", "m": "minutes", "h": "hours", "d": "days", "w": "weeks"}
+
+_dumps = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
+
+
+def plain(value: T) -> T:
+    """Return an instance of a `str` subclass as a plain string, and any other value unchanged.
+
+    `str()` and f-strings turn a `(str, Enum)` member into "Topic.ORDERS" instead of its value, and
+    msgspec refuses to encode most other subclasses.
+    """
+    return cast("T", str.__str__(value)) if isinstance(value, str) else value
+
+
+def list_of(values: Iterable[T], name: str) -> list[T]:
+    """Return the items of the argument `name`, which must not be a single string or dict."""
+    if isinstance(values, str | bytes | Mapping):
+        raise TypeError(
+            f"{name} must be a list with one item for each entry, got a single "
+            f"{type(values).__name__}: put it in a list, or call append"
+        )
+    return list(values)
+
+
+def text_of(message: object) -> str:
+    """Return the text that the log stores for a message."""
+    if isinstance(message, str):
+        return str.__str__(message)
+    if not (isinstance(message, dict | list | Mapping) or _is_dataclass_instance(message)):
+        raise TypeError(
+            f"a message must be a str, dict, list or dataclass, got {type(message).__name__}"
+        )
+    try:
+        return _dumps(message)
+    except TypeError:  # Converting is slow, so only messages that need it pay for it.
+        return _dumps(_json_value(message))
+
+
+def _is_dataclass_instance(value: object) -> bool:
+    return dataclasses.is_dataclass(value) and not isinstance(value, type)
+
+
+def _json_value(value: object) -> object:
+    """Return `value` with only the types that `json` can encode."""
+    if isinstance(value, Enum):
+        return _json_value(value.value)
+    if value is None or isinstance(value, str | int | float):
+        return value
+    if isinstance(value, list | tuple):
+        return [_json_value(item) for item in value]
+    if _is_dataclass_instance(value):
+        fields = dataclasses.fields(cast("Dataclass", value))
+        value = {field.name: getattr(value, field.name) for field in fields}
+    if isinstance(value, Mapping):
+        converted = {_json_value(key): _json_value(item) for key, item in value.items()}
+        if len(converted) != len(value):
+            raise ValueError("two keys of a dict in the message have the same JSON form")
+        return converted
+    return _json_string(value)
+
+
+def _json_string(value: object) -> str:
+    if isinstance(value, date | time):
+        return value.isoformat()
+    if isinstance(value, Decimal) and not value.is_finite():
+        raise ValueError(f"a message cannot contain Decimal('{value}')")
+    if isinstance(value, UUID | Decimal):  # Most JSON parsers would round a decimal number.
+        return str(value)
+    raise TypeError(f"a message cannot contain {type(value).__name__}, which has no JSON form")
+
+
+def key_text(key: object) -> str:
+    """Return an idempotency key as a string."""
+    if isinstance(key, UUID):
+        return str(key)
+    if not isinstance(key, str):
+        raise TypeError(f"an idempotency key must be a str or UUID, got {type(key).__name__}")
+    size = len(key.encode())
+    if not 1 <= size <= KEY_BYTES_MAX:
+        raise ValueError(f"an idempotency key has {size} bytes, expected 1 to {KEY_BYTES_MAX}")
+    return plain(key)
+
+
+def time_text(value: object, name: str = "a time") -> str:
+    """Return a `Time` as text for a node, which validates it. An age counts back from now.
+
+    Args:
+        name: the argument that errors refer to.
+    """
+    if isinstance(value, datetime):
+        if value.utcoffset() is None:
+            raise ValueError(
+                f"{name} is a naive datetime: give it a time zone, as in datetime.now(UTC)"
+            )
+        return value.astimezone(UTC).isoformat()
+    if isinstance(value, date):
+        return value.isoformat()
+    if not isinstance(value, str):
+        raise TypeError(f'{name} must be a datetime or a str such as "7d", got {value!r}')
+    age = _AGE.fullmatch(value)
+    if age is None:
+        return plain(value)
+    return (datetime.now(UTC) - timedelta(**{_AGE_UNITS[age[2]]: int(age[1])})).isoformat()

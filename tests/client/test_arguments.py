@@ -1,0 +1,159 @@
+"""Both clients and both producers accept the values that Python programs have, or refuse them."""
+
+import asyncio
+import enum
+import json
+from dataclasses import dataclass
+from datetime import UTC, date, datetime, timedelta, timezone
+from decimal import Decimal
+from types import MappingProxyType
+from uuid import UUID
+
+import httpx2
+import pytest
+
+from replog.client import AsyncClient, AsyncProducer, Client, Producer
+from replog.client.arguments import text_of
+from replog.client.connections import logins_in
+from tests.client.fake_cluster import URLS, FakeCluster
+
+ID = UUID(int=17)
+NOON = datetime(2026, 11, 23, 12, tzinfo=timezone(timedelta(hours=1)))
+
+
+class SafeString(str):
+    __slots__ = ()
+
+
+def as_enum(text):
+    """Return a member for which str() and f-strings give its name and not its value."""
+    return enum.Enum("Name", {"MEMBER": text}, type=str).MEMBER
+
+
+class Size(enum.Enum):
+    LARGE = 3
+
+
+@dataclass
+class Order:
+    id: UUID
+    total: Decimal
+    items: tuple[object, ...] = ()
+
+
+def requests_of(make_client, text):
+    """Return the requests of calls in which `text` has made every string argument."""
+    cluster = FakeCluster()
+    with make_client(text(URLS[0]), transport=httpx2.MockTransport(cluster)) as client:
+        options = {"w": text("all"), "topic": text("orders"), "expect": text("0")}
+        client.append(text("one"), key=text("k1"), **options)
+        client.append_many([text("two")], key=text("k2"), **options)
+        client.append_many([{text("a"): text("b")}], keys=[text("k3")], topics=[text("orders")])
+        client.acks(text("1"), w=text("majority"))
+        client.get(text("1"), level=text("master"))
+        list(client.read(text("1"), topic=text("orders"), until=text("2026-11-23")))
+        list(client.topics(text("or")))
+        next(client.follow(text("1"), topic=text("orders")))
+    return [(one.url.copy_remove_param("timeout"), one.content) for one in cluster.requests]
+
+
+@pytest.mark.parametrize("subclass", [SafeString, as_enum])
+def test_str_subclass_counts_as_its_value_in_every_call(make_client, subclass):
+    assert requests_of(make_client, subclass) == requests_of(make_client, str)
+
+
+@pytest.mark.parametrize("text", [SafeString, as_enum])
+def test_producers_accept_str_subclasses_and_dataclasses(text):
+    cluster = FakeCluster()
+    transport, order = httpx2.MockTransport(cluster), Order(ID, Decimal(1))
+
+    async def produce():
+        async with (
+            AsyncClient(URLS, transport=transport) as client,
+            AsyncProducer(client, w=text("all")) as producer,
+        ):
+            await producer.append(text("m"), topic=text("orders"))
+            await producer.append(order)
+
+    asyncio.run(produce())
+    with Client(URLS, transport=transport) as client, Producer(client, w=text("all")) as producer:
+        producer.append(text("m"), topic=text("orders"))
+        producer.append(order)
+    assert cluster.messages == 2 * ["m", text_of(order)]
+    assert cluster.topics == {1: "orders", 3: "orders"}
+    assert {one.url.params["w"] for one in cluster.requests if one.method == "POST"} == {"all"}
+
+
+def test_message_may_contain_the_types_of_the_standard_library():
+    order = Order(ID, Decimal("19.90"), (NOON, date(2026, 1, 2), Size.LARGE, {ID: 1.5}))
+    assert json.loads(text_of(MappingProxyType({"order": order}))) == {
+        "order": {
+            "id": str(ID),
+            "total": "19.90",
+            "items": ["2026-11-23T12:00:00+01:00", "2026-01-02", 3, {str(ID): 1.5}],
+        }
+    }
+
+
+@pytest.mark.parametrize(
+    ("message", "error"),
+    [
+        *((message, TypeError) for message in (None, b"x", 7, Order, [b"x"], [{1}], [object()])),
+        *((message, ValueError) for message in ("\ud800", [float("nan")], [Decimal("NaN")])),
+        ({ID: 1, str(ID): 2}, ValueError),
+    ],
+)
+def test_message_without_a_json_form_is_refused(desk, message, error):
+    with desk.client() as client, pytest.raises(error):
+        client.append(message)
+    assert desk.cluster.messages == []
+
+
+@pytest.mark.parametrize(
+    ("messages", "arguments", "name"),
+    [
+        ("abc", {}, "messages"),
+        (SafeString("abc"), {}, "messages"),
+        ({"order": 17}, {}, "messages"),
+        (["a", "b"], {"keys": "kl"}, "keys"),
+        (["a", "b"], {"topics": "tu"}, "topics"),
+    ],
+)
+def test_append_many_refuses_a_single_value_for_a_list(desk, messages, arguments, name):
+    with desk.client() as client, pytest.raises(TypeError, match=f"{name} must be a list"):
+        client.append_many(messages, **arguments)
+    assert desk.cluster.requests == []
+
+
+def test_uuid_is_the_same_key_as_its_text(desk):
+    with desk.client() as client:
+        assert client.append("x", key=ID).key == str(ID)
+        assert client.append("x", key=str(ID)).is_replayed
+        assert client.append_many(["x"], key=ID).is_replayed
+        assert client.append_many(["x"], keys=[ID]).is_replayed
+        with pytest.raises(TypeError, match="str or UUID, got int"):
+            client.append("x", key=17)
+
+
+def test_read_accepts_a_datetime_or_an_age(desk):
+    with desk.client() as client:
+        before = datetime.now(UTC)
+        list(client.read(since="7d", until=NOON))
+        after = datetime.now(UTC)
+        with pytest.raises(ValueError, match="since is a naive datetime"):
+            list(client.read(since=NOON.replace(tzinfo=None)))
+        with pytest.raises(TypeError, match="until must be"):
+            list(client.read(until=7))
+    [query] = [one.url.params for one in desk.cluster.requests if one.url.path == "/logs"]
+    assert before <= datetime.fromisoformat(query["since"]) + timedelta(days=7) <= after
+    assert datetime.fromisoformat(query["until"]) == NOON
+
+
+def test_urls_may_be_separated_by_commas_and_a_password_may_contain_one():
+    given = "http://a:1, http://u:p,w@b:2,HTTPS://c,"
+    with Client(given) as client:
+        assert client.urls == ("http://a:1", "http://b:2", "https://c")
+    assert logins_in(given) == {"http://b:2": "Basic dTpwLHc="}
+    for wrong in ("http://a,b", "http://a:1,b:2", ","):
+        with pytest.raises(ValueError, match="URL of a node"):
+            Client(wrong)
