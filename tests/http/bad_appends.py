@@ -29,8 +29,7 @@ def _bad_fields():
             (b'{"message":"x","W":1}', '"W" is unknown'),
             (b'{"message":"x","\\ud800":1}', "is unknown"),
             (b'{"message":"x","' + b"k" * 500 + b'":1}', "is unknown"),
-            (b'{"message":{"a":"\\ud800"}}', '"message" is JSON that cannot be kept'),
-            (b'{"message":["' + b"x" * 70_000 + b'"],"wc":1}', "unknown field `wc`"),
+            (b'{"message":["' + b"x" * 70_000 + b'"],"wc":1}', '"wc" is unknown'),
             (b'{"message":"x","timeout":-1}', '"timeout"'),
             (b'{"message":"x","timeout":"1"}', '"timeout" is "1"'),
             (b'{"message":"x","timeout":true}', '"timeout" is a boolean'),
@@ -63,6 +62,7 @@ def _malformed():
             ('{"message":"x"}'.encode("utf-16"), "iconv -f UTF-16 -t UTF-8"),
             ('{"message":"x"}'.encode("utf-16-be"), "iconv -f UTF-16BE -t UTF-8"),
             (b'{"message":"\\ud800"}', "lone surrogate"),
+            (b'{"message":{"a":"\\ud800"}}', "lone surrogate"),
             (b'{"message":"\\udc00\\ud800"}', "lone surrogate"),
             (b'{"message":"x","w":NaN}', "NaN"),
             (b'{"message":"x","timeout":Infinity}', "Infinity"),
@@ -78,7 +78,7 @@ def _malformed():
             (b"5", "a number"),
             (b"null", "null"),
             (b"true", "a boolean"),
-            (b"[" * 100_000, "an array stands there"),
+            (b"[" * 100_000, "it is an array"),
             (b'{"message":' + b"[" * 60_000, "nested too deeply"),
         ]
     ]

@@ -3,7 +3,7 @@
 import re
 
 from replog.http.problems import PROBLEMS
-from replog.http.routes.append_body import FIELDS
+from replog.http.routes.append_readers import FIELDS
 from replog.http.routes.openapi import LOG_PATHS, openapi_document
 from replog.http.routes.read_request import PARAMETERS
 from tests.house.source import ROOT

@@ -317,7 +317,7 @@ def read_object(body: bytes, kind: type[_Struct], example: str) -> _Struct:
         ProblemError: malformed-json, bad-field.
     """
     fields = _fields(kind)
-    given = decode_object(body, known=fields, example=example)
+    given = decode_object(body, example=example)
     for name in given:
         if name not in fields:
             text = f"The field {quoted(name)} is unknown: send {example}."

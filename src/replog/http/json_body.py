@@ -1,27 +1,46 @@
-"""What type a body has, and reading one as a strict JSON object.
+"""The media type of a request body, and the building blocks for reading strict JSON.
 
-PURE. What cannot be written back is refused here. The standard library's scanner reads it, with a
-hook on pairs, because it alone sees a key that is given twice: 0.7 µs for a common body. It makes
-25 bytes of each byte of `{},{},…`, so what may be long is read member by member, up to the first
-that nobody takes.
+PURE. Strict JSON has no repeated field, no NaN and no lone surrogate. The standard library's
+scanner reads it, because msgspec does not report a repeated field. Building Python objects from
+`{},{},…` takes 25 times the memory of the text, so large bodies are read one field at a time.
 """
 
 from __future__ import annotations
 
 import json
 import re
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from enum import Enum, auto
+from itertools import accumulate
+
+import msgspec
 
 from replog.core.text import wide_encoding_of
 from replog.http.problems import ProblemError, refusal
 
 _NAMED_MAX = 60
-_AT_ONCE_BYTES = 64 * 1024
-"""What is longer is read member by member."""
+
+DEPTH_MAX = 900
+"""How deeply arrays and objects may nest in a message. The parsers recurse, and Python 3.11 stops
+them a little below 1,000 levels; a fixed limit gives the same result wherever they are called."""
+
+_TOO_DEEP = f"The JSON is nested too deeply: the limit is {DEPTH_MAX} levels"
+
+LONE_SURROGATE = (
+    "The message contains a lone surrogate (\\ud800 to \\udfff without its other half), which is "
+    "not a character"
+)
 
 _SPACES = re.compile(r"[ \t\r\n]*")
 _WITHOUT_QUOTES = re.compile(r"[ \t\r\n]*\{[ \t\r\n]*\w")
+
+_FIRST_WINDOW = 4096
+_TOKEN_CHARS_MAX = len(r"\ud83d\ude00") + 1
+
+_STRING = re.compile(rb'"[^"]*"')
+_BRACKET_STEPS = bytes.maketrans(b"[{]}", b"\x01\x01\xff\xff")  # +1 and -1 as signed bytes
+_NOT_STRUCTURE = bytes(byte for byte in range(256) if byte not in b'[]{}"')
 
 
 # --- its type ------------------------------------------------------------------------------
@@ -119,27 +138,33 @@ from_powershell = "Windows PowerShell sends UTF-8 with -ContentType '{}; charset
 
 
 class NotStrictError(ValueError):
-    """JSON that cannot be written back strictly; its text is the reason."""
+    """The JSON is not strict. The text of the error says why."""
 
 
-def decode_object(body: bytes, *, known: Collection[str], example: str) -> dict[str, object]:
-    """Return the object that `body` holds, each key given once.
+class TooLongError(ValueError):
+    """A message exceeds its size limit, and was not read to its end."""
 
-    Strings in it may still hold lone surrogates: who uses one must encode it. Of a long body
-    it may be the beginning, as `scan_members` has it: the caller must refuse what is unknown.
 
-    Args:
-        known: the names of members that the caller takes, none of them an array or object.
-        example: a correct body, for the problem's detail.
+def decode_object(body: bytes, *, example: str) -> dict[str, object]:
+    """Return the object in a small body. Its strings may still contain lone surrogates.
 
     Raises:
-        ProblemError: malformed-json, with a detail that says what to do.
+        ProblemError: malformed-json, with `example` as a correct body.
     """
+    with reading_object(body, example):
+        value = _DECODER.decode(body.decode())
+    if not isinstance(value, dict):
+        raise _malformed(f"The body is {kind_of(value)}, not an object", example)
+    return value
+
+
+@contextmanager
+def reading_object(body: bytes, example: str) -> Iterator[None]:
+    """Translate the errors of reading `body` as one object into the problem malformed-json."""
     if not body:
         raise _malformed("The body is empty", example)
     try:
-        text = body.decode()
-        value = _DECODER.decode(text) if len(body) <= _AT_ONCE_BYTES else _decode_long(text, known)
+        yield
     except UnicodeDecodeError as error:
         refuse_utf_16("malformed-json", body)
         raise _malformed(
@@ -153,10 +178,7 @@ def decode_object(body: bytes, *, known: Collection[str], example: str) -> dict[
     except NotStrictError as error:
         raise _malformed(str(error), example) from error
     except RecursionError as error:
-        raise _malformed("The body is nested too deeply", example) from error
-    if not isinstance(value, dict):
-        raise _malformed(f"The body is {kind_of(value)}, not an object", example)
-    return value
+        raise _malformed(_TOO_DEEP, example) from error
 
 
 def without_nulls(given: Mapping[str, object], *, of: Collection[str]) -> Mapping[str, object]:
@@ -178,16 +200,17 @@ def refuse_utf_16(name: str, body: bytes) -> None:
         raise refusal(name, f"The body is {utf_16}, not UTF-8. {how}")
 
 
-def scan_members(text: str, start: int, known: Collection[str]) -> tuple[dict[str, object], int]:
-    """Return the members of the strict JSON object that begins at `start`, and where it ends.
+def scan_fields(
+    text: str, start: int, known: Collection[str], message_bytes_max: int
+) -> tuple[dict[str, object], int]:
+    """Return the fields of the object at `start`, and the position after it.
 
-    Only as far as its caller may take it: a member whose name is not in `known`, or whose value
-    is an array or an object, is the last one, and the end that of `text`. So what is made is
-    never much larger than the text.
+    The field "message" may be any JSON, and is returned as text. Reading stops at a field that is
+    not `known`, and at any other array or object. The position is then the end of `text`, and the
+    caller must refuse the last field.
 
     Raises:
-        NotStrictError: a key is given twice, NaN, a number beyond any use.
-        json.JSONDecodeError: it is no JSON object.
+        json.JSONDecodeError, NotStrictError, TooLongError.
     """
     members: dict[str, object] = {}
     at = after_spaces(text, start + len("{"))
@@ -204,7 +227,12 @@ def scan_members(text: str, start: int, known: Collection[str]) -> tuple[dict[st
         at = after_spaces(text, at)
         if not text.startswith(":", at):
             raise json.JSONDecodeError("Expecting ':' delimiter", text, at)
-        value, at = scan_scalar(text, after_spaces(text, at + 1))
+        value: object
+        at = after_spaces(text, at + 1)
+        if name == "message" and not text.startswith('"', at):
+            value, at = _scan_message(text, at, message_bytes_max)
+        else:
+            value, at = scan_scalar(text, at)
         members[name] = value
         if name not in known or isinstance(value, list | dict):
             return members, len(text)
@@ -216,10 +244,67 @@ def scan_members(text: str, start: int, known: Collection[str]) -> tuple[dict[st
         at = after_spaces(text, at + 1)
 
 
-def scan_scalar(text: str, start: int) -> tuple[object, int]:
-    """Return the strict JSON value that begins at `start`, and where it ends.
+def _scan_message(text: str, start: int, bytes_max: int) -> tuple[str, int]:
+    """Return the JSON value at `start` as compact text, and the position after it.
 
-    Of an array or an object an empty one, and the end of `text`. Raises as `scan_members`.
+    The scanner sees a window that doubles until the value fits or is known to be too long. This
+    bounds the objects that it builds by the size of a message rather than that of the body.
+    """
+    size = _FIRST_WINDOW
+    while True:
+        window = text[start : start + size]
+        # A token that the window cuts off is reported at its start, which is close to the end.
+        trusted_end = len(window) if start + size >= len(text) else size - _TOKEN_CHARS_MAX
+        try:
+            end = _VALIDATOR.raw_decode(window)[1]
+        except RecursionError as error:
+            raise NotStrictError(_TOO_DEEP) from error
+        except json.JSONDecodeError as error:
+            end = len(window) if error.msg.startswith("Unterminated string") else error.pos
+            if end <= trusted_end:
+                raise json.JSONDecodeError(error.msg, text, start + error.pos) from error
+        if end <= trusted_end:
+            break
+        if end - sum(window.count(space, 0, end) for space in " \t\r\n") > bytes_max:
+            raise TooLongError(f"The message exceeds the limit of {bytes_max} bytes. Split it.")
+        size *= 2
+    try:
+        return compact_text(window[:end].encode()), start + end
+    except RecursionError as error:
+        raise NotStrictError(_TOO_DEEP) from error
+    except msgspec.DecodeError as error:  # Only the standard library accepts lone surrogates.
+        raise NotStrictError(LONE_SURROGATE) from error
+
+
+def compact_text(value: bytes) -> str:
+    """Return a JSON value without the white space between its tokens.
+
+    Raises:
+        NotStrictError: it is nested too deeply.
+        msgspec.DecodeError, UnicodeDecodeError, RecursionError: it is not valid.
+    """
+    compact = msgspec.json.format(value, indent=-1)
+    if len(compact) > 2 * DEPTH_MAX and _is_too_deep(compact):
+        raise NotStrictError(_TOO_DEEP)
+    return compact.decode()
+
+
+def _is_too_deep(value: bytes) -> bool:
+    """Measure the depth of valid JSON without a loop in Python."""
+    if b"\\" in value:
+        value = value.replace(b"\\\\", b"").replace(b'\\"', b"")
+    steps = value.translate(_BRACKET_STEPS, _NOT_STRUCTURE)
+    if steps.count(b"\x01") <= DEPTH_MAX:
+        return False
+    steps = _STRING.sub(b"", steps.replace(b'""', b""))
+    inner = steps.replace(b"\x01\xff", b"")  # removes the innermost level, and most of the work
+    return 1 + max(accumulate(memoryview(inner).cast("b"), initial=0)) > DEPTH_MAX
+
+
+def scan_scalar(text: str, start: int) -> tuple[object, int]:
+    """Return the JSON value at `start`, and the position after it.
+
+    An array or object is not read: the result is an empty one, and the end of `text`.
     """
     if text.startswith("[", start):
         return [], len(text)
@@ -289,19 +374,6 @@ def _where(body: bytes, error: json.JSONDecodeError) -> str:
     return what
 
 
-def _decode_long(text: str, known: Collection[str]) -> object:
-    value: object
-    start = after_spaces(text, 0)
-    if text.startswith("{", start):
-        value, end = scan_members(text, start, known)
-    else:
-        value, end = scan_scalar(text, start)
-    end = after_spaces(text, end)
-    if end != len(text):
-        raise json.JSONDecodeError("Extra data", text, end)
-    return value
-
-
 def _object(pairs: list[tuple[str, object]]) -> dict[str, object]:
     value = dict(pairs)
     if len(value) != len(pairs):
@@ -331,3 +403,8 @@ def _whole_number(digits: str) -> int:
 _DECODER = json.JSONDecoder(
     object_pairs_hook=_object, parse_constant=_refuse_constant, parse_int=_whole_number
 )
+
+_VALIDATOR = json.JSONDecoder(
+    object_pairs_hook=len, parse_constant=_refuse_constant, parse_int=len, parse_float=len
+)
+"""Checks the syntax of a message. `len` discards each value without running Python code."""

@@ -1,8 +1,7 @@
-"""The body of a batch, as pure functions: both readers agree, and every refusal names its line."""
+"""The body of a batch, as pure functions: every refusal names its line."""
 
 import json
 import tracemalloc
-from contextlib import suppress
 
 import pytest
 from hypothesis import example, given
@@ -12,7 +11,7 @@ from replog.core.types import GENESIS, EntryId, Epoch, Head
 from replog.http.json_body import BodyKind
 from replog.http.limits import BODY_SLACK_BYTES, ENTRY_GROWTH_BYTES, Limits
 from replog.http.problems import ProblemError
-from replog.http.routes import append_body
+from replog.http.routes import append_readers
 from replog.http.routes.append_body import AppendRequest, parse_append
 from replog.storage.batches import encode_batch
 from replog.storage.format import KEY_BYTES_MAX, NUMBER_MAX
@@ -70,70 +69,6 @@ def test_messages_and_keys_come_back_as_they_were_sent(entries, end, *, is_lines
     assert request.is_batch
 
 
-_ENTRY_PIECES = [
-    b'{"message":"a"}',
-    b'{"message":"b","key":"k"}',
-    b'{"key":"l","message":"\\u0022"}',
-]
-_TOKENS = [
-    b'"message"',
-    b'"key"',
-    b'"x\\"',
-    b'"',
-    b"{",
-    b"}",
-    b"[",
-    b"]",
-    b",",
-    b":",
-    b"null",
-    b"1",
-]
-_SPELLINGS = [b'\\"', b"\\", b"\\u0022", b"\\ud800", b"\n", b" ", b"\r\n", b"NaN", b"\xff", b"\x00"]
-_PIECES = st.sampled_from([*_ENTRY_PIECES, *_TOKENS, *_SPELLINGS])
-
-
-@given(pieces=st.lists(_PIECES, max_size=12), is_lines=st.booleans())
-@example(pieces=[b'{"message":"a","message":"b"}'], is_lines=True)
-@example(pieces=[b'{"message":"a\\"","message":"b"}'], is_lines=True)
-@example(pieces=[b'{"message":"\\u0022\\u0022","message":"b"}'], is_lines=True)
-@example(pieces=[b'{"message":"a","message":"\\u0022\\u0022\\u0022\\u0022"}'], is_lines=False)
-@example(pieces=[b'{"message":"\\u0022\\u0022\\u0022\\u0022","message":"a"}'], is_lines=True)
-@example(pieces=[b'{"message":"a","message":"\\\\u0022\\\\u0022"}'], is_lines=True)
-@example(pieces=[b'{"message":"a","key":"k","k\\u0065y":"l"}'], is_lines=True)
-@example(pieces=[b'{"message":"a"},{"message":"b"}'], is_lines=True)
-@example(pieces=[b'{"message":"a"', b"\n", b'"key":"b"},{"message":"c"}'], is_lines=True)
-def test_both_readers_take_the_same_and_mean_the_same(pieces, *, is_lines):
-    body = b"".join(pieces)
-    batch = append_body._Batch(body if is_lines else b"[" + body + b"]", is_lines)
-    quick = append_body._read_quickly(batch, 5)
-    if quick is None:
-        with suppress(ProblemError):
-            assert append_body._read_strictly(batch, 5)
-    else:
-        assert quick == append_body._read_strictly(batch, 5)
-
-
-def test_usual_batches_are_read_quickly():
-    """Without this the strict reader could do all the work, and nobody would notice."""
-    for entries in (
-        [{"message": "x"}],
-        [{"message": 'he said "yes" \\ \n'}, {"message": "é😀", "key": 'k "l"'}],
-        [{"message": json.dumps({"a": [1, {"b": "c"}]})}] * 5,
-    ):
-        plain = [json.dumps(entry) for entry in entries]
-        for texts in (plain, [text.replace('\\"', "\\u0022") for text in plain]):
-            _assert_is_read_quickly(texts)
-
-
-def _assert_is_read_quickly(texts):
-    for batch in (
-        append_body._Batch(f"[{','.join(texts)}]".encode(), is_lines=False),
-        append_body._Batch("\n".join(texts).encode(), is_lines=True),
-    ):
-        assert append_body._read_quickly(batch, 5) == append_body._read_strictly(batch, 5)
-
-
 def test_a_key_of_the_whole_batch_stands_at_its_first_and_last_message():
     three = b'[{"message":"a"},{"message":"b"},{"message":"c"}]'
     assert parse(three, query=b"key=k").keys == ("k", None, "k")
@@ -159,10 +94,10 @@ def test_messages_may_be_any_json_and_are_kept_as_their_compact_text():
 GOOD = b'{"message":"good"}'
 BAD_ENTRIES = [
     (b"", "malformed-json", ""),
-    (b"5", "malformed-json", "a number stands there"),
-    (b'"message"', "malformed-json", "a string stands there"),
-    (b"null", "malformed-json", "null stands there"),
-    (b"[]", "malformed-json", "an array stands there"),
+    (b"5", "malformed-json", "it is a number, not an object"),
+    (b'"message"', "malformed-json", "it is a string, not an object"),
+    (b"null", "malformed-json", "it is null, not an object"),
+    (b"[]", "malformed-json", "it is an array, not an object"),
     (b"{", "malformed-json", "not JSON"),
     (b"x", "malformed-json", "not JSON"),
     (b'{"message":"a\x00b"}', "malformed-json", "not JSON"),
@@ -178,13 +113,13 @@ BAD_ENTRIES = [
     (b'{"message":"a","message":"b"}', "malformed-json", '"message" is given twice'),
     (b'{"message":"a","mess\\u0061ge":"b"}', "malformed-json", '"message" is given twice'),
     (b'{"message":"a","key":"k","key":"k"}', "malformed-json", '"key" is given twice'),
-    (b"[" * 50_000, "malformed-json", "an array stands there"),
-    (b'{"message":[' + b"{}," * 50_000, "bad-field", '"message" is an array'),
+    (b"[" * 50_000, "malformed-json", "it is an array, not an object"),
+    (b'{"message":[' + b"{}," * 50_000, "too-large", "limit of 60 bytes"),
     (b'{"key":{"k":0}}', "bad-field", '"key" is an object'),
     (b"{}", "bad-field", '"message" is missing'),
     (b'{"key":"k"}', "bad-field", '"message" is missing'),
-    (b'{"message":["\\ud800"]}', "bad-field", '"message" is an array'),
-    (b'{"message":[1],"message":[2]}', "bad-field", "a key that is given twice"),
+    (b'{"message":["\\ud800"]}', "malformed-json", "lone surrogate"),
+    (b'{"message":[1],"message":[2]}', "malformed-json", '"message" is given twice'),
     (b'{"message":"x","w":1}', "bad-field", '"w" is unknown'),
     (b'{"message":"x","expect":1}', "bad-field", '"expect" is unknown'),
     (b'{"message":"x","id":1}', "bad-field", '"id" is unknown'),
@@ -242,12 +177,12 @@ def test_lines_without_an_entry_are_refused(body):
         (GOOD + b"\n\n" + GOOD, 2, "is empty"),
         (b"\n" + GOOD, 1, "is empty"),
         (GOOD + b"\n \t\r\n" + GOOD, 2, "is empty"),
-        (GOOD + GOOD, 1, "more stands behind column 18 (curl keeps line ends with --data-binary"),
-        (GOOD + b"," + GOOD, 1, "more stands behind column 18"),
-        (GOOD + b",\n" + GOOD, 1, "more stands behind column 18"),
+        (GOOD + GOOD, 1, "more data after column 18 (curl keeps line ends with --data-binary"),
+        (GOOD + b"," + GOOD, 1, "more data after column 18"),
+        (GOOD + b",\n" + GOOD, 1, "more data after column 18"),
         (b'{"message":\n"x"}', 1, "not JSON"),
         (b'{"message":"a"\n,"key":"b"},{"message":"c"}', 1, "not JSON"),
-        (b"[" + GOOD + b"]", 1, "an array stands there"),
+        (b"[" + GOOD + b"]", 1, "it is an array, not an object"),
     ],
 )
 def test_a_line_is_exactly_one_object(body, line, says):
@@ -275,7 +210,7 @@ def test_an_array_that_is_surely_too_long_is_not_made_into_entries_first(monkeyp
     def fail(body):
         raise AssertionError(f"{len(body)} bytes were read at once")
 
-    monkeypatch.setattr(append_body, "_array_of", fail)
+    monkeypatch.setattr(append_readers, "_decode_array", fail)
     problem = refused(b"[" + b",".join([b'{"message":""}'] * 1000) + b"]").problem
     assert (problem.kind.name, problem.members) == ("too-large", {"limit": 5})
 

@@ -12,8 +12,9 @@ from replog.http.api_schema import QUERY_BYTES_MAX, parse_query
 from replog.http.json_body import BodyKind, decode_object
 from replog.http.limits import MESSAGE_BYTES_MAX, Limits
 from replog.http.problems import PROBLEMS, ProblemError
-from replog.http.routes.append_body import FIELDS, AppendRequest, parse_append
+from replog.http.routes.append_body import AppendRequest, parse_append
 from replog.http.routes.append_options import KEY_HEADER
+from replog.http.routes.append_readers import FIELDS
 from replog.storage.format import BATCH_BYTES_MAX, KEY_BYTES_MAX
 from tests.http.each import each
 
@@ -88,7 +89,7 @@ def test_any_body_is_taken_or_refused_by_a_problem_and_each_key_counts(pairs, qu
 @given(st.binary(max_size=40))
 def test_any_bytes_are_an_object_or_a_problem(body):
     try:
-        members = decode_object(body, known=FIELDS, example="{}")
+        members = decode_object(body, example="{}")
     except ProblemError as error:
         _assert_status(error, PROBLEMS["malformed-json"].status)
     else:
@@ -158,7 +159,7 @@ def test_the_detail_of_a_bad_write_concern_says_what_is_wrong_with_it(w, query, 
 
 
 LONG = b" " * 65_536
-"""Before a body that is read member by member."""
+"""White space that makes a body large."""
 
 
 @each("before", [b"", LONG])

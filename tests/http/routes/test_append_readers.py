@@ -1,0 +1,160 @@
+"""A body gets the same result from both readers, alone or in a batch, and at any size."""
+
+import json
+import tracemalloc
+
+import pytest
+from hypothesis import example, given
+from hypothesis import strategies as st
+
+from replog.http.json_body import DEPTH_MAX, BodyKind
+from replog.http.limits import Limits
+from replog.http.problems import ProblemError
+from replog.http.routes.append_body import PLAIN_BODY, parse_append
+from replog.http.routes.append_readers import (
+    BatchBody,
+    read_append_fast,
+    read_append_strict,
+    read_batch_fast,
+    read_batch_strict,
+)
+
+LIMITS = Limits(batch_entries_max=5)
+GOOD = b'{"message":{"order":1}}'
+PADDING = b" " * 70_000
+
+TOKENS = [
+    *(b'"message"', b'"mess\\u0061ge"', b'"key"', b'"k"', b'"', b"{", b"}", b"[", b"]", b",", b":"),
+    *(b"null", b"1", b"-0", b"1e999", b"01", b"9" * 4400, b"NaN", b"true", b" ", b"\r", b"\xff"),
+    *(b'\\"', b"\\", b"\\u0022", b'"\\ud800"', b'"\\ud83d\\ude00"', b"\x00", b'{"a":1,"a":2}'),
+]
+JSON_VALUES = st.recursive(
+    st.none() | st.booleans() | st.integers() | st.floats() | st.text('a"\\[}é\n', max_size=4),
+    lambda inner: st.lists(inner, max_size=3) | st.dictionaries(st.text('a"', max_size=2), inner),
+    max_leaves=6,
+)
+VALUES = st.one_of(
+    JSON_VALUES.map(lambda value: json.dumps(value).encode()),
+    st.lists(st.sampled_from(TOKENS), min_size=1, max_size=4).map(b"".join),
+)
+NAMES = st.sampled_from([b"message", b"key", b"topic", b"k\\u0065y", b"other"])
+ENTRIES = st.builds(
+    lambda message, others: b'{"message": %b%b}' % (message, b"".join(others)),
+    VALUES,
+    st.lists(st.builds(lambda *field: b',"%b":%b' % field, NAMES, VALUES), max_size=2),
+)
+
+
+def outcome(body, kind, position):
+    """Return the message and topic at `position`, or the type of the problem."""
+    try:
+        request = parse_append(body, kind, b"", (), LIMITS)
+    except ProblemError as error:
+        problem = error.problem
+        return problem.kind.name, problem.members.get("line", position + 1) == position + 1
+    return request.messages[position], request.topics and request.topics[position]
+
+
+def outcomes(entry):
+    """Return the distinct outcomes of an entry in every form of request."""
+    forms = [
+        (entry, BodyKind.JSON, 0),
+        (entry, BodyKind.LINES, 0),
+        (b"[%b]" % entry, BodyKind.JSON, 0),
+    ]
+    if b'"k' not in entry:  # If one entry has a key, all need one.
+        forms.append((b"\n".join([GOOD, entry, GOOD]), BodyKind.LINES, 1))
+        forms.append((b"[%b,%b]" % (GOOD, entry), BodyKind.JSON, 1))
+    return {outcome(pad + body, kind, at) for body, kind, at in forms for pad in (b"", PADDING)}
+
+
+@given(ENTRIES)
+@example(b'{"message":{"a":1,"a":2}}')
+@example(b'{"message":[%b]}' % (b"9" * 5000))
+@example(b'{"message":{"a":"\\ud83d"}}')
+@example(b'{"message":[NaN]}')
+def test_entry_has_the_same_outcome_in_every_form(entry):
+    found = outcomes(entry)
+    if all(isinstance(first, str) for first, _ in found):
+        try:
+            json.loads(entry)
+        except ValueError:
+            return  # With several faults, or unbalanced brackets, the form decides which is first.
+        assert all(is_line_right for _, is_line_right in found)
+        assert len(found) == 1 or entry.count(b',"') > 0
+    else:
+        assert len(found) == 1
+
+
+@given(st.lists(ENTRIES, min_size=1, max_size=2), st.booleans())
+@example([b'{"message":"a","message":"b"}'], True)
+@example([b'{"message":"\\u0022\\u0022","message":"b"}'], False)
+@example([b'{"message":"a","key":"\\u0022\\u0022","key":null}'], False)
+@example([b'{"message":"a","key":null,"k\\u0065y":null}'], True)
+@example([b'{"message":"a"},{"message":"b"}'], True)
+@example([b'{"message":"a"', b'"key":"b"},{"message":"c"}'], True)
+def test_fast_and_strict_reader_agree_on_a_batch(entries, is_lines):
+    batch = BatchBody(b"\n".join(entries) if is_lines else b"[%b]" % b",".join(entries), is_lines)
+    fast = read_batch_fast(batch, LIMITS.batch_entries_max)
+    if fast is None:
+        with pytest.raises(ProblemError):
+            parse_append(batch.body, BodyKind.LINES if is_lines else BodyKind.JSON, b"", (), LIMITS)
+    else:
+        assert fast == read_batch_strict(batch, LIMITS)
+
+
+@given(ENTRIES)
+@example(b'{"message":"plain"}')
+@example(b'{"message":null,"w":2,"timeout":1.5,"expect":null,"key":true}')
+@example(b'{"message":"a","w":1,"w":1}')
+def test_fast_and_strict_reader_agree_on_a_single_append(body):
+    fast = read_append_fast(body)
+    if fast is None:
+        with pytest.raises(ProblemError):
+            parse_append(body, BodyKind.JSON, b"", (), LIMITS)
+    else:
+        assert fast == read_append_strict(body, LIMITS)
+    if plain := PLAIN_BODY.fullmatch(body):
+        assert parse_append(body, BodyKind.JSON, b"", (), LIMITS).messages == (plain[1],)
+
+
+@pytest.mark.parametrize("leaf", [b"0", b'"]]\\"[[\\\\"'])
+@pytest.mark.parametrize("depth", [DEPTH_MAX, DEPTH_MAX + 1, 100_000])
+def test_depth_limit_is_the_same_in_every_form(depth, leaf):
+    message = b'{"a":[[],' + b"[" * (depth - 2) + leaf + b"]" * (depth - 1) + b"}"
+    stored = (json.dumps(message.decode()).encode(), ())
+    expected = stored if depth == DEPTH_MAX else ("malformed-json", True)
+    assert outcomes(b'{"message":%b}' % message) == {expected}
+
+
+@pytest.mark.parametrize(
+    "token", [b"-1.5e+10", b"false", b'"\\ud83d\\ude00"', b'"%b"' % (b"x" * 40)]
+)
+def test_strict_reader_reads_a_token_that_crosses_the_end_of_its_window(token):
+    for spaces in range(4050, 4100):
+        body = b'{"message":[%b%b]}' % (b" " * spaces, token)
+        assert read_append_strict(body, LIMITS) == {"message": f"[{token.decode()}]"}
+
+
+def test_array_is_accepted_however_many_objects_its_messages_have():
+    message = {"items": [{"message": number} for number in range(40)]}
+    body = json.dumps([{"message": message}] * 5).encode()
+    request = parse_append(body, BodyKind.JSON, b"", (), LIMITS)
+    assert [json.loads(json.loads(one)) for one in request.messages] == [message] * 5
+
+
+def test_error_inside_a_message_names_its_line_and_column():
+    body = b"\n".join([GOOD, GOOD, b'{"message": {"order": }', GOOD])
+    with pytest.raises(ProblemError, match="line 3: it is not JSON: Expecting value at column 23"):
+        parse_append(body, BodyKind.LINES, b"", (), LIMITS)
+
+
+def test_strict_reader_stops_building_a_message_at_its_size_limit():
+    body = b'{"message":[' + b"[]," * 300_000
+    tracemalloc.start()
+    try:
+        with pytest.raises(ProblemError, match="limit of 1000 bytes"):
+            read_append_strict(body, Limits(message_bytes_max=1000))
+        assert tracemalloc.get_traced_memory()[1] < 3 * len(body)
+    finally:
+        tracemalloc.stop()
