@@ -1,15 +1,15 @@
-"""Event sourcing on a replicated log: a shop whose orders are never both shipped and cancelled.
+"""Event sourcing: a shop that never oversells, and never both ships and cancels an order.
 
-    .venv/bin/python examples/orders.py order-17 placed
+    .venv/bin/python examples/orders.py restock stock-9 5
+    .venv/bin/python examples/orders.py order-17 placed stock-9
     .venv/bin/python examples/orders.py order-17 paid
     .venv/bin/python examples/orders.py mail
 
-The nodes are those that REPLOG_URL names, with commas between, or http://127.0.0.1:8000.
+REPLOG_URL lists the nodes, separated by commas. The default is http://127.0.0.1:8000.
 
-The log is the truth: each order is a topic, its entries are events, and its state is what they
-lead to. A clerk reads the order, decides, and appends only if no other event of this order came
-meanwhile (`expect`); else the clerk reads again and decides anew. Any number of clerks may work at
-once, each at a node of its own, and those with other orders are never in the way.
+Each order is a topic of events, and each product is a topic of changes to its stock. A command
+reads the topics that it depends on, decides, and appends only if none of them has changed meanwhile
+(`expect`). Otherwise it reads and decides again. Any number of commands may run at once.
 """
 
 import os
@@ -53,6 +53,29 @@ def record(client: Client, order: str, event: str) -> None:
             return
 
 
+def place(client: Client, order: str, product: str) -> None:
+    """Reserve one item and place the order in one atomic step: both are stored, or neither."""
+    moved_on_to = None
+    while True:
+        state, order_id = state_after(client.read(topic=order, min_id=moved_on_to))
+        if "placed" not in NEXT[state]:
+            raise SystemExit(f"{order} is {state}, and cannot be placed")
+        changes = list(client.read(topic=product, level="master"))
+        if sum(int(change.message) for change in changes) < 1:
+            raise SystemExit(f"{product} is sold out")
+        try:
+            client.append_many(
+                ["-1", "placed"],
+                topics=[product, order],
+                expect={product: changes[-1].id, order: order_id},
+                w="majority",
+            )
+        except PreconditionFailedError as error:
+            moved_on_to = error.last_id
+        else:
+            return
+
+
 def mail(client: Client) -> None:
     """Tell customers of each event. The log keeps the place: the next start goes on there."""
 
@@ -64,11 +87,18 @@ def mail(client: Client) -> None:
 
 
 if __name__ == "__main__":
-    with Client(os.environ.get("REPLOG_URL", "http://127.0.0.1:8000").split(",")) as log:
-        if sys.argv[1:] in ([], ["mail"]):
-            with suppress(KeyboardInterrupt):
-                mail(log)
-        else:
-            _, order, event = sys.argv
-            record(log, order, event)
-            print(f"{order} is {event}")
+    with Client(os.environ.get("REPLOG_URL", "http://127.0.0.1:8000")) as log:
+        match sys.argv[1:]:
+            case [] | ["mail"]:
+                with suppress(KeyboardInterrupt):
+                    mail(log)
+            case ["restock", product, count]:
+                log.append(f"{int(count):+}", topic=product, w="majority")
+            case [order, "placed", product]:
+                place(log, order, product)
+                print(f"{order} is placed")
+            case [order, event]:
+                record(log, order, event)
+                print(f"{order} is {event}")
+            case _:
+                raise SystemExit(__doc__)

@@ -270,3 +270,19 @@ def test_a_node_that_cannot_start_says_why():
         LocalCluster(0, master_options=["--no-such-option"]),
     ):
         pytest.fail("it cannot come up")
+
+
+def test_conditions_on_several_topics_hold_through_a_secondary(cluster, make_client):
+    order, stock, price = (f"{make_client.__name__} & é:{name}:7" for name in "osp")
+    with make_client(cluster.url(master_first(cluster)[-1])) as client:
+        stocked = client.append("+1", topic=stock).id
+        log = client.status().master.log_id[:8]
+        expect = {order: 0, stock: f"{stocked}-{log}", price: 0}
+        batch = {"topics": [stock, order], "expect": expect}
+        placed = client.append_many(["-1", "placed"], key=order, **batch)
+        again = client.append_many(["-1", "placed"], key=order, **batch)
+        assert (again.ids, again.is_replayed) == (placed.ids, True)
+        with pytest.raises(PreconditionFailedError) as caught:
+            client.append_many(["-1", "placed"], **batch)
+        assert caught.value.topics == {stock: placed.first, order: placed.last}
+        assert client.append("no topic", expect={order: placed.last}).id == placed.last + 1

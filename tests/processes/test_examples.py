@@ -195,3 +195,14 @@ def test_an_example_is_short_and_says_how_to_run_it() -> None:
         text = path.read_text()
         assert len(text.splitlines()) <= 80, path.name
         assert f"\n    .venv/bin/python examples/{path.name}" in text, path.name
+
+
+def test_concurrent_orders_never_reserve_more_than_the_stock(cluster, tmp_path) -> None:
+    said = tmp_path / "said"
+    assert start(cluster, said, "orders.py", "restock", "stock-9", "2").wait(DEADLINE_S) == 0
+    buyers = [start(cluster, said, "orders.py", f"sale-{n}", "placed", "stock-9") for n in range(3)]
+    assert sorted(buyer.wait(DEADLINE_S) for buyer in buyers) == [0, 0, 1]
+    with Client(cluster.urls) as client:
+        stock = [entry.message for entry in client.read(topic="stock-9", level="master")]
+        assert stock == ["+2", "-1", "-1"]
+        assert len(list(client.topics("sale-"))) == 2

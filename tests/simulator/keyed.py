@@ -39,6 +39,7 @@ class KeyJudge:
     ids_of: dict[str, list[int]] = field(default_factory=dict)
     key_at: dict[int, str] = field(default_factory=dict)
     made_at: dict[int, int] = field(default_factory=dict)
+    topic_ids: dict[str, list[int]] = field(default_factory=dict)
     _claims: dict[int, int] = field(default_factory=dict)
 
     def asked(self, append: Append) -> None:
@@ -66,6 +67,7 @@ class KeyJudge:
         in_batch: dict[str, list[int]] = {}
         for entry_id, key in batch.keys:
             in_batch.setdefault(key, []).append(entry_id)
+        self._check_conditions(batch)
         stored = dict(batch.keys)
         for entry_id, message in enumerate(batch.messages, batch.first_id):
             self.made_at[entry_id] = now
@@ -82,6 +84,28 @@ class KeyJudge:
                 )
             before += ids
             self.key_at.update((entry_id, key) for entry_id in ids)
+
+    def topic_end(self, topic: str, last_id: int) -> int:
+        """Return the last entry of a topic up to `last_id`, or 0."""
+        return max((one for one in self.topic_ids.get(topic, ()) if one <= last_id), default=0)
+
+    def _unmet(self, append: Append, last_id: int) -> dict[str, int]:
+        """Return the end of each topic whose condition fails in the log up to `last_id`."""
+        ends = {topic: self.topic_end(topic, last_id) for topic in append.conditions}
+        return {
+            topic: end
+            for topic, end in ends.items()
+            if not end <= append.conditions[topic] <= last_id
+        }
+
+    def _check_conditions(self, batch: FoundBatch) -> None:
+        """Every append in the log met all its conditions on topics at its position."""
+        for entry_id, topic in batch.topics:
+            self.topic_ids.setdefault(topic, []).append(entry_id)
+        for entry_id, message in enumerate(batch.messages, batch.first_id):
+            for append in self.attempts.get(message, ())[:1]:
+                if message == append.messages[0] and (unmet := self._unmet(append, entry_id - 1)):
+                    broken("P6", f"{append} is stored at {entry_id}, but topics end at {unmet}")
 
     def _is_run(self, key: str, first_id: int, last_id: int) -> bool:
         """Whether somebody gave this key to these entries together."""
@@ -171,7 +195,13 @@ class KeyJudge:
     def expected(self, append: Append, outcome: Stored | Pending | Refused, ends_at: int) -> None:
         """A conditional append was answered; the log ends durably at `ends_at`."""
         expect = append.expect
-        if isinstance(outcome, Refused):
+        is_refused = isinstance(outcome, Refused)
+        if append.conditions:
+            if is_refused and outcome.reason is RefusalReason.PRECONDITION_FAILED:
+                unmet = self._unmet(append, ends_at)
+                if not unmet or outcome.topics != unmet:
+                    broken("P6", f"{append} was told {outcome}, but the unmet topics are {unmet}")
+        elif is_refused:
             if outcome.reason is RefusalReason.PRECONDITION_FAILED:
                 if expect is None:
                     broken("P6", f"{append} was told {outcome}")

@@ -20,6 +20,7 @@ class Append:
     Attributes:
         keys: as in `AppendRequested`; a retry is another `Append` with the same ones.
         expect: the end of the log that it is to follow on (P6).
+        conditions: for each topic, the id after which it must have no entry.
         first_id: where it stands, once that is known.
         is_heard: somebody still waits for the answer, or had it.
     """
@@ -35,6 +36,7 @@ class Append:
     first_id: int | None = None
     outcome: AppendOutcome | None = None
     is_heard: bool = True
+    conditions: dict[str, int] = field(default_factory=dict)
 
     @property
     def last_id(self) -> int | None:

@@ -171,8 +171,14 @@ class PreconditionFailedError(RequestError):
 
     @property
     def last_id(self) -> int | None:
-        """The last entry now, with a topic that of the topic."""
+        """The last id of the log or the topic; with several topics, the highest of `topics`."""
         return self._number("last_id")
+
+    @property
+    def topics(self) -> dict[str, int]:
+        """The last id of each topic whose condition failed; empty unless `expect` was a dict."""
+        topics = self.problem.members.get("topics")
+        return dict(topics) if isinstance(topics, dict) else {}
 
 
 class KeyReusedError(RequestError):

@@ -5,12 +5,12 @@ PURE. Both take their methods, signatures and docstrings from here.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from math import inf
 from typing import Generic, TypeVar
 
-from replog.client.arguments import Json, Key, Time, key_text, list_of, text_of, time_text
+from replog.client.arguments import Json, Key, Time, key_text, list_of, plain, text_of, time_text
 from replog.client.errors import (
     ClientError,
     ClosedError,
@@ -44,6 +44,7 @@ from replog.client.wire import (
     Call,
     Consumer,
     Entry,
+    Expect,
     Freshness,
     Level,
     NodeStatus,
@@ -84,7 +85,7 @@ class Operations:
         w: WriteConcern | None = None,
         timeout: float | None = None,
         key: Key | None = None,
-        expect: Place | None = None,
+        expect: Expect | None = None,
         topic: str | None = None,
         retry_for: float | None = None,
     ) -> Appended:
@@ -99,7 +100,8 @@ class Operations:
                 was reached; None waits for `w` as long as it takes.
             key: your own idempotency key, a UUID or 1 to 255 bytes of text; None generates one.
             expect: store it only if this is the last id of the log; with a topic, only if that has
-                no entry behind this id. 0 means none at all.
+                no entry behind this id. 0 means none at all. A dict gives such an id for each of
+                several topics, which the append does not have to write.
             topic: what the entry belongs to, 1 to 255 bytes; the first entry makes it.
             retry_for: how many seconds to go on after a failure once something that this client
                 appended may be stored, in place of the client's own, and also when `timeout` has
@@ -116,7 +118,7 @@ class Operations:
         result = await self._append(
             lambda terms: append_request(text, key, terms),
             lambda answer: appended(answer, key),
-            AppendOptions(w, timeout, expect, _topic(topic)),
+            AppendOptions(w, timeout, _expect(expect), _topic(topic)),
             key,
             retry_for,
         )
@@ -131,7 +133,7 @@ class Operations:
         timeout: float | None = None,
         key: Key | None = None,
         keys: Iterable[Key] | None = None,
-        expect: Place | None = None,
+        expect: Expect | None = None,
         topic: str | None = None,
         topics: Iterable[str | None] | None = None,
         retry_for: float | None = None,
@@ -145,8 +147,8 @@ class Operations:
             key: of the whole batch.
             keys: in place of `key`, one for each message.
             topic: of the whole batch.
-            topics: in place of `topic`, one for each message, or None for it. With `expect` they
-                must all be the same.
+            topics: in place of `topic`, one for each message, or None for it. If `expect` is a
+                single id, they must all be the same.
         """
         listed = [text_of(message) for message in list_of(messages, "messages")]
         own_keys = None if keys is None else [key_text(one) for one in list_of(keys, "keys")]
@@ -160,7 +162,7 @@ class Operations:
         batch_key = None if own_keys is not None else self._key(key)
         body = encode_batch(listed, own_keys, own_topics)
         terms = AppendOptions(
-            w, timeout, expect, _topic(topic), has_own_topics=own_topics is not None
+            w, timeout, _expect(expect), _topic(topic), has_own_topics=own_topics is not None
         )
         return await self.append_encoded(
             body, JSON, key=batch_key, terms=terms, retry_for=retry_for
@@ -412,6 +414,16 @@ class Operations:
             else:
                 unreachable[url] = str(verdict.error)
         return Status(tuple(nodes), unreachable)
+
+
+def _expect(given: Expect | None) -> Expect | None:
+    """Validate and copy conditions on several topics, so that every retry sends the same ones."""
+    if not isinstance(given, Mapping):
+        return given
+    conditions = {topic_of(topic): plain(place) for topic, place in given.items()}
+    for place in conditions.values():
+        id_and_log(place)
+    return conditions or None
 
 
 def _topic(given: str | None) -> str | None:

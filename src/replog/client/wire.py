@@ -83,6 +83,9 @@ class Entry(
 Place: TypeAlias = int | str
 """What names an entry: its id, or that and the log that it is of, such as "43-1f3a9c2b"."""
 
+Expect: TypeAlias = Place | Mapping[str, Place]
+"""The condition of an append: the last entry of the log or its topic, or of each named topic."""
+
 LOG_DIGITS = 8
 _PLACE = re.compile(rf"(0|[1-9][0-9]{{0,14}})(?:-([0-9a-f]{{{LOG_DIGITS}}}))?")
 
@@ -477,16 +480,26 @@ class AppendOptions:
 
     w: WriteConcern | None = None
     timeout_s: float | None = None
-    expect: Place | None = None
+    expect: Expect | None = None
     topic: str | None = None
     has_own_topics: bool = False
 
     @property
     def is_of_topics(self) -> bool:
-        return self.topic is not None or self.has_own_topics
+        return self.topic is not None or self.has_own_topics or isinstance(self.expect, Mapping)
 
     def query(self) -> dict[str, Value]:
-        return {"w": self.w, "timeout": self.timeout_s, "expect": self.expect, "topic": self.topic}
+        """Return the options as parameters, except conditions on several topics."""
+        expect = None if isinstance(self.expect, Mapping) else self.expect
+        return {"w": self.w, "timeout": self.timeout_s, "expect": expect, "topic": self.topic}
+
+    def path(self, query: Mapping[str, Value]) -> str:
+        """Return the path of the append, with `query` and any conditions on several topics."""
+        path = path_of("/logs", query)
+        if not isinstance(self.expect, Mapping):
+            return path
+        conditions = [("expect", f"{topic}:{place}") for topic, place in self.expect.items()]
+        return f"{path}{'&' if '?' in path else '?'}{urlencode(conditions, safe=':')}"
 
 
 TOPIC_BYTES_MAX = 255
@@ -512,13 +525,13 @@ def append_request(message: str, key: str, terms: AppendOptions) -> Request:
     body: dict[str, Value] = {"message": message, "key": key}
     body |= {name: value for name, value in terms.query().items() if value is not None}
     query: dict[str, Value] = {}
-    if terms.expect is not None:
+    if terms.expect is not None and not isinstance(terms.expect, Mapping):
         body["expect"], log = id_and_log(terms.expect)
         if log:  # JSON has a number there, and a query may have a place
             query["expect"] = terms.expect
             del body["expect"]
     request = msgspec.json.encode(body)
-    return Request("POST", path_of("/logs", query), (("Content-Type", JSON),), request)
+    return Request("POST", terms.path(query), (("Content-Type", JSON),), request)
 
 
 class BatchEntry(msgspec.Struct, gc=False, omit_defaults=True):
@@ -547,7 +560,7 @@ def batch_request(
             has no room for spaces at its ends, quotes mean something else in it, and it is ASCII.
     """
     query = {"key": key, **terms.query()}
-    return Request("POST", path_of("/logs", query), (("Content-Type", media_type),), body)
+    return Request("POST", terms.path(query), (("Content-Type", media_type),), body)
 
 
 class _Log(msgspec.Struct):

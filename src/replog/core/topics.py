@@ -18,6 +18,12 @@ Topics = Mapping[str, Sequence[EntryId]]
 
 NO_TOPICS: Topics = MappingProxyType({})
 
+TopicConditions = Mapping[str, EntryId]
+"""For each topic, an id after which that topic must have no entry; 0 requires an empty topic."""
+
+Condition = EntryId | TopicConditions
+"""What an append expects; see `AppendRequested.expect`."""
+
 KNOWN_TOPICS_MAX = 10_000
 """3 MB at the most; whoever writes to a topic again soon needs no look at the log."""
 
@@ -47,6 +53,10 @@ class TopicEnds:
             return False
         self._asked[topic] = EntryId(0)
         return True
+
+    def is_asking(self, topics: Iterable[str]) -> bool:
+        """Return whether the log has yet to report the end of one of `topics`."""
+        return not self._asked.keys().isdisjoint(topics)
 
     def found(self, topic: str, last_id: EntryId | None) -> None:
         """Take in what the log said; None where it could not tell."""

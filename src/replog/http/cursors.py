@@ -23,7 +23,9 @@ BY_PLACE: Final = "replog.by_place"
 
 _PLACE: Final = rf"([0-9]{{1,15}})-([0-9a-f]{{{LOG_DIGITS}}})"
 _IN_PATH: Final = re.compile(rf"^({BELOW_LOGS}){_PLACE}(?=/|$)".encode())
-_IN_QUERY: Final = re.compile(rf"((?:^|&)(?:from|min_id|expect)=){_PLACE}(?=&|$)".encode())
+_IN_QUERY: Final = re.compile(
+    rf"((?:^|&)(?:from=|min_id=|expect=(?:[^&]*(?::|%3[Aa]))?)){_PLACE}(?=&|$)".encode()
+)
 _IN_HEADER: Final = re.compile(rf'^("?){_PLACE}(?="?$)'.encode())
 _HEADERS: Final = frozenset({b"last-event-id", b"if-match"})
 

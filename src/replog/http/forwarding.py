@@ -457,10 +457,14 @@ def _left_s(ends_at: float) -> float | None:
 
 def _encoded(request: AppendRequest, timeout_s: float | None) -> tuple[str, Fields, bytes]:
     """Return an append as target, headers and body."""
-    query: dict[str, str | float | None] = {
+    expect = request.expect
+    query: dict[str, str | float | list[str] | None] = {
         "w": request.concern,
         "timeout": timeout_s,
-        "expect": request.expect,
+        # An older master refuses the form TOPIC:ID, so it never ignores these conditions.
+        "expect": [f"{topic}:{last_id}" for topic, last_id in expect.items()]
+        if isinstance(expect, Mapping)
+        else expect,
     }
     topics = request.topics
     if topics and len(set(topics)) == 1:
@@ -490,5 +494,7 @@ def _encoded(request: AppendRequest, timeout_s: float | None) -> tuple[str, Fiel
         )
     else:
         body = b'{"message":' + b'}\n{"message":'.join(messages) + b"}"
-    given = urlencode({name: value for name, value in query.items() if value is not None})
+    given = urlencode(
+        {name: value for name, value in query.items() if value is not None}, doseq=True, safe=":"
+    )
     return f"{LOGS_PATH}?{given}" if given else LOGS_PATH, headers, body

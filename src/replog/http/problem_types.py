@@ -266,7 +266,7 @@ _TYPES = (
         "The append was to be stored only behind a certain entry (`If-Match` or `expect`), and the "
         "log does not end there. Nothing was stored.",
         "Read what came since, and append again with the id in the member `last_id`.",
-        members=("last_id",),
+        members=("last_id", "topics"),
     ),
     ProblemType(
         "too-large",
@@ -559,6 +559,7 @@ _MEMBERS: Mapping[str, tuple[object, str]] = MappingProxyType(
         "log": ("string", "The log that is here."),
         "first": ("integer", "The first entry that is here."),
         "last_id": ("integer", "The id of the last entry of the log; 0 is an empty log."),
+        "topics": ("object", "The last id of each topic whose `expect=TOPIC:ID` failed."),
         "committed": ("integer", "This node shows everything up to this id."),
         "lag_ms": (
             ["integer", "null"],

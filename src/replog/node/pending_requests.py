@@ -30,6 +30,7 @@ from replog.core.events import (
     RequestId,
 )
 from replog.core.leader import Leader
+from replog.core.topics import Condition
 from replog.core.types import NO_ENTRY, TICK_S, EntryId, Tick, ticks
 from replog.core.write_concern import WriteConcern
 from replog.node.status import BatchOfEntry, Freshness, Holder, ReadPoint, Receipt
@@ -131,7 +132,7 @@ class PendingRequests:
         messages: tuple[bytes, ...],
         *,
         keys: tuple[str | None, ...] = (),
-        expect: EntryId | None = None,
+        expect: Condition | None = None,
         concern: WriteConcern | None = None,
         timeout_s: float | None = None,
         answered: Answered,

@@ -29,6 +29,21 @@ def parse(body, query=b""):
 # --- appends ----------------------------------------------------------------------------------
 
 
+def test_condition_on_a_topic_is_split_at_its_last_colon():
+    request = parse(BATCH % b',"topic":"b"', b"expect=a:1%3A2:3&w=1&expect=c+d%3A0")
+    assert (request.expect, request.concern) == ({"a:1:2": 3, "c d": 0}, 1)
+
+
+@each(
+    "query",
+    [b":3", b"a:", b"a:-1", b"a:x", b"a*:1", b"%ff:1", b"a:1&expect=a:1", b"a:1&expect=1"],
+)
+def test_invalid_condition_on_a_topic_is_refused(query):
+    with pytest.raises(ProblemError) as caught:
+        parse(b'{"message":"x"}', b"expect=" + query)
+    assert caught.value.problem.kind.name == "bad-parameter"
+
+
 @each(
     ("body", "query", "topics"),
     [

@@ -17,7 +17,7 @@ from replog.core.events import (
     RequestId,
 )
 from replog.core.topics import NO_TOPICS, TopicEnds, Topics, add_topics
-from replog.core.types import Authors, EntryId
+from replog.core.types import NO_ENTRY, Authors, EntryId
 
 # --- group commit (R7) ------------------------------------------------------------------------
 
@@ -62,18 +62,30 @@ class Batcher:
     authors: Authors = ()
     ends: TopicEnds = field(default_factory=TopicEnds)
 
-    def suits(self, append: Append, last_id: EntryId, joined: Topics = NO_TOPICS) -> bool | None:
-        """Return whether a log that ends at `last_id` is as an append expects it.
-
-        None where it is not known where its topic ends; `joined` are later than what is known.
-        """
-        expect, topic = append.asked.expect, append.topic
-        if expect is None:
+    def suits(self, append: Append, last_id: EntryId, joined: Topics = NO_TOPICS) -> bool:
+        """Return whether a log that ends at `last_id` is known to meet an append's conditions."""
+        if append.asked.expect is None:
             return True
-        if topic is None:
-            return expect == last_id
-        end = joined[topic][-1] if topic in joined else self.ends.of(topic)
-        return None if end is None else end <= expect <= last_id
+        if not append.conditions:
+            return append.asked.expect == last_id
+        return self.unmet_topics(append, last_id, joined) == {}
+
+    def unmet_topics(
+        self, append: Append, last_id: EntryId, joined: Topics = NO_TOPICS
+    ) -> dict[str, EntryId] | None:
+        """Return the last id of each topic whose condition fails; None if an end is not known.
+
+        Args:
+            joined: the topics of the batch being formed, whose entries follow all known ones.
+        """
+        unmet = {}
+        for topic, expected_id in append.conditions.items():
+            end = joined[topic][-1] if topic in joined else self.ends.of(topic)
+            if end is None:
+                return None
+            if not end <= expected_id <= last_id:
+                unmet[topic] = end
+        return unmet
 
     def take_unmet(self, last_id: EntryId, first_id: EntryId) -> Iterator[Append]:
         """Remove and yield the oldest queued appends that the log does not suit, or may not.
@@ -84,17 +96,17 @@ class Batcher:
         assert not self.running, "the log's end is not known"
         while self.queue:
             oldest = next(iter(self.queue.values()))
-            is_old = oldest.topic is not None and 0 < (oldest.asked.expect or 0) < first_id
-            if not is_old and self.suits(oldest, last_id):
+            if oldest.trimmed_topic(first_id) is None and self.suits(oldest, last_id):
                 return
             yield self.queue.popitem(last=False)[1]
 
-    def form(self, first_id: EntryId) -> tuple[bytes, ...]:
+    def form(self, first_id: EntryId, start_id: EntryId = NO_ENTRY) -> tuple[bytes, ...]:
         """Give ids to the oldest queued appends; return the messages of the batch.
 
         The queue must not be empty and no batch may be running. An append that expects
         another end of the log than it would find ends the batch: whether the log has moved on
-        is certain only when what comes before it is durable.
+        is certain only when what comes before it is durable. So does one that expects an entry
+        before `start_id`, where the log starts.
         """
         assert self.queue, "no append to make a batch of"
         assert not self.running, "one batch at a time"
@@ -110,7 +122,10 @@ class Batcher:
             size += encoded_size(asked.messages, asked.keys, asked.topics)
             if messages and size > BATCH_BYTES_TARGET:
                 break
-            if asked.expect is not None and not self.suits(append, EntryId(next_id - 1), topics):
+            if asked.expect is not None and (
+                append.trimmed_topic(start_id) is not None
+                or not self.suits(append, EntryId(next_id - 1), topics)
+            ):
                 break
             messages.extend(asked.messages)
             if asked.keys:

@@ -136,14 +136,15 @@ class AppendPipeline:
                 self._queue(append, out)
 
     def _queue(self, append: Append, out: list[Effect]) -> None:
-        """Let an append wait for a batch, or before that for the end of its topic."""
-        topic, ends = append.topic, self._batches.ends
-        if topic is None or ends.of(topic) is not None:
+        """Queue an append for a batch, after looking up the ends of the topics that it expects."""
+        ends = self._batches.ends
+        unknown = [topic for topic in append.conditions if ends.of(topic) is None]
+        if not unknown:
             self._batches.queue[append.asked.request] = append
             return
         self._asking[AppendLookup.END_OF_TOPIC][append.asked.request] = append
-        if ends.ask(topic):
-            out.append(FindTopic(topic, self._state.durable.last_id, self._window.number))
+        last_id, number = self._state.durable.last_id, self._window.number
+        out += [FindTopic(topic, last_id, number) for topic in unknown if ends.ask(topic)]
 
     def topic_found(self, event: TopicFound, out: list[Effect]) -> None:
         """The log has told where a topic ends, or that it cannot tell now."""
@@ -151,7 +152,9 @@ class AppendPipeline:
             return  # It tells of a log of before an adoption.
         self._batches.ends.found(event.topic, event.last_id)
         asking = self._asking[AppendLookup.END_OF_TOPIC]
-        for append in [one for one in asking.values() if one.topic == event.topic]:
+        for append in [one for one in asking.values() if event.topic in one.conditions]:
+            if event.last_id is not None and self._batches.ends.is_asking(append.conditions):
+                continue
             request = append.asked.request
             del asking[request]
             if event.last_id is not None:
@@ -372,7 +375,7 @@ class AppendPipeline:
             state.has_first_batch = True
             self._replicas.reconsider(out)
         first_id = EntryId(state.durable.last_id + 1)
-        messages, places = batches.form(first_id), self._leader.offsets
+        messages, places = batches.form(first_id, self._start_id), self._leader.offsets
         persist = Persist(
             first_id,
             messages,
@@ -385,21 +388,24 @@ class AppendPipeline:
         )
         out.append(persist)
 
+    @property
+    def _start_id(self) -> EntryId:
+        """The first entry that the log still has."""
+        return EntryId(max(self._state.retention.first_id, self._state.repair.missing_id + 1))
+
     def _refuse_unmet(self, out: list[Effect]) -> None:
-        """Refuse the oldest appends while the log is not as they expect it."""
-        state, ends = self._state, self._batches.ends
-        last_id = state.durable.last_id
-        first_id = EntryId(max(state.retention.first_id, state.repair.missing_id + 1))
-        for append in self._batches.take_unmet(last_id, first_id):
-            asked, topic = append.asked, append.topic
-            end = last_id if topic is None else ends.of(topic)
-            if topic is not None and 0 < (asked.expect or 0) < first_id:
-                out.append(AnswerAppend(asked.request, trimmed(append, first_id)))
-            elif end is None:
+        """Refuse the oldest appends while the log does not meet their conditions."""
+        last_id, start_id = self._state.durable.last_id, self._start_id
+        for append in self._batches.take_unmet(last_id, start_id):
+            request = append.asked.request
+            if (topic := append.trimmed_topic(start_id)) is not None:
+                out.append(AnswerAppend(request, trimmed(append, topic, start_id)))
+            elif (unmet := self._batches.unmet_topics(append, last_id)) is None:
                 self._queue(append, out)
                 continue
             else:
-                self._refuse_for(end, asked.request, moved_on(append, end, last_id), out)
+                cited_id = max(unmet.values(), default=last_id)
+                self._refuse_for(cited_id, request, moved_on(append, unmet, last_id), out)
             self._end_keys(append, out)
 
     def late(self, out: list[Effect]) -> None:

@@ -21,25 +21,31 @@ from replog.core.types import EntryId
 _STILL_ASKS = "the master still asks its secondaries what they hold"
 
 
-def moved_on(append: Append, end: EntryId, last_id: EntryId) -> Refused:
-    """Return that an append is to follow on an entry which is not the last one.
+def moved_on(append: Append, unmet: dict[str, EntryId], last_id: EntryId) -> Refused:
+    """Return the refusal of an append whose condition failed in a log that ends at `last_id`.
 
     Args:
-        end: of its topic, where it has one, else of the log, like `last_id`.
+        unmet: the last id of each topic whose condition failed; empty for a condition on the log.
     """
-    ends = f"the log ends at {last_id}"
-    if append.topic is not None and end > (append.asked.expect or 0):
-        ends = f"the topic {append.topic} ends at {end}"
-    detail = (
-        f"the append is to follow on entry {append.asked.expect}, and {ends}; nothing was stored"
+    expect, log_ends = append.asked.expect, f"the log ends at {last_id}"
+    causes = [
+        f"the append is to follow on entry {append.conditions[topic]}"
+        + (f", and the topic {topic} ends at {end}" if end > append.conditions[topic]
+           else f" of the topic {topic}, and {log_ends}")
+        for topic, end in unmet.items()
+    ] or [f"the append is to follow on entry {expect}, and {log_ends}"]  # fmt: skip
+    return Refused(
+        RefusalReason.PRECONDITION_FAILED,
+        f"{'; '.join(causes)}; nothing was stored",
+        last_id=max(unmet.values(), default=last_id),
+        topics=None if isinstance(expect, int) else unmet,
     )
-    return Refused(RefusalReason.PRECONDITION_FAILED, detail, last_id=end)
 
 
-def trimmed(append: Append, first_id: EntryId) -> Refused:
-    """Return that an append knows its topic up to an entry that the log has no more."""
+def trimmed(append: Append, topic: str, first_id: EntryId) -> Refused:
+    """Return the refusal of an append that expects an entry of `topic` that was trimmed."""
     detail = (
-        f"the append is to follow on entry {append.asked.expect} of the topic {append.topic}, and "
+        f"the append is to follow on entry {append.conditions[topic]} of the topic {topic}, and "
         f"the log begins with entry {first_id}: what followed may be gone. Nothing was stored; "
         "read the topic again"
     )

@@ -10,6 +10,7 @@ import msgspec
 from replog.core.events import (
     AppendRequested,
 )
+from replog.core.topics import TopicConditions
 from replog.core.types import NO_ENTRY, EntryId, Tick
 
 
@@ -33,10 +34,20 @@ class Append(msgspec.Struct, gc=False):
     is_gone: bool = False
 
     @property
-    def topic(self) -> str | None:
-        """The topic of which it expects something; None where that is the whole log, or nothing."""
-        asked = self.asked
-        return asked.topics[0] if asked.topics and asked.expect is not None else None
+    def conditions(self) -> TopicConditions:
+        """The conditions on topics; empty if the append expects nothing, or an end of the log."""
+        expect, topics = self.asked.expect, self.asked.topics
+        if not isinstance(expect, int):
+            return expect or {}
+        return {topics[0]: expect} if topics and topics[0] is not None else {}
+
+    def trimmed_topic(self, start_id: EntryId) -> str | None:
+        """Return a topic whose expected entry is before `start_id`, where the log now starts.
+
+        The condition cannot be checked then: later entries of the topic may be trimmed too.
+        """
+        conditions = self.conditions.items()
+        return next((topic for topic, expected in conditions if 0 < expected < start_id), None)
 
     def is_same(self, other: Append) -> bool:
         """Whether both bring the same messages, keys and topics."""

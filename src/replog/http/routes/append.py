@@ -56,6 +56,7 @@ from replog.http.responses import JSON_HEADER, Entry, WholeAnswer, send_answer, 
 from replog.http.routes.append_body import PLAIN_BODY, AppendRequest, one_append, parse_append
 from replog.http.routes.append_options import (
     EXPECT_HEADER,
+    EXPECT_IN_QUERY,
     KEY_HEADER,
     TERMS,
     agreed_terms,
@@ -252,6 +253,10 @@ def _signed(request: AppendRequest, author: Holder) -> AppendRequest:
         topics = {*request.topics} or {None}
         if not all(author.may(Right.APPEND, topic) for topic in topics):
             raise refused_for(author, Right.APPEND)
+        # A 412 reveals the last id of a topic, so a condition needs a right to that topic.
+        for topic in request.expect if isinstance(request.expect, Mapping) else ():
+            if not (author.may(Right.APPEND, topic) or author.may(Right.READ, topic)):
+                raise refused_for(author, Right.READ)
     return replace(request, author=author.name)
 
 
@@ -515,6 +520,8 @@ def refused_problem(outcome: Refused) -> Problem:
         members["id"] = outcome.id
     if outcome.first is not None:
         members["first"] = outcome.first
+    if outcome.topics is not None:
+        members["topics"] = outcome.topics
     return Problem(PROBLEMS[outcome.reason.value], outcome.detail, members)
 
 
@@ -604,7 +611,12 @@ APPEND = operation(
     "stored and not yet at w; a problem, refused and not stored. A batch, sent as a JSON array or "
     "as lines, is stored whole or not at all, and one bad entry refuses all. Where masters are "
     "elected, any node takes it and passes it on to the master; else the master does.",
-    takes=Parameters(*TERMS, KEY_HEADER, EXPECT_HEADER, PASS_ON),
+    takes=Parameters(
+        *(EXPECT_IN_QUERY if one.name == "expect" else one for one in TERMS),
+        KEY_HEADER,
+        EXPECT_HEADER,
+        PASS_ON,
+    ),
     body=_BODY,
     answers={
         **_ANSWERS,

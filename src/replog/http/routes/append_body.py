@@ -14,7 +14,7 @@ from typing import Annotated
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from replog.core.types import EntryId
+from replog.core.topics import Condition
 from replog.core.write_concern import WriteConcern
 from replog.http.api_schema import Schema, or_null, reference
 from replog.http.json_body import LONE_SURROGATE, BodyKind, from_powershell, quoted, refuse_utf_16
@@ -69,7 +69,7 @@ class AppendRequest(msgspec.Struct, frozen=True, gc=False):
     concern: WriteConcern | None
     timeout_s: float | None
     keys: tuple[str | None, ...] = ()
-    expect: EntryId | None = None
+    expect: Condition | None = None
     is_batch: bool = False
     topics: tuple[str | None, ...] = ()
     author: str | None = None
@@ -234,11 +234,11 @@ def _parse_batch(
     messages = _encoded(batch, fields.messages, limits)
     keys = _keys(batch, fields.keys, terms.key)
     topics = _topics(batch, fields.topics, terms.topic)
-    if terms.expect is not None and len(set(topics)) > 1:
+    if isinstance(terms.expect, int) and len(set(topics)) > 1:
         raise refusal(
             "bad-parameter",
-            "A batch with expect is of one topic, or of none: the id is that of its last entry. "
-            "Send one batch for each topic.",
+            "With an id alone, expect requires all entries of a batch to have one topic, or none. "
+            "For several topics, give expect=TOPIC:ID for each.",
             parameter="expect",
         )
     return AppendRequest(

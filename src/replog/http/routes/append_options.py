@@ -15,10 +15,12 @@ from typing import Generic, TypeVar
 
 import msgspec
 
+from replog.core.topics import Condition, TopicConditions
 from replog.core.types import EntryId, LogId
 from replog.core.write_concern import WriteConcern
 from replog.http.api_schema import (
     NUMBER_MAX,
+    QUERY_BYTES_MAX,
     Parameter,
     Parameters,
     Schema,
@@ -47,7 +49,7 @@ class AppendOptions(msgspec.Struct, frozen=True, gc=False):
     concern: WriteConcern | None = None
     timeout_s: float | None = None
     key: str | None = None
-    expect: EntryId | None = None
+    expect: Condition | None = None
     topic: str | None = None
 
 
@@ -310,7 +312,8 @@ def _expect_of_field(value: object) -> int:
     raise refusal(
         "bad-field",
         f'The field "expect" is {named(value)}, and must be the id that the log is to end with: '
-        "a whole number from 0 (an empty log) on.",
+        "a whole number from 0 (an empty log) on. Conditions on several topics go in the "
+        "query, as expect=TOPIC:ID.",
         field="expect",
     )
 
@@ -407,6 +410,41 @@ TOPIC = Parameter(
 _TOPIC_TERM = _Option(TOPIC, _topic_of_field, shown=quoted)
 
 
+# --- conditions on several topics ----------------------------------------------------------
+
+EXPECT_IN_QUERY = Parameter(
+    _EXPECT.name,
+    f"{_EXPECT.meaning} The form `TOPIC:ID` may be repeated: each sets that condition on one "
+    "topic, which the append does not have to write.",
+    {"type": "array", "items": {"type": "string", "pattern": r"^(.+:)?(0|[1-9][0-9]{0,14})$"}},
+    str,
+)
+"""Describes both forms of `expect` in the OpenAPI document."""
+
+
+def _take_topic_conditions(query: bytes) -> tuple[TopicConditions, bytes]:
+    """Return the `expect=TOPIC:ID` parameters of a query, and the query without them."""
+    if b"expect=" not in query or len(query) > QUERY_BYTES_MAX:
+        return {}, query
+    conditions: dict[str, EntryId] = {}
+    others = []
+    for parameter in query.split(b"&"):
+        is_expect = parameter.startswith(b"expect=")
+        text = _IN_QUERY.parse(parameter)["expect"] if is_expect else ""
+        topic, colon, id_text = text.rpartition(":")  # Topics may contain colons.
+        if not colon:
+            others.append(parameter)
+            continue
+        if (fault := topic_fault(topic)) is not None:
+            raise _EXPECT.refusal(f"is {quoted(text)}, whose topic {fault}.")
+        if (last_id := _EXPECT.parse(id_text)) is None:
+            raise _EXPECT.refusal(f"is {quoted(text)}, and must end in an id, as in order-17:3.")
+        if topic in conditions:
+            raise _EXPECT.refusal(f"names the topic {quoted(topic)} twice; give it once.")
+        conditions[topic] = EntryId(last_id)
+    return conditions, b"&".join(others)
+
+
 # --- all of them ---------------------------------------------------------------------------
 
 TERMS = (W, _TIMEOUT, KEY, _EXPECT, TOPIC, *SPELLINGS[1:])
@@ -430,12 +468,15 @@ def agreed_terms(
     Raises:
         ProblemError: bad-field, bad-parameter, bad-header, bad-write-concern.
     """
+    conditions, query = _take_topic_conditions(query)
     given = _IN_QUERY.parse(query)
     expect = _EXPECT_TERM.agreed(fields, given, headers)
+    if conditions and expect is not None:
+        raise _EXPECT.refusal("is given both as TOPIC:ID and as an id alone; use one form.")
     return AppendOptions(
         agreed_concern(fields, given),
         _TIMEOUT_TERM.agreed(fields, given, headers),
         _KEY_TERM.agreed(fields, given, headers),
-        None if expect is None else EntryId(expect),
+        (conditions or None) if expect is None else EntryId(expect),
         _TOPIC_TERM.agreed(fields, given, headers),
     )
