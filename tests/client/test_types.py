@@ -6,6 +6,7 @@ import sys
 
 import pytest
 
+from tests.client.test_document import TEXT, snippets_of
 from tests.house.source import SOURCE
 
 USE = """
@@ -46,12 +47,13 @@ Client().append("x", writeconcern=1)
 
 
 @pytest.mark.slow
-def test_strict_users_see_the_types_of_every_call_and_what_is_wrong(tmp_path):
+def test_mypy_strict_accepts_the_examples_of_the_manual_and_rejects_wrong_calls(tmp_path):
     (tmp_path / "use.py").write_text(USE)
     (tmp_path / "wrong.py").write_text(WRONG)
+    (tmp_path / "manual.py").write_text("\n".join(snippets_of(TEXT)))
     command = [sys.executable, "-m", "mypy", "--strict", "--config-file", os.devnull]
     done = subprocess.run(
-        [*command, "--cache-dir", str(tmp_path / "cache"), "use.py", "wrong.py"],
+        [*command, "--cache-dir", str(tmp_path / "cache"), "use.py", "wrong.py", "manual.py"],
         env={**os.environ, "MYPYPATH": str(SOURCE)},
         cwd=tmp_path,
         capture_output=True,
