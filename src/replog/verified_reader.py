@@ -1,11 +1,12 @@
-"""The committed entries, from any node: verified, in order, with what stands beside them.
+"""Read the committed log from any node, and verify its hash chain on the way.
 
-NETWORK. The segment files tell the time and the topic of an entry, and hundreds of thousands of
-entries a second. Their bytes are the same on all nodes, so reading goes on at any of them.
+NETWORK. The reader fetches segment files, which include each entry's time and topic. Their bytes
+are identical on all nodes, so reading can continue at another node at any point.
 """
 
 from __future__ import annotations
 
+import asyncio
 from collections import deque
 from dataclasses import dataclass
 from http import HTTPStatus
@@ -16,7 +17,17 @@ from msgspec.structs import replace
 import replog
 from replog.client.pagination import committed
 from replog.client.retry import NodePool, Retrier
-from replog.client.wire import ANSWER_WITHIN_S, Answer, Call, Freshness, Request, page_request
+from replog.client.wire import (
+    ANSWER_WITHIN_S,
+    HEALTH,
+    Answer,
+    Call,
+    Freshness,
+    Request,
+    committed_of,
+    decode_status,
+    page_request,
+)
 from replog.core.errors import FormatError
 from replog.core.types import EntryId, Epoch, Head, LogId
 from replog.storage.backup import Listing
@@ -24,19 +35,22 @@ from replog.storage.batches import BatchBoundary, BatchSpan, BatchWalker, Run, b
 from replog.storage.format import BATCH_BYTES_MAX
 
 READ_BYTES = 4 * 1024 * 1024
-"""Asked for at once, and more behind a batch that is larger: the next ones may be, too."""
+"""The initial size of a request. It grows when a batch is larger, as later ones may be too."""
 
-NEWS_WITHIN_S = 20.0
-"""How long a node is asked to wait for the next entry."""
+LONG_POLL_S = 5.0
 
-MASTER_WITHIN_S = 5.0
+CONFIRM_TIMEOUT_S = 3.0
+"""How long a node gets to confirm with the master that it is up to date."""
 
-PLACES_KEPT = 16
-"""Where reading can go on again: more than is ever under way to the stream."""
+POSITIONS_MAX = 16
+"""How many recent positions `seek` can return to; more than the mirror ever has in flight."""
+
+_NOTHING_YET = frozenset({HTTPStatus.NOT_FOUND, HTTPStatus.REQUESTED_RANGE_NOT_SATISFIABLE})
+"""The responses for a segment without committed entries, and for one that was read to its end."""
 
 
 class Entry(msgspec.Struct, frozen=True, gc=False):
-    """An entry of the log; `time` is when the master took it, RFC 3339."""
+    """An entry of the log; `time` is when the master accepted it, in RFC 3339 format."""
 
     id: int
     message: str
@@ -45,73 +59,104 @@ class Entry(msgspec.Struct, frozen=True, gc=False):
 
 
 class DoesNotVerifyError(Exception):
-    """What a node gave does not follow on what was read before: it is damaged, or has another log.
-
-    Its text is for people. Another node may give what is good.
-    """
+    """A node's bytes do not continue what was read before: it is damaged or has another log."""
 
 
 @dataclass(frozen=True, slots=True)
-class _Place:
-    """A batch end: the segment that it is in, and all that is needed to verify what follows."""
+class _Position:
+    """The end of a batch, with everything needed to verify what follows it."""
 
     segment: EntryId
     end: BatchBoundary
 
 
 class VerifiedReader:
-    """One reader of the log.
+    """One sequential reader of the log.
 
     Attributes:
-        log_id: which log it is; None until `seek`.
-        last_id: the last entry that a node was known to show.
-        is_level: the last `read` came to the end of what its node shows.
+        log_id: None until `seek`.
+        last_id: the highest id that any node has reported.
+        is_caught_up: the last read reached the end of what its node serves.
     """
 
-    def __init__(self, client: replog.AsyncClient) -> None:
-        """Read through the connections of `client`."""
-        nodes = NodePool(client.urls)
-        self._asking = Retrier(nodes, client.connections, retry_for_s=None)
-        self._places: deque[_Place] = deque(maxlen=PLACES_KEPT)
-        self._size = READ_BYTES
+    def __init__(self, client: replog.AsyncClient, *, give_up_s: float | None = None) -> None:
+        """Read through the connections of `client`.
+
+        Args:
+            give_up_s: raise `replog.UnreachableError` when a request has had no response for this
+                long. None retries forever.
+        """
+        self._nodes = NodePool(client.urls)
+        self._retrier = Retrier(self._nodes, client.connections, retry_for_s=None)
+        self._give_up_s = give_up_s
+        self._positions: deque[_Position] = deque(maxlen=POSITIONS_MAX)
+        self._read_bytes = READ_BYTES
         self._next_id = 1
         self.log_id: LogId | None = None
         self.last_id = 0
-        self.is_level = False
+        self.is_caught_up = False
 
-    async def look(self) -> Listing:
-        """Return which files a node has, and learn how far the log goes."""
-        answer = await self._ask(Request("GET", "/segments"))
-        listing = msgspec.json.decode(answer.body, type=Listing)
+    async def listing(self) -> Listing:
+        """Return the segments of the current node."""
+        answer = await self._request(Request("GET", "/segments"))
+        try:
+            listing = msgspec.json.decode(answer.body, type=Listing)
+        except msgspec.DecodeError as error:
+            raise replog.NotANodeError(f"{answer.url} is not a replog node: {error}") from error
         self.last_id = max(self.last_id, listing.last_id)
         return listing
 
-    async def learn_end(self) -> None:
-        """Learn how far the log goes now."""
-        self.last_id = max(self.last_id, await committed(self._asking, Freshness()))
+    async def status(self) -> replog.NodeStatus:
+        """Return the health of the current node."""
+        return decode_status(await self._request(HEALTH))
 
-    async def learn_masters_end(self) -> int | None:
-        """Return how far the log goes for certain; None where no master says so."""
-        try:
-            return await committed(
-                self._asking, Freshness(level="master", timeout_s=MASTER_WITHIN_S)
-            )
-        except (replog.UnavailableError, replog.UnreachableError):
-            return None
+    async def refresh_last_id(self) -> None:
+        self.last_id = max(self.last_id, await committed(self._retrier, Freshness()))
+
+    async def find_current_node(self) -> int | None:
+        """Move to a node that the master confirms as up to date, and return its last id.
+
+        A node that was removed or cut off keeps responding but gets no new entries. The search
+        includes members that the caller did not name. None means that no node could confirm.
+        """
+        for url in self._nodes.to_read():
+            if (last_id := await self._confirm(url)) is not None:
+                return last_id
+        for url in self._nodes.strangers:
+            node = await self._retrier.status(url)
+            is_member = node is not None and self._nodes.met(node)
+            if is_member and (last_id := await self._confirm(url)) is not None:
+                return last_id
+        return None
+
+    async def _confirm(self, url: str) -> int | None:
+        request = page_request({"limit": 0, "level": "master", "timeout": CONFIRM_TIMEOUT_S})
+        answer = await self._retrier.ask(Call(url, request, 2 * CONFIRM_TIMEOUT_S))
+        if isinstance(answer, Answer):
+            self._nodes.answers_reads(url)
+            return committed_of(answer)
+        if not isinstance(answer.error, replog.UnreachableError):
+            self._nodes.told(await self._retrier.status(url))  # it may know the other members
+        return None
 
     def seek(self, listing: Listing, next_id: int) -> None:
-        """Let the next `read` begin with entry `next_id`, which the log must not have lost."""
+        """Make the next `read` start at entry `next_id`, which must not be trimmed."""
         self.log_id, self._next_id = listing.log_id, next_id
-        while self._places and self._places[-1].end.head.last_id >= next_id:
-            self._places.pop()
-        if not self._places:
+        while self._positions and self._positions[-1].end.head.last_id >= next_id:
+            self._positions.pop()
+        if not self._positions:
             files = [one.first for one in listing.segments if one.first <= next_id]
             first = files[-1] if files else EntryId(1)
-            before = Head(Epoch(0), EntryId(first - 1), b"")  # the file's header says its hash
-            self._places.append(_Place(first, BatchBoundary(0, before, b"")))
+            before = Head(Epoch(0), EntryId(first - 1), b"")  # the file's header has the hash
+            self._positions.append(_Position(first, BatchBoundary(0, before, b"")))
+
+    def rewind(self, listing: Listing, next_id: int) -> None:
+        """Like `seek`, but forget what was read, because the log may be a different one."""
+        self._positions.clear()
+        self.seek(listing, next_id)
 
     async def read(self) -> list[Entry]:
-        """Return the entries that come next; none where a node shows no more. Raises: as below."""
+        """Return the next entries, or none at the end of the log. Raises: as `read_batches`."""
         while True:
             body, batches = await self.read_batches()
             if not batches:
@@ -123,85 +168,90 @@ class VerifiedReader:
                 for entry in _entries(body, batch)
                 if entry.id >= self._next_id
             ]
-            if entries:  # else they are before what was asked for, or a master began
+            if entries:  # otherwise the batches precede the requested id, or have no entries
                 assert entries[0].id == self._next_id, (entries[0].id, self._next_id)
                 self._next_id = entries[-1].id + 1
                 self.last_id = max(self.last_id, entries[-1].id)
                 return entries
 
     async def read_batches(self) -> tuple[bytes, tuple[BatchSpan, ...]]:
-        """Return the batches that come next, and the bytes that hold them; none as `read`.
+        """Return the bytes of the next batches and their spans, or nothing at the end of the log.
 
-        The first ones may be before what was sought: reading begins with a file.
+        Reading starts at the beginning of a file, so batches before the sought id may come first.
 
         Raises:
-            DoesNotVerifyError: ask again, another node answers.
-            replog.TrimmedError: the log has lost them.
+            DoesNotVerifyError: the next call asks another node.
+            replog.TrimmedError: the log no longer has these batches.
         """
         while True:
-            place = self._places[-1]
-            body, url = await self._bytes_behind(place)
-            self.is_level = len(body) < self._size
+            position = self._positions[-1]
+            body, url = await self._bytes_after(position)
+            self.is_caught_up = len(body) < self._read_bytes
             if not body:
                 return b"", ()
-            run = self._verified(body, place, url)
+            run = self._verified(body, position, url)
             if not run.batches:
-                self._size = min(2 * self._size, BATCH_BYTES_MAX + READ_BYTES)
+                self._read_bytes = min(2 * self._read_bytes, BATCH_BYTES_MAX + READ_BYTES)
                 continue
-            segment, end = place.segment, run.stop
+            segment, end = position.segment, run.stop
             if run.seals:
-                self.is_level = False
+                self.is_caught_up = False
                 segment, end = EntryId(end.head.last_id + 1), replace(end, offset=0)
-            self._places.append(_Place(segment, end))
+            self._positions.append(_Position(segment, end))
             return body, run.batches
 
-    async def _bytes_behind(self, place: _Place) -> tuple[bytes, str]:
-        """Return what is committed there, and who said so; nothing where no more is yet."""
-        start = place.end.offset
-        wanted = (("Range", f"bytes={start}-{start + self._size - 1}"),)
+    async def _bytes_after(self, position: _Position) -> tuple[bytes, str]:
+        """Return the committed bytes that follow, and the URL of the node that sent them."""
+        start = position.end.offset
+        headers = (("Range", f"bytes={start}-{start + self._read_bytes - 1}"),)
         try:
-            answer = await self._ask(Request("GET", f"/segments/{place.segment}", wanted))
+            answer = await self._request(Request("GET", f"/segments/{position.segment}", headers))
         except replog.RequestError as error:
             if error.problem.status in _NOTHING_YET:
                 return b"", ""
             raise
-        is_part = answer.status == HTTPStatus.PARTIAL_CONTENT  # a proxy may leave the range out
+        is_part = answer.status == HTTPStatus.PARTIAL_CONTENT  # a proxy may ignore the range
         return answer.body if is_part else answer.body[start:], answer.url
 
     async def wait(self) -> None:
-        """Return when the next entry may be there."""
-        request = page_request({"from": self._next_id, "limit": 1, "wait": NEWS_WITHIN_S})
-        answer = await self._ask(request, within_s=NEWS_WITHIN_S + ANSWER_WITHIN_S)
-        if not answer.body and "log-master" in answer.headers:
-            # It hears of no master, so that nothing new may come to it.
-            self._asking.nodes.failed_reads(answer.url)
+        """Return when the next entry may have arrived."""
+        request = page_request({"from": self._next_id, "limit": 1, "wait": LONG_POLL_S})
+        answer = await self._request(request, silence_s=LONG_POLL_S + ANSWER_WITHIN_S)
+        if not answer.body:
+            await self.find_current_node()
 
-    def _verified(self, body: bytes, place: _Place, url: str) -> Run:
-        """Return the good batches. Raises: DoesNotVerifyError."""
-        is_first = place.end.offset == 0 and not place.end.time
-        after = beginning_in(body) if is_first else place.end
+    def _verified(self, body: bytes, position: _Position, url: str) -> Run:
+        """Return the complete batches in `body`. Raises: DoesNotVerifyError."""
+        is_first = position.end.offset == 0 and not position.end.time
+        after = beginning_in(body) if is_first else position.end
         try:
             run = BatchWalker(
-                body, after, log_id=self.log_id, starts_segment=place.end.offset == 0
+                body, after, log_id=self.log_id, starts_segment=position.end.offset == 0
             ).to_the_end()
         except FormatError as error:
             raise DoesNotVerifyError(f"{url}: {error}") from error
-        if run.bad is not None and not run.bad.is_unfinished:
-            self._asking.nodes.failed_reads(url)
+        # A node serves whole batches, so only the end of the requested range can cut one.
+        if run.bad is not None and (self.is_caught_up or not run.bad.is_unfinished):
+            self._nodes.failed_reads(url)
             raise DoesNotVerifyError(
-                f"what {url} gives behind entry {run.stop.head.last_id} does not verify: "
+                f"the data from {url} after entry {run.stop.head.last_id} fails verification: "
                 f"{run.bad.reason}"
             )
         return run
 
-    async def _ask(self, request: Request, *, within_s: float = ANSWER_WITHIN_S) -> Answer:
-        return await self._asking.any_node(
-            lambda url, _: Call(url, request, within_s), within_s=None, fresh_within_s=0.0
-        )
+    async def _request(self, request: Request, *, silence_s: float = ANSWER_WITHIN_S) -> Answer:
+        if self._give_up_s is not None:  # leave time for the other nodes if one hangs
+            silence_s = min(silence_s, self._give_up_s / len(self._nodes.urls))
+        try:
+            async with asyncio.timeout(self._give_up_s):
+                return await self._retrier.any_node(
+                    lambda url, _: Call(url, request, silence_s), within_s=None, fresh_within_s=0.0
+                )
+        except TimeoutError:
+            urls = ", ".join(self._nodes.urls)
+            text = f"no usable response from {urls} within {self._give_up_s:.0f} s"
+            raise replog.UnreachableError(text) from None
 
-
-_NOTHING_YET = frozenset({HTTPStatus.NOT_FOUND, HTTPStatus.REQUESTED_RANGE_NOT_SATISFIABLE})
-"""A segment that no committed entry is in yet, and one whose committed ones were all read."""
 
 _decode_lines = msgspec.json.Decoder(Entry).decode_lines
 

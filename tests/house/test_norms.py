@@ -105,7 +105,9 @@ MAY_LOOK = {
     "replog.node.retention": "how old entries are, for `keep_age`; a clock in doubt deletes "
     "nothing",
     "replog.node.timeline": "the time of an event and of a second, for people",
-    "replog.notary.notary": "the time of a signature; and a doubt about clocks is said, no more",
+    "replog.notary.notary": "compares the master's clock with its own, and only warns",
+    "replog.notary.store": "the time of a signature",
+    "replog.cli.commands.backup": "when the consumer offsets were saved",
     "replog.notary.proofs": "up to which hour a checkpoint may have been kept",
     "replog.notary.verify": "none: it writes down the time of a signature",
     "replog.observability": "the time of a line of the node's own log",

@@ -1,4 +1,4 @@
-"""Notaries beside real nodes: what they sign, what they find, and what becomes of it at night.
+"""Notaries beside real nodes: what they sign, what they find, and how they recover.
 
 SHELL.
 """
@@ -10,19 +10,32 @@ import shutil
 import signal
 import subprocess
 import sys
+import time
+from pathlib import Path
 
 import pytest
 
 from replog import AsyncClient, Client
 from replog.core.types import EntryId, Epoch, Head
 from replog.notary import notary as module
+from replog.notary.directory import NotaryDirectory
+from replog.notary.store import CheckpointStore
 from replog.storage.batches import encode_batch, spans
 from replog.storage.files import PosixFilesystem
 from replog.storage.format import header_line, origin_in, parse_header, parse_time
 from replog.storage.node_state import Marks
 from replog.testing import free_ports
+from replog.verified_reader import VerifiedReader
 from tests.cli.runner import invoke
-from tests.support.cluster import MASTER, S1, ProcessCluster, call, clean_environment, wait_live
+from tests.support.cluster import (
+    MASTER,
+    S1,
+    ProcessCluster,
+    answers,
+    call,
+    clean_environment,
+    wait_live,
+)
 from tests.support.launching import launch
 from tests.support.patched import patch
 from tests.support.tools import needs
@@ -62,6 +75,10 @@ class Notary:
     def size(self):
         is_there = (self.folder / "checkpoint").exists()
         return int(self.checkpoint.split("\n")[1]) if is_there else 0
+
+    def export(self, name, *options, env=None):
+        path = self.folder.parent / name
+        return invoke("export", path, "--notary", self.folder, "--url", self.url, *options, env=env)
 
     def prove(self, number):
         done = invoke("prove", number, "--notary", self.folder, "--url", self.url)
@@ -114,34 +131,34 @@ def test_go_accepts_what_is_signed_while_the_log_grows_and_the_notary_is_killed(
     go.accepts(key, proofs)
 
 
-def test_a_second_notary_in_a_folder_is_refused_and_ctrl_c_ends_the_first(cluster, notary):
+def test_second_notary_is_refused_and_ctrl_c_stops_the_first(cluster, notary):
     append(cluster, "x")
     notary.start()
     wait_until(lambda: "signed up to" in notary.said(), "it has signed")
     code, output = notary.once()
-    assert (code, "another notary works in" in output) == (1, True)
+    assert (code, "another notary is running in" in output) == (1, True)
     notary.process.send_signal(signal.SIGINT)
     assert notary.process.wait(DEADLINE_S) == 0
 
 
-def test_lost_tiles_are_made_anew_and_a_key_without_a_checkpoint_is_refused(cluster, notary):
+def test_lost_tiles_are_rebuilt_and_a_key_without_a_checkpoint_is_refused(cluster, notary):
     append(cluster, "x", "y")
     notary.once()
     before = notary.checkpoint
     shutil.rmtree(notary.folder / "tile")
     assert notary.once()[0] == 0
-    assert notary.checkpoint == before
+    assert notary.checkpoint.split()[:3] == before.split()[:3]
     notary.prove(1)
     (notary.folder / "checkpoint").unlink()
     code, output = notary.once()
-    assert (code, "put the newest one there" in output) == (1, True)
+    assert (code, "put the newest copy" in output) == (1, True)
     (notary.folder / "checkpoint").write_text(before)
     (notary.folder / "key").unlink()
     code, output = notary.once()
     assert (code, "key is missing" in output) == (1, True)
 
 
-def test_an_extract_proves_itself_and_names_what_was_changed(cluster, notary, tmp_path):
+def test_export_verifies_and_a_changed_entry_is_named(cluster, notary, tmp_path):
     first = append(cluster, "=1+1", 'x "y"\n', topic="order-1")
     between = append(cluster, *"abcdefghijk")
     last = append(cluster, "z", topic="order-1")
@@ -163,7 +180,7 @@ def test_an_extract_proves_itself_and_names_what_was_changed(cluster, notary, tm
     for name, old, new, said in (
         ("entries.csv", '"z"', '"Z"', f"entry {last}"),
         ("entries.jsonl", '"z"', '"Z"', f"entry {last}"),
-        ("entries.jsonl", '"hidden":1,', '"hidden":2,', "entry"),
+        ("entries.jsonl", '"hidden":1,', '"hidden":2,', "entries.jsonl"),
         ("README.txt", "AUDIT", "audit", ""),
     ):
         text = (of_topic / name).read_bytes()
@@ -188,9 +205,7 @@ def done_of(folder, key):
     return run_alone(folder, key).stdout
 
 
-def test_a_proof_says_what_when_who_and_by_whom_and_no_other_key_verifies_it(
-    cluster, notary, tmp_path
-):
+def test_proof_shows_its_entry_and_verifies_only_with_the_right_key(cluster, notary, tmp_path):
     last = append(cluster, "order 17\x1b[2J paid\n", topic="t")
     key, proof = notary.key, notary.prove(last)
     told = invoke("verify", proof, "--key", key)
@@ -205,7 +220,7 @@ def test_a_proof_says_what_when_who_and_by_whom_and_no_other_key_verifies_it(
     assert invoke("verify", proof).exit_code == 2
 
 
-def test_the_folder_is_shown_but_not_its_key(cluster, notary):
+def test_server_serves_public_files_but_not_the_key(cluster, notary):
     [port] = free_ports(1)
     last = append(cluster, "x")
     notary.start("--port", str(port))
@@ -219,15 +234,97 @@ def test_the_folder_is_shown_but_not_its_key(cluster, notary):
     figures = call("GET", f"{url}/metrics").text
     assert f"replog_notary_signed_id {float(last)}" in figures
     assert "replog_notary_forked 0.0" in figures
+    assert call("HEAD", f"{url}/checkpoint").status_code == 200
+    assert call("GET", f"{url}/checkpoints/{'1' * 300}").status_code == 404
     done = invoke("prove", last, "--notary", url, "--url", notary.url)
-    assert done.stdout_bytes == notary.prove(last).read_bytes()
+    assert done.stdout_bytes.split()[:-1] == notary.prove(last).read_bytes().split()[:-1]
+
+
+@pytest.mark.parametrize("name", ["tile/0/000", "tile/1/000.p"])
+def test_damaged_tile_is_not_tampering_and_is_rebuilt(cluster, notary, name):
+    append(cluster, *["x"] * 300)
+    notary.once()
+    append(cluster, "y")
+    notary.once()
+    tile = notary.folder / name
+    for file in tile.iterdir() if tile.is_dir() else [tile]:
+        file.write_bytes(file.read_bytes()[::-1])
+    result = notary.export("export")
+    assert (result.exit_code, name in result.stderr) == (1, True), result.output
+    assert [path.name for path in notary.folder.parent.iterdir()] == ["notary"]
+    key = notary.key
+    assert invoke("verify", notary.prove(1), "--key", key).exit_code == 0
+
+
+@pytest.mark.parametrize("name", ["key", "checkpoint"])
+def test_notary_refuses_a_checkpoint_that_its_key_did_not_sign(cluster, notary, tmp_path, name):
+    append(cluster, "x")
+    other = Notary(tmp_path / "other", notary.url)
+    assert (notary.once()[0], other.once()[0]) == (0, 0)
+    shutil.copy(other.folder / name, notary.folder / name)
+    code, output = notary.once()
+    assert (code, "is not signed by" in output) == (1, True), output
+
+
+def test_export_names_the_entries_that_are_not_yet_signed(cluster, notary, tmp_path):
+    append(cluster, "signed")
+    notary.once()
+    assert "incomplete" not in notary.export("complete").output
+    last = append(cluster, "a", "b")
+    omission = f"entries {last - 1} to {last} are not yet signed"
+    assert omission in notary.export("partial").stderr
+    assert omission in (tmp_path / "partial" / "README.txt").read_text()
+
+
+def test_once_gives_up_when_no_node_responds(notary, monkeypatch):
+    monkeypatch.setattr("replog.cli.commands.notary.GIVE_UP_S", 0.1)
+    notary.url = f"http://127.0.0.1:{free_ports(1)[0]}"
+    assert notary.once()[0] == 5
+
+
+def test_directory_of_an_earlier_release_is_continued(tmp_path):
+    released = Path(__file__).parent / "releases" / "1.0.0"
+    with ProcessCluster(tmp_path / "nodes", secondaries=0) as cluster:
+        shutil.copytree(released / "data", cluster.master.data, dirs_exist_ok=True)
+        notary = Notary(tmp_path, cluster.start_all().urls[0])
+        shutil.copytree(released / "notary", notary.folder)
+        proofs = [notary.prove(1)]
+        last = append(cluster, "new")
+        key = notary.key
+        assert key == (released / "verifier-key.txt").read_text().strip()
+        assert invoke("verify", *proofs, notary.prove(last), "--key", key).exit_code == 0
+
+
+def test_topic_limited_token_exports_its_topic(tmp_path):
+    roles = {"nodes": "node", "orders": "read:order-"}
+    node, orders = (
+        {"REPLOG_TOKEN": invoke("token", tmp_path / "tokens", *each).stdout.strip()}
+        for each in roles.items()
+    )
+    [port] = free_ports(1)
+    notary = Notary(tmp_path, f"http://127.0.0.1:{port}")
+    words = ["serve", "--role", "master", "--port", port, "--data-dir", tmp_path / "data"]
+    words += ["--tokens", tmp_path / "tokens"]
+    process = launch([*map(str, words)], clean_environment(), tmp_path / "node.log")
+    try:
+        wait_until(lambda: answers(f"{notary.url}/readyz"), "the node is ready")
+        for topic in ("order-1", "secret", "order-1"):
+            invoke("append", "x", "--topic", topic, "--url", notary.url, env=node)
+        invoke("notary", notary.folder, "--once", "--url", notary.url, env=node)
+        result = notary.export(
+            "x", "--topic", "order-1", "--since", "1h", "--until", "0s", env=orders
+        )
+        assert result.stderr.endswith("has 2 entries, from 1 to 3\n"), result.output
+    finally:
+        process.kill()
+        process.wait()
 
 
 # --- another log ----------------------------------------------------------------------------------
 
 
 def forge(data, entry_id, old, new):
-    """Change an entry in a data directory, and make all hashes behind it anew."""
+    """Change an entry in a data directory, and recompute all later hashes."""
     head = Head(Epoch(0), EntryId(0), bytes(32))
     for path in sorted((data / "segments").iterdir()):
         payload, made = path.read_bytes(), []
@@ -276,14 +373,13 @@ def test_an_entry_that_was_changed_on_all_nodes_with_new_hashes_is_named(tmp_pat
             forge(node.data, 17, old, old.replace(b"17", b"71"))
             assert invoke("verify", node.data).exit_code == 0
         cluster.start_all()
-        append(cluster, "one more")
         assert notary.process.wait(DEADLINE_S) == 7
         assert "entry 17 is not the one that was signed" in notary.said()
         assert notary.size == 29
         assert notary.once()[0] == 7, "nothing more is signed there"
 
 
-def test_a_restored_log_goes_on_and_one_that_lost_entries_does_not(tmp_path):
+def test_notary_continues_after_a_restore_unless_entries_were_lost(tmp_path):
     with ProcessCluster(tmp_path, secondaries=0) as cluster:
         cluster.start_all()
         append(cluster, "a", "b")
@@ -328,7 +424,7 @@ def test_a_node_that_is_behind_is_waited_for(tmp_path):
         wait_live(cluster, S1)
         notary.url = cluster.url(S1)
         code, output = notary.once()
-        assert (code, "shows entries up to 2, and 3 are signed" in output) == (5, True), output
+        assert (code, "has entries up to 2, but 3 are signed" in output) == (5, True), output
 
 
 def test_trimmed_entries_stop_a_notary_that_had_not_read_them(tmp_path):
@@ -336,16 +432,28 @@ def test_trimmed_entries_stop_a_notary_that_had_not_read_them(tmp_path):
         patch(cluster.master, "small_segments")
         cluster.start_all()
         last = append(cluster, "first")
-        notary = Notary(tmp_path, cluster.urls[0])
+        notary, backup = Notary(tmp_path, cluster.urls[0]), tmp_path / "backup"
         notary.once()
         for _ in range(12):
             last = append(cluster, *["x" * 900] * 10)
+        assert invoke("backup", backup, "--url", notary.url).exit_code == 0
         assert invoke("trim", "--to", last, "--url", notary.url, "--yes").exit_code == 0
         wait_until(lambda: int(first_id(notary.url)) > 2, "the log is trimmed")
         code, output = notary.once()
         assert (code, "--accept-gap" in output) == (7, True), output
         assert notary.once("--accept-gap")[0] == 0
         assert notary.prove(last)
+        assert "were trimmed" in notary.export("trimmed").output
+        late = Notary(tmp_path / "late", notary.url)
+        assert late.once()[0] == 0
+        restore(cluster, backup)
+        assert notary.once()[0] == 0, "entries that return into a gap are not tampering"
+        assert "never signed" in notary.export("restored").output
+        assert invoke("verify", tmp_path / "restored", "--key", notary.key).exit_code == 0
+        (late.folder / "gaps").unlink()
+        for each in (notary, late):
+            shutil.rmtree(each.folder / "tile")
+            assert each.once()[0] == 0
 
 
 def first_id(url):
@@ -355,25 +463,30 @@ def first_id(url):
 # --- clocks ---------------------------------------------------------------------------------------
 
 
-class Heard(list):
-    """Keeps what a notary says."""
-
-    say = list.append
-
-
-def test_a_notary_says_when_an_entry_has_a_time_that_cannot_be(cluster, tmp_path, monkeypatch):
-    """Nothing is a minute off here: so what may be off is less than nothing."""
-
-    async def grow():
-        (tmp_path / "notary").mkdir()
-        keeper = module.Notary(str(tmp_path / "notary"), "replog", heard)
+def test_notary_warns_when_an_entry_has_an_impossible_time(cluster, tmp_path, monkeypatch):
+    async def update_twice():
+        store = CheckpointStore(NotaryDirectory(str(tmp_path)), "replog", warnings.append)
         async with AsyncClient(cluster.urls[0]) as client:
-            for _ in range(2):
+            notary = module.Notary(store, VerifiedReader(client), warnings.append, sign_every_s=10)
+            for expected in (0, 1):
                 await client.append("x")
-                await keeper.grow(client, every_s=10)
-                said.append([text for text in heard if "clock" in text])
-                monkeypatch.setattr(module, "CLOCKS_DIFFER_S", -3600.0)
+                await notary.update()
+                assert sum("master's clock" in text for text in warnings) == expected
+                monkeypatch.setattr(module, "CLOCK_SKEW_S_MAX", -3600.0)
 
-    heard, said = Heard(), []
-    asyncio.run(grow())
-    assert [len(some) for some in said] == [0, 1]
+    warnings = []
+    asyncio.run(update_twice())
+
+
+def test_idle_log_is_signed_again_and_a_clock_that_went_backwards_is_reported(
+    cluster, notary, monkeypatch
+):
+    append(cluster, "x")
+    notary.once()
+    before, now = notary.checkpoint, time.time()
+    with monkeypatch.context() as patched:
+        patched.setattr(time, "time", lambda: now + 7200)
+        assert "clock" not in notary.once()[1]
+    assert notary.checkpoint != before
+    assert notary.checkpoint.split()[:3] == before.split()[:3]
+    assert "clock has gone backwards" in notary.once()[1]

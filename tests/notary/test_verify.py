@@ -1,37 +1,158 @@
-"""The program for auditors: short, on old Python, and strict with signatures."""
+"""The standalone verifier: it accepts exactly what was signed, and names what it cannot check."""
 
 import ast
+import csv
+import functools
+import io
+import json
+import re
+import shutil
+import subprocess
+import sys
 from pathlib import Path
+from random import Random
 
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from replog.notary import verify
+from replog.notary.merkle import leaf_hash
+from replog.notary.signing import Signer
+from tests.cli.runner import invoke
 
-SOURCE = Path(verify.__file__).read_text()
-IMPORTED = {"__future__", "base64", "hashlib", "json", "os", "pathlib", "sys", "time"}
-
-
-def test_it_has_120_lines_at_the_most_and_runs_on_python_3_8_alone():
-    assert len(SOURCE.splitlines()) <= 120
-    tree = ast.parse(SOURCE, feature_version=(3, 8))
-    names = [one for one in ast.walk(tree) if isinstance(one, ast.Import | ast.ImportFrom)]
-    found = {alias.name for one in names if isinstance(one, ast.Import) for alias in one.names}
-    found |= {one.module for one in names if isinstance(one, ast.ImportFrom)}
-    assert found == IMPORTED
+RELEASED = Path(__file__).parent / "releases" / "1.0.0"
+KEY = (RELEASED / "verifier-key.txt").read_text().strip()
 
 
-def test_signatures_are_judged_as_by_the_library():
+@pytest.fixture
+def export(tmp_path):
+    return shutil.copytree(RELEASED / "export", tmp_path / "export")
+
+
+def test_verifier_is_short_and_runs_on_python_3_8_without_packages():
+    source = Path(verify.__file__).read_text()
+    assert len(source.splitlines()) <= 200
+    ast.parse(source, feature_version=(3, 8))
+    command = [sys.executable, "-I", "-S", verify.__file__, KEY, RELEASED / "export"]
+    done = subprocess.run(command, capture_output=True, text=True, check=True)
+    assert done.stdout.startswith("OK: entries 1 to 7, 0 only hashed, signed ")
+
+
+def test_signature_check_agrees_with_the_library():
     for seed in range(5):
         key = Ed25519PrivateKey.from_private_bytes(bytes([seed]) * 32)
         public, signature = key.public_key().public_bytes_raw(), key.sign(b"text")
         assert verify.is_signed(b"text", signature, public)
         assert not verify.is_signed(b"Text", signature, public)
-        late = int.from_bytes(signature[32:], "little") + verify.ORDER
-        forged = signature[:32] + late.to_bytes(32, "little")
-        assert not verify.is_signed(b"text", forged, public), "another form of the same signature"
+        assert not verify.is_signed(b"text", signature + b"\0", public)
+        assert not verify.is_signed(b"text", signature, (2).to_bytes(32, "little"))
+        unreduced = int.from_bytes(signature[32:], "little") + verify.ORDER
+        assert not verify.is_signed(
+            b"text", signature[:32] + unreduced.to_bytes(32, "little"), public
+        )
 
 
-def test_what_is_no_point_of_the_curve_is_refused():
-    with pytest.raises(ValueError, match="no point"):
-        verify.point((2).to_bytes(32, "little"))
+def mutations(data, random):
+    """Yield the file with each line deleted, repeated and moved, and each field changed."""
+    lines = data.splitlines(keepends=True)
+    yield b""
+    for at, line in enumerate(lines):
+        yield b"".join(lines[:at] + lines[at + 1 :])
+        yield b"".join([*lines[:at], line, *lines[at:]])
+        yield b"".join([line, *lines[:at], *lines[at + 1 :]])
+        yield b"".join(lines[:at])
+    for field in re.finditer(rb"[\w+/=-]+", data):
+        flipped = bytearray(field[0])
+        flipped[random.randrange(len(flipped))] ^= 1 << random.randrange(8)
+        for new in (flipped, b"", b"-" + field[0], field[0] + b"0", b"%d" % random.randrange(9)):
+            yield data[: field.start()] + new + data[field.end() :]
+
+
+@pytest.mark.parametrize("name", ["export", "export-topic"])
+def test_changed_export_is_rejected_or_reports_the_signed_entries(name, tmp_path, monkeypatch):
+    monkeypatch.setattr(verify, "is_signed", functools.cache(verify.is_signed))
+    export, random = shutil.copytree(RELEASED / name, tmp_path / name), Random(48)
+    expected = verify.main(KEY, str(export))
+    assert expected[0] == 0
+    for file in sorted(export.iterdir()):
+        original = file.read_bytes()
+        for changed in set(mutations(original, random)) - {original}:
+            file.write_bytes(changed)
+            result = verify.main(KEY, str(export))
+            if result[0] == 0:  # only the list of signatures has more than one valid form
+                assert result == expected
+                dash = "\N{EM DASH}".encode()
+                assert dash in original
+                assert changed.partition(dash)[0] == original.partition(dash)[0]
+            else:
+                assert name in result[1], "the message names the file"
+        file.unlink()
+        assert verify.main(KEY, str(export))[0] == 1
+        file.write_bytes(original)
+
+
+@pytest.mark.parametrize(
+    ("lines", "code"),
+    [
+        ({2: '"hidden":1'}, 0),
+        ({2: '"hidden":1', 6: '"hidden":-1'}, 7),
+        ({2: '"hidden":0'}, 7),
+        ({2: '"hidden":true'}, 7),
+        ({2: '"id":3,"message":"invented","hidden":1'}, 7),
+    ],
+)
+def test_entry_replaced_by_its_hash_is_counted_or_rejected(export, lines, code):
+    entries = (export / "entries.jsonl").read_bytes().splitlines()
+    table = (export / "entries.csv").read_bytes()
+    for index, fields in lines.items():
+        table = table.replace(verify.csv_row(entries[index], verify.FORMULA_V1), b"")
+        entries[index] = f'{{{fields},"hash":"{leaf_hash(entries[index]).hex()}"}}'.encode()
+    (export / "entries.jsonl").write_bytes(b"\n".join(entries) + b"\n")
+    (export / "entries.csv").write_bytes(table)
+    result = invoke("verify", export, "--key", KEY)
+    assert result.exit_code == code, result.output
+    assert ("1 only hashed" in result.output) is (code == 0)
+
+
+@pytest.mark.parametrize(
+    ("name", "old", "new", "code"),
+    [
+        ("entries.jsonl", b"paid", b"PAID", 7),
+        ("entries.csv", b"paid", b"PAID", 7),
+        ("last.tlog-proof", b"index 6", b"index 5", 7),
+        ("entries.jsonl", b"\n", b"\r\n", 1),
+        ("entries.jsonl", "ü".encode(), "ü".encode("latin-1"), 1),
+        ("first.tlog-proof", b"\n", b"\r\n", 1),
+        ("first.tlog-proof", b"@v1", b"@v9", 1),
+        ("entries.csv", b"\r\n", b"\n", 1),
+        ("entries.csv", b"\n-z", b"\r\n-z", 1),
+        ("entries.csv", b'"', b"", 1),
+    ],
+)
+def test_forgery_exits_7_and_a_converted_file_exits_1(export, name, old, new, code):
+    (export / name).write_bytes((export / name).read_bytes().replace(old, new))
+    result = invoke("verify", export, "--key", KEY)
+    assert (result.exit_code, verify.main(KEY, str(export))[0]) == (code, code), result.output
+    assert name in result.stderr
+
+
+def test_key_and_path_mistakes_are_not_reported_as_forgery(export):
+    assert invoke("verify", export, "--key", f"verifier key: {KEY}\n").exit_code == 0
+    assert invoke("verify", export, "--key", KEY.replace("replog", "replag")).exit_code == 1
+    assert invoke("verify", export, "--key", KEY[:-1]).exit_code == 2
+    assert invoke("verify", export / "typo", "--key", KEY).exit_code == 1
+    assert invoke("verify", export).exit_code == 2
+    assert invoke("verify", export, "--key", Signer.generate("x").verifier.key).exit_code == 7
+
+
+def test_data_directory_does_not_pass_when_a_key_is_given():
+    assert invoke("verify", RELEASED / "data").exit_code == 0
+    assert invoke("verify", RELEASED / "data", "--key", KEY).exit_code == 1
+
+
+@pytest.mark.parametrize("separator", ",;\t")
+@pytest.mark.parametrize("message", ["=1", "\0=1", "a;=1", "a\n+1", 'a;"=1"', "a\t@b", "a;\0 -1"])
+def test_no_csv_cell_starts_like_a_formula(message, separator):
+    row = verify.csv_row(json.dumps({"id": 1, "message": message, "topic": message}).encode())
+    rows = csv.reader(io.StringIO(row.decode().replace("\0", "")), delimiter=separator)
+    assert [cell for cells in rows for cell in cells if re.match(" *[=+@-]", cell)] == []

@@ -12,9 +12,9 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from replog import Client
-from replog.notary.checkpoints import Checkpoint
-from replog.notary.signing import Signer, Verifier, signature_line
-from replog.notary.verify import node_hash
+from replog.notary.checkpoints import Checkpoint, Signature
+from replog.notary.merkle import node_hash
+from replog.notary.signing import Signer
 from tests.cli.runner import invoke
 from tests.support.cluster import ProcessCluster
 
@@ -40,19 +40,26 @@ def root_of_growth(old, size, proof, old_root):
 class Witness:
     """Signs what continues the tree that it knows."""
 
-    def __init__(self):
-        self._signer = Signer(bytes(range(32)), "witness.example")
+    def __init__(self, name="witness.example"):
+        self._signer, self._time = Signer(bytes(range(32)), name), 1_766_000_000
+        self.responses = []
+        """Sent first, one per request."""
         self.size, self.root = 0, b""
 
     @property
     def key(self):
-        return self._signer.verifier_key
+        return self._signer.verifier.key
 
     def judge(self, body):
         """Return status and answer."""
+        if self.responses:
+            return self.responses.pop(0)
         head, note = body.split("\n\n", 1)
         first, *lines = head.split("\n")
-        old, checkpoint = int(first.removeprefix("old ")), Checkpoint.parse(note.encode())
+        old, checkpoint = (
+            int(first.removeprefix("old ")),
+            Checkpoint.parse(note.encode(), "request"),
+        )
         proof = [b64decode(line) for line in lines]
         if old != self.size:
             return 409, f"{self.size}\n"
@@ -66,12 +73,13 @@ class Witness:
         return 200, self.sign(checkpoint)
 
     def sign(self, checkpoint):
-        key = Ed25519PrivateKey.from_private_bytes(bytes(range(32)))
-        signed = f"cosignature/v1\ntime 1766000000\n{checkpoint.text}".encode()
-        data = self._signer.sign(0, b"", 0).note.splitlines()[-1].split()[2]
-        key_id = b64decode(data)[:4]
-        time = (1_766_000_000).to_bytes(8, "big")
-        return signature_line("witness.example", key_id + time + key.sign(signed))
+        self._time += 1
+        private = Ed25519PrivateKey.from_private_bytes(self._signer.seed)
+        value = private.sign(f"cosignature/v1\ntime {self._time}\n{checkpoint.text}".encode())
+        verifier = self._signer.verifier
+        return Signature(
+            verifier.name, verifier.timestamped_id, self._time.to_bytes(8) + value
+        ).line
 
 
 @contextmanager
@@ -90,7 +98,7 @@ def served(witness):
             pass
 
     server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
-    thread = threading.Thread(target=server.serve_forever)
+    thread = threading.Thread(target=server.serve_forever, args=(0.01,))
     thread.start()
     try:
         yield f"http://127.0.0.1:{server.server_port}"
@@ -106,31 +114,63 @@ def url(tmp_path_factory):
         yield cluster.start_all().urls[0]
 
 
-def test_a_witness_signs_what_continues_its_tree_and_another_tree_ends_the_notary(url, tmp_path):
-    witness, folder = Witness(), tmp_path / "notary"
+def test_each_witness_signs_once_and_another_tree_stops_the_notary(url, tmp_path):
+    one, two, folder = Witness("one.example"), Witness("two.example"), tmp_path / "notary"
+    with served(one) as at_one, served(two) as at_two, Client(url) as client:
+        options = ["--witness", at_one, one.key, "--url", url, f"--witness={at_two}", two.key]
+        for messages in ("abc", "", "d", "efghijk"):
+            if messages:
+                client.append_many([*messages])
+            assert invoke("notary", *options, folder, "--once").exit_code == 0
+            note = (folder / "checkpoint").read_text()
+            assert (note.count(" one.example "), note.count(" two.example ")) == (1, 1)
+        one.root = bytes(32)
+        for _ in ("the same size", "a larger tree"):
+            assert invoke("notary", folder, "--once", *options).exit_code == 7
+            client.append("m")
+
+
+@pytest.mark.parametrize(
+    ("responses", "code"),
+    [
+        ([(409, "1\n"), (409, "2\n")], 0),
+        ([(409, "")], 1),
+        ([(409, "99999\n")], 1),
+        ([(403, "")], 1),
+        ([(404, "")], 1),
+        ([(200, "no signature\n")], 1),
+    ],
+)
+def test_stale_size_is_retried_and_a_refusal_is_not_tampering(url, tmp_path, responses, code):
+    witness = Witness()
+    witness.responses = [*responses]
     with served(witness) as at, Client(url) as client:
-        words = ["notary", folder, "--url", url, "--once", "--witness", at, witness.key]
-        for messages in ("abc", "d", "efghijk", "l"):
-            client.append_many([*messages])
-            assert invoke(*words).exit_code == 0
-            checkpoint = Checkpoint.parse((folder / "checkpoint").read_bytes())
-            [line] = Verifier(witness.key).cosignatures(checkpoint.note, checkpoint)
-            assert witness.size == checkpoint.size
-            assert invoke(*words).exit_code == 0
-            assert (folder / "checkpoint").read_text().count(line) == 1, "once is enough"
-        witness.root = bytes(32)
-        client.append("m")
-        done = invoke(*words)
-        assert (done.exit_code, "knows another tree" in done.output) == (7, True), done.output
+        client.append_many([*"abc"])
+        done = invoke("notary", tmp_path, "--url", url, "--once", "--witness", at, witness.key)
+    assert done.exit_code == code, done.output
+    assert "signed up to entry" in done.output
 
 
-def test_a_witness_that_is_away_delays_nothing_and_a_wrong_key_is_said(url, tmp_path):
+def test_proof_uses_the_earliest_cosigned_checkpoint_and_verify_can_require_it(url, tmp_path):
+    witness, folder, proof, ids = Witness(), tmp_path / "notary", tmp_path / "proof", []
+    with served(witness) as at, Client(url) as client:
+        for is_witnessed in (False, True, True, False):
+            ids.append(client.append_many(["x"]).last)
+            options = ["--witness", at, witness.key] * is_witnessed
+            done = invoke("notary", folder, "--url", url, "--once", *options)
+    key = done.stdout.removeprefix("verifier key: ")
+    for entry, size, code in ((ids[0], ids[1], 0), (ids[2], ids[2], 0), (ids[3], ids[3], 1)):
+        proof.write_bytes(invoke("prove", entry, "--notary", folder, "--url", url).stdout_bytes)
+        assert f"entry {entry} of {size}," in invoke("verify", proof, "--key", key).stdout
+        assert invoke("verify", proof, "--key", key, "--witness", witness.key).exit_code == code
+
+
+def test_unreachable_witness_fails_once_and_a_malformed_key_is_a_usage_error(url, tmp_path):
     with Client(url) as client:
         client.append("x")
     words = ["notary", tmp_path / "notary", "--url", url, "--once", "--witness"]
     with served(witness := Witness()) as at:
         pass
     done = invoke(*words, at, witness.key)
-    assert (done.exit_code, "is away" in done.output) == (0, True), done.output
-    assert "signed up to entry" in done.output
+    assert (done.exit_code, "is unreachable" in done.output) == (1, True), done.output
     assert invoke(*words, at, "no key").exit_code == 2

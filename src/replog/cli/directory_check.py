@@ -14,9 +14,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from replog.cli.output import CheckResult, ExitCode, count, fail
-from replog.core.errors import StorageError
+from replog.core.errors import DamagedLogError, StorageError
 from replog.core.messages import Damage
 from replog.core.types import GENESIS, NO_ENTRY, EntryId, Head, LogId
+from replog.storage.backup_offsets import load_offsets
 from replog.storage.batches import spans
 from replog.storage.files import (
     DataFiles,
@@ -332,10 +333,15 @@ class Verdict:
         self._difference = None
         if found is not reference and not self._is_other:
             self._difference = difference(found, reference)
+        self._offsets_error = ""
+        try:
+            load_offsets(ReadingFilesystem(), found.path)
+        except DamagedLogError as error:
+            self._offsets_error = str(error)
 
     @property
     def is_good(self) -> bool:
-        is_whole = self.found.is_end_known and self._has_noted is True
+        is_whole = self.found.is_end_known and self._has_noted is True and not self._offsets_error
         return is_whole and not (self.found.damage or self._is_other_than_reference)
 
     @property
@@ -361,7 +367,7 @@ class Verdict:
 
     def summary(self) -> str:
         word = "ok" if self.is_good else "UNSURE"
-        if self.found.damage:
+        if self.found.damage or self._offsets_error:
             word = "DAMAGED"
         elif self._is_other_than_reference or self._has_noted is False:
             word = "FAILED"
@@ -382,6 +388,8 @@ class Verdict:
 
     def problems(self) -> list[str]:
         lines = [explain(damage) for damage in self.found.damage]
+        if self._offsets_error:
+            lines.append(self._offsets_error)
         if self._noted is not None:
             lines.append(self._say_noted(self._noted))
         trimmed = min(self.found.kept_from, self.found.first_id)

@@ -28,7 +28,7 @@ from replog.cli.commands.consumers import consume, consumers
 from replog.cli.commands.doctor import doctor
 from replog.cli.commands.members import members
 from replog.cli.commands.mirror import mirror
-from replog.cli.commands.notary import notary
+from replog.cli.commands.notary import NotaryCommand, notary
 from replog.cli.commands.read import get, tail, topics
 from replog.cli.commands.restore import restore
 from replog.cli.commands.serve import serve, up
@@ -166,7 +166,7 @@ app.command()(_guarded(check, is_server=False))
 app.command()(_guarded(backup, is_server=False))
 app.command()(_guarded(restore, is_server=False))
 app.command()(_guarded(mirror, is_server=True))
-app.command()(_guarded(notary, is_server=True))
+app.command(cls=NotaryCommand)(_guarded(notary, is_server=True))
 app.command()(_guarded(prove, is_server=False))
 app.command()(_guarded(export, is_server=False))
 app.command()(_guarded(token, is_server=False))

@@ -34,6 +34,7 @@ if TYPE_CHECKING:
 
 CONNECT_TIMEOUT_S = 5.0
 ANSWER_WITHIN_S = 30.0
+CONFIRM_TIMEOUT_S = 3.0
 SECONDARIES_ASKED = 2
 SECONDARY_WITHIN_S = 2.0
 
@@ -216,6 +217,25 @@ class NodeClient:
     def health_as_told(self) -> Answer:
         return self.ask("GET", "/health", within_s=self._timeout_s)
 
+    def is_current(self, topic: str | None = None) -> bool:
+        """Return whether the master confirms that the node has every committed entry.
+
+        Args:
+            topic: one that the token may read, if it may not read all.
+        """
+        from replog.client.wire import path_of
+
+        path = path_of(
+            "/logs", {"limit": 0, "level": "master", "timeout": CONFIRM_TIMEOUT_S, "topic": topic}
+        )
+        try:
+            self.ask("GET", path)
+        except (NoNodeError, InDoubtError):
+            raise
+        except CommandError:
+            return False
+        return True
+
     def held(self, topic: str | None = None) -> range:
         """Return the ids of the whole log. A topic-limited token must give one of its topics."""
         from replog.client.wire import committed_of, path_of
@@ -259,6 +279,27 @@ UrlOption = Annotated[
         show_default=False, show_envvar=True,
     ),
 ]  # fmt: skip
+
+
+AllUrlsOption = Annotated[
+    str,
+    typer.Option(
+        "--url", envvar="REPLOG_URL", metavar="URL",
+        help=f"The nodes to read from, separated by commas. [{DEFAULT_URL}]",
+        show_default=False, show_envvar=True,
+    ),
+]  # fmt: skip
+"""For commands that keep running, and move to another node when theirs fails."""
+
+
+def connect_to_all(
+    urls: str, *, on_retry: Callable[[replog.ClientError], object]
+) -> replog.AsyncClient:
+    """Return a client for the value of an `AllUrlsOption`. Raises: CommandError."""
+    try:
+        return replog.AsyncClient([url.strip() for url in urls.split(",")], on_retry=on_retry)
+    except ValueError as error:
+        fail(f"--url: {error}", ExitCode.USAGE)
 
 
 def ask_any(url: str, question: Callable[[NodeClient], T]) -> T:

@@ -133,13 +133,13 @@ class Copier:
     async def _look_on(self) -> None:
         while True:
             with suppress(replog.ClientError):  # `run` meets it as well
-                await self.log.learn_end()
+                await self.log.refresh_last_id()
             self._audience.show(self.stored_id, self.log.last_id)
             await asyncio.sleep(LOOK_EVERY_S)
 
     async def _copy(self) -> None:
         """Copy over one connection. Raises: as `run`; AwayError, DoesNotVerifyError: begin anew."""
-        listing = await self.log.look()
+        listing = await self.log.listing()
         if listing.log_id is None:
             raise TransientError("the nodes hold no log yet")
         stream = await Stream.open(self._servers, self._name)
@@ -164,15 +164,15 @@ class Copier:
         reading = asyncio.create_task(self.log.read())
         try:
             while True:
-                entries, is_level = await reading, self.log.is_level
-                if not is_level:
+                entries, is_caught_up = await reading, self.log.is_caught_up
+                if not is_caught_up:
                     reading = asyncio.create_task(self.log.read())
                 if entries:
                     await stream.publish(log_id, entries)
-                if is_level:
+                if is_caught_up:
                     await stream.settle()
                 self._is_stored(stream.acknowledged)  # one was, at least
-                if is_level:
+                if is_caught_up:
                     await asyncio.sleep(REST_S)
                     await self.log.wait()
                     reading = asyncio.create_task(self.log.read())

@@ -18,6 +18,7 @@ from replog.node.directory import lock_directory, new_node_id, state_path
 from replog.node.restore_from_peers import state_without_log
 from replog.node.status import Role
 from replog.storage.backup import BackupRewriter, RestorePoint
+from replog.storage.backup_offsets import load_offsets
 from replog.storage.files import DataFiles, Filesystem
 from replog.storage.log import Log
 from replog.storage.node_state import NodeState, store_node_state
@@ -55,6 +56,7 @@ def new_log(
     Raises:
         ReplogError: the directory cannot be started; the text says why and what to do.
     """
+    offsets = load_offsets(filesystem, backup)
     with ExitStack() as cleanup:
         cleanup.callback(lock_directory(filesystem, directory).close)
         state = state_without_log(filesystem, directory)
@@ -62,7 +64,7 @@ def new_log(
         cleanup.callback(log.close)
         log_id = LogId(secrets.token_hex(16))
         log.set_log_id(log_id)
-        renewal = BackupRewriter(DataFiles(filesystem, backup), old_id, log_id, point)
+        renewal = BackupRewriter(DataFiles(filesystem, backup), old_id, log_id, point, offsets)
         for batches in renewal.batches():
             log.append_batches([batches])
             log.sync()

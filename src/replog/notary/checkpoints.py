@@ -1,51 +1,90 @@
-"""Checkpoints: what a notary has signed (c2sp.org/tlog-checkpoint).
+"""Checkpoints: a tree's size and root hash in a signed note (c2sp.org/tlog-checkpoint).
 
-PURE. `notes` signs them, and needs a library for that.
+PURE. This module checks the format only. `signing` creates and verifies the signatures.
 """
 
 from __future__ import annotations
 
-from binascii import a2b_base64
-from dataclasses import dataclass
-from typing import Final, Self
+import re
+from binascii import a2b_base64, b2a_base64
+from collections.abc import Iterable
+from dataclasses import dataclass, replace
+from typing import Self
 
-KEPT: Final = "checkpoints"
-"""Holds the first one of each hour, beside the newest one in the file `checkpoint`."""
+from replog.notary.errors import NotaryFileError
+from replog.notary.verify import NOTE
 
 
-class BadNoteError(ValueError):
-    """A text is no checkpoint, or a key no verifier key."""
+def base64_line(data: bytes) -> str:
+    return b2a_base64(data).decode()
+
+
+@dataclass(frozen=True, slots=True)
+class Signature:
+    """One signature line of a note. The name and the key id together identify the key."""
+
+    name: str
+    key_id: bytes
+    value: bytes
+
+    @classmethod
+    def parse(cls, line: str) -> Self:
+        """Raises: ValueError: the line is not a signature line."""
+        dash, name, encoded = line.split(" ")
+        if dash != "\N{EM DASH}":
+            raise ValueError("a signature line starts with an em dash")
+        data = a2b_base64(encoded, strict_mode=True)
+        return cls(name, data[:4], data[4:])
+
+    @property
+    def line(self) -> str:
+        return f"\N{EM DASH} {self.name} {base64_line(self.key_id + self.value)}"
 
 
 @dataclass(frozen=True, slots=True)
 class Checkpoint:
-    """The tree that was signed.
+    """A signed tree head.
 
     Attributes:
-        origin: the name of the notary.
-        note: all of it, with its signatures.
+        origin: the notary's name.
+        signatures: at most one per key, because verifiers may reject a note with more than 16.
     """
 
     origin: str
     size: int
     root: bytes
-    note: str
+    signatures: tuple[Signature, ...] = ()
 
     @classmethod
-    def parse(cls, data: bytes) -> Self:
-        """Raises: BadNoteError."""
+    def parse(cls, data: bytes, path: str) -> Self:
+        """Parse the contents of the file `path`. Raises: NotaryFileError."""
         try:
-            note = data.decode()
-            text, signatures = note.split("\n\n", 1)
-            origin, size, root = text.split("\n")
-            parsed = cls(origin, int(size), a2b_base64(root, strict_mode=True), note)
-        except ValueError as error:
-            raise BadNoteError(f"it is no checkpoint: {error}") from error
-        if not signatures.endswith("\n"):
-            raise BadNoteError("it is no checkpoint: its signatures have no end")
-        return parsed
+            if match := re.fullmatch(NOTE, data.decode()):
+                origin, size, root = match[1].split()
+                signatures = map(Signature.parse, match[2].splitlines())
+                return cls(origin, int(size), a2b_base64(root)).with_signatures(signatures)
+        except ValueError:
+            pass
+        raise NotaryFileError(f"{path} is corrupt: it is not a signed checkpoint")
+
+    def with_signatures(self, signatures: Iterable[Signature]) -> Self:
+        """Return a copy with these signatures added, each replacing any by the same key."""
+        by_key = {(each.name, each.key_id): each for each in (*self.signatures, *signatures)}
+        return replace(self, signatures=tuple(by_key.values()))
+
+    @property
+    def is_cosigned(self) -> bool:
+        return any(signature.name != self.origin for signature in self.signatures)
 
     @property
     def text(self) -> str:
-        """What is signed."""
-        return self.note.partition("\n\n")[0] + "\n"
+        """The part that is signed."""
+        return f"{self.origin}\n{self.size}\n{base64_line(self.root)}"
+
+    @property
+    def signature_lines(self) -> str:
+        return "".join(signature.line for signature in self.signatures)
+
+    @property
+    def note(self) -> str:
+        return f"{self.text}\n{self.signature_lines}"

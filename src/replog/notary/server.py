@@ -1,79 +1,93 @@
-"""Shows a notary's folder over HTTP, but for its key, and figures for Prometheus.
+"""Serve the notary's public files and its metrics with the node's HTTP server.
 
-NETWORK. Any web server can show the folder as well.
+NETWORK. The server has a thread of its own, so that hashing and fsync do not delay responses.
 """
 
 from __future__ import annotations
 
+import asyncio
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
+from contextlib import contextmanager
 from http import HTTPStatus
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from threading import Thread
 from typing import Final
 
-from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
-from prometheus_client.core import GaugeMetricFamily, Metric
-from prometheus_client.registry import Collector
+from prometheus_client import CollectorRegistry, generate_latest
+from starlette.types import Receive, Scope, Send
 
-from replog.notary.checkpoints import KEPT
-from replog.notary.merkle import read_file
-
-_PUBLIC: Final = re.compile(
-    rf"/(checkpoint|{KEPT}/[0-9T-]+|tile/[0-9]+/(?:x[0-9]{{3}}/)*[0-9]{{3}}(?:\.p/[0-9]{{1,3}})?)"
+from replog.http.responses import send_answer
+from replog.http.server.listener import listen, serve
+from replog.http.server.parser import Headers
+from replog.notary.directory import (
+    ARCHIVE_INDEX,
+    ARCHIVED,
+    CHECKPOINT,
+    NEWEST_COSIGNED,
+    VERIFIER_KEY,
+    NotaryDirectory,
 )
-_TEXT: Final = "text/plain; charset=utf-8"
-_SILENCE_S: Final = 30
+from replog.notary.errors import NotaryFileError
 
-Figures = Callable[[], dict[str, tuple[str, float]]]
-"""Returns what each figure means, and its value."""
+_TILE: Final = re.compile(r"tile/[0-7]/(?:x[0-9]{3}/){0,6}[0-9]{3}(?:\.p/[0-9]{1,3})?")
+_TEXT_FILES: Final = frozenset({CHECKPOINT, VERIFIER_KEY, NEWEST_COSIGNED, ARCHIVE_INDEX})
 
 
-def serve_folder(folder: str, host: str, port: int, figures: Figures) -> ThreadingHTTPServer:
-    """Serve in threads until the process ends. Raises: OSError: the port cannot be used."""
+class _Site:
+    """The ASGI application, and what `serve` needs in place of a node."""
 
-    class Told(Collector):
-        def collect(self) -> Iterator[Metric]:
-            for name, (meaning, value) in figures().items():
-                yield GaugeMetricFamily(f"replog_notary_{name}", meaning, value)
+    def __init__(self, directory: NotaryDirectory, metrics: CollectorRegistry) -> None:
+        self._directory, self._metrics = directory, metrics
+        self.stopping = asyncio.Event()
 
-    registry = CollectorRegistry()
-    registry.register(Told())
-    ProcessCollector(registry=registry)
+    def upgrade(self, transport: asyncio.Transport, head: Headers, rest: bytes) -> bool:
+        """Decline replication connections."""
+        del transport, head, rest
+        return False
 
-    class Handler(BaseHTTPRequestHandler):
-        protocol_version = "HTTP/1.1"
-        timeout = _SILENCE_S
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        del receive
+        name = scope["path"].removeprefix("/")
+        is_allowed = scope["method"] in {"GET", "HEAD"}
+        status, body = self._get(name) if is_allowed else (HTTPStatus.METHOD_NOT_ALLOWED, b"")
+        is_tile = status is HTTPStatus.OK and name.startswith("tile/")
+        headers = [
+            (
+                b"content-type",
+                b"application/octet-stream" if is_tile else b"text/plain; charset=utf-8",
+            ),
+            (b"content-length", b"%d" % len(body)),
+            (b"cache-control", b"public, max-age=31536000, immutable" if is_tile else b"no-store"),
+            *([] if is_allowed else [(b"allow", b"GET, HEAD")]),
+        ]
+        await send_answer(send, status, headers, body)
 
-        def do_GET(self) -> None:
-            """Answer a file of the tree."""
-            path = self.path.partition("?")[0]
-            if path == "/metrics":
-                self._answer(generate_latest(registry), _TEXT, "no-store")
-                return
-            found = _PUBLIC.fullmatch(path)
-            data = read_file(folder, found[1]) if found else None
-            if data is None:
-                self._answer(b"", _TEXT, "no-store", HTTPStatus.NOT_FOUND)
-            elif path.startswith("/tile/"):
-                caching = "public, max-age=31536000, immutable"
-                self._answer(data, "application/octet-stream", caching)
-            else:
-                self._answer(data, _TEXT, "no-cache")
+    def _get(self, name: str) -> tuple[HTTPStatus, bytes]:
+        if name == "metrics":
+            return HTTPStatus.OK, generate_latest(self._metrics)
+        if name == "livez":
+            return HTTPStatus.OK, b"alive\n"
+        is_public = name in _TEXT_FILES or ARCHIVED.fullmatch(name) or _TILE.fullmatch(name)
+        try:
+            data = self._directory.read(name) if is_public else None
+        except NotaryFileError:
+            return HTTPStatus.INTERNAL_SERVER_ERROR, b"the file cannot be read\n"
+        return (HTTPStatus.NOT_FOUND, b"not found\n") if data is None else (HTTPStatus.OK, data)
 
-        def _answer(
-            self, body: bytes, kind: str, caching: str, status: HTTPStatus = HTTPStatus.OK
-        ) -> None:
-            self.send_response(status)
-            self.send_header("Content-Type", kind)
-            self.send_header("Content-Length", str(len(body)))
-            self.send_header("Cache-Control", caching)
-            self.end_headers()
-            self.wfile.write(body)
 
-        def log_message(self, *_: object) -> None:
-            """Say nothing: auditors ask often."""
-
-    server = ThreadingHTTPServer((host, port), Handler)
-    Thread(target=server.serve_forever, daemon=True).start()
-    return server
+@contextmanager
+def serving(
+    directory: NotaryDirectory, metrics: CollectorRegistry, host: str, port: int
+) -> Iterator[None]:
+    """Serve while the block runs. Raises: ConfigurationError: the port cannot be used."""
+    listeners, site = listen(host, port), _Site(directory, metrics)
+    loop = asyncio.new_event_loop()
+    server = serve(site, site, stop=site.stopping, listeners=listeners)
+    thread = Thread(target=loop.run_until_complete, args=(server,), name="http", daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        loop.call_soon_threadsafe(site.stopping.set)
+        thread.join()
+        loop.close()

@@ -1,104 +1,117 @@
-"""What a notary signs: checkpoints, as signed notes of Ed25519.
+"""Ed25519 signatures on checkpoints (c2sp.org/signed-note and c2sp.org/tlog-cosignature).
 
-SHELL. New keys are random. The standards are c2sp.org/signed-note,
-tlog-checkpoint and tlog-cosignature.
+PURE, except that `Signer.generate` draws a random key.
 """
 
 from __future__ import annotations
 
-import os
-from base64 import b64decode, b64encode
+from binascii import a2b_base64
 from hashlib import sha256
 from typing import Final, Self
 
 from cryptography.exceptions import InvalidSignature
-from cryptography.hazmat.primitives.asymmetric.ed25519 import (
-    Ed25519PrivateKey,
-    Ed25519PublicKey,
-)
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 
-from replog.notary.checkpoints import BadNoteError, Checkpoint
+from replog.notary.checkpoints import Checkpoint, Signature, base64_line
+from replog.notary.verify import KEY
 
 _PLAIN: Final = b"\x01"
-_TIMED: Final = b"\x04"
-"""The two kinds of signatures: of the text alone, and of the text and a time."""
+"""The type of a signature over the checkpoint's text."""
+
+_TIMESTAMPED: Final = b"\x04"
+"""The type of a signature over the text and a time, as witnesses make them."""
 
 
-def _key_id(name: str, kind: bytes, key: bytes) -> bytes:
-    return sha256(name.encode() + b"\n" + kind + key).digest()[:4]
-
-
-def _timed_text(seconds: int, text: str) -> bytes:
-    return f"cosignature/v1\ntime {seconds}\n{text}".encode()
-
-
-class Signer:
-    """A notary's key, and the name that it signs under.
-
-    The second signature of each checkpoint, with the time, is by the same key. The standard advises
-    another one; here no text of the one kind can be taken for the other, since no name is
-    `cosignature/v1`, and an auditor has one line to note down.
-    """
-
-    def __init__(self, seed: bytes, origin: str) -> None:
-        self._key = Ed25519PrivateKey.from_private_bytes(seed)
-        self._public = self._key.public_key().public_bytes_raw()
-        self.origin = origin
-
-    @classmethod
-    def new(cls, name: str) -> tuple[Self, bytes]:
-        """Return a signer with a new key, and its seed. The key makes a part of the name."""
-        seed = os.urandom(32)
-        signer = cls(seed, name)
-        signer.origin = f"{name}/{sha256(signer._public).hexdigest()[:8]}"
-        return signer, seed
-
-    @property
-    def verifier_key(self) -> str:
-        """The line that an auditor notes down."""
-        key = b64encode(_PLAIN + self._public).decode()
-        return f"{self.origin}+{_key_id(self.origin, _PLAIN, self._public).hex()}+{key}"
-
-    def sign(self, size: int, root: bytes, seconds: int) -> Checkpoint:
-        """Return the checkpoint of a tree, signed at that time (seconds since 1970)."""
-        text = f"{self.origin}\n{size}\n{b64encode(root).decode()}\n"
-        plain = _key_id(self.origin, _PLAIN, self._public) + self._key.sign(text.encode())
-        time = seconds.to_bytes(8, "big")
-        timed = self._key.sign(_timed_text(seconds, text))
-        timed = _key_id(self.origin, _TIMED, self._public) + time + timed
-        lines = "".join(signature_line(self.origin, data) for data in (plain, timed))
-        return Checkpoint(self.origin, size, root, f"{text}\n{lines}")
-
-
-def signature_line(name: str, data: bytes) -> str:
-    return f"\N{EM DASH} {name} {b64encode(data).decode()}\n"
+def _timestamped_message(seconds: int, checkpoint: Checkpoint) -> bytes:
+    return f"cosignature/v1\ntime {seconds}\n{checkpoint.text}".encode()
 
 
 class Verifier:
-    """A witness's verifier key: it recognizes that one's signatures."""
+    """The name and public key of a notary or a witness."""
 
-    def __init__(self, verifier_key: str) -> None:
-        """Raises: BadNoteError."""
-        try:
-            self.name, _, encoded = verifier_key.split("+", 2)
-            key = b64decode(encoded, validate=True)[1:]
-            self._key = Ed25519PublicKey.from_public_bytes(key)
-        except ValueError as error:
-            raise BadNoteError(f"{verifier_key!r} is no verifier key: {error}") from error
-        self._id = _key_id(self.name, _TIMED, key)
+    def __init__(self, name: str, public_key: bytes) -> None:
+        self.name = name
+        self._public_key = public_key
+        self.plain_id, self.timestamped_id = (
+            sha256(name.encode() + b"\n" + kind + public_key).digest()[:4]
+            for kind in (_PLAIN, _TIMESTAMPED)
+        )
 
-    def cosignatures(self, lines: str, checkpoint: Checkpoint) -> list[str]:
-        """Return those of some lines by which this key has signed the checkpoint."""
-        return [line + "\n" for line in lines.splitlines() if self._is_by(line, checkpoint)]
+    @classmethod
+    def parse(cls, key: str) -> Self:
+        """Raises: ValueError: `key` is not a verifier key."""
+        if match := KEY.search(key):
+            verifier = cls(match[1], a2b_base64(match[3])[1:])
+            if bytes.fromhex(match[2]) in {verifier.plain_id, verifier.timestamped_id}:
+                return verifier
+        raise ValueError(f"the key {key!r} is incomplete or mistyped: copy it again")
 
-    def _is_by(self, line: str, checkpoint: Checkpoint) -> bool:
-        words = line.split(" ")
-        if len(words) != 3 or words[1] != self.name:
+    @property
+    def key(self) -> str:
+        """The verifier key, the line that an auditor needs."""
+        encoded = base64_line(_PLAIN + self._public_key).rstrip()
+        return f"{self.name}+{self.plain_id.hex()}+{encoded}"
+
+    def timestamp(self, signature: Signature) -> int | None:
+        """Return the Unix time in a timestamped signature by this key, without verifying it."""
+        is_ours = (signature.name, signature.key_id) == (self.name, self.timestamped_id)
+        return int.from_bytes(signature.value[:8], "big") if is_ours else None
+
+    def verifies(self, signature: Signature, checkpoint: Checkpoint) -> bool:
+        if (seconds := self.timestamp(signature)) is not None:
+            value, message = signature.value[8:], _timestamped_message(seconds, checkpoint)
+        elif (signature.name, signature.key_id) == (self.name, self.plain_id):
+            value, message = signature.value, checkpoint.text.encode()
+        else:
             return False
         try:
-            data = b64decode(words[2], validate=True)
-            signed = _timed_text(int.from_bytes(data[4:12], "big"), checkpoint.text)
-            self._key.verify(data[12:], signed)
-        except (ValueError, InvalidSignature):
+            Ed25519PublicKey.from_public_bytes(self._public_key).verify(value, message)
+        except InvalidSignature:
             return False
-        return data[:4] == self._id
+        return True
+
+    def has_signed(self, checkpoint: Checkpoint) -> bool:
+        """Whether the checkpoint has a signature by this key, and none that is invalid."""
+        ours = [
+            signature
+            for signature in checkpoint.signatures
+            if signature.name == self.name
+            and signature.key_id in {self.plain_id, self.timestamped_id}
+        ]
+        return bool(ours) and all(self.verifies(signature, checkpoint) for signature in ours)
+
+
+class Signer:
+    """The notary's private key.
+
+    One key makes both the plain and the timestamped signature, so that an auditor needs a single
+    verifier key. The two messages cannot be confused, because no origin is `cosignature/v1`.
+    """
+
+    def __init__(self, seed: bytes, origin: str) -> None:
+        """Raises: ValueError: `seed` is not 32 bytes long."""
+        self.seed = seed
+        self._key = Ed25519PrivateKey.from_private_bytes(seed)
+        self.verifier = Verifier(origin, self._key.public_key().public_bytes_raw())
+
+    @classmethod
+    def generate(cls, name: str) -> Self:
+        """Create a new key. Its origin is `name` and a fingerprint, which makes it unique."""
+        key = Ed25519PrivateKey.generate()
+        fingerprint = sha256(key.public_key().public_bytes_raw()).hexdigest()[:8]
+        return cls(key.private_bytes_raw(), f"{name}/{fingerprint}")
+
+    def sign(self, size: int, root: bytes, seconds: int) -> Checkpoint:
+        """Return the checkpoint of a tree, signed at the Unix time `seconds`."""
+        verifier = self.verifier
+        checkpoint = Checkpoint(verifier.name, size, root)
+        plain = self._key.sign(checkpoint.text.encode())
+        timestamped = self._key.sign(_timestamped_message(seconds, checkpoint))
+        return checkpoint.with_signatures(
+            [
+                Signature(verifier.name, verifier.plain_id, plain),
+                Signature(
+                    verifier.name, verifier.timestamped_id, seconds.to_bytes(8) + timestamped
+                ),
+            ]
+        )

@@ -1,120 +1,193 @@
-"""Check an extract of an audit log: no entry in it was changed, left out, added or moved.
+"""Verify an audit log export, or the proof of one entry. Needs only Python 3.8 or later.
 
-DISK alone, no network: python3 verify.py KEY FOLDER, or for one entry: KEY entry-17.tlog-proof
-KEY is the notary's verifier key. Get it from the notary's keeper, and this program from the
-project's page, not from whoever gave you the folder. Python 3.8 or newer is all that it needs.
-The notary hashes all entries into one tree (RFC 6962) and signs its root. A proof leads from an
-entry up to the root, and the hashes on its left stand for all entries before it. So two proofs
-are enough for a list: the left side of the first and all lines behind it give that of the last.
+DISK only, no network. Usage: python3 verify.py KEY PATH [WITNESS_KEY ...]
+Get KEY and this program from a source that you trust, not from whoever sent you the export.
+Exit status: 0 verified (OK), 7 does not match the signature (WRONG), 1 could not be checked.
 """
+
 from __future__ import annotations
-import base64, hashlib, json, os, pathlib, sys, time
 
-def leaf_hash(entry: bytes) -> bytes: return hashlib.sha256(b"\0" + entry).digest()
-def node_hash(a: bytes, b: bytes) -> bytes: return hashlib.sha256(b"\1" + a + b).digest()
+import json
+import os
+import re
+import sys
+from base64 import b64decode, b64encode
+from contextlib import suppress
+from hashlib import sha256, sha512
+from time import gmtime, strftime
 
-def climb(leaf: bytes, index: int, size: int, siblings: list[bytes]) -> tuple[bytes, list[bytes]]:
-    """Return the root above a leaf, and the hashes on the left of the way, the highest first."""
-    if size == 1:
-        return leaf, []
-    half = 1 << (size - 1).bit_length() - 1  # the left half is the largest of 1, 2, 4, 8 … leaves
-    if index < half:
-        root, lefts = climb(leaf, index, half, siblings[:-1])
-        return node_hash(root, siblings[-1]), lefts
-    root, lefts = climb(leaf, index - half, size - half, siblings[:-1])
-    return node_hash(siblings[-1], root), [siblings[-1], *lefts]
-
-def add(lefts: list[bytes], count: int, new: bytes) -> None:
-    """Add a hash to a left side, behind `count` others of its size. Equal neighbours become one."""
-    while count % 2:
-        new, count = node_hash(lefts.pop(), new), count // 2
-    lefts.append(new)
-
-# Ed25519 signatures (RFC 8032), with points (x, y) of the curve y² - x² = 1 + D x² y² modulo P.
-P, ORDER = 2**255 - 19, 2**252 + 27742317777372353535851937790883648493
+BYTES_MAX = 48 << 20  # of a proof or a line; the largest possible entry fits
+KEY = re.compile(r"([^\s+]+)\+([0-9a-f]{8})\+([A-Za-z0-9+/]{44})\s*$")
+NUMBER, HASH, NAME = "0|[1-9][0-9]{0,18}", "[A-Za-z0-9+/]{42}[AEIMQUYcgkosw048]=", r"[^\0-\40\s+]+"
+NOTE = rf"({NAME}\n(?:{NUMBER})\n{HASH}\n)\n((?:\u2014 {NAME} [A-Za-z0-9+/]{{7,}}=?=?\n)+)"
+PROOF = rf"c2sp\.org/tlog-proof@v1\nextra ([!-~]+)\nindex ({NUMBER})\n((?:{HASH}\n)*)\n{NOTE}"
+HIDDEN = re.compile(rb'\{"hidden": ?([1-9][0-9]{0,18}), ?"hash": ?"([0-9a-f]{64})"\}')
+CSV_HEADER = "\ufeffid,time,by,topic,message,fingerprint\r\n".encode()
+FORMULA = re.compile(r'^(?=[\t\r])|(?:^|(?<=[;\t-\r\x1c-\x1e\x85\u2028\u2029]))(?=[\0 "]*[=+@-])')
+FORMULA_V1 = re.compile(r"^(?=[=+@\t\r-])")  # exports without csv-version.txt escaped only this
+P, ORDER = 2**255 - 19, 2**252 + 27742317777372353535851937790883648493  # Ed25519 (RFC 8032)
 D = -121665 * pow(121666, -1, P) % P
 
-def plus(a: tuple[int, int], b: tuple[int, int]) -> tuple[int, int]:
+
+class MismatchError(Exception):
+    """The content is not what was signed. ValueError and OSError mean: could not be checked."""
+
+
+def point_add(a: tuple[int, int], b: tuple[int, int]) -> tuple[int, int]:
     (x1, y1), (x2, y2), d = a, b, D * a[0] * a[1] * b[0] * b[1]
     return (x1 * y2 + x2 * y1) * pow(1 + d, -1, P) % P, (y1 * y2 + x1 * x2) * pow(1 - d, -1, P) % P
 
-def times(number: int, a: tuple[int, int]) -> tuple[int, int]:
-    even = times(number // 2, plus(a, a)) if number else (0, 1)
-    return plus(even, a) if number % 2 else even
 
-def point(data: bytes) -> tuple[int, int]:
-    is_odd, y = divmod(int.from_bytes(data, "little"), 2**255)
+def point_multiply(number: int, a: tuple[int, int]) -> tuple[int, int]:
+    even = point_multiply(number // 2, point_add(a, a)) if number else (0, 1)
+    return point_add(even, a) if number % 2 else even
+
+
+def is_signed(message: bytes, signature: bytes, key: bytes) -> bool:
+    """Verify an Ed25519 signature (R, s): R must equal s * B - h * A, where A is the key."""
+    is_odd, y = divmod(int.from_bytes(key, "little"), 2**255)
     square = (y * y - 1) * pow(D * y * y + 1, -1, P) % P
     x = pow(square, (P + 3) // 8, P)
     x = x if x * x % P == square else x * pow(2, (P - 1) // 4, P) % P
-    if x * x % P != square or y >= P:
-        raise ValueError("a key or a signature is no point of the curve")
-    return (x if x % 2 == is_odd else P - x), y
-
-def is_signed(text: bytes, signature: bytes, key: bytes) -> bool:
     r, s = signature[:32], int.from_bytes(signature[32:], "little")
-    h = int.from_bytes(hashlib.sha512(r + key + text).digest(), "little") % ORDER
-    base = point((4 * pow(5, -1, P) % P).to_bytes(32, "little"))
-    return s < ORDER and times(s, base) == plus(point(r), times(h, point(key)))
+    if x * x % P != square or y >= P or s >= ORDER or len(signature) != 64:
+        return False
+    h = int.from_bytes(sha512(r + key + message).digest(), "little") % ORDER
+    base_x = 0x216936D3CD6E53FEC0A4E231FDD6DC5C692CC7609525A7B2C9562D608F25D51A
+    base, minus_a = (base_x, 4 * pow(5, -1, P) % P), (P - x if x % 2 == is_odd else x, y)
+    x, y = point_add(point_multiply(s, base), point_multiply(h, minus_a))
+    return (y + (x % 2 << 255)).to_bytes(32, "little") == r
 
-def signed_tree(checkpoint: str, vkey: str) -> tuple[int, bytes, str]:
-    """Return the size and the root that the notary signed, and when (c2sp.org/tlog-cosignature)."""
-    if len(vkey.split("+", 2)[-1]) != 44:
-        raise ValueError("KEY is not whole, as NAME+DIGITS+LETTERS: nothing was checked")
-    (name, _, encoded), (text, signatures) = vkey.split("+", 2), checkpoint.rsplit("\n\n", 1)
-    key, (origin, size, root) = base64.b64decode(encoded)[1:], text.split("\n")
-    key_id = hashlib.sha256(name.encode() + b"\n\4" + key).digest()[:4]
-    for _, signer, line in map(str.split, signatures.splitlines()):
-        data = base64.b64decode(line)
-        seconds = int.from_bytes(data[4:12], "big")
-        signed = f"cosignature/v1\ntime {seconds}\n{text}\n".encode()
-        if signer == name == origin and data[:4] == key_id and is_signed(signed, data[12:], key):
-            at = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(seconds))
-            return int(size), base64.b64decode(root), at
-    raise ValueError(f"{name} has not signed this with that key")
 
-def proven(path: str, vkey: str) -> tuple[str, int, list[bytes], int, str]:
-    """Return a proof's entry, its index, its left side, and size and time of the signed tree."""
-    head, checkpoint = pathlib.Path(path).read_text("utf-8").split("\n\n", 1)
-    _, entry, index, *siblings = (line.split(" ")[-1] for line in head.split("\n"))
-    leaf, (size, root, at) = base64.b64decode(entry), signed_tree(checkpoint, vkey)
-    top, lefts = climb(leaf_hash(leaf), int(index), size, [*map(base64.b64decode, siblings)])
-    if top != root or int(index) not in range(size):
-        raise ValueError(f"the entry in {path} is not the one that was signed")
-    return leaf.decode(), int(index), lefts, size, at
+def signing_time(text: str, signatures: str, key: str, path: str) -> int | None:
+    """Check every signature by `key` (c2sp.org/signed-note); return the time that it signed."""
+    match = KEY.search(key)
+    name, key_id, public = (match[1], match[2], b64decode(match[3])[1:]) if match else ("", "", b"")
+    plain, timed = (sha256(f"{name}\n{kind}".encode() + public).digest()[:4] for kind in "\1\4")
+    if key_id not in (plain.hex(), timed.hex()):
+        raise ValueError(f"the key {key!r} is incomplete or mistyped: copy it again")
+    seconds = None
+    for _, signer, encoded in map(str.split, dict.fromkeys(signatures.splitlines())):
+        data, message = b64decode(encoded + "=="), text
+        if signer == name and data[:4] in (plain, timed):
+            if data[:4] == timed:  # c2sp.org/tlog-cosignature
+                seconds = int.from_bytes(data[4:12], "big")
+                message = f"cosignature/v1\ntime {seconds}\n{text}"
+            is_valid = is_signed(message.encode(), data[12 if data[:4] == timed else 4 :], public)
+            if not is_valid or b64encode(data).decode() != encoded:
+                raise MismatchError(f"{path}: a signature by {name} is invalid")
+    return seconds
 
-HEADER = "id,time,by,topic,message,fingerprint\r\n"
-def row(entry: dict[str, str], leaf: bytes) -> str:
-    """Return a line of entries.csv. An apostrophe keeps spreadsheets from running a formula."""
+
+def require_unconverted(data: bytes, path: str) -> None:
+    if b"\r" in data or data.startswith((b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff")):
+        raise ValueError(f"{path}: its line endings or encoding were changed; use the original")
+
+
+def check_proof(path: str, key: str, *witnesses: str) -> tuple[str, int, list[bytes], int, str]:
+    """Return the entry, its index, the hashes that cover all before it, the tree size and time."""
+    with open(path, "rb") as file:
+        data = file.read(BYTES_MAX)
+    require_unconverted(data, path)
+    match = re.fullmatch(PROOF, data.decode(errors="replace"))
+    if not match or len(match[1]) % 4 or b64encode(b64decode(match[1] + "==")) != match[1].encode():
+        raise ValueError(f"{path}: not a complete proof in the format c2sp.org/tlog-proof@v1")
+    (origin, size, root), seconds = match[4].split(), signing_time(match[4], match[5], key, path)
+    if seconds is None or origin != key.rsplit(maxsplit=1)[-1].split("+", maxsplit=1)[0]:
+        raise MismatchError(f"{path}: not signed with this key; it names the notary {origin}")
+    entry, siblings = b64decode(match[1]), [b64decode(line) for line in match[3].split()]
+    node, lefts, index, last = sha256(b"\0" + entry).digest(), [], int(match[2]), int(size) - 1
+    while last > 0 and siblings:  # climb from the leaf to the root (RFC 9162, section 2.1.3.2)
+        if index % 2:
+            lefts.append(siblings.pop(0))
+            node = sha256(b"\1" + lefts[-1] + node).digest()
+        elif index < last:
+            node = sha256(b"\1" + node + siblings.pop(0)).digest()
+        index, last = index // 2, last // 2
+    if node != b64decode(root) or siblings or last or int(match[2]) >= int(size):
+        raise MismatchError(f"{path}: the entry is not the one that was signed")
+    for witness in witnesses:
+        if signing_time(match[4], match[5], witness, path) is None:
+            raise ValueError(f"{path}: has no signature by the witness {witness.split('+')[0]}")
+    signed_at = strftime("%Y-%m-%d %H:%M:%S UTC", gmtime(seconds))
+    return entry.decode(), int(match[2]), lefts[::-1], int(size), signed_at
+
+
+def extend(lefts: list[bytes], before: int, new: bytes) -> list[bytes]:
+    """Append a subtree that follows `before` others of its size, and merge complete pairs."""
+    if before % 2:
+        return extend(lefts[:-1], before // 2, sha256(b"\1" + lefts[-1] + new).digest())
+    return [*lefts, new]
+
+
+def csv_row(leaf: bytes, formula: re.Pattern[str] = FORMULA) -> bytes:
+    """Return an entry's row. An apostrophe keeps a spreadsheet from running text as a formula."""
+    entry, digest = json.loads(leaf.decode()), sha256(b"\0" + leaf).hexdigest()
     texts = [entry.get(name, "") for name in ("time", "by", "topic", "message")]
-    texts = ["'" * text.startswith(tuple("=+-@\t\r")) + text.replace('"', '""') for text in texts]
-    return '{},"{}","{}","{}","{}",{}\r\n'.format(entry.get("id"), *texts, leaf.hex())
+    cells = '","'.join(formula.sub("'", text).replace('"', '""') for text in texts)
+    return f'{entry["id"]},"{cells}",{digest}\r\n'.encode()
 
-def verify(path: str, vkey: str) -> str:
-    """Check one proof, or all lines between two, and that entries.csv says the same."""
-    is_list = os.path.isdir(path)
-    end, last, expected, _, at = proven(f"{path}/last.tlog-proof" if is_list else path, vkey)
-    if not is_list:
-        return f"signed {at}\n{end}"
-    begin, first, lefts, *_ = proven(f"{path}/first.tlog-proof", vkey)
-    add(expected, last, leaf_hash(end.encode()))
-    table = open(f"{path}/entries.csv", encoding="utf-8-sig", newline="")
-    with table, open(f"{path}/entries.jsonl", "rb") as lines:
-        count, hidden, odd = first, 0, "" if table.readline() == HEADER else "line 1 of entries.csv"
-        for number, line in enumerate(lines, 1):
-            entry, leaves, new = json.loads(line), 1, leaf_hash(line.rstrip(b"\n"))
-            text = row(entry, new)
-            if "hidden" in entry:  # 1, 2, 4, 8 … entries of other topics, as one hash
-                leaves, new, text = entry["hidden"], bytes.fromhex(entry["hash"]), ""
-            add(lefts, count // leaves, new)
-            count, hidden = count + leaves, hidden + (0 if text else leaves)
-            if table.read(len(text)) != text or entry.get("id", count) != count:
-                odd = odd or f"line {number}, entry {count}"
-        if lefts != expected or odd or table.read(1):
-            raise ValueError(f"the list is not what was signed: look at {odd or 'all of it'}")
-    return f"entries {first + 1} to {last + 1}, {hidden} only hashed, signed {at}\n{begin}\n{end}"
+
+def csv_error(row: bytes, found: bytes, path: str) -> Exception:
+    """Tell an edit from a file that was saved again; `found` is where `row` should have been."""
+    bare_row, bare_found = (data.translate(None, b"\0\r\n'\"") for data in (row, found))
+    has_same_text = bare_found.startswith(bare_row) if row else not bare_found
+    if row == CSV_HEADER or has_same_text or not re.match(rb'[0-9]+,"|$', found):
+        cause = "its format was changed, as when a spreadsheet saves it; use the original"
+        return ValueError(f"{path}: {cause} (entries.jsonl matches the signature)")
+    where = f"at entry {row.split(b',')[0].decode()}" if row else "at its end"
+    return MismatchError(f"{path}: differs from the signed entries {where}")
+
+
+def check_export(path: str, key: str, *witnesses: str) -> str:
+    """Check that the first proof's left hashes, extended by every line, give those of the last."""
+    first, start, lefts, *_ = check_proof(f"{path}/first.tlog-proof", key, *witnesses)
+    last, end, expected, size, signed_at = check_proof(f"{path}/last.tlog-proof", key, *witnesses)
+    expected = extend(expected, end, sha256(b"\0" + last.encode()).digest())
+    formula = FORMULA if os.path.exists(f"{path}/csv-version.txt") else FORMULA_V1
+    with open(f"{path}/entries.jsonl", "rb") as lines, open(f"{path}/entries.csv", "rb") as table:
+        position, hashed, row, found = start, 0, CSV_HEADER, table.read(len(CSV_HEADER))
+        for number, line in enumerate(iter(lambda: lines.readline(BYTES_MAX), b""), 1):
+            require_unconverted(line, lines.name)
+            where, leaf = f"{lines.name}, line {number}", line.rstrip(b"\n")
+            count, digest = 1, sha256(b"\0" + leaf).digest()
+            if hidden := HIDDEN.fullmatch(leaf):  # one hash for 1, 2, 4 ... entries not shown
+                count, digest = int(hidden[1]), bytes.fromhex(hidden[2].decode())
+                hashed += count
+            elif not leaf.endswith(b"}") or leaf.decode(errors="ignore").encode() != leaf:
+                raise ValueError(f"{where}: not a complete line of JSON in UTF-8; use the original")
+            elif not leaf.startswith(b'{"id":%d,' % (position + 1)):
+                raise MismatchError(f"{where}: expected entry {position + 1}")
+            elif row == found:  # keep the first row that differs
+                with suppress(ValueError, TypeError, RecursionError):  # the hashes will not match
+                    found = table.read(len(row := csv_row(leaf, formula)))
+            if count & (count - 1) or position % count:
+                raise MismatchError(f"{where}: {count} entries cannot share one hash here")
+            lefts, position = extend(lefts, position // count, digest), position + count
+        rest = table.read(len(row) + 1024)
+    if position != end + 1 or lefts != expected:
+        hint = f"; see entry {row.split(b',')[0].decode()}" if found != row != CSV_HEADER else ""
+        raise MismatchError(f"{lines.name}: the entries are not the ones that were signed{hint}")
+    if row != found or rest:
+        raise csv_error(*((b"", rest) if row == found else (row, found + rest)), table.name)
+    summary = f"entries {start + 1} to {end + 1}, {hashed} only hashed, signed {signed_at}"
+    return f"{summary}\n{first}\n{last}\nAt that time the log ended with entry {size}."
+
+
+def main(key: str, path: str, *witnesses: str) -> tuple[int, str]:
+    try:
+        if os.path.isdir(path):
+            return 0, f"OK: {check_export(path, key, *witnesses)}"
+        entry, *_, signed_at = check_proof(path, key, *witnesses)
+    except MismatchError as error:
+        return 7, f"WRONG: {error}"
+    except (ValueError, OSError) as error:
+        return 1, f"NOT CHECKED: {error}"
+    return 0, f"OK: signed {signed_at}\n{entry}"
+
 
 if __name__ == "__main__":
-    sys.excepthook = lambda _, error, __: print(f"WRONG: {error!r}", file=sys.stderr)
-    told = verify(sys.argv[2], sys.argv[1]) if len(sys.argv) == 3 else sys.exit(__doc__)
-    print("OK:", "".join(c if c.isprintable() or c == "\n" else ascii(c)[1:-1] for c in told))
+    status, report = main(*sys.argv[1:]) if len(sys.argv) > 2 else (1, __doc__)
+    report = "".join(c if c.isprintable() or c == "\n" else ascii(c)[1:-1] for c in report)
+    (sys.stderr if status else sys.stdout).buffer.write(f"{report}\n".encode())
+    sys.exit(status)

@@ -1,67 +1,105 @@
-"""Witnesses: others who sign that they saw the same tree (c2sp.org/tlog-witness).
+"""Ask a witness to cosign the newest checkpoint (c2sp.org/tlog-witness).
 
-NETWORK. One that is away delays nothing.
+NETWORK. A witness remembers the last tree that it cosigned, and cosigns only trees that extend it.
 """
 
 from __future__ import annotations
 
-from base64 import b64encode
+import asyncio
+import re
+from contextlib import suppress
 from http import HTTPStatus
 from typing import Final
 
 import httpx2
 
-from replog.notary.checkpoints import Checkpoint
-from replog.notary.notary import ForkedError, Notary, TransientError
+from replog.core.text import without_login
+from replog.notary.checkpoints import Checkpoint, Signature, base64_line
+from replog.notary.errors import TamperingError, TransientError
 from replog.notary.signing import Verifier
+from replog.notary.store import CheckpointStore
 
-ANSWER_WITHIN_S: Final = 5.0
+TIMEOUT_S: Final = 5.0
+RESPONSE_BYTES_MAX: Final = 256 * 1024
+
+ATTEMPTS_MAX: Final = 10
+"""Anyone may submit checkpoints to a witness, so its size can change between two attempts."""
+
+_SIZE: Final = re.compile(r"[0-9]{1,19}\n?")
+_REFUSALS: Final[dict[int, str]] = {
+    HTTPStatus.FORBIDDEN: ": it does not trust this notary's key",
+    HTTPStatus.NOT_FOUND: ": it does not know this log; give its operator the verifier key",
+}
 
 
 class Witness:
-    """One witness, and what it signed last, as far as it has told."""
+    """The client of one witness.
 
-    def __init__(self, url: str, verifier_key: str) -> None:
-        """Raises: BadNoteError."""
-        self._url, self._verifier = url.rstrip("/"), Verifier(verifier_key)
-        self._seen = self._signed = 0
+    Attributes:
+        cosigned_size: the size of the last tree that it cosigned for this process.
+    """
 
-    async def ask(self, notary: Notary) -> None:
-        """Have the notary's last checkpoint signed too, unless that was done.
+    def __init__(self, url: str, key: str) -> None:
+        """Raises: ValueError: the URL or the verifier key is malformed."""
+        if not url.startswith(("http://", "https://")):
+            raise ValueError(f"expected an http or https URL, got {without_login(url)!r}")
+        self._url, self._verifier = url.rstrip("/"), Verifier.parse(key)
+        self.name = self._verifier.name
+        self.cosigned_size = 0
+
+    async def cosign(self, store: CheckpointStore) -> None:
+        """Get the newest checkpoint cosigned, and store the signature.
 
         Raises:
-            ForkedError: the witness knows another tree.
-            AwayError: it did not sign.
+            TamperingError: the witness has cosigned a tree that contradicts ours.
+            TransientError: the witness did not sign, for any other reason.
+            NotaryFileError: the tiles are damaged, or the signature cannot be stored.
         """
-        checkpoint = notary.signed
-        if checkpoint.size in {0, self._signed}:
-            return
-        answer = await self._post(notary, checkpoint)
-        if answer.status_code == HTTPStatus.CONFLICT and answer.text.strip().isdigit():
-            self._seen = int(answer.text)
-            if self._seen > checkpoint.size:
+        checkpoint, tree, old_size = store.newest, store.tree(), self.cosigned_size
+        for _ in range(ATTEMPTS_MAX):
+            proof = "".join(map(base64_line, tree.consistency_proof(old_size)))
+            status, body = await self._post(f"old {old_size}\n{proof}\n{checkpoint.note}")
+            if status != HTTPStatus.CONFLICT or not _SIZE.fullmatch(body) or int(body) == old_size:
+                break
+            old_size = int(body)
+            if old_size > checkpoint.size:
                 raise TransientError(
-                    f"the witness {self._verifier.name} has seen {self._seen} entries, and "
-                    f"{checkpoint.size} are signed here: is this an old copy of the folder?"
+                    f"the witness {self.name} has seen {old_size} entries, but only "
+                    f"{checkpoint.size} are signed here. Is this an old copy of the directory?"
                 )
-            answer = await self._post(notary, checkpoint)
-        if answer.status_code in {HTTPStatus.CONFLICT, HTTPStatus.UNPROCESSABLE_ENTITY}:
-            raise ForkedError(f"the witness {self._verifier.name} knows another tree")
-        lines = self._verifier.cosignatures(answer.text, checkpoint) if answer.is_success else []
-        if not lines:
-            raise TransientError(
-                f"the witness {self._verifier.name} did not sign: it answered {answer.status_code}"
-            )
-        self._seen = self._signed = checkpoint.size
-        notary.add_signatures(checkpoint, lines)
+        else:
+            raise TransientError(f"the witness {self.name} keeps reporting another tree size")
+        has_other_root = status == HTTPStatus.CONFLICT and old_size == checkpoint.size
+        if has_other_root or (status == HTTPStatus.UNPROCESSABLE_ENTITY and old_size):
+            raise TamperingError(f"the witness {self.name} has cosigned a different tree")
+        if status != HTTPStatus.OK:
+            reason = _REFUSALS.get(status, "")
+            raise TransientError(f"the witness {self.name} refused with HTTP {status}{reason}")
+        store.add_cosignatures(checkpoint, [self._cosignature(body, checkpoint)])
+        self.cosigned_size = checkpoint.size
 
-    async def _post(self, notary: Notary, checkpoint: Checkpoint) -> httpx2.Response:
-        """Raises: AwayError."""
-        proof = notary.growth(checkpoint, self._seen)
-        hashes = "".join(f"{b64encode(one).decode()}\n" for one in proof)
-        body = f"old {self._seen}\n{hashes}\n{checkpoint.note}"
+    def _cosignature(self, body: str, checkpoint: Checkpoint) -> Signature:
+        for line in body.splitlines():
+            with suppress(ValueError):
+                signature = Signature.parse(line)
+                is_timestamped = self._verifier.timestamp(signature) is not None
+                if is_timestamped and self._verifier.verifies(signature, checkpoint):
+                    return signature
+        raise TransientError(f"the witness {self.name} returned no valid signature by its key")
+
+    async def _post(self, content: str) -> tuple[int, str]:
+        body = b""
         try:
-            async with httpx2.AsyncClient(timeout=ANSWER_WITHIN_S) as client:
-                return await client.post(f"{self._url}/add-checkpoint", content=body.encode())
-        except (httpx2.HTTPError, httpx2.InvalidURL) as error:
-            raise TransientError(f"the witness {self._verifier.name} is away: {error}") from error
+            async with (
+                asyncio.timeout(TIMEOUT_S),
+                httpx2.AsyncClient(timeout=None) as client,
+                client.stream("POST", f"{self._url}/add-checkpoint", content=content) as response,
+            ):
+                async for chunk in response.aiter_bytes():
+                    body += chunk
+                    if len(body) > RESPONSE_BYTES_MAX:
+                        break
+        except (httpx2.HTTPError, httpx2.InvalidURL, OSError) as error:
+            reason = str(error) or "no response in time"
+            raise TransientError(f"the witness {self.name} is unreachable: {reason}") from error
+        return response.status_code, body.decode(errors="replace")

@@ -36,6 +36,7 @@ from replog.storage.batches import (
     trailer_after,
 )
 from replog.storage.cache import SizedCache
+from replog.storage.files import PosixFilesystem
 from replog.storage.format import (
     HEADER_BEGINNING,
     TOPICS_BEGINNING,
@@ -565,6 +566,8 @@ _ROWS: Final = 300
 
 
 def _connect(path: str, stack: ExitStack) -> sqlite3.Connection:
+    with suppress(OSError):  # SQLite would create it world-readable, and reports its own errors
+        PosixFilesystem().open(path, writable=True, create=True).close()
     database = sqlite3.connect(path, check_same_thread=False)
     stack.callback(database.close)
     database.execute("PRAGMA synchronous = NORMAL")

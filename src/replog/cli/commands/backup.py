@@ -1,4 +1,4 @@
-"""`replog backup`: copy the log into a folder, and each further time what is new.
+"""`replog backup`: copy the log into a directory, and on later runs only what is new.
 
 SHELL.
 """
@@ -8,13 +8,15 @@ from __future__ import annotations
 import json
 import shlex
 import sys
-from typing import TYPE_CHECKING, Annotated
+import time
+from typing import TYPE_CHECKING, Annotated, TypeVar
 
 import typer
 
 from replog.cli.node_client import NodeClient, UrlOption, ask_any
 from replog.cli.output import (
     DEFAULT_URL,
+    CommandError,
     ExitCode,
     Format,
     JsonOption,
@@ -32,29 +34,33 @@ from replog.cli.output import (
 if TYPE_CHECKING:
     from replog.core.types import Head
     from replog.storage.backup import Backup, Listing
+    from replog.storage.backup_offsets import ConsumerOffset
 
-SEGMENT_WITHIN_S = 60.0
-"""A node may be silent for so long: it verifies a file before it gives the first byte."""
+T = TypeVar("T")
+
+SEGMENT_TIMEOUT_S = 60.0
+"""A node verifies a whole file before it sends the first byte."""
 
 
 def backup(
     directory: Annotated[
-        str, typer.Argument(metavar="DIR", help="a folder, which is made where it is missing")
+        str, typer.Argument(metavar="DIR", help="The backup directory; created if missing.")
     ],
     url: UrlOption = DEFAULT_URL,
     output: OutputOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Copy the log into a folder; the next time, what is new.
+    """Make an incremental backup.
 
     \b
-    replog backup /backup/orders                  everything that is committed
-    replog verify /backup/orders                  every hash of the copy
-    replog restore --from /backup/orders data     a new log with these entries
+    replog backup /backup/orders                  copy all committed entries and consumer offsets
+    replog verify /backup/orders                  check every hash of the copy
+    replog restore --from /backup/orders data     create a new log from it
 
-    Any node can be asked. All that is copied is verified. Exit code 5: no node was reached, or the
-    connection broke off; run it again, and it goes on. Exit code 7: what the node gives does not
-    verify, or does not follow on the copy.
+    Any node can be the source, and everything is verified as it is copied. Exit code 1: the backup
+    is incomplete, for example because the node is damaged. Exit code 5: no node was reached or the
+    connection was lost; run the command again to resume. Exit code 7: the node's data fails
+    verification or does not continue the backup.
     """
     from replog.core.errors import DirectoryLockedError
     from replog.node.directory import lock_directory
@@ -66,76 +72,114 @@ def backup(
     try:
         lock = lock_directory(filesystem, directory)
     except DirectoryLockedError:
-        fail(f"another backup into {directory} runs, or a node on it", ExitCode.ENVIRONMENT)
+        fail(f"another backup or a node is running in {directory}", ExitCode.ENVIRONMENT)
     try:
         copy = Backup(filesystem, directory)
-        ask_any(url, lambda node: _extend(copy, directory, node))
+        ask_any(url, lambda node: _update(copy, directory, node))
     finally:
         lock.close()
-    _tell(copy, directory, form)
+    _print_result(copy, directory, form)
 
 
-def _extend(copy: Backup, directory: str, node: NodeClient) -> None:
-    """Copy what the node has and the folder has not."""
+def _update(copy: Backup, directory: str, node: NodeClient) -> None:
+    """Copy what is new, and then fail if the node is known to lack something."""
+    from replog.storage.backup import Listing
+    from replog.storage.backup_offsets import OffsetSnapshot, store_offsets
+    from replog.storage.files import PosixFilesystem
+
+    # The offsets are read first, so that the entries that they cover are copied too.
+    offsets, time_ms = _offsets(node), time.time_ns() // 1_000_000
+    is_current = node.is_current()
+    listing = _get(node, "/segments", Listing)
+    _copy_segments(copy, directory, node, listing)
+    health = node.health()
+    problem = None
+    if health.damage:
+        problem = f"the log of {node.url} is damaged"
+    elif health.missing_id and copy.first_id > 1:
+        problem = f"entries up to {health.missing_id} are missing from {node.url}"
+    elif health.role == "secondary" and health.reasons and not is_current:
+        problem = f"{node.url} is not up to date ({'; '.join(health.reasons)})"
+    if problem is not None:
+        fail(
+            f"the backup is incomplete and ends at entry {copy.head.last_id}: {problem}. Use "
+            f"another node, or run `{own_command()} doctor{at_url(node.url)}`",
+            ExitCode.ENVIRONMENT,
+        )
+    if copy.head.last_id > listing.last_id:
+        note(f"{node.url} is behind the backup: it has entries up to {listing.last_id}")
+        return
+    if not is_current:
+        note(f"warning: no master confirms that {node.url} is up to date; newer entries may exist")
+    snapshot = OffsetSnapshot(copy.head.hash.hex(), time_ms, offsets)
+    store_offsets(PosixFilesystem(), directory, snapshot)
+
+
+def _offsets(node: NodeClient) -> list[ConsumerOffset]:
+    from replog.storage.backup_offsets import ConsumerOffset
+
+    try:
+        return _get(node, "/consumers", list[ConsumerOffset])
+    except CommandError as error:
+        if error.code is not ExitCode.NOT_FOUND:  # a node from before consumers has no such route
+            raise
+        return []
+
+
+def _get(node: NodeClient, path: str, kind: type[T]) -> T:
+    import msgspec
+
+    try:
+        return msgspec.json.decode(node.ask("GET", path).body, type=kind)
+    except msgspec.DecodeError as error:
+        fail(f"{node.url} is not a replog node: {error}", ExitCode.ENVIRONMENT)
+
+
+def _copy_segments(copy: Backup, directory: str, node: NodeClient, listing: Listing) -> None:
     from replog.storage.backup import CannotResumeError, OtherHistoryError
 
-    listing = _listing(node)
     log_id = listing.log_id
     if log_id is None:
-        fail(f"{node.url} holds no log yet", ExitCode.ENVIRONMENT)
+        fail(f"{node.url} has no log yet", ExitCode.ENVIRONMENT)
     line = ProgressLine()
 
     def fetch(first: int, start: int) -> bytes:
         path, wanted = f"/segments/{first}", f"bytes={start}-"
-        answer = node.ask("GET", path, range_=wanted, within_s=SEGMENT_WITHIN_S)
-        return answer.body if answer.status == 206 else answer.body[start:]  # a proxy's doing
+        answer = node.ask("GET", path, range_=wanted, within_s=SEGMENT_TIMEOUT_S)
+        return answer.body if answer.status == 206 else answer.body[start:]  # a proxy ignored it
 
     def show(head: Head) -> None:
         line.show(lambda: f"entry {head.last_id} of {listing.last_id} from {node.url}")
 
     new = shlex.quote(f"{directory.rstrip('/')}-{log_id[:8]}")
-    begin_anew = f"begin a new one:\n  {own_command()} backup {new}{at_url(node.url)}"
+    start_new = f"start a new one:\n  {own_command()} backup {new}{at_url(node.url)}"
     try:
         copy.extend(log_id, listing.segments, fetch, progress=show)
     except CannotResumeError as error:
-        text = f"{directory} cannot go on with the log of {node.url}: {error}"
-        fail(f"{text}. Keep this backup, and {begin_anew}", ExitCode.ENVIRONMENT)
+        text = f"{directory} cannot be continued from {node.url}: {error}"
+        fail(f"{text}. Keep this backup, and {start_new}", ExitCode.ENVIRONMENT)
     except OtherHistoryError as error:
-        text = f"{directory} and {node.url} do not agree: {error}"
         fail(
-            f"{text}. `{own_command()} doctor` says whether the node is damaged: then ask another "
-            f"one. If entries of the log were given up, keep this backup, and {begin_anew}",
+            f"{directory} and {node.url} disagree: {error}. If `{own_command()} doctor` finds the "
+            f"node damaged, use another one. If the log lost entries, keep this backup, and "
+            f"{start_new}",
             ExitCode.VERIFICATION_FAILED,
         )
     finally:
         line.end()
-    if copy.head.last_id > listing.last_id:
-        note(f"{node.url} is behind: it shows entries up to {listing.last_id} now")
 
 
-def _listing(node: NodeClient) -> Listing:
-    """Return which log a node has, and its committed files."""
-    import msgspec
-
-    from replog.storage.backup import Listing
-
-    try:
-        return msgspec.json.decode(node.ask("GET", "/segments").body, type=Listing)
-    except msgspec.DecodeError as error:
-        fail(f"{node.url} does not answer as a node does: {error}", ExitCode.ENVIRONMENT)
-
-
-def _tell(copy: Backup, directory: str, form: Format) -> None:
+def _print_result(copy: Backup, directory: str, form: Format) -> None:
     head = copy.head
     if form.is_json:
-        members = {
+        fields = {
             "directory": directory,
             "log_id": copy.log_id,
             "first_id": copy.first_id,
             "head": {"last_id": head.last_id, "hash": head.hash.hex()},
             "copied_bytes": copy.copied,
         }
-        print(json.dumps(members))
+        print(json.dumps(fields))
         return
     entries = f"{copy.first_id} to {head.last_id}" if head.last_id else "no entries yet"
     cells = (directory, entries, f"{count(copy.copied, 'byte')} copied", f"head {head.hash.hex()}")

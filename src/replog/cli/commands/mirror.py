@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 import typer
 
 import replog
-from replog.cli.node_client import UrlOption
+from replog.cli.node_client import AllUrlsOption, connect_to_all
 from replog.cli.output import (
     DEFAULT_URL,
     ExitCode,
@@ -51,7 +51,7 @@ def mirror(
             show_envvar=True,
         ),
     ],
-    url: UrlOption = DEFAULT_URL,
+    url: AllUrlsOption = DEFAULT_URL,
     monitor: Annotated[
         list[str] | None,
         typer.Option(
@@ -115,11 +115,7 @@ def _copy_until_signal(
     progress = _Progress()
 
     async def copy() -> None:
-        try:
-            client = replog.AsyncClient(url, on_retry=progress.hear)
-        except ValueError as error:
-            fail(f"--url: {error}", ExitCode.USAGE)
-        async with client:
+        async with connect_to_all(url, on_retry=progress.hear) as client:
             copier = progress.copier = Copier(client, servers, stream, terms, progress)
             if metrics is not None:
                 serve_metrics(copier, *metrics)

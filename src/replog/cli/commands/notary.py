@@ -1,214 +1,173 @@
-"""`replog notary`: sign what the log has become, from outside.
+"""`replog notary`: sign the log periodically, from outside the cluster.
 
-SHELL. How that is done is `replog.notary`'s, which is imported when the command runs.
+SHELL. `replog.notary` does the work, and is imported only when the command runs.
 """
 
 from __future__ import annotations
 
 import time
-from contextlib import suppress
+from collections.abc import Awaitable
+from contextlib import ExitStack
 from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
+from typer.core import TyperCommand
 
 import replog
-from replog.cli.node_client import UrlOption
-from replog.cli.output import DEFAULT_URL, ExitCode, ProgressLine, fail, note
+from replog.cli.node_client import AllUrlsOption, connect_to_all
+from replog.cli.output import DEFAULT_URL, ExitCode, fail, note
 from replog.cli.run.process import end_signals
 
 if TYPE_CHECKING:
-    import asyncio
-
-    from replog.notary.notary import Notary
+    from replog.notary.service import NotaryService
+    from replog.notary.store import CheckpointStore
     from replog.notary.witness import Witness
 
 FORK_SHOWN_S: Final = 60.0
-"""How long a notary that found another log still tells its figures: an alert needs some looks."""
+"""How long the metrics stay available after tampering was found, so that an alert can fire."""
+
+GIVE_UP_S: Final = 15.0
+"""How long `--once` waits for a response to one request."""
+
+
+class NotaryCommand(TyperCommand):
+    """Joins the two values of each `--witness`: Typer cannot repeat an option that takes two."""
+
+    def parse_args(self, ctx: typer.Context, args: list[str]) -> list[str]:  # type: ignore[override]
+        joined, rest = [], list(args)
+        while rest:
+            joined.append(word := rest.pop(0))
+            if word == "--witness" and rest:
+                joined.append(rest.pop(0))
+            if word.partition("=")[0] == "--witness" and rest and not rest[0].startswith("--"):
+                joined[-1] += f" {rest.pop(0)}"
+        return super().parse_args(ctx, joined)
 
 
 def notary(
-    folder: Annotated[
-        str, typer.Argument(metavar="DIR", help="its folder, which is made where it is missing")
+    directory: Annotated[
+        str, typer.Argument(metavar="DIR", help="The notary's directory; created if missing.")
     ],
-    url: UrlOption = DEFAULT_URL,
+    url: AllUrlsOption = DEFAULT_URL,
     name: Annotated[
-        str, typer.Option("--name", help="how a new notary signs, with a part of its key")
+        str, typer.Option("--name", help="The name of a new notary; a key fingerprint is added.")
     ] = "replog",
     every_s: Annotated[
-        float, typer.Option("--every", metavar="SECONDS", min=0.1, help="how often it signs")
+        float,
+        typer.Option("--every", metavar="SECONDS", min=0.1, help="The time between signatures."),
     ] = 10,
     once: Annotated[
-        bool, typer.Option("--once", help="sign what is there, and end: for cron")
+        bool, typer.Option("--once", help="Sign the log once and exit, as a cron job would.")
     ] = False,
     witness: Annotated[
-        tuple[str, str],
-        typer.Option("--witness", metavar="URL KEY", help="who signs that he saw the same log"),
-    ] = ("", ""),
+        list[str] | None,
+        typer.Option(
+            "--witness", metavar="URL KEY", help="A witness that cosigns checkpoints; repeatable."
+        ),
+    ] = None,
     port: Annotated[
         int | None,
         typer.Option(
-            "--port", metavar="PORT", min=1, max=65535, help="show the folder, and figures"
+            "--port",
+            metavar="PORT",
+            min=1,
+            max=65535,
+            help="Serve the public files and metrics on this port.",
         ),
     ] = None,
     host: Annotated[
-        str, typer.Option("--host", metavar="HOST", help="the address of that port")
+        str, typer.Option("--host", metavar="HOST", help="The address that --port listens on.")
     ] = "127.0.0.1",
     accept_gap: Annotated[
         bool,
-        typer.Option("--accept-gap", help="entries were deleted before it read them: go on"),
+        typer.Option(
+            "--accept-gap", help="Continue although entries were trimmed before they were signed."
+        ),
     ] = False,
 ) -> None:
-    """Sign every few seconds what the log has become.
+    """Sign the log periodically to make tampering detectable.
 
     \b
-    replog notary /srv/notary --url http://n1:8000
+    replog notary /srv/notary --url http://n1:8000,http://n2:8000
 
-    Run it where the administrators of the nodes have no access. It prints the key by which
-    everybody can verify what it signs: hand that to the auditor. Ctrl-C ends it, and it goes on
-    behind what it signed last. Exit code 7: the log is not the one that was signed. Needs
-    cryptography: pip install 'replog[notary]'.
+    Run it on a machine that the administrators of the nodes cannot access. It prints the verifier
+    key, which auditors need. After a restart it continues from its last signature. Exit code 7
+    means that the log is not the one that was signed. With --once, exit code 5 means that no
+    up-to-date node was found, and 1 that a witness did not sign. Requires
+    pip install 'replog[notary]'.
     """
+    import asyncio
+
+    from replog.notary.errors import TamperingError, TransientError
+    from replog.notary.notary import Notary
+    from replog.notary.service import NotaryService
+    from replog.verified_reader import VerifiedReader
+
+    witnesses = _parse_witnesses(witness or [])
+    client = connect_to_all(url, on_retry=lambda error: service.report_failure(error))  # noqa: PLW0108 - defined below
+    with ExitStack() as cleanup:
+        store = _open_store(directory, name, cleanup)
+        reader = VerifiedReader(client, give_up_s=GIVE_UP_S if once else None)
+        signer = Notary(store, reader, _report, sign_every_s=every_s, accept_gap=accept_gap)
+        service: NotaryService = NotaryService(store, signer, witnesses, _report)
+        if port is not None:
+            from replog.notary.server import serving
+
+            cleanup.enter_context(serving(store.directory, service.metrics, host, port))
+        print(f"verifier key: {store.verifier.key}", flush=True)
+        try:
+            work = service.run_once() if once else service.run_forever(every_s)
+            is_cosigned = asyncio.run(_until_signal(client, work))
+        except asyncio.CancelledError:
+            _report(f"stopped; signed up to entry {store.newest.size}")
+            raise typer.Exit(ExitCode.INTERRUPTED if once else ExitCode.OK) from None
+        except TamperingError as error:
+            if port is not None and not once:
+                _report(f"{error}. Exiting in {FORK_SHOWN_S:.0f} s, so that an alert can fire")
+                time.sleep(FORK_SHOWN_S)
+            fail(f"the log is not the one that was signed: {error}", ExitCode.VERIFICATION_FAILED)
+        except (TransientError, replog.UnreachableError) as error:
+            fail(str(error), ExitCode.NO_NODE_REACHABLE)
+        except replog.ClientError as error:
+            fail(str(error), ExitCode.ENVIRONMENT)
+        if not is_cosigned:
+            fail("the log is signed, but not every witness cosigned it", ExitCode.ENVIRONMENT)
+
+
+def _report(text: str) -> None:
+    note(f"replog notary: {text}")
+
+
+def _parse_witnesses(options: list[str]) -> list[Witness]:
+    from replog.notary.witness import Witness
+
+    try:
+        pairs = (option.partition(" ") for option in dict.fromkeys(options) if option.strip())
+        return [Witness(url, key) for url, _, key in pairs]
+    except ValueError as error:
+        fail(f"--witness takes a URL and a verifier key: {error}", ExitCode.USAGE)
+
+
+def _open_store(path: str, name: str, cleanup: ExitStack) -> CheckpointStore:
+    """Lock and open the directory; `cleanup` releases the lock."""
     from replog.core.errors import DirectoryLockedError
     from replog.node.directory import lock_directory
-    from replog.notary.checkpoints import BadNoteError
-    from replog.notary.notary import FolderError, Notary
-    from replog.notary.witness import Witness
-    from replog.storage.files import PosixFilesystem
+    from replog.notary.directory import NotaryDirectory, PublicFilesystem
+    from replog.notary.store import CheckpointStore
 
     try:
-        lock = lock_directory(PosixFilesystem(), folder)
+        cleanup.callback(lock_directory(PublicFilesystem(), path).close)
     except DirectoryLockedError:
-        fail(f"another notary works in {folder}", ExitCode.ENVIRONMENT)
-    try:
-        witnesses = [Witness(*witness)] if witness[0] else []
-        running = _Running(Notary(folder, name, _Saying()), witnesses)
-        if port is not None:
-            running.serve(folder, host, port)
-        running.run(url, every_s, once=once, accept_gap=accept_gap)
-    except BadNoteError as error:
-        fail(f"--witness: {error}", ExitCode.USAGE)
-    except (FolderError, replog.ClientError) as error:
-        fail(str(error), ExitCode.ENVIRONMENT)
-    finally:
-        lock.close()
+        fail(f"another notary is running in {path}", ExitCode.ENVIRONMENT)
+    return CheckpointStore(NotaryDirectory(path), name, _report)
 
 
-class _Saying:
-    """Says things once, until something else is to be said."""
+async def _until_signal(client: replog.AsyncClient, work: Awaitable[bool]) -> bool:
+    """Return the result of `work`. Raises: CancelledError: a signal stopped it."""
+    import asyncio
 
-    def __init__(self) -> None:
-        self._said = ""
-
-    def say(self, text: str) -> None:
-        if text != self._said:
-            self._said = text
-            note(f"replog notary: {text}")
-
-
-class _Running:
-    """A notary at work, and how it is."""
-
-    def __init__(self, notary: Notary, witnesses: list[Witness]) -> None:
-        self._notary, self._witnesses = notary, witnesses
-        self._saying, self._line = _Saying(), ProgressLine()
-        self._is_away, self._is_forked, self._is_shown = True, False, False
-
-    def serve(self, folder: str, host: str, port: int) -> None:
-        """Raises: CommandError."""
-        from replog.notary.server import serve_folder
-
-        try:
-            serve_folder(folder, host, port, self._figures)
-            self._is_shown = True
-        except OSError as error:
-            text = f"--port: {host}:{port} cannot be used: {error.strerror}"
-            fail(text, ExitCode.ENVIRONMENT)
-
-    def _figures(self) -> dict[str, tuple[str, float]]:
-        notary = self._notary
-        return {
-            "signed_id": ("The last entry that is signed.", notary.signed.size),
-            "committed_id": ("The last entry that the nodes show.", notary.committed_id),
-            "up": ("0 while no node gives it what comes next.", not self._is_away),
-            "forked": ("1 if the log is not the one that was signed.", self._is_forked),
-        }
-
-    def run(self, url: str, every_s: float, *, once: bool, accept_gap: bool) -> None:
-        """Sign, until a signal comes. Raises: FolderError, ClientError, CommandError."""
-        import asyncio
-
-        from replog.notary.notary import ForkedError
-
-        print(f"verifier key: {self._notary.verifier_key}", flush=True)
-        try:
-            asyncio.run(self._until_signal(url, every_s, once=once, accept_gap=accept_gap))
-        except ForkedError as error:
-            self._is_forked = True
-            if self._is_shown:
-                self._saying.say(f"{error}. It ends in {FORK_SHOWN_S:.0f} s: an alert must see it")
-                time.sleep(FORK_SHOWN_S)
-            text = f"the log is not the one that was signed: {error}"
-            fail(text, ExitCode.VERIFICATION_FAILED)
-
-    async def _until_signal(
-        self, url: str, every_s: float, *, once: bool, accept_gap: bool
-    ) -> None:
-        import asyncio
-
-        working = asyncio.create_task(self._work(url, every_s, once=once, accept_gap=accept_gap))
-        for number in end_signals():
-            asyncio.get_running_loop().add_signal_handler(number, working.cancel)
-        with suppress(asyncio.CancelledError):
-            await working
-        self._line.end()
-        if not once:
-            self._saying.say(f"ended; signed up to entry {self._notary.signed.size}")
-
-    async def _work(self, url: str, every_s: float, *, once: bool, accept_gap: bool) -> None:
-        import asyncio
-
-        from replog.notary.notary import TransientError
-
-        try:
-            client = replog.AsyncClient(url, on_retry=lambda error: self._miss(str(error)))
-        except ValueError as error:
-            fail(f"--url: {error}", ExitCode.USAGE)
-        asking: asyncio.Task[None] | None = None
-        async with client:
-            while True:
-                try:
-                    await self._notary.grow(client, every_s=every_s, accept_gap=accept_gap)
-                except TransientError as error:
-                    if once:
-                        fail(str(error), ExitCode.NO_NODE_REACHABLE)
-                    self._miss(str(error))
-                else:
-                    self._tell()
-                if asking is None or asking.done():  # one that hangs delays no signature
-                    if asking is not None:
-                        asking.result()
-                    asking = asyncio.create_task(self._ask_witnesses())
-                if once:
-                    await asking
-                    return
-                await asyncio.sleep(every_s)
-
-    def _tell(self) -> None:
-        text = f"signed up to entry {self._notary.signed.size}"
-        if self._is_away:  # also at the beginning
-            self._saying.say(text)
-        self._is_away = False
-        self._line.show(lambda: text)
-
-    def _miss(self, text: str) -> None:
-        self._is_away = True
-        self._saying.say(f"{text}; trying on")
-
-    async def _ask_witnesses(self) -> None:
-        from replog.notary.notary import TransientError
-
-        for witness in self._witnesses:
-            try:
-                await witness.ask(self._notary)
-            except TransientError as error:
-                self._saying.say(str(error))
+    task = asyncio.ensure_future(work)
+    for number in end_signals():
+        asyncio.get_running_loop().add_signal_handler(number, task.cancel)
+    async with client:
+        return await task

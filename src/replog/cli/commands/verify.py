@@ -34,54 +34,62 @@ SHOWN = 10
 
 
 def verify(
-    directories: Annotated[
+    paths: Annotated[
         list[str],
-        typer.Argument(metavar="PATH", help="data directories, copies of them, proofs or extracts"),
+        typer.Argument(metavar="PATH", help="Data directories, backups, proofs or exports."),
     ],
     key: Annotated[
         str | None,
-        typer.Option("--key", metavar="KEY", help="the notary's, for proofs and extracts"),
+        typer.Option(
+            "--key", metavar="KEY", help="The notary's verifier key, for proofs and exports."
+        ),
+    ] = None,
+    witnesses: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--witness", metavar="KEY", help="Require this witness's signature; repeatable."
+        ),
     ] = None,
     head: Annotated[
         str | None,
         typer.Option(
-            "--head", metavar="ID:HASH", help="a head that was noted down: is it still in there?"
+            "--head", metavar="ID:HASH", help="Check that the log still contains this head."
         ),
     ] = None,
-    is_wide: Annotated[bool, typer.Option("--wide", help="print whole hashes")] = False,
+    is_wide: Annotated[bool, typer.Option("--wide", help="Print hashes in full.")] = False,
     output: OutputOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Check all hashes of data directories, and that they agree.
-
-    Also the proofs and extracts of a notary.
+    """Check data directories, backups or audit proofs.
 
     \b
-    replog verify replog-data/*                   all nodes of this machine
-    replog verify /backup/2026-11-22              a copy
-    replog verify data --head 1043:9c2a41d0       is what stood there then still in it?
-    replog verify entry-17.tlog-proof --key KEY   the proof of an entry
-    replog verify audit-2026-12 --key KEY         an extract for an auditor
+    replog verify replog-data/*                   check every hash, and that the nodes agree
+    replog verify /backup/2026-11-22              check a backup
+    replog verify data --head 1043:9c2a41d0       check that a head you recorded is unchanged
+    replog verify entry-17.tlog-proof --key KEY   check the proof of an entry
+    replog verify audit-2026-12 --key KEY         check an export
 
-    It only reads, offline or beside a running node. Exit code 7 says that something does not
-    verify: in a data directory it is named by segment, id and byte offset.
+    The command only reads, and is safe to run beside a node. Exit code 7 means that something
+    fails verification, and exit code 1 that it could not be checked.
     """
-    from replog.cli.commands.audit import is_extract, verify_extract
     from replog.cli.directory_check import judge_directories, parse_head
+    from replog.cli.proof_check import is_proof_or_export, verify_signed
 
     form = chosen(output, as_json=as_json)
-    if any(map(is_extract, directories)):
-        if key is None:
-            fail("--key is missing: the line that the notary's keeper gave you", ExitCode.USAGE)
-        for path in directories:
-            print(verify_extract(path, key))
-        return
-    missing = [path for path in directories if not os.path.isdir(path)]
+    # With a key, only signatures count: the contents of a path must not decide what is checked.
+    if key is not None:
+        if head is not None:
+            fail("--head is for data directories, and cannot be used with --key", ExitCode.USAGE)
+        raise typer.Exit(verify_signed(paths, key, witnesses or []))
+    if witnesses or any(map(is_proof_or_export, paths)):
+        fail("--key is missing: get the verifier key from the notary's operator", ExitCode.USAGE)
+    missing = [path for path in paths if not os.path.isdir(path)]
     if missing:
         fail(f"{missing[0]} is no directory", ExitCode.ENVIRONMENT)
-    paths = [path.rstrip("/") or "/" for path in directories]
+    directories = [path.rstrip("/") or "/" for path in paths]
     noted = None if head is None else parse_head(head)
-    _tell(judge_directories(paths, noted=noted, is_wide=is_wide), form)
+    results = judge_directories(directories, noted=noted, is_wide=is_wide)
+    _tell(results, form)
 
 
 def check(

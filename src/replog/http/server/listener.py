@@ -15,7 +15,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from email.utils import formatdate
 from functools import partial
-from typing import Final
+from typing import Final, Protocol
 
 from starlette.types import ASGIApp
 
@@ -24,8 +24,7 @@ from replog.http.app import App
 from replog.http.auth import Access
 from replog.http.limits import Deadlines
 from replog.http.server.connection import HttpProtocol, PlainProtocol, ServerState, bound_unread
-from replog.http.server.parser import HEAD_BYTES_MAX
-from replog.node.node import Node
+from replog.http.server.parser import HEAD_BYTES_MAX, Headers
 from replog.tls import Certificate
 
 log = logging.getLogger("replog.http")
@@ -57,6 +56,15 @@ _HANDSHAKE: Final = b"\x16"
 
 _WITHOUT_ROOM: Final = {errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM}
 """Errors that the next connection would meet as well."""
+
+
+class ServedProcess(Protocol):
+    """What the server needs from a node or a notary."""
+
+    stopping: asyncio.Event
+
+    def upgrade(self, transport: asyncio.Transport, head: Headers, rest: bytes) -> bool:
+        """Take over a connection that asks for replication, or return False to decline."""
 
 
 def listen(host: str, port: int) -> list[socket.socket]:
@@ -101,7 +109,7 @@ def port_of(listeners: Sequence[socket.socket]) -> int:
 
 async def serve(
     app: ASGIApp,
-    node: Node,
+    node: ServedProcess,
     *,
     host: str = "127.0.0.1",
     port: int = 8000,

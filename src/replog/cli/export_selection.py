@@ -1,0 +1,130 @@
+"""Find the entries that an export should contain, and the requested ones that it cannot.
+
+NETWORK. Every read names the topic if there is one, so a token limited to that topic is enough.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Generator, Iterator
+from contextlib import closing
+
+from replog.cli.node_client import ANSWER_WITHIN_S, NodeClient
+from replog.cli.output import ExitCode, fail
+from replog.client.clients import lists_of
+from replog.client.responses import judge
+from replog.client.wire import Answer, Call, Failed, page_request, path_of
+from replog.notary.export import Leaf
+
+
+class Selection:
+    """The entries of one period and topic, as one node has them. Methods raise `CommandError`."""
+
+    def __init__(
+        self,
+        node: NodeClient,
+        signed_id: int,
+        *,
+        since: str | None,
+        until: str | None,
+        topic: str | None,
+    ) -> None:
+        self._node, self._signed_id, self._topic = node, signed_id, topic
+        self._is_current = node.is_current(topic)
+        self._held = node.held(topic)
+        self._period = range(
+            self._first_id_since("since", since) if since else self._held.start,
+            self._first_id_since("until", until) if until else self._held.stop,
+        )
+        if self._period.stop < self._period.start:
+            fail("--until must not be before --since", ExitCode.USAGE)
+
+    def _first_id_since(self, parameter: str, time: str) -> int:
+        """Return the first id, of any topic, that was stored at or after `time`."""
+        if parameter == "since":  # so that the node's error for a bad time names this option
+            self._node.ask(
+                "GET", path_of("/logs", {"since": time, "limit": 0, "topic": self._topic})
+            )
+        path = path_of("/logs", {"until": time, "last": 0, "topic": self._topic})
+        next_id = int(self._node.ask("GET", path).headers["log-next"].partition("-")[0])
+        return min(max(next_id, self._held.start), self._held.stop)
+
+    def omissions(self) -> list[str]:
+        """Describe each part of the period that `leaves` lacks, and why."""
+        period, held, found = self._period, self._held, []
+        node = self._node.health()
+        if period.start == held.start > 1:
+            cause = "are missing from the node's disk" if node.missing_id else "were trimmed"
+            found.append(f"entries 1 to {held.start - 1} {cause}, and may belong to the period")
+        unsigned = range(max(period.start, self._signed_id + 1), period.stop)
+        with closing(self._read(unsigned)) as leaves:
+            if (first := next(leaves, None)) is not None:
+                of_topic = "" if self._topic is None else " of the topic"
+                found.append(
+                    f"entries {first.id} to {unsigned[-1]}{of_topic} are not yet signed; "
+                    "check that the notary is running, and export again"
+                )
+        if period.stop == held.stop:
+            missing = f"entries from {held.stop} on may be missing"
+            if node.damage:
+                found.append(f"{missing}, because the log of {node.url} is damaged")
+            elif self._signed_id >= held.stop:
+                found.append(
+                    f"entries {held.stop} to {self._signed_id} were signed, but are missing "
+                    f"from {node.url}"
+                )
+            elif not self._is_current:
+                found.append(f"{missing}, because no master confirms that {node.url} is up to date")
+        return found
+
+    def leaves(self) -> Iterator[Leaf]:
+        """Yield the signed entries; without a topic, also the one before and the one after."""
+        margin = 1 if self._topic is None else 0
+        start = max(self._period.start - margin, self._held.start)
+        stop = min(self._period.stop + margin, self._held.stop, self._signed_id + 1)
+        next_id = start
+        for leaf in self._read(range(start, stop)):
+            if self._topic is None and leaf.id != next_id:
+                break
+            next_id = leaf.id + 1
+            yield leaf
+        if self._topic is None and next_id < stop:
+            fail(
+                f"{self._node.url} did not return entry {next_id}: try again", ExitCode.ENVIRONMENT
+            )
+
+    def _read(self, ids: range) -> Generator[Leaf, None, None]:
+        if not ids:
+            return
+        with closing(lists_of(self._stream(ids))) as chunks:
+            for lines in chunks:
+                for line in lines:
+                    leaf = Leaf(int(line[len(b'{"id":') : line.index(b",")]), line)
+                    if leaf.id >= ids.stop:
+                        return
+                    yield leaf
+
+    async def _stream(self, ids: range) -> AsyncGenerator[list[bytes], None]:
+        """Yield the lines of one response as they arrive, so that it is never in memory whole."""
+        node = self._node
+        request = page_request(
+            {"with": "leaf", "from": ids.start, "limit": len(ids), "topic": self._topic}
+        )
+        call = Call(node.url, request, ANSWER_WITHIN_S)
+        stream = await node.client.connections.open(call)
+        if isinstance(stream, Answer | Failed):
+            verdict = judge(stream)
+            if isinstance(verdict, Answer):
+                fail(f"{node.url} responded with HTTP {verdict.status}", ExitCode.ENVIRONMENT)
+            raise node.explained(verdict.error)
+        try:
+            rest = b""
+            while chunk := await stream.read():
+                if isinstance(chunk, Failed):
+                    text = f"the connection to {node.url} was lost ({chunk.reason}): try again"
+                    fail(text, ExitCode.NO_NODE_REACHABLE)
+                *lines, rest = (rest + chunk).split(b"\n")
+                yield lines
+            if rest:
+                fail(f"the response from {node.url} was cut off: try again", ExitCode.ENVIRONMENT)
+        finally:
+            await stream.close()

@@ -1,0 +1,57 @@
+"""What `replog verify --key` reports about proofs and exports.
+
+DISK. The checks are those of `notary/verify.py`, so both verifiers give the same verdict.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Sequence
+
+from replog.cli.output import ExitCode, fail, note
+from replog.core.text import printable
+from replog.notary import verify
+
+_EXPORT_FILES = ("first.tlog-proof", "last.tlog-proof", "entries.jsonl", "entries.csv")
+
+
+def is_proof_or_export(path: str) -> bool:
+    try:
+        with open(path, "rb") as file:
+            return b"c2sp.org/tlog-proof@" in file.read(64)
+    except OSError:
+        return any(os.path.exists(os.path.join(path, name)) for name in _EXPORT_FILES)
+
+
+def verify_signed(paths: Sequence[str], key: str, witnesses: Sequence[str]) -> ExitCode:
+    """Check and report every path. A mismatch takes precedence over a path that was not checked."""
+    for option, value in (("--key", key), *(("--witness", each) for each in witnesses)):
+        if not verify.KEY.search(value):
+            fail(f"{option} is not a complete verifier key: nothing was checked", ExitCode.USAGE)
+    code = ExitCode.OK
+    for path in paths:
+        try:
+            lines = _report(path, key, witnesses)
+        except verify.MismatchError as error:
+            note(printable(f"replog: does not match the signature: {error}"))
+            code = ExitCode.VERIFICATION_FAILED
+        except (ValueError, OSError) as error:
+            cause = f"{error.filename}: {error.strerror}" if isinstance(error, OSError) else error
+            note(printable(f"replog: could not be checked: {cause}"))
+            code = code or ExitCode.ENVIRONMENT
+        else:
+            print("\n".join(map(printable, lines)))
+    return code
+
+
+def _report(path: str, key: str, witnesses: Sequence[str]) -> list[str]:
+    if os.path.isdir(path):
+        return f"{path}: {verify.check_export(path, key, *witnesses)}".split("\n")
+    leaf, index, _, size, signed_at = verify.check_proof(path, key, *witnesses)
+    entry, name = json.loads(leaf), key.rsplit(maxsplit=1)[-1].partition("+")[0]
+    topic = f", topic {entry['topic']}" if "topic" in entry else ""
+    by = f", by {entry['by']}" if "by" in entry else ""
+    stored_at = entry["time"][:19].replace("T", " ")
+    signed = f"entry {index + 1:,} of {size:,}, signed by {name} at {signed_at}"
+    return [f"{signed}: {entry['message']}, {stored_at} UTC{topic}{by}"]

@@ -1,0 +1,204 @@
+"""Write an export: a directory with entries and proofs that an auditor can verify offline.
+
+DISK. The export is written under a temporary name and renamed when it is complete, so a failure
+leaves nothing behind. Only a few entries are in memory at a time.
+"""
+
+from __future__ import annotations
+
+import os
+import secrets
+import shutil
+import textwrap
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from importlib.resources import files
+from posixpath import dirname, join
+from typing import BinaryIO, Final
+
+from replog.core.errors import StorageError
+from replog.notary import verify
+from replog.notary.directory import PublicFilesystem
+from replog.notary.errors import NotSignedError
+from replog.notary.merkle import Tree
+from replog.notary.proofs import Prover
+from replog.storage.files import replace_file
+
+CSV_VERSION: Final = b"2\n"
+"""The presence of csv-version.txt tells `verify.py` which cells have an added apostrophe."""
+
+
+@dataclass(frozen=True, slots=True)
+class Leaf:
+    """An entry in the form that the notary signs."""
+
+    id: int
+    data: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class ExportSummary:
+    """Attributes: omissions: one sentence for each requested part that is not in the export."""
+
+    count: int
+    first_id: int
+    last_id: int
+    omissions: tuple[str, ...]
+
+
+def write_export(
+    prover: Prover, leaves: Iterable[Leaf], path: str, *, request: str, omissions: Sequence[str]
+) -> ExportSummary:
+    """Create the directory `path`.
+
+    Args:
+        leaves: signed entries in ascending order. The entries between them appear as hashes.
+        request: the period and topic that were requested, for the README.
+        omissions: the requested parts that the caller could not supply.
+
+    Raises:
+        TamperingError: an entry is not the one that was signed.
+        NotSignedError: there is no signed entry to export.
+        NotaryFileError, StorageError: the notary's files cannot be read, or `path` written.
+    """
+    with _staging(path) as directory:
+        first = last = None
+        count, unsigned = 0, 0
+        with (
+            _create(join(directory, "entries.jsonl")) as lines,
+            _create(join(directory, "entries.csv")) as table,
+        ):
+            table.write(verify.CSV_HEADER)
+            for leaf in leaves:
+                if not prover.is_signed(leaf.id, leaf.data):
+                    unsigned += 1
+                    continue
+                if last is not None:
+                    lines.writelines(_hidden_lines(prover.tree, last.id, leaf.id - 1))
+                lines.write(leaf.data + b"\n")
+                table.write(verify.csv_row(leaf.data))
+                first, last, count = first or leaf, leaf, count + 1
+        if unsigned:
+            reason = "they were trimmed before the notary read them, and restored later"
+            omissions = [*omissions, f"{unsigned} of the entries were never signed: {reason}"]
+        if first is None or last is None:
+            raise NotSignedError("; ".join(["there is no signed entry to export", *omissions]))
+        summary = ExportSummary(count, first.id, last.id, tuple(omissions))
+        # The newest checkpoint shows how far the log went, but a witness's signature is worth more.
+        checkpoint = prover.newest
+        if not checkpoint.is_cosigned:
+            earliest = prover.earliest_checkpoint(last.id, last.data)
+            checkpoint = earliest if earliest.is_cosigned else checkpoint
+        for name, data in {
+            "first.tlog-proof": prover.proof(first.id, first.data, checkpoint).encode(),
+            "last.tlog-proof": prover.proof(last.id, last.data, checkpoint).encode(),
+            "csv-version.txt": CSV_VERSION,
+            "verify.py": files("replog.notary").joinpath("verify.py").read_bytes(),
+            "README.txt": _readme(summary, request, checkpoint.origin).encode(),
+        }.items():
+            replace_file(PublicFilesystem(), join(directory, name), data)
+    return summary
+
+
+@contextmanager
+def _staging(path: str) -> Iterator[str]:
+    """Yield a new directory that becomes `path` on success, and is deleted on failure."""
+    filesystem, target = PublicFilesystem(), os.path.abspath(path)
+    staging = join(dirname(target), f".replog-export-{secrets.token_hex(4)}")
+    try:
+        filesystem.make_directory(staging)
+        yield staging
+        filesystem.rename(staging, target)
+        filesystem.make_directory(target)  # it exists, so this only makes its name durable
+    except OSError as error:
+        raise StorageError(f"cannot write the export {path}: {error.strerror}") from error
+    finally:
+        shutil.rmtree(staging, ignore_errors=True)
+
+
+@contextmanager
+def _create(path: str) -> Iterator[BinaryIO]:
+    """Yield a new buffered file, and make its contents durable at the end."""
+    file = PublicFilesystem().open(path, writable=True, create=True)
+    try:
+        with open(file.fileno(), "wb", closefd=False) as buffered:
+            yield buffered
+        file.sync()
+    finally:
+        file.close()
+
+
+def _hidden_lines(tree: Tree, start: int, stop: int) -> Iterator[bytes]:
+    """Yield lines that cover the leaves `[start, stop)` with the fewest complete subtrees."""
+    while start < stop:
+        count = min(start & -start, 1 << (stop - start).bit_length() - 1)
+        digest = tree.hash(start, start + count).hex()
+        yield b'{"hidden":%d,"hash":"%b"}\n' % (count, digest.encode())
+        start += count
+
+
+def _readme(summary: ExportSummary, request: str, origin: str) -> str:
+    warning = ""
+    if summary.omissions:
+        items = [
+            textwrap.fill(f"- {text}.", 98, subsequent_indent="  ") for text in summary.omissions
+        ]
+        warning = "\nTHIS EXPORT IS INCOMPLETE\n\n" + "\n".join(items) + "\n"
+    return _README.format(summary=summary, request=request, warning=warning, origin=origin)
+
+
+_README: Final = """\
+AUDIT LOG EXPORT
+
+Requested: {request}
+Entries:   {summary.count}, from number {summary.first_id} to number {summary.last_id}
+{warning}
+FILES
+
+entries.csv      The entries, for a spreadsheet. Open a copy, because saving changes the file.
+                 Text that a spreadsheet would run as a formula has an apostrophe before it.
+entries.jsonl    The same entries, exactly as they were signed.
+*.tlog-proof     The signed proofs of the first and the last entry (c2sp.org/tlog-proof).
+csv-version.txt  The format version of entries.csv.
+verify.py        Checks all of the above. It needs only Python 3.8 or later.
+
+WHO SIGNED IT
+
+A notary is a program that reads the log from outside and signs its contents every few seconds.
+This log's notary is {origin}. Ask who operates it: that should not be the people who
+operate the log.
+
+HOW TO VERIFY IT
+
+    python3 verify.py KEY .
+
+KEY is one line that starts with {origin}+. Get it from the notary's operator, not from
+whoever sent you this directory, because a forger would send a key of their own. For the same
+reason, read verify.py (200 lines) or get it from the replog project. To require the signature of
+a witness as well, add the witness's key at the end of the command.
+
+    OK            The entries are the ones that were signed.
+    WRONG         The named file does not match the signature.
+    NOT CHECKED   The check could not be made, for the reason given. Nothing is proved either way.
+
+After OK, the program prints the range of entries, how many of them appear only as hashes, the
+first and the last entry, and where the log ended when it was signed. Compare these with the period
+that you asked for. An export of all topics has no entries that are only hashed. It starts with the
+last entry before the period. It ends with the first entry after the period, or else with the last
+entry of the log, in which case it covers the period only up to the time of the signature.
+
+WHAT IS PROVED
+
+- Every entry is the one that the notary signed at that position.
+- No entry between the first and the last was removed or added.
+- The entries existed at the time of the signature, by the notary's clock.
+
+WHAT IS NOT PROVED
+
+- That an entry was true, or that everything was logged that should have been.
+- That an entry was unchanged before the notary first read it, usually a few seconds later.
+- "time" comes from the log's clock, and "by" is the name of the access token that the log recorded.
+- That an export of one topic contains every entry of that topic.
+- This README is not signed.
+"""

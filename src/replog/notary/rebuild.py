@@ -1,0 +1,152 @@
+"""Rebuild the notary's tiles from the log after they were lost or damaged.
+
+NETWORK. The new tiles are written to a staging directory, and replace the old ones only if they
+give the signed root. A log that was tampered with therefore cannot destroy the evidence.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from functools import cache
+from typing import Final
+
+from replog.notary.checkpoints import Checkpoint
+from replog.notary.directory import BUFFERED_TILES_MAX, NotaryDirectory
+from replog.notary.errors import DamagedTileError, NotaryFileError, TamperingError, TransientError
+from replog.notary.merkle import (
+    GAP_LEAF,
+    TILE_WIDTH,
+    ReadFile,
+    Tree,
+    TreeBuilder,
+    leaf_hash,
+    node_hash,
+    read_unverified_tile,
+    split,
+)
+from replog.storage.backup import Listing
+from replog.storage.entry_metadata import LEAF, detailed
+from replog.verified_reader import VerifiedReader
+
+STAGING: Final = "rebuild"
+
+Gaps = list[tuple[int, int]]
+"""The first and last id of each range of entries that were trimmed before they were read."""
+
+
+def _stored_leaves(read: ReadFile, size: int, stop: int) -> Iterator[list[bytes] | None]:
+    """Yield the unverified leaves before `stop` tile by tile, and None for a missing tile."""
+    for start in range(0, stop, TILE_WIDTH):
+        leaves = None
+        with suppress(DamagedTileError):
+            leaves = read_unverified_tile(read, size, 0, start // TILE_WIDTH)[: stop - start]
+        yield leaves
+
+
+def gaps_in_tiles(read: ReadFile, size: int) -> Gaps:
+    """Find the gaps of a directory that has no `gaps` file, as far as its tiles exist."""
+    gaps: Gaps = []
+    for index, leaves in enumerate(_stored_leaves(read, size, size)):
+        if leaves and GAP_LEAF in leaves:
+            for entry_id, leaf in enumerate(leaves, index * TILE_WIDTH + 1):
+                if leaf == GAP_LEAF:
+                    first = gaps.pop()[0] if gaps and gaps[-1][1] == entry_id - 1 else entry_id
+                    gaps.append((first, entry_id))
+    return gaps
+
+
+async def rebuild_tiles(
+    directory: NotaryDirectory,
+    signed: Checkpoint,
+    gaps: Gaps,
+    reader: VerifiedReader,
+    listing: Listing,
+) -> None:
+    """Replace the tiles of `signed`, from a node that has entries up to at least its size.
+
+    Raises:
+        TamperingError: the node has the whole log, and it does not give the signed root.
+        NotaryFileError: the log is trimmed, so a mismatch may lie in the lost hashes.
+        TransientError: the node stopped short.
+    """
+    staging = NotaryDirectory(directory.path(STAGING))
+    try:
+        root = await _build(directory, signed, gaps, reader, listing)
+        if root != signed.root and not gaps:
+            # The record of a gap may be lost too. A notary that started on a trimmed log has one
+            # that ends at a segment boundary, and a restore may have brought those entries back.
+            tree = Tree(staging.read, signed.size, root)
+            for count in (segment.first - 1 for segment in listing.segments):
+                if _hash_after_gap(tree, count, 0, tree.size) == signed.root:
+                    root = await _build(directory, signed, [(1, count)], reader, listing)
+                    break
+        if root == signed.root:
+            directory.move_files_from(staging)
+        elif (first_id := listing.segments[0].first) > 1:
+            raise NotaryFileError(
+                f"cannot rebuild {directory.path('tile')}: the log starts at entry {first_id}, and "
+                "the remaining hashes do not match the checkpoint. Restore tile/ from a copy, or "
+                "use a node that has all entries, such as one restored from a backup"
+            )
+        else:
+            raise TamperingError(
+                f"the first {signed.size} entries do not give the signed root hash"
+            )
+    finally:
+        directory.remove_tree(STAGING)
+
+
+async def _build(
+    directory: NotaryDirectory,
+    signed: Checkpoint,
+    gaps: Gaps,
+    reader: VerifiedReader,
+    listing: Listing,
+) -> bytes:
+    """Stage the tiles and return their root. Trimmed entries keep their old leaves."""
+    directory.remove_tree(STAGING)
+    staging, builder = NotaryDirectory(directory.path(STAGING)), TreeBuilder()
+
+    def add(leaves: Sequence[bytes]) -> None:
+        leaves, before = [*leaves[: signed.size - builder.size]], builder.size
+        for first, last in gaps:
+            for entry_id in range(max(first, before + 1), min(last, before + len(leaves)) + 1):
+                leaves[entry_id - before - 1] = GAP_LEAF
+        builder.extend(leaves)
+        if len(builder.full_tiles) >= BUFFERED_TILES_MAX:
+            staging.write_full_tiles(builder)
+
+    first_id = listing.segments[0].first
+    trimmed = min(first_id - 1, signed.size)
+    for leaves in _stored_leaves(directory.read, signed.size, trimmed):
+        add(leaves or [GAP_LEAF] * min(TILE_WIDTH, trimmed - builder.size))
+    reader.rewind(listing, first_id)
+    while builder.size < signed.size:
+        payload, batches = await reader.read_batches()
+        if not batches:
+            raise TransientError(f"the node returned entries only up to {builder.size}")
+        for batch in batches:
+            add([leaf_hash(entry) for entry in detailed(payload, batch, LEAF)])
+    staging.write_full_tiles(builder)
+    staging.write_all(builder.partial_tiles(of_all_sizes=True))  # any of them may have been signed
+    return builder.root
+
+
+def _hash_after_gap(tree: Tree, gap: int, start: int, stop: int) -> bytes:
+    """Return what `tree.hash(start, stop)` would be if the first `gap` leaves were `GAP_LEAF`."""
+    if start >= gap:
+        return tree.hash(start, stop)
+    if stop <= gap:
+        return _gap_hash(stop - start)
+    middle = split(start, stop)
+    left = _hash_after_gap(tree, gap, start, middle)
+    return node_hash(left, _hash_after_gap(tree, gap, middle, stop))
+
+
+@cache
+def _gap_hash(count: int) -> bytes:
+    if count == 1:
+        return GAP_LEAF
+    left = split(0, count)
+    return node_hash(_gap_hash(left), _gap_hash(count - left))

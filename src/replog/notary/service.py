@@ -1,0 +1,134 @@
+"""Run a notary: the signing loop, the witnesses and the metrics.
+
+NETWORK. Each witness is asked in a task of its own, so a slow one delays neither signing nor the
+other witnesses.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable, Sequence
+from typing import Final, NoReturn
+
+from prometheus_client import CollectorRegistry, Counter, Gauge, ProcessCollector
+
+from replog.notary.errors import DamagedTileError, TamperingError, TransientError
+from replog.notary.notary import Notary
+from replog.notary.store import CheckpointStore
+from replog.notary.witness import Witness
+
+IDLE_COSIGN_INTERVAL_S: Final = 60.0
+"""How often a witness is asked for a fresh timestamp on a tree that has not grown."""
+
+
+class NotaryService:
+    """Attributes: metrics: may be collected from another thread."""
+
+    def __init__(
+        self,
+        store: CheckpointStore,
+        notary: Notary,
+        witnesses: Sequence[Witness],
+        report: Callable[[str], None],
+    ) -> None:
+        self._store, self._notary, self._witnesses = store, notary, witnesses
+        self._report = report
+        self._is_up = self._is_forked = False
+        self._failure = ""
+        self._witness_errors: dict[Witness, str] = {}
+        self._cosigned_at: dict[Witness, float] = {}
+        self.metrics = CollectorRegistry()
+        ProcessCollector(registry=self.metrics)
+        gauges: list[tuple[str, str, Callable[[], float]]] = [
+            ("signed_id", "The last signed entry.", lambda: store.newest.size),
+            ("committed_id", "The last entry that the nodes report.", lambda: notary.committed_id),
+            ("up", "0 while the notary cannot follow the log.", lambda: self._is_up),
+            ("forked", "1 if the log is not the one that was signed.", lambda: self._is_forked),
+        ]
+        for name, text, read in gauges:
+            Gauge(f"replog_notary_{name}", text, registry=self.metrics).set_function(read)
+        self._witness_failures = Counter(
+            "replog_notary_witness_failures_total",
+            "Attempts to get a cosignature that failed.",
+            ["witness"],
+            registry=self.metrics,
+        )
+        for witness in witnesses:
+            self._witness_failures.labels(witness.name)
+
+    async def run_once(self) -> bool:
+        """Sign the log and ask every witness; return whether all of them cosigned.
+
+        Raises: as `Notary.update`.
+        """
+        try:
+            await self._update()
+        except TransientError:
+            await asyncio.gather(*map(self._cosign, self._witnesses))
+            raise
+        await asyncio.gather(*map(self._cosign, self._witnesses))
+        return not self._witness_errors
+
+    async def run_forever(self, every_s: float) -> NoReturn:
+        """Raises: as `Notary.update`, except that transient errors are reported and retried."""
+        requests: dict[Witness, asyncio.Task[None]] = {}
+        try:
+            while True:
+                try:
+                    await self._update()
+                except TransientError as error:
+                    self.report_failure(error)
+                for witness in self._witnesses:
+                    if witness in requests and requests[witness].done():
+                        requests.pop(witness).result()
+                    if witness not in requests and self._is_due(witness):
+                        requests[witness] = asyncio.create_task(self._cosign(witness))
+                await asyncio.sleep(every_s)
+        finally:
+            for request in requests.values():
+                request.cancel()
+
+    def report_failure(self, error: Exception) -> None:
+        """Record that the log cannot be followed now, and report each new cause once."""
+        self._is_up = False
+        if str(error) != self._failure:
+            self._failure = str(error)
+            self._report(f"{error}; retrying")
+
+    async def _update(self) -> None:
+        try:
+            await self._notary.update()
+        except TamperingError:
+            self._is_forked = True
+            raise
+        if not self._is_up:
+            self._report(f"signed up to entry {self._store.newest.size}")
+        self._is_up, self._failure = True, ""
+
+    def _is_due(self, witness: Witness) -> bool:
+        if witness.cosigned_size < self._store.newest.size:
+            return True
+        # A fresh timestamp says that the log is idle, which is known only while it is followed.
+        age_s = time.monotonic() - self._cosigned_at.get(witness, 0.0)
+        return self._is_up and age_s >= IDLE_COSIGN_INTERVAL_S
+
+    async def _cosign(self, witness: Witness) -> None:
+        if not self._store.newest.size:
+            return
+        try:
+            await witness.cosign(self._store)
+        except TamperingError:
+            self._is_forked = True
+            raise
+        except (TransientError, DamagedTileError) as error:
+            if isinstance(error, DamagedTileError):
+                self._notary.are_tiles_verified = False
+            self._witness_failures.labels(witness.name).inc()
+            if self._witness_errors.get(witness) != str(error):
+                self._witness_errors[witness] = str(error)
+                self._report(str(error))
+        else:
+            self._cosigned_at[witness] = time.monotonic()
+            if self._witness_errors.pop(witness, None):
+                self._report(f"the witness {witness.name} is cosigning again")

@@ -1,0 +1,90 @@
+"""`consumers.json` in a backup: the consumer offsets at the time of the last backup run.
+
+DISK. A backup's segments end with the last entry, but a consumer that has caught up commits its
+offset after that. Without this file it would process those entries again after a restore.
+"""
+
+from __future__ import annotations
+
+from hashlib import sha256
+from posixpath import join
+from typing import Final
+
+import msgspec
+
+from replog.core.consumers import Consumer, Consumers, Failed
+from replog.core.errors import DamagedLogError
+from replog.core.types import EntryId
+from replog.storage.files import Filesystem, refused_by_disk, replace_file
+
+NAME: Final = "consumers.json"
+
+
+class ConsumerOffset(msgspec.Struct, frozen=True):
+    """The fields of `GET /consumers` that survive a restore."""
+
+    consumer: str
+    handled_id: EntryId
+    failed: Failed
+
+
+class OffsetSnapshot(msgspec.Struct, frozen=True):
+    """Every consumer of a log.
+
+    Attributes:
+        head: the chain hash at the end of the backup. The snapshot applies only to that end.
+        time_ms: when it was taken, in milliseconds since 1970.
+    """
+
+    head: str
+    time_ms: int
+    offsets: list[ConsumerOffset]
+
+    def consumers(self, last_id: EntryId) -> Consumers:
+        """Return the consumers of a log that ends at `last_id`."""
+        return {
+            each.consumer: Consumer(
+                handled_id=min(each.handled_id, last_id),
+                failed={at: error for at, error in each.failed.items() if at <= last_id},
+            )
+            for each in self.offsets
+        }
+
+
+class _File(msgspec.Struct, frozen=True):
+    snapshot: msgspec.Raw
+    sha256: str
+
+
+def store_offsets(filesystem: Filesystem, directory: str, snapshot: OffsetSnapshot) -> None:
+    """Replace the file durably; a log without consumers needs none. Raises: StorageError."""
+    path, data = join(directory, NAME), msgspec.json.encode(snapshot)
+    content = msgspec.json.encode(_File(msgspec.Raw(data), sha256(data).hexdigest()))
+    try:
+        if snapshot.offsets or filesystem.exists(path):
+            replace_file(filesystem, path, content + b"\n")
+    except OSError as error:
+        raise refused_by_disk(error, f"{path} cannot be written") from error
+
+
+def load_offsets(filesystem: Filesystem, directory: str) -> OffsetSnapshot | None:
+    """Return the snapshot if there is one. Raises: DamagedLogError, StorageError."""
+    path = join(directory, NAME)
+    try:
+        if not filesystem.exists(path):
+            return None
+        file = filesystem.open(path, writable=False)
+        try:
+            stored = msgspec.json.decode(file.read_at(0, file.size()), type=_File)
+        finally:
+            file.close()
+        if sha256(bytes(stored.snapshot)).hexdigest() == stored.sha256:
+            return msgspec.json.decode(stored.snapshot, type=OffsetSnapshot)
+    except (msgspec.DecodeError, UnicodeDecodeError):
+        pass
+    except OSError as error:
+        raise refused_by_disk(error, f"{path} cannot be read") from error
+    raise DamagedLogError(
+        f"{path} is corrupt. Run the backup again, or delete the file to restore the older "
+        "offsets that are in the log"
+    )
