@@ -21,4 +21,5 @@ search            scans for entries by author or text
 cache             a cache that is bounded by size
 consumers         stored consumer offsets
 backup            backup directories
+backup_offsets    the consumer offsets in a backup
 """

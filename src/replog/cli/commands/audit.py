@@ -79,7 +79,7 @@ def export(
     from replog.notary.export import ExportSummary, write_export
     from replog.notary.proofs import open_notary
 
-    topic = parse_topic(topic)
+    topic = None if topic == "*" else parse_topic(topic, may_be_all=True)
     if os.path.lexists(directory):
         fail(f"{directory} already exists: name a new directory", ExitCode.USAGE)
     since, until = since and moment_of(since), until and moment_of(until)

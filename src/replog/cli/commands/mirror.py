@@ -1,6 +1,6 @@
-"""`replog mirror`: copy the log into a NATS JetStream stream, and keep up with it.
+"""`replog mirror`: copy the log into a NATS JetStream stream, and keep it up to date.
 
-SHELL. How that is done is `replog.mirror`'s, which is imported when the command runs.
+SHELL. `replog.mirror` does the work, and is imported only when the command runs.
 """
 
 from __future__ import annotations
@@ -36,8 +36,8 @@ if TYPE_CHECKING:
     from replog.mirror.copier import Copier, ServerRequirements
 
 STREAM: Final = re.compile(r"/([0-9A-Za-z_-]{1,255})")
-SAY_EVERY_S = 30.0
-"""Where no terminal shows the progress."""
+LOG_EVERY_S = 30.0
+"""How often progress is logged when stderr is not a terminal."""
 
 
 def mirror(
@@ -47,7 +47,7 @@ def mirror(
             "--to",
             envvar="REPLOG_MIRROR_TO",
             metavar="nats://HOST:4222/STREAM",
-            help="the stream; it is made if missing",
+            help="The target stream; created if missing.",
             show_envvar=True,
         ),
     ],
@@ -57,32 +57,32 @@ def mirror(
         typer.Option(
             "--monitor",
             metavar="URL",
-            help="the monitoring port of a NATS server, which says when it syncs; can be repeated",
+            help="A NATS server's monitoring URL, to check that it fsyncs; repeatable.",
         ),
     ] = None,
     accept_late_sync: Annotated[
         bool,
         typer.Option(
-            "--accept-late-sync", help="NATS may acknowledge what is not on its disks yet"
+            "--accept-late-sync", help="Accept that NATS acknowledges messages before fsync."
         ),
     ] = False,
     metrics_port: Annotated[
         int | None,
         typer.Option(
-            "--metrics-port", metavar="PORT", min=1, max=65535, help="figures for Prometheus"
+            "--metrics-port", metavar="PORT", min=1, max=65535, help="Serve metrics on this port."
         ),
     ] = None,
     metrics_host: Annotated[
-        str, typer.Option("--metrics-host", metavar="HOST", help="the address of that port")
+        str, typer.Option("--metrics-host", metavar="HOST", help="The address of the metrics port.")
     ] = "127.0.0.1",
 ) -> None:
-    """Copy the log into a NATS JetStream stream, live.
+    """Copy the log continuously to NATS JetStream.
 
     \b
     replog mirror --to nats://127.0.0.1:4222/orders --accept-late-sync
 
-    Each entry becomes one message, in order and once, whatever is killed meanwhile; the stream
-    itself says where to go on. Ctrl-C ends it. Needs nats-py: pip install 'replog[nats]'.
+    Each entry becomes exactly one message, in order, even across crashes: the mirror resumes after
+    the stream's last message. Requires pip install 'replog[nats]'.
     """
     from replog.mirror.copier import ServerRequirements, UselessStreamError
     from replog.mirror.jetstream import RefusedError
@@ -137,7 +137,7 @@ def parse_target(text: str) -> tuple[list[str], str]:
     if parts.scheme not in {"nats", "tls"} or found is None or not parts.netloc:
         text = (
             f'--to: got "{without_login(text)}", expected nats://HOST:4222/STREAM, also tls:// '
-            "and several hosts with commas between; a stream's name has letters, digits, - and _"
+            "and comma-separated hosts; a stream's name consists of letters, digits, - and _"
         )
         fail(text, ExitCode.USAGE)
     login, at, hosts = parts.netloc.rpartition("@")
@@ -145,7 +145,7 @@ def parse_target(text: str) -> tuple[list[str], str]:
 
 
 class _Progress:
-    """What the command says meanwhile: a line on a terminal, else a note now and then."""
+    """Reports progress: as a live line on a terminal, and otherwise periodically."""
 
     def __init__(self) -> None:
         self.copier: Copier | None = None
@@ -155,7 +155,7 @@ class _Progress:
         self._before = 0
 
     def hear(self, error: replog.ClientError) -> None:
-        """Take what the nodes answered, before they are asked again."""
+        """Report a failed request before it is retried."""
         if self.copier is not None:
             self.copier.miss(f"no node gives the log: {error}")
 
@@ -171,7 +171,7 @@ class _Progress:
         if last_id and not lag and not self._has_caught_up:
             self._has_caught_up = True
             self.say(f"caught up: the stream has entry {stored_id}, and gets what comes")
-        elif lag and now - self._said_at >= SAY_EVERY_S and not sys.stderr.isatty():
+        elif lag and now - self._said_at >= LOG_EVERY_S and not sys.stderr.isatty():
             self._said_at = now
             self.say(text)
         else:
@@ -184,23 +184,23 @@ def serve_metrics(copier: Copier, host: str, port: int) -> None:
     from prometheus_client.core import GaugeMetricFamily
     from prometheus_client.registry import Collector
 
-    class Told(Collector):
+    class MirrorCollector(Collector):
         def collect(self) -> Iterator[Metric]:
             stored, last = copier.stored_id, copier.log.last_id
             for name, meaning, value in (
                 ("last_id", "The last entry that the stream has acknowledged.", stored),
-                ("committed_id", "The last entry that the nodes show.", last),
+                ("committed_id", "The last entry that the nodes report.", last),
                 ("lag_entries", "How many entries the stream lacks.", max(0, last - stored)),
                 (
                     "up",
-                    "0 while a node or NATS is away, or the stream is full.",
+                    "0 while the nodes or NATS are unreachable, or the stream is full.",
                     not copier.is_away,
                 ),
             ):
                 yield GaugeMetricFamily(f"replog_mirror_{name}", meaning, float(value))
 
     registry = CollectorRegistry()
-    registry.register(Told())
+    registry.register(MirrorCollector())
     ProcessCollector(registry=registry)
     try:
         start_http_server(port, host, registry)

@@ -1,4 +1,4 @@
-"""`replog verify` and `replog check`: are disks one log, and did a run keep its promises?
+"""`replog verify` and `replog check`: check stored logs, proofs and recorded histories.
 
 SHELL.
 """
@@ -85,7 +85,7 @@ def verify(
         fail("--key is missing: get the verifier key from the notary's operator", ExitCode.USAGE)
     missing = [path for path in paths if not os.path.isdir(path)]
     if missing:
-        fail(f"{missing[0]} is no directory", ExitCode.ENVIRONMENT)
+        fail(f"{missing[0]} is not a directory", ExitCode.ENVIRONMENT)
     directories = [path.rstrip("/") or "/" for path in paths]
     noted = None if head is None else parse_head(head)
     results = judge_directories(directories, noted=noted, is_wide=is_wide)
