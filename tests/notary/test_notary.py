@@ -427,6 +427,19 @@ def test_a_node_that_is_behind_is_waited_for(tmp_path):
         assert (code, "has entries up to 2, but 3 are signed" in output) == (5, True), output
 
 
+def test_notary_leaves_a_node_that_no_longer_gets_entries(cluster, notary, monkeypatch):
+    monkeypatch.setattr("replog.verified_reader.CONFIRM_TIMEOUT_S", 0.5)
+    append(cluster, "before")
+    call("PUT", f"{notary.url}/delay", {"seconds": 30})
+    try:
+        with Client(cluster.urls[0]) as client:
+            last = client.append_many(["only on the master"], w=1).last
+        wait_until(lambda: notary.once()[0] == 0, "it finds the master")
+        assert notary.size == last
+    finally:
+        call("PUT", f"{notary.url}/delay", {"seconds": 0})
+
+
 def test_trimmed_entries_stop_a_notary_that_had_not_read_them(tmp_path):
     with ProcessCluster(tmp_path, secondaries=0) as cluster:
         patch(cluster.master, "small_segments")

@@ -1,6 +1,6 @@
 """Checkpoints: a tree's size and root hash in a signed note (c2sp.org/tlog-checkpoint).
 
-PURE. This module checks the format only. `signing` creates and verifies the signatures.
+This module checks the format only. `signing` creates and verifies the signatures.
 """
 
 from __future__ import annotations

@@ -1,7 +1,4 @@
-"""Ed25519 signatures on checkpoints (c2sp.org/signed-note and c2sp.org/tlog-cosignature).
-
-PURE, except that `Signer.generate` draws a random key.
-"""
+"""Ed25519 signatures on checkpoints (c2sp.org/signed-note and c2sp.org/tlog-cosignature)."""
 
 from __future__ import annotations
 

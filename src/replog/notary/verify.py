@@ -1,6 +1,6 @@
 """Verify an audit log export, or the proof of one entry. Needs only Python 3.8 or later.
 
-DISK only, no network. Usage: python3 verify.py KEY PATH [WITNESS_KEY ...]
+It uses no network. Usage: python3 verify.py KEY PATH [WITNESS_KEY ...]
 Get KEY and this program from a source that you trust, not from whoever sent you the export.
 Exit status: 0 verified (OK), 7 does not match the signature (WRONG), 1 could not be checked.
 """
@@ -23,8 +23,9 @@ NOTE = rf"({NAME}\n(?:{NUMBER})\n{HASH}\n)\n((?:\u2014 {NAME} [A-Za-z0-9+/]{{7,}
 PROOF = rf"c2sp\.org/tlog-proof@v1\nextra ([!-~]+)\nindex ({NUMBER})\n((?:{HASH}\n)*)\n{NOTE}"
 HIDDEN = re.compile(rb'\{"hidden": ?([1-9][0-9]{0,18}), ?"hash": ?"([0-9a-f]{64})"\}')
 CSV_HEADER = "\ufeffid,time,by,topic,message,fingerprint\r\n".encode()
-FORMULA = re.compile(r'^(?=[\t\r])|(?:^|(?<=[;\t-\r\x1c-\x1e\x85\u2028\u2029]))(?=[\0 "]*[=+@-])')
-FORMULA_V1 = re.compile(r"^(?=[=+@\t\r-])")  # exports without csv-version.txt escaped only this
+# Where a spreadsheet may start a cell that it would run as a formula. A leading \n marks the start.
+FORMULA = re.compile(r'[;\t-\r\x1c-\x1e\x85\u2028\u2029](?=[\0 "]*[=+@-]|(?<=^\n)[\t\r])')
+FORMULA_V1 = re.compile(r"^\n(?=[=+@\t\r-])")  # exports without csv-version.txt escaped only this
 P, ORDER = 2**255 - 19, 2**252 + 27742317777372353535851937790883648493  # Ed25519 (RFC 8032)
 D = -121665 * pow(121666, -1, P) % P
 
@@ -124,7 +125,7 @@ def csv_row(leaf: bytes, formula: re.Pattern[str] = FORMULA) -> bytes:
     """Return an entry's row. An apostrophe keeps a spreadsheet from running text as a formula."""
     entry, digest = json.loads(leaf.decode()), sha256(b"\0" + leaf).hexdigest()
     texts = [entry.get(name, "") for name in ("time", "by", "topic", "message")]
-    cells = '","'.join(formula.sub("'", text).replace('"', '""') for text in texts)
+    cells = '","'.join(formula.sub(r"\g<0>'", f"\n{text}")[1:].replace('"', '""') for text in texts)
     return f'{entry["id"]},"{cells}",{digest}\r\n'.encode()
 
 
