@@ -430,14 +430,14 @@ def test_a_node_that_is_behind_is_waited_for(tmp_path):
 def test_notary_leaves_a_node_that_no_longer_gets_entries(cluster, notary, monkeypatch):
     monkeypatch.setattr("replog.verified_reader.CONFIRM_TIMEOUT_S", 0.5)
     append(cluster, "before")
-    call("PUT", f"{notary.url}/delay", {"seconds": 30})
+    call("PUT", f"{notary.url}/delay", body='{"seconds": 30}').raise_for_status()
     try:
         with Client(cluster.urls[0]) as client:
             last = client.append_many(["only on the master"], w=1).last
         wait_until(lambda: notary.once()[0] == 0, "it finds the master")
         assert notary.size == last
     finally:
-        call("PUT", f"{notary.url}/delay", {"seconds": 0})
+        call("PUT", f"{notary.url}/delay", body='{"seconds": 0}')
 
 
 def test_trimmed_entries_stop_a_notary_that_had_not_read_them(tmp_path):

@@ -26,6 +26,7 @@ class ConsumerOffset(msgspec.Struct, frozen=True):
     consumer: str
     handled_id: EntryId
     failed: Failed
+    owner: str = ""
 
 
 class OffsetSnapshot(msgspec.Struct, frozen=True):
@@ -42,13 +43,15 @@ class OffsetSnapshot(msgspec.Struct, frozen=True):
 
     def consumers(self, last_id: EntryId) -> Consumers:
         """Return the consumers of a log that ends at `last_id`."""
-        return {
-            each.consumer: Consumer(
-                handled_id=min(each.handled_id, last_id),
-                failed={at: error for at, error in each.failed.items() if at <= last_id},
-            )
+        fields = {
+            each.consumer: {
+                "handled_id": min(each.handled_id, last_id),
+                "failed": {at: error for at, error in each.failed.items() if at <= last_id},
+                "owner": each.owner,
+            }
             for each in self.offsets
         }
+        return msgspec.convert(fields, dict[str, Consumer])
 
 
 class _File(msgspec.Struct, frozen=True):
