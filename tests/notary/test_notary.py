@@ -312,7 +312,7 @@ def test_topic_limited_token_exports_its_topic(tmp_path):
             invoke("append", "x", "--topic", topic, "--url", notary.url, env=node)
         invoke("notary", notary.folder, "--once", "--url", notary.url, env=node)
         result = notary.export(
-            "x", "--topic", "order-1", "--since", "1h", "--until", "0s", env=orders
+            "x", "--topic", "order-*", "--since", "1h", "--until", "0s", env=orders
         )
         assert result.stderr.endswith("has 2 entries, from 1 to 3\n"), result.output
     finally:
