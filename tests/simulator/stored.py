@@ -212,7 +212,7 @@ class StoredNode(Node):
         log = self.directory.log
         match effect:
             case effects.FindHeads(link, heads):
-                return [events.HeadsFound(link, heads, tuple(map(log.contains, heads)))]
+                return [events.HeadsFound(link, heads, log.contains_each(heads))]
             case effects.AnswerProbe(link, id_):
                 below, above = log.around(id_)
                 return [effects.Send(link, ProbeAnswer(id_, below, above, log.level_with(below)))]

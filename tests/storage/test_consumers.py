@@ -3,6 +3,7 @@
 import json
 from random import Random
 
+import pytest
 from msgspec.structs import replace
 
 from replog.core.consumers import Consumer
@@ -72,7 +73,7 @@ def fill(disk, log, segments):
 def test_each_header_has_all_so_that_a_start_reads_the_last_segment_alone():
     disk, log = new_log()
     fill(disk, log, 2)
-    assert all("consumers" not in line for line in lines_of(disk, "segment"))
+    assert all(line["consumers"] == {} for line in lines_of(disk, "segment"))
     tell(log, "a", mailer=MAILER, gone=Consumer(EntryId(1)))
     tell(log, "b", gone=None)
     fill(disk, log, 2)
@@ -101,6 +102,25 @@ def test_where_an_older_release_began_segments_the_newest_header_that_has_them_c
         fill(disk, log, 3)
     known = open_log(disk).consumers.all
     assert known == {"mailer": replace(MAILER, handled_id=EntryId(5))}
+
+
+@pytest.mark.parametrize("entries_before_rollback", range(8))
+def test_the_first_consumer_survives_a_release_that_omits_it_from_headers(
+    monkeypatch, entries_before_rollback
+):
+    """The older release takes over at each position of the consumer's segment, and after it."""
+    disk, log = new_log()
+    with monkeypatch.context() as patched:
+        patched.setattr(StoredConsumers, "header_member", b"")
+        fill(disk, log, 3)
+        tell(log, "a", mailer=MAILER)
+    for _ in range(entries_before_rollback):
+        append(log, "x" * 100)
+    with monkeypatch.context() as patched:
+        patched.setattr(StoredConsumers, "header_member", b"")
+        append(log, "older release", epoch=2)
+        fill(disk, log, 3)
+    assert open_log(disk).consumers.all == {"mailer": MAILER}
 
 
 def test_a_copy_knows_what_it_received_and_what_is_left_after_a_cut():

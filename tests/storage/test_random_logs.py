@@ -73,6 +73,7 @@ def check(log, original, random, *, frame_bytes=0):
         assert log.contains(head)
         level = tuple(one for one in heads[1:at] if one.last_id == head.last_id)
         assert log.level_with(head) == level
+        assert log.contains_each((*level, head)) == (True,) * (len(level) + 1)
         check_batches(log, original, at, random, segments.SPACING_BYTES + frame_bytes)
     for id_ in map(EntryId, range(last_id + 3)):
         below = max(at for at, head in enumerate(heads) if head.last_id <= id_)

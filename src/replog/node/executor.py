@@ -188,7 +188,7 @@ class EffectExecutor:
                     open_link.close(reason)
             case FindHeads(link, heads):
                 self._in_thread(
-                    partial(self._contains, heads),
+                    partial(self._disk_log.contains_each, heads),
                     lambda present: self._handle(HeadsFound(link, heads, present)),
                     unread=partial(self._cannot_read, link),
                 )
@@ -363,9 +363,6 @@ class EffectExecutor:
             self._told_damage = damage
             for each in damage:
                 self._handle(DamageFound(each))
-
-    def _contains(self, heads: tuple[Head, ...]) -> tuple[bool, ...]:
-        return tuple(map(self._disk_log.contains, heads))
 
     def _ends_around(self, id: EntryId) -> ProbeAnswer:
         below, above = self._disk_log.around(id)

@@ -6,7 +6,8 @@ DISK. For whoever writes the log, one thread at a time. See docs/internals/stora
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
+from itertools import pairwise
 from typing import Final
 
 import msgspec
@@ -22,9 +23,6 @@ from replog.storage.topic_index import STEP_BYTES, batches_from
 
 _MARK: Final = b',"consumers":{'
 """Stands in trailers and headers alone: a quotation mark in a message or a key is escaped there."""
-
-LOOK_BACK_MAX: Final = 256
-"""Segments that a release without consumers may have begun since: 4 GiB, looked at in 15 ms."""
 
 
 class _Written(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
@@ -132,8 +130,11 @@ class StoredConsumers:
 
     @property
     def header_member(self) -> bytes:
-        """See `header_member`, for the next header. Raises: DamagedLogError."""
-        return header_member(self._read())
+        """See `header_member`, for the next header. Raises: DamagedLogError.
+
+        It is written even if there is no consumer, so that a start need not search older segments.
+        """
+        return header_member(self._read() or NO_CONSUMERS)
 
     def wrote(self, lines: bytes) -> None:
         """Take what was written behind the end."""
@@ -152,7 +153,7 @@ class StoredConsumers:
     def _look(self) -> Consumers | None:
         segments = self._contents.segments
         known: Consumers | None = None
-        for segment in segments[self._newest_with_all(segments) :]:
+        for segment in segments[self._first_to_read(segments) :]:
             with OpenSegment(self._contents, segment) as opened:
                 place = segment.start
                 while place.offset < segment.stop.offset:
@@ -160,16 +161,30 @@ class StoredConsumers:
                     known = behind(payload, known)
         return known
 
-    def _newest_with_all(self, segments: tuple[Segment, ...]) -> int:
-        """Return the segment from which on all is told: the last one, unless others say more."""
-        last = len(segments) - 1
-        for at in range(last, max(last - LOOK_BACK_MAX, -1), -1):
-            file = self._contents.open(segments[at])
-            try:
-                if _MARK in read_header_line(file):
-                    return at
-            except OSError:
-                break
-            finally:
-                file.close()
-        return max(last, 0)
+    def _first_to_read(self, segments: tuple[Segment, ...]) -> int:
+        """Return the index of the segment from which on the log has all consumers.
+
+        That is the newest one whose header lists them. If older releases wrote all headers, it is
+        the segment with the first consumer. The header after that segment omits the consumer, so
+        another master wrote it: only segments next to a change of epoch have to be searched.
+        """
+        for at in reversed(range(len(segments))):
+            if self._header_lists_consumers(segments[at]):
+                return at
+        for at, (segment, following) in enumerate(pairwise(segments)):
+            has_new_epoch = segment.start.head.epoch != following.stop.head.epoch
+            if has_new_epoch and self._mentions_consumers(segment):
+                return at
+        return max(len(segments) - 1, 0)
+
+    def _header_lists_consumers(self, segment: Segment) -> bool:
+        with suppress(OSError), closing(self._contents.open(segment)) as file:
+            return _MARK in read_header_line(file)
+        return False
+
+    def _mentions_consumers(self, segment: Segment) -> bool:
+        """Search the segment's bytes without verifying them, which is many times faster."""
+        with suppress(OSError), closing(self._contents.open(segment)) as file:
+            offsets = range(0, segment.stop.offset, STEP_BYTES)
+            return any(_MARK in file.read_at(at, STEP_BYTES + len(_MARK)) for at in offsets)
+        return False

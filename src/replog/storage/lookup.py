@@ -10,8 +10,10 @@ from __future__ import annotations
 import errno
 from binascii import hexlify
 from bisect import bisect_left
-from collections.abc import Callable, Iterator
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from typing import Self, TypeVar
 
 import msgspec
@@ -345,6 +347,27 @@ def contains(contents: SegmentSet, head: Head) -> bool:
     return head in (GENESIS, contents.head) or end_of(contents, head) is not None
 
 
+def contains_each(contents: SegmentSet, heads: Sequence[Head]) -> tuple[bool, ...]:
+    """Return `contains` for each head, reading the batches that share an id only once.
+
+    Raises: as `contains`.
+    """
+
+    def ends_at(id: EntryId) -> set[Head]:
+        return {place.head for _, place in _ends_from(contents, id)}
+
+    counts = Counter(head.last_id for head in heads if head != GENESIS)
+    ends = {
+        last_id: again(partial(ends_at, last_id)) | {GENESIS}
+        for last_id, count in counts.items()
+        if count > 1 and last_id <= contents.head.last_id
+    }
+    return tuple(
+        head in ends[head.last_id] if head.last_id in ends else contains(contents, head)
+        for head in heads
+    )
+
+
 def level_with(contents: SegmentSet, head: Head) -> tuple[Head, ...]:
     """Return the batch ends before `head` that share its last id, in order.
 
@@ -356,9 +379,9 @@ def level_with(contents: SegmentSet, head: Head) -> tuple[Head, ...]:
         for _, place in _ends_from(contents, head.last_id):
             if place.head == head or place.head.last_id > head.last_id:
                 break
-            if place.head.last_id == head.last_id and place.offset and place.head not in found:
+            if place.head.last_id == head.last_id and place.offset:
                 found.append(place.head)
-        return tuple(found)
+        return tuple(dict.fromkeys(found))
 
     return again(look)
 
