@@ -21,7 +21,9 @@ from replog.core.leader import Leader
 from replog.core.raft import Raft
 from tests.core import test_raft as stories
 from tests.core import test_raft_orders as orders
+from tests.core.harness.raft_world import DiskFault
 from tests.core.test_raft_histories import hold
+from tests.simulator import test_liveness as liveness
 from tests.simulator import test_stored as stored
 
 
@@ -33,6 +35,11 @@ def some_history() -> None:
 def some_history_with_topics() -> None:
     for seed in range(40):
         hold(seed, has_topics=True)
+
+
+def some_outages() -> None:
+    for seed in range(40):
+        liveness.test_a_healthy_majority_gets_a_leader_after_disk_faults_and_outages(seed)
 
 
 def some_rotten_logs() -> None:
@@ -165,7 +172,7 @@ BUGS = (
     ),
     Bug(
         "the vote of a node that lost its end counts as any other",
-        Raft, "_has_won", " if self._accepts_loss or not vote.has_lost_tail", "",
+        Raft, "_is_quorum", " if self._accepts_loss or not vote.has_lost_tail", "",
         orders.two_of_three_lost_their_ends,
     ),
     Bug(
@@ -200,7 +207,7 @@ BUGS = (
     ),
     Bug(
         "all voters of a list that was never committed elect a master",
-        Raft, "_has_won", " and is_agreed", "",
+        Raft, "_is_quorum", " and is_agreed", "",
         stories.test_all_voters_of_a_list_that_no_majority_has_elect_nobody,
     ),
     Bug(
@@ -221,6 +228,31 @@ BUGS = (
         "the clock of a node's former process speaks for the next one",
         Leader, "_received", "self._ticks[peer.link] = message.at",
         "self._ticks.update({other: message.at for other in range(1000)})",
+    ),
+    Bug(
+        "a candidate starts a new epoch although no majority has stored the last one",
+        Raft, "_handle_election_timeout", "not self._is_quorum(self._responses)", "False",
+        liveness.test_the_epoch_stays_when_a_hung_voter_of_an_older_release_grants_pre_votes,
+    ),
+    Bug(
+        "a candidate gives up before slow disks have stored their votes",
+        Raft, "_handle_election_timeout", "self.role is RaftRole.CANDIDATE", "False",
+        some_outages,
+    ),
+    Bug(
+        "a voter whose disk hangs grants pre-votes",
+        Raft, "_handle_vote_request", "is_granted &= not self._pending_epoch_writes", "pass",
+        liveness.test_the_epoch_stays_when_the_only_healthy_voter_keeps_restarting,
+    ),
+    Bug(
+        "nodes whose logs are full pass the leadership around at a constant rate",
+        Leader, "is_disk_stalled", "<< doublings", "",
+        partial(liveness.test_a_long_outage_uses_few_epochs, DiskFault.LOG_FULL),
+    ),
+    Bug(
+        "a removal outlives the leadership that accepted it",
+        Raft, "_abandon_member_changes", "self._pending_removals.clear()", "pass",
+        some_outages,
     ),
 )  # fmt: skip
 

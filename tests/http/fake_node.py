@@ -149,6 +149,7 @@ class FakeNode:
         self.has_failover = self.will_elect = False
         self.listed = None
         self.changes_wait = False
+        self.stale_members = None
         self.places = ConsumerOffsets({}, began=Tick(0))
         self.hands_over = True
         self.url = URLS[0]
@@ -465,6 +466,10 @@ class FakeNode:
         elif self.changes_wait:
             return
         self.listed = Members(self.listed.number + 1, nodes)
+
+    @property
+    def committed_members(self):
+        return (self.stale_members or self.listed) if self.role is Role.MASTER else None
 
     @property
     def consumers(self):

@@ -48,7 +48,7 @@ UNDER_WAY_MAX: Final = 1000
 """For each number of nodes that is asked for. Each holds a connection to the master."""
 
 MASTER_WITHIN_S: Final = 5.0
-"""How long a request waits for a master. An election takes less than a second, and up to four where
+"""How long a request waits for a master. An election takes less than a second, and about two where
 the old master hangs."""
 LATE_S: Final = 0.9
 """So much later than its timeout an append is answered at the latest: a master that is busy says
@@ -57,7 +57,9 @@ CONNECTED_BEFORE_S: Final = 0.1
 """So much earlier a connection must be there: without one nothing was sent, nor is in doubt."""
 PAUSE_S: Final = 0.05
 PAUSE_S_MAX: Final = 0.1
-LOOK_EVERY_S: Final = 0.2
+PAUSE_STEP_S: Final = 0.003
+"""The pause between two tries grows by this much, so it is short during a normal election."""
+LOOK_EVERY_S: Final = 0.05
 """How often a node that waits for the master's answer looks whether that is still the master."""
 
 _ASKED = frozenset({b"content-type", b"content-encoding", KEY_HEADER.key, AUTHOR})
@@ -423,7 +425,7 @@ class _Search:
         if now >= min(self._gives_up_at, self._latest):
             return False
         await asyncio.sleep(self._pause_s)
-        self._pause_s = min(2 * self._pause_s + 0.01, PAUSE_S_MAX)
+        self._pause_s = min(self._pause_s + PAUSE_STEP_S, PAUSE_S_MAX)
         self._tried_at = self._clock()
         return True
 

@@ -139,7 +139,9 @@ class NodeLinks:
             size = link.received_bytes - link.told_bytes
             if size and link.close_reason is None:
                 link.told_bytes += size
-                self._handle(BytesReceived(link.id, size))
+                # Bytes of delivered messages would make a silent peer look alive for longer.
+                if link.received_bytes > link.delivered_bytes:
+                    self._handle(BytesReceived(link.id, size))
 
     def reject(self, reason: str) -> None:
         """What arrived does not fit on this log: end whoever may have sent it (R5)."""
@@ -184,6 +186,7 @@ class NodeLinks:
         elif isinstance(message, Welcome):
             # Until now it was the ephemeral port from which the master had dialled.
             link.name = message.url
+        link.delivered_bytes = link.received_bytes
         self._handle(Received(link.id, message))
         return True
 

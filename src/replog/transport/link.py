@@ -93,6 +93,8 @@ class Link:
         """Where batches end that the other end does not hold yet, and when they were sent."""
         self.told_bytes = 0
         """How many of `received_bytes` the core has heard of."""
+        self.delivered_bytes = 0
+        """The value of `received_bytes` when the core was last given a complete message."""
         self.questions = 0
         """Of the other end that are not answered yet."""
         self.heard_keeps: str | None = None

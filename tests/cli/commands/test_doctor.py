@@ -330,6 +330,20 @@ def test_while_nodes_elect_a_master_nobody_has_to_start_one(examined):
     assert told["advice"] == "the end of its log is lost"
 
 
+@pytest.mark.parametrize("log_epochs", [(2, 3), (None, None)], ids=["reported", "older release"])
+def test_doctor_names_the_take_over_when_the_epoch_has_run_away(examined, log_epochs):
+    away, behind, latest = gone_node(), ShownLog(ONE[:2]), ShownLog(ONE)
+    examined(behind, latest)
+    for log, log_epoch in zip((behind, latest), log_epochs, strict=True):
+        log.health = {"role": "secondary", "status": "no-master", "epoch": 1003, **voting(2)}
+        log.health |= {"members": [away.url, behind.url, latest.url], "node_id": log.url}
+        log.health["voting"]["log_epoch"] = log_epoch
+    [finding] = json.loads(doctor(behind, "--json").stdout)["findings"]
+    assert finding["url"] == latest.url
+    assert finding["advice"].startswith(f"start {away.url}")
+    assert "--take-over" in finding["advice"]
+
+
 def test_where_the_others_lost_their_disks_the_node_with_the_log_is_to_take_over(examined):
     last, *empty = ShownLog(ONE), ShownLog([], log_id=None), ShownLog([], log_id=None)
     examined(last, *empty)

@@ -61,6 +61,17 @@ def test_the_next_master_is_asked_again_for_what_it_does_not_know(node):
     assert asked(node) == ["GET /members", "POST /members"] * 2 + ["GET /members"]
 
 
+def test_a_removal_is_reported_only_once_it_is_committed(node, monkeypatch):
+    first = row(node.url, master=True)
+    views = iter([{"nodes": [first, row(NEW)]}] + [
+        {"nodes": [first], "committed": is_committed} for is_committed in (False, False, True)
+    ])  # fmt: skip
+    monkeypatch.setattr("replog.cli.commands.members._Nodes.look", lambda _: next(views))
+    node.answers = [nodes(first)]
+    result = node.run("members", "remove", NEW, "--json")
+    assert json.loads(result.stdout)["committed"] is True
+
+
 def test_a_command_that_was_interrupted_waits_on(node):
     first = row(node.url, master=True)
     node.answers = [nodes(first, row(NEW, vote=False)), nodes(first, row(NEW))]

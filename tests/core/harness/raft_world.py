@@ -10,6 +10,7 @@ import heapq
 from bisect import bisect_right
 from collections import deque
 from dataclasses import dataclass
+from enum import Enum, auto
 from functools import partial
 from random import Random
 
@@ -21,6 +22,18 @@ from tests.core.harness.raft_node import Batch, Disk, Node
 
 FAIR = 1000
 """The speed of a clock that is right."""
+
+
+class DiskFault(Enum):
+    """What is wrong with a node's disk."""
+
+    SLOW = auto()
+    """Each job takes `World.slow_disk` ticks longer."""
+    HUNG = auto()
+    FULL = auto()
+    """Batches are refused, and all other jobs wait for free space."""
+    LOG_FULL = auto()
+    """Batches are refused, but there is room for the epoch."""
 
 
 @dataclass(frozen=True)
@@ -48,6 +61,8 @@ class World:
         asked, reads: who waits, by node, run and request.
         latency, disk, hang: how long a message travels, a half of the disk's work takes, and a
             dead link seems to live, at the most.
+        redial: the range of the pause before a closed link is dialled again.
+        disk_faults: the faulty disks, by node.
         reading: how long a thread takes to look something up, at the least.
         late: nodes that do not start with the others.
         drift: how much faster or slower than the world a node's clock may be, per mille.
@@ -58,6 +73,9 @@ class World:
         self.trace: deque[tuple] = deque(maxlen=400)
         self.now = 0
         self.latency, self.disk, self.hang, self.reading = 2, 2, 600, 0
+        self.redial = (10, 100)
+        self.disk_faults: dict[str, DiskFault] = {}
+        self.slow_disk = ticks(1.2)
         self.due: list = []
         self.number = 0
         self.ends: dict[tuple[str, int], tuple[str, int]] = {}
@@ -232,16 +250,29 @@ class World:
 
     def _work(self, node: Node) -> None:
         """Let the disk do a half of its job."""
-        if node.name in self.paused:
+        fault = self.disk_faults.get(node.name)
+        is_full = fault in {DiskFault.FULL, DiskFault.LOG_FULL} and not node.is_half_done
+        is_refused = is_full and isinstance(node.jobs[0], effects.Persist | effects.PersistBatches)
+        is_waiting = fault is DiskFault.FULL and is_full and not is_refused
+        if node.name in self.paused or fault is DiskFault.HUNG or is_waiting:
             self.later(node, 5, partial(self._work, node))
             return
         self._catch_up(node)
-        self.check_cut(node, node.work())
+        if is_refused:
+            node.jobs.popleft()
+            node.step(events.PersistRefused("no space left", is_full=True))
+        else:
+            self.check_cut(node, node.work())
         self._carry_out(node)
         if node.jobs:
-            self.later(node, self.random.randint(0, self.disk), partial(self._work, node))
+            self._schedule_work(node)
         else:
             self.at_work.discard(node.name)
+
+    def _schedule_work(self, node: Node) -> None:
+        is_slow = self.disk_faults.get(node.name) is DiskFault.SLOW
+        delay = self.random.randint(0, self.disk) + is_slow * self.slow_disk // 2
+        self.later(node, delay, partial(self._work, node))
 
     # --- links ----------------------------------------------------------------------------
 
@@ -276,7 +307,7 @@ class World:
         self.deliver(node, events.LinkClosed(end[1], reason))
         index = self.opened.pop(end, None)
         if index is not None:
-            self.later(node, self.random.randint(10, 100), partial(self.dial, node, index))
+            self.later(node, self.random.randint(*self.redial), partial(self.dial, node, index))
 
     def send(self, node: Node, effect: effects.Send) -> None:
         mine = (node.name, effect.link)
@@ -349,7 +380,7 @@ class World:
             self.later(node, self.random.randint(0, 1), partial(self._look, node, effect))
         if node.jobs and node.name not in self.at_work:
             self.at_work.add(node.name)
-            self.later(node, self.random.randint(0, self.disk), partial(self._work, node))
+            self._schedule_work(node)
         node.frame = self.random.randint(1, 4)
         if node.reign is not None:
             who = self.masters.setdefault(node.core.epoch, node.core.candidate_id)
@@ -523,6 +554,7 @@ class World:
     def check_end(self) -> None:
         """All is well again: one master, equal logs, and nothing that was refused is stored."""
         self.heal()
+        self.disk_faults.clear()
         for name, node in self.nodes.items():
             self.wake(name)
             if node.core is None:
@@ -532,7 +564,7 @@ class World:
         def is_stored() -> bool:
             """Append until the answer is that all nodes have it, as a client does."""
             if self.master is not None and (not last or self.outcomes[last[-1]]):
-                last.append(b"last %d" % len(last))
+                last.append(b"last %d" % self.requests)
                 self.append(self.master.name, last[-1])
             return any(isinstance(one, Stored) for text in last for one in self.outcomes[text])
 

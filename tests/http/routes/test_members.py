@@ -108,6 +108,15 @@ def test_what_takes_longer_is_answered_202(master, newcomer):
     assert "gets its vote" in refused(ask(master, "POST", node=newcomer.url))
 
 
+def test_a_removal_is_answered_202_until_it_is_committed(master):
+    master.node.stale_members = master.node.listed
+    for _ in range(2):
+        answer = ask(master, "DELETE", f"/members?node={C}")
+        assert (answer.status, json.loads(answer.body)["committed"]) == (202, False)
+    master.node.stale_members = None
+    assert json.loads(ask(master, "GET").body)["committed"] is True
+
+
 def test_who_cannot_join_is_refused_with_the_reason(master, secondary, newcomer):
     assert "No node answers" in refused(ask(master, "POST", node="http://127.0.0.1:1"))
     become(newcomer, NEW, log_id=LogId("another"))

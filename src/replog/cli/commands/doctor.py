@@ -43,6 +43,7 @@ from replog.cli.output import (
 from replog.config import is_loopback
 from replog.core.errors import StorageError
 from replog.core.text import printable
+from replog.core.types import TAKE_OVER_STEP
 
 HEADER = ("NODE", "ROLE", "STATE", "LAST", "COMMITTED", "HEAD", "LOG")
 NUMBERS = frozenset({"LAST", "COMMITTED"})
@@ -372,7 +373,7 @@ def reference_of(members: list[Member]) -> Member:
 
 def examine(members: list[Member]) -> list[Finding]:
     """Return what needs somebody, node by node."""
-    electing = _with_the_only_log(members) or _without_master(members)
+    electing = _with_the_only_log(members) or _with_epoch_gap(members) or _without_master(members)
     if electing is not None:
         said = {"no-master", AWAY}
         rest = [one for one in members if one.is_silent or one.health.status not in said]
@@ -396,6 +397,44 @@ def _with_the_only_log(members: list[Member]) -> Finding | None:
         "--role master --take-over"
     )
     return Finding(last.url, text, advice)
+
+
+def _with_epoch_gap(members: list[Member]) -> Finding | None:
+    """Return what to do if too many voters refuse to vote, because they assume a take-over.
+
+    Older releases do not report the epoch of their log, so a high epoch alone counts for them.
+    """
+    voters = [one for one in members if one.health.voting is not None]
+    log_epochs = {one.url: json.loads(one.told)["voting"].get("log_epoch") or 0 for one in voters}
+    stuck = [
+        one.url for one in voters if (one.health.epoch or 0) - log_epochs[one.url] >= TAKE_OVER_STEP
+    ]
+    if not stuck or any(one.is_master for one in members):
+        return None
+    is_reported = all(log_epochs.values())
+    best = max(
+        voters,
+        key=lambda one: (
+            log_epochs[one.url] if is_reported else one.health.committed_id,
+            one.health.last_id,
+        ),
+    )
+    if best.health.voting is None or len(voters) - len(stuck) >= (best.health.voting.required or 0):
+        return None
+    text = (
+        f"there is no master, and no vote from {' and '.join(stuck)}: the epoch is "
+        f"{TAKE_OVER_STEP} or more ahead of the log, after a take-over or many failed elections"
+    )
+    advice = (
+        "if this lasts for a minute, stop this node, which has the latest log, and start it once "
+        "with: replog serve --role master --take-over (and its other options)"
+    )
+    if away := [one.url for one in members if not one.is_there]:
+        advice = (
+            f"start {' and '.join(away)} and run this again, because a missing node may have "
+            f"entries that the others lack. If that is impossible, and {advice}"
+        )
+    return Finding(best.url, text, advice)
 
 
 def _without_master(members: list[Member]) -> Finding | None:

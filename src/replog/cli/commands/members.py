@@ -207,6 +207,8 @@ def _is_done(told: Row, change: Change, name: str) -> bool:
     row = _row_of(told, name)
     if _master_in(told) is None:
         return False  # what a node without one knows may be old
+    if told.get("committed") is False:
+        return False
     if change is Change.REMOVE:
         return row is None
     return row is not None and row.get("vote" if change is Change.ADD else "master") is True

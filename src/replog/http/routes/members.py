@@ -71,6 +71,13 @@ class MembersView(msgspec.Struct, frozen=True):
 
     number: Annotated[int | None, says("Grows with each change; null where the master is fixed.")]
     nodes: Annotated[tuple[MemberView, ...], says("Those with a vote, and copies.")]
+    committed: Annotated[
+        bool | None,
+        says(
+            "Whether a majority has stored this list; until then a new master may undo the last "
+            "change. Null without a master, or where the master is fixed."
+        ),
+    ] = None
 
 
 _NODE = Parameter(
@@ -81,8 +88,10 @@ _NODE = Parameter(
 )
 _PARAMETERS = Parameters(_NODE)
 
-_DONE = answer("It is done: the nodes from now on.", MembersView)
-_UNDER_WAY = answer("It is under way: the nodes as they are now.", MembersView)
+_DONE = answer("The change is committed: the nodes from now on.", MembersView)
+_UNDER_WAY = answer(
+    "The change is not committed yet, and may end with this master's leadership.", MembersView
+)
 _REFUSED = ("fixed-master", "change-refused", "no-answer", "not-ready")
 _BAD_BODY = ("malformed-json", "bad-field", "too-large", "unsupported-media-type")
 
@@ -218,7 +227,8 @@ class _Changes:
         )
 
     async def remove(self, name: str, listed: Members) -> bool | None:
-        leaving = _known(name, listed)
+        # A node whose removal is not committed yet is still known, so a retry gets 202 again.
+        leaving = _find(name, self._node.committed_members or listed) or _known(name, listed)
         health = self._node.health()
         if leaving.has_vote:
             _require_majority_without(leaving, listed, health)
@@ -253,9 +263,10 @@ class _Changes:
             )
 
     async def _is_soon(self, is_done: Callable[[Members], bool]) -> bool:
-        """Return whether the list is as wanted, after a moment at the most."""
+        """Return whether the committed membership is as wanted within `DONE_WITHIN_S`."""
         for _ in range(round(DONE_WITHIN_S / PAUSE_S)):
-            if self._node.listed is not None and is_done(self._node.listed):
+            committed = self._node.committed_members
+            if committed is not None and is_done(committed):
                 return True
             await asyncio.sleep(PAUSE_S)
         return False
@@ -307,7 +318,13 @@ def members_view(node: Node) -> MembersView:
                 lag=0 if is_own and health.role is Role.MASTER else lag,
             )
         )
-    return MembersView(None if listed is None else listed.number, tuple(rows))
+    if listed is None:
+        return MembersView(None, tuple(rows))
+    committed = node.committed_members
+    is_committed = committed is not None and committed.nodes == listed.nodes
+    return MembersView(
+        listed.number, tuple(rows), is_committed if node.role is Role.MASTER else None
+    )
 
 
 def _master_id(health: Health) -> str | None:
