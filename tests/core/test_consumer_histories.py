@@ -8,8 +8,10 @@ import pytest
 from msgspec import structs
 
 from replog.client.consumer import Progress
-from replog.core.consumers import Consumer, ConsumerOffsets
+from replog.core.consumers import AcquireLease, CommitOffset, Consumer, ConsumerOffsets
+from replog.core.events import ConsumerRequested
 from tests.core.harness.consumer_world import ConsumerWorld
+from tests.core.test_raft import reigning
 
 
 def live(world, steps):
@@ -111,17 +113,40 @@ MOVE = ConsumerOffsets._move
         ),
         (ConsumerOffsets, "_move", without_leases, range(30)),
         (ConsumerOffsets, "_move", with_old_lease, (59, 182)),
-        (ConsumerOffsets, "_new_lease", without_epoch, (923,)),
     ],
     ids=[
         "the place passes what is in hand",
         "a place by hand forgets what failed",
         "no lease",
         "what failed is told twice under one lease",
-        "two masters give the same lease",
     ],
 )
 def test_a_broken_rule_skips_an_entry(monkeypatch, kind, rule, broken, seeds):
     monkeypatch.setattr(kind, rule, broken)
     with pytest.raises(AssertionError, match="Consumer"):
         hold(*seeds)
+
+
+def ask_master(world, command):
+    """Return the status and the body of the master's response to a consumer command."""
+    node, responses = world.master, []
+    world.requests += 1
+    world.asks[node.name, node.runs, world.requests] = command, lambda *told: responses.append(told)
+    world.deliver(node, ConsumerRequested(world.requests, "mailer", command))
+    world.run_until(lambda: responses)
+    return responses[0][:2]
+
+
+@pytest.mark.parametrize(("is_planted", "status"), [(False, 409), (True, 200)])
+def test_a_replaced_lease_is_rejected_unless_two_masters_issue_the_same_one(
+    monkeypatch, is_planted, status
+):
+    if is_planted:
+        monkeypatch.setattr(ConsumerOffsets, "_new_lease", without_epoch)
+    world = reigning(ConsumerWorld(1))
+    world.run(1.0)
+    _, first = ask_master(world, AcquireLease("first", 0))
+    world.stop(world.master.name, power=False)
+    world.run(90.0)
+    assert ask_master(world, AcquireLease("second", 0))[0] == 200
+    assert ask_master(world, CommitOffset(0, first["lease"]))[0] == status
