@@ -78,8 +78,10 @@ test-newest: $(TEST) ## the same tests on the newest libraries; the commands' op
 	@.venv-newest/bin/python -m pytest -q -n auto --dist worksteal -m "$(FAST)" $(CALLS)
 
 test-smoke: ## a short check of the Python that PYTHON names, including a real failover
-	@PIP_COMPILE=0 $(MAKE) VENV=.venv-smoke setup
-	@.venv-smoke/bin/python -m pytest -q tests/processes/test_local_cluster_failover.py \
+	@PIP_COMPILE=0 sh requirements/setup.sh .venv-smoke
+	@.venv-smoke/bin/python -m pip install --quiet --disable-pip-version-check --no-compile \
+	  $$(grep -oE '^(pytest|pytest-xdist|hypothesis)==[^ ]+' requirements/dev.txt)
+	@.venv-smoke/bin/python -m pytest -q -n auto tests/processes/test_local_cluster_failover.py \
 	  tests/cli/test_main.py tests/cli/commands/test_serve.py tests/client/test_clients.py
 
 bench: $(TEST) ## what docs/reference/benchmarks.md reports, measured here

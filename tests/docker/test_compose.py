@@ -11,9 +11,12 @@ import os
 import signal
 import subprocess
 from collections.abc import Iterator
+from contextlib import closing
 from functools import partial
+from http.client import HTTPConnection
 
 import pytest
+import yaml
 
 from tests.support import stories
 from tests.support.cluster import MASTER, S1, S2, call, wait_live
@@ -75,6 +78,22 @@ def test_delays_come_from_the_environment(cluster: ComposeCluster) -> None:
     """What a delay does is shown on processes."""
     secondaries = call("GET", f"{cluster.url(MASTER)}/health").json()["secondaries"]
     assert [one["delay_s"] for one in secondaries] == [0.1, 0.2]
+
+
+@pytest.mark.parametrize(("host", "status"), [("localhost", 200), ("rebound.example", 421)])
+def test_browsers_are_served_only_under_a_local_name(cluster, host, status):
+    for node in cluster.nodes:
+        address = cluster.url(node).removeprefix("http://")
+        with closing(HTTPConnection(address, timeout=30)) as connection:
+            connection.request("GET", "/health", headers={"Host": host, "Accept-Language": "en"})
+            assert connection.getresponse().status == status
+
+
+def test_every_node_gets_the_default_write_concern():
+    services = yaml.safe_load((ROOT / "compose.yaml").read_text())["services"].values()
+    assert {one["environment"]["REPLOG_WRITE_CONCERN"] for one in services} == {
+        "${WRITE_CONCERN:-}"
+    }
 
 
 def test_a_secondary_names_the_master_under_a_url_that_clients_reach(
