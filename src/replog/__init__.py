@@ -13,6 +13,7 @@ cli              the `replog` command
 lesson           the interactive failover lesson
 notary           signed checkpoints and proofs for audits
 mirror           copies the log to NATS JetStream
+outbox           relays rows from an outbox table to the log
 history          checks a recorded history against the guarantees
 config           settings from flags, the environment and a file
 observability    log formatters

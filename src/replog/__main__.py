@@ -18,6 +18,7 @@ EXTRA_OF_MODULES = {
     "rich": "cli",
     "nats": "nats",
     "cryptography": "notary",
+    "psycopg": "postgres",
 }
 
 

@@ -24,6 +24,8 @@ DOCUMENTED_MODULES = {
     "nats.js.errors": "nats.py, modules",
     "prometheus_client.core": "prometheus_client, custom collectors",
     "prometheus_client.registry": "prometheus_client, custom collectors",
+    "psycopg.conninfo": "psycopg, API, conninfo",
+    "psycopg.pq": "psycopg, API, pq",
     "starlette.exceptions": "Starlette, exceptions",
     "starlette.types": "Starlette, middleware",
     "typer.core": "Typer, commands, the `cls` argument",

@@ -29,6 +29,7 @@ from replog.cli.commands.doctor import doctor
 from replog.cli.commands.members import members
 from replog.cli.commands.mirror import mirror
 from replog.cli.commands.notary import NotaryCommand, notary
+from replog.cli.commands.outbox import outbox
 from replog.cli.commands.read import get, tail, topics
 from replog.cli.commands.restore import restore
 from replog.cli.commands.serve import serve, up
@@ -154,6 +155,7 @@ app.command()(_guarded(topics, is_server=False))
 app.command()(_guarded(acks, is_server=False))
 app.command()(_guarded(consume, is_server=False))
 app.command()(_guarded(consumers, is_server=False))
+app.command()(_guarded(outbox, is_server=False))
 app.command()(_guarded(status, is_server=False))
 app.command()(_guarded(top, is_server=False))
 app.command()(_guarded(doctor, is_server=False))

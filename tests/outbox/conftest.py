@@ -1,0 +1,141 @@
+"""A PostgreSQL server and a cluster that the outbox tests share, and a table for each test."""
+
+import itertools
+import os
+import shutil
+import signal
+import sqlite3
+import subprocess
+import tempfile
+from contextlib import closing, contextmanager
+from pathlib import Path
+
+import psycopg
+import pytest
+
+from replog import Client
+from replog.testing import free_ports
+from tests.support.cluster import ProcessCluster, clean_environment, replog
+from tests.support.launching import launch
+from tests.support.tools import REQUIRE_TOOLS
+from tests.support.waiting import DEADLINE_S, wait_until
+
+PASSWORD = "correct-horse"
+_numbers = itertools.count()
+
+
+@pytest.fixture(scope="session")
+def postgres():
+    """Return the URL of a server of our own, which requires a password."""
+    found = shutil.which("initdb") or max(
+        Path("/usr/lib/postgresql").glob("*/bin/initdb"), default=None
+    )
+    if found is None:
+        assert not os.environ.get(REQUIRE_TOOLS), "needs PostgreSQL"
+        pytest.skip("needs PostgreSQL (apt-get install postgresql)")
+    initdb = Path(found).resolve()
+    user = "nobody" if os.geteuid() == 0 else None  # PostgreSQL refuses to run as root.
+    [port] = free_ports(1)
+    url = f"postgresql://app:{PASSWORD}@127.0.0.1:{port}/postgres"
+    with tempfile.TemporaryDirectory() as directory:
+        if user:
+            shutil.chown(directory, user)
+        Path(directory, "password").write_text(PASSWORD)
+        options = {"user": user, "cwd": directory, "stdout": subprocess.DEVNULL}
+        arguments = ["-A", "password", "--pwfile=password", "-U", "app", "-N", "-E", "UTF8"]
+        subprocess.run([initdb, *arguments, "--no-locale", "data"], check=True, **options)
+        command = [initdb.with_name("postgres"), "-D", "data", "-h", "127.0.0.1", "-p", str(port)]
+        with subprocess.Popen(
+            [*command, "-k", "", "-F"], stderr=subprocess.DEVNULL, **options
+        ) as server:
+            try:
+                wait_until(lambda: psycopg.pq.PGconn.ping(url.encode()) == 0, "PostgreSQL is up")
+                yield url
+            finally:
+                server.send_signal(signal.SIGQUIT)
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory):
+    with ProcessCluster(tmp_path_factory.mktemp("node"), secondaries=0) as cluster:
+        yield cluster.start_all().master.url
+
+
+class Outbox:
+    """A table, as an application uses it. Its name is also the topic of its rows."""
+
+    def __init__(self, database, node, directory):
+        self.database, self.node = database, node
+        self.name = f"outbox_{next(_numbers)}"
+        self._output = directory / "relay.log"
+        created = self.run("--init")
+        assert created.returncode == 0, created.stderr
+
+    def connect(self):
+        if self.database.startswith("sqlite:"):
+            path = self.database.removeprefix("sqlite:")
+            return closing(sqlite3.connect(path, isolation_level=None, timeout=DEADLINE_S))
+        return psycopg.connect(self.database, autocommit=True)
+
+    def execute(self, statement):
+        with self.connect() as connection:
+            cursor = connection.execute(statement.replace("{table}", self.name))
+            return cursor.fetchall() if cursor.description else None
+
+    def insertion(self, *messages, topic=None):
+        values = ",".join(f"('{topic or self.name}', '{message}')" for message in messages)
+        return f"INSERT INTO {self.name} (topic, message) VALUES {values}"
+
+    def insert(self, *messages, topic=None):
+        self.execute(self.insertion(*messages, topic=topic))
+
+    def count(self):
+        return self.execute("SELECT count(*) FROM {table}")[0][0]
+
+    def stored(self):
+        with Client(self.node.split(",")) as client:
+            return [entry.message for entry in client.read(topic=self.name, level="master")]
+
+    def run(self, *options):
+        return replog(*self._arguments(), *options)
+
+    def drain(self):
+        drained = self.run("--until-empty")
+        assert drained.returncode == 0, drained.stderr
+        assert self.count() == 0
+
+    @contextmanager
+    def relay(self):
+        process = launch(self._arguments(), clean_environment(), self._output)
+        try:
+            yield process
+        finally:
+            process.kill()
+            process.wait()
+
+    def output(self):
+        return self._output.read_text() if self._output.exists() else ""
+
+    def wait_for_output(self, text):
+        wait_until(lambda: text in self.output(), f"the relay prints {text}", explain=self.output)
+
+    def wait_until_empty(self):
+        wait_until(lambda: self.count() == 0, "the table is empty", explain=self.output)
+
+    def _arguments(self):
+        return ["outbox", self.database, "--table", self.name, "--url", self.node]
+
+
+@pytest.fixture
+def sqlite_outbox(node, tmp_path):
+    return Outbox(f"sqlite:{tmp_path / 'my app #1?.db'}", node, tmp_path)
+
+
+@pytest.fixture
+def postgres_outbox(postgres, node, tmp_path):
+    return Outbox(postgres, node, tmp_path)
+
+
+@pytest.fixture(params=["sqlite", "postgres"])
+def outbox(request):
+    return request.getfixturevalue(f"{request.param}_outbox")
