@@ -63,7 +63,7 @@ class Topical:
         append(self.log, *(f'no ,"topics":{{ {entry}' for entry in topics), topics=its)
 
     def fill(self, random, batches):
-        names = ("order-1", "order-2", "stock", "ü", 'a"b\\', None, None)
+        names = ("order-1", "order-2", "stock", "ü", 'a"b\\', ":[", None, None)
         for _ in range(batches):
             self.put(*(random.choice(names) for _ in range(random.randint(1, 3))))
 

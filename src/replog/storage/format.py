@@ -467,7 +467,8 @@ def topics_in(written: bytes, first: int, last: int) -> Topics:
     except msgspec.DecodeError:
         return NO_TOPICS
     ids = list(chain.from_iterable(topics.values()))
-    has_each_once = len(topics) == written.count(b'":[') or b"\\" in written  # escaped quotes
+    # The decoder hides a repeated name. Quotes only delimit names, unless some are escaped.
+    has_each_once = written.count(b'"') == 2 * len(topics) or b"\\" in written
     are_topics = (
         bool(ids)
         and has_each_once
