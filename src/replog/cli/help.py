@@ -14,7 +14,7 @@ from typer.core import TyperCommand, TyperGroup
 
 COMMAND_SECTIONS = {
     "Run nodes": ("up", "serve"),
-    "Write and read": ("append", "get", "tail", "topics", "acks"),
+    "Write and read": ("append", "get", "tail", "topics", "acks", "outbox"),
     "Consumers": ("consume", "consumers"),
     "Monitor": ("status", "top", "doctor"),
     "Administer": ("members", "token", "trim"),
