@@ -66,7 +66,7 @@ def acks(
     output: OutputOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Show which nodes hold an entry, or wait until enough do.
+    """Show which nodes have stored an entry, or wait for more.
 
     \b
     replog acks 1043                              who holds it now; exit code 4 if not all do

@@ -83,7 +83,7 @@ def bench(
     output: OutputOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Measure a running cluster: entries a second, and latency.
+    """Measure throughput and latency.
 
     \b
     replog bench append                           1,000 entries, one after the other, w=all

@@ -69,7 +69,7 @@ OF_AN_ENTRY = re.compile(r"^  #.*\n.*\{entry\}.*\n", re.MULTILINE)
 
 
 def cheat(url: UrlOption = DEFAULT_URL) -> None:
-    """Print lines for curl that work at this server as they stand.
+    """Print curl examples for this cluster.
 
     \b
     replog cheat                                  for the cluster at the usual place

@@ -43,7 +43,6 @@ from replog.cli.output import (
 from replog.config import is_loopback
 from replog.core.errors import StorageError
 from replog.core.text import printable
-from replog.core.types import TAKE_OVER_STEP
 
 HEADER = ("NODE", "ROLE", "STATE", "LAST", "COMMITTED", "HEAD", "LOG")
 NUMBERS = frozenset({"LAST", "COMMITTED"})
@@ -404,6 +403,8 @@ def _with_epoch_gap(members: list[Member]) -> Finding | None:
 
     Older releases do not report the epoch of their log, so a high epoch alone counts for them.
     """
+    from replog.core.types import TAKE_OVER_STEP  # imports msgspec, which `--help` does not need
+
     voters = [one for one in members if one.health.voting is not None]
     log_epochs = {one.url: json.loads(one.told)["voting"].get("log_epoch") or 0 for one in voters}
     stuck = [

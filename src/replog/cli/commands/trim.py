@@ -36,7 +36,7 @@ def trim(
     yes: Annotated[bool, typer.Option("--yes", help="do not ask")] = False,
     url: UrlOption = DEFAULT_URL,
 ) -> None:
-    """Delete the oldest entries, on all nodes and for good.
+    """Permanently delete the oldest entries on all nodes.
 
     \b
     replog trim --to 250000                       shows what goes, and asks

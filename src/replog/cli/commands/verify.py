@@ -100,7 +100,7 @@ def check(
     output: OutputOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Judge what clients recorded: was anything lost, or wrong?
+    """Check a recorded history for consistency violations.
 
     \b
     replog check run.jsonl                        one run
