@@ -64,13 +64,13 @@ def test_a_file_is_read_as_people_save_it():
     ("line", "fault"),
     [
         (f"orders {SECRET}", "expected NAME ROLES SECRET"),
-        (f"orders write {SECRET}", "the roles are some of read, append, monitor, admin, node"),
-        (f"orders read:* {SECRET}", "how topics begin"),
-        (f"orders append: {SECRET}", "how topics begin"),
-        (f"orders admin:order- {SECRET}", "how topics begin"),
-        ("orders read secret-word", "less than 16 characters"),
-        ("orders read sha256:secret", "64 small hexadecimal digits"),
-        (f"n1 node sha256:{'0' * 64}", "give that, not its hash"),
+        (f"orders write {SECRET}", "the roles are read, append, consume, monitor, admin, node"),
+        (f"orders read:* {SECRET}", "take a topic prefix"),
+        (f"orders append: {SECRET}", "take a topic prefix"),
+        (f"orders admin:order- {SECRET}", "take a topic prefix"),
+        ("orders read secret-word", "fewer than 16 characters"),
+        ("orders read sha256:secret", "64 lowercase hexadecimal digits"),
+        (f"n1 node sha256:{'0' * 64}", "give the token and not its hash"),
     ],
 )
 def test_an_error_names_the_line_and_no_secret(line, fault):
@@ -86,16 +86,16 @@ def test_new_tokens_count_and_a_faulty_file_changes_nothing(tmp_path, caplog):
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
     assert old not in path.read_text(), "its hash is enough"
     file = TokensFile(str(path))
-    assert not file.look()
+    assert not file.reload()
     new = add_token(str(path), "n1", "node")
-    assert file.look()
+    assert file.reload()
     assert file.tokens.node_token == new
     assert file.tokens.holder_of(old).rights.keys() == {"append", "monitor"}
     path.write_text(path.read_text() + "reports\n")
     for _ in range(2):
-        assert not file.look()
+        assert not file.reload()
     path.unlink()
-    assert not file.look()
+    assert not file.reload()
     assert file.tokens.holder_of(new).rights.keys() == ALL
     faults = [record.message for record in caplog.records if record.levelname == "ERROR"]
     assert [fault.partition(": ")[0] for fault in faults] == [f"{path}, line 3", str(path)]

@@ -1,8 +1,8 @@
-"""Who may do what: the tokens, in one file that is the same on all nodes.
+"""Access tokens and their roles, kept in one file that is the same on all nodes.
 
-SHELL. A line is `NAME ROLES SECRET`, where SECRET is a token, or `sha256:` and the hash of one. The
-roles `read` and `append` may be for topics alone that begin in a certain way: `append:order-`. The
-word `open` alone admits everyone as well, while the file is on its way to all nodes.
+Each line is `NAME ROLES SECRET`, where SECRET is a token or `sha256:` and the token's hash. The
+roles `read`, `append` and `consume` can be limited to a topic prefix, as in `append:order-`. A line
+with only the word `open` also admits requests without a token, for use while rolling out the file.
 """
 
 from __future__ import annotations
@@ -21,58 +21,61 @@ from replog.core.errors import ConfigurationError
 log = logging.getLogger("replog.http")
 
 TOKEN_CHARACTERS_MIN = 16
-"""Less can be guessed."""
+"""A shorter token could be guessed."""
 
 _HASHED = "sha256:"
 _HASH = re.compile(r"[0-9a-f]{64}")
 
 
 class Right(StrEnum):
-    """What a token is good for."""
+    """A role of a token."""
 
     READ = "read"
-    """Entries, streams and the console."""
+    """Read entries and streams, and use the console."""
     APPEND = "append"
-    """Appends and their receipts."""
+    """Append entries and query acknowledgements. It also permits what `consume` does."""
+    CONSUME = "consume"
+    """Lease, move and delete consumers. Reading their entries requires `read`."""
     MONITOR = "monitor"
-    """How the nodes are; every token may know that."""
+    """Query the status of nodes. Every token has this role."""
     ADMIN = "admin"
-    """All of that, and what changes the cluster."""
+    """All of the above, and change the cluster."""
     NODE = "node"
-    """The link between nodes, and what they ask each other."""
+    """Replicate, and make the requests that nodes send to each other."""
 
 
 ALL = frozenset(Right)
 
 _IMPLIED = {
     Right.ADMIN: frozenset({Right.READ, Right.APPEND, Right.MONITOR, Right.ADMIN}),
-    Right.NODE: ALL,  # over its link a node gets and changes everything anyway
+    Right.NODE: ALL,  # Replication already lets a node read and change everything.
 }
 
-_OF_TOPICS = {Right.READ, Right.APPEND}
+_LIMITABLE = {Right.READ, Right.APPEND, Right.CONSUME}
 
 Rights = Mapping[Right, tuple[str, ...]]
-"""Each right with the beginnings of the topics that it is for; "" is every entry."""
+"""The topic prefixes for each role. The prefix "" matches every entry."""
 
 
 @dataclass(frozen=True, slots=True)
 class Holder:
-    """Who shows a token, and what he may do.
-
-    Attributes:
-        name: None where he is not known.
-    """
+    """The name and roles of the token that a request carries. `name` is None if it is unknown."""
 
     name: str | None
     rights: Rights
 
     def may(self, right: Right, topic: str | None) -> bool:
-        """Return whether the right is for entries of `topic`; None is all, or one without."""
+        """Return whether the role covers `topic`. None is all entries, or one without a topic."""
         return (topic or "").startswith(self.rights.get(right, ()))
+
+    @property
+    def is_limited(self) -> bool:
+        """Whether any of the roles is limited to some topics."""
+        return any("" not in prefixes for prefixes in self.rights.values())
 
 
 ANYBODY = Holder(None, dict.fromkeys(Right, ("",)))
-_STRANGER = Holder(None, {})
+_UNKNOWN = Holder(None, {})
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,9 +83,9 @@ class Tokens:
     """The content of the file.
 
     Attributes:
-        holders: by the hash of the token.
-        node_token: the one that this node shows to others: the first that is good for that.
-        is_open: whoever shows no token may do everything, too.
+        holders: the name and roles of each token, by its hash.
+        node_token: the first token with the role `node`, which this node sends to other nodes.
+        is_open: every request is permitted, with or without a token.
     """
 
     holders: Mapping[bytes, Holder]
@@ -90,8 +93,8 @@ class Tokens:
     is_open: bool = False
 
     def holder_of(self, token: str | None) -> Holder:
-        """Return who shows `token`; he may do nothing where it is unknown."""
-        holder = _STRANGER if token is None else self.holders.get(_hash(token), _STRANGER)
+        """Return the name and roles of `token`. An unknown token has no roles."""
+        holder = _UNKNOWN if token is None else self.holders.get(_hash(token), _UNKNOWN)
         return Holder(holder.name, ANYBODY.rights) if self.is_open else holder
 
 
@@ -100,16 +103,16 @@ def _hash(token: str) -> bytes:
 
 
 def parse_tokens(data: bytes, *, path: str) -> Tokens:
-    """Return what a file says.
+    """Parse the content of a tokens file.
 
     Raises:
-        ConfigurationError: it names the line and not its content, which may be a secret.
+        ConfigurationError: the message has the line number but not the line, which may be secret.
     """
     try:
         text = data.decode("utf-8-sig")
     except UnicodeDecodeError as error:
         raise ConfigurationError(
-            f"{path}: is no text in UTF-8: save it with that encoding"
+            f"{path}: is not valid UTF-8; save it with that encoding"
         ) from error
     holders: dict[bytes, Holder] = {}
     node_token, is_open = None, False
@@ -130,7 +133,7 @@ def parse_tokens(data: bytes, *, path: str) -> Tokens:
         )
         before = holders.get(digest, Holder(words[0], {}))
         both = {right: (*before.rights.get(right, ()), *given.get(right, ())) for right in ALL}
-        holders[digest] = Holder(before.name, {right: its for right, its in both.items() if its})
+        holders[digest] = Holder(before.name, {role: some for role, some in both.items() if some})
     if not holders and not is_open:
         raise ConfigurationError(
             f"{path}: has no token; add one with: replog token {path} NAME ROLES"
@@ -143,9 +146,9 @@ def _is_hashed(secret: str) -> bool:
 
 
 def _parse_line(words: list[str]) -> tuple[str, Rights, str]:
-    """Return what is wrong, "" for nothing, then the rights and the secret."""
+    """Return the error ("" if there is none), the roles and the secret."""
     if len(words) != 3:
-        return "expected NAME ROLES SECRET, with blanks between them, or open", {}, ""
+        return "expected NAME ROLES SECRET, separated by spaces, or the word open", {}, ""
     _, roles, secret = words
     try:
         given = rights_in(roles)
@@ -153,12 +156,12 @@ def _parse_line(words: list[str]) -> tuple[str, Rights, str]:
         return str(error), {}, ""
     if not _is_hashed(secret):
         is_short = len(secret) < TOKEN_CHARACTERS_MIN
-        fault = f"the token has less than {TOKEN_CHARACTERS_MIN} characters" if is_short else ""
+        fault = f"the token has fewer than {TOKEN_CHARACTERS_MIN} characters" if is_short else ""
     elif not _HASH.fullmatch(secret.removeprefix(_HASHED)):
-        fault = f"{_HASHED} is followed by 64 small hexadecimal digits"
+        fault = f"{_HASHED} must be followed by 64 lowercase hexadecimal digits"
     else:
         fault = (
-            "a node shows its token to others: give that, not its hash"
+            "a node sends its token to other nodes, so give the token and not its hash"
             if Right.NODE in given
             else ""
         )
@@ -166,34 +169,31 @@ def _parse_line(words: list[str]) -> tuple[str, Rights, str]:
 
 
 def rights_in(roles: str) -> Rights:
-    """Return what roles like `read,append:order-` may do.
-
-    Raises:
-        ValueError: one is none.
-    """
+    """Parse roles such as `read,append:order-`. Raises `ValueError` if one is not valid."""
     rights: dict[Right, tuple[str, ...]] = {}
     for role in roles.split(","):
-        name, colon, topics = role.partition(":")
+        name, colon, prefix = role.partition(":")
         if name not in set(Right):
-            raise ValueError(f"the roles are some of {', '.join(Right)}, with commas and no blanks")
-        if colon and (name not in _OF_TOPICS or not topics or "*" in topics):
-            raise ValueError("read and append alone may name how topics begin: append:order-")
+            raise ValueError(f"the roles are {', '.join(Right)}; separate them with commas only")
+        if colon and (name not in _LIMITABLE or not prefix or "*" in prefix):
+            raise ValueError(
+                "only read, append and consume take a topic prefix, without *, as in append:order-"
+            )
         for right in _IMPLIED.get(Right(name), {Right(name), Right.MONITOR}):
-            begins = topics if right == name else ""
-            rights[right] = (*rights.get(right, ()), begins)
+            rights[right] = (*rights.get(right, ()), prefix if right == name else "")
     return rights
 
 
 class TokensFile:
-    """The file, which counts without a restart.
+    """A tokens file that can change while the node runs.
 
     Attributes:
-        tokens: the last good content.
+        tokens: the last valid content.
         error: why the current content was rejected, or "".
     """
 
     def __init__(self, path: str) -> None:
-        """Read it. Raises: ConfigurationError."""
+        """Read the file. Raises `ConfigurationError`."""
         self._path = path
         self._data = self._read()
         self.error = ""
@@ -201,43 +201,43 @@ class TokensFile:
 
     def _read(self) -> bytes:
         try:
-            with open(self._path, "rb") as stream:  # behind whatever link it stands now
+            with open(self._path, "rb") as stream:  # Reopen it: a symbolic link may have moved.
                 return stream.read()
         except OSError as error:
             raise ConfigurationError(f"{self._path}: cannot be read: {error.strerror}") from error
 
-    def look(self) -> bool:
-        """Read it again; return whether other tokens count now.
+    def reload(self) -> bool:
+        """Read the file again, and return whether the tokens have changed.
 
-        A faulty file changes nothing, and is logged once.
+        An invalid file changes nothing, and its error is logged once.
         """
         try:
             data = self._read()
             tokens = self.tokens if data == self._data else parse_tokens(data, path=self._path)
         except ConfigurationError as error:
-            self._say(str(error))
+            self._log_once(str(error))
             return False
         has_changed = tokens != self.tokens
         self._data, self.error, self.tokens = data, "", tokens
         if has_changed:
-            log.warning("%s was changed: its tokens count from now on", self._path)
+            log.warning("%s has changed, and its tokens now apply", self._path)
         return has_changed
 
-    def _say(self, fault: str) -> None:
+    def _log_once(self, fault: str) -> None:
         if fault != self.error:
             self.error = fault
-            log.error("%s; the tokens of before still count", fault)
+            log.error("%s; the previous tokens remain valid", fault)
 
 
 def add_token(path: str, name: str, roles: str) -> str:
-    """Add a new token to the file, which is made where it is missing; return the token.
+    """Add a new token to the file, which is created if necessary, and return the token.
 
     Raises:
-        ValueError: `name` or `roles` is none.
-        ConfigurationError: the file cannot be written, or is faulty.
+        ValueError: `name` or `roles` is not valid.
+        ConfigurationError: the file cannot be written or is not valid.
     """
     if not name or name.startswith("#") or name.split() != [name]:
-        raise ValueError("the name is one word, and does not begin with #")
+        raise ValueError("the name must be one word and must not start with #")
     rights = rights_in(roles)
     token = f"replog_{secrets.token_urlsafe(32)}"
     secret = token if Right.NODE in rights else _HASHED + _hash(token).hex()

@@ -1,12 +1,13 @@
-"""What `consume` promises its handler: the real client beside cores in a simulated world."""
+"""The guarantees of `consume`, with the real client in a simulated cluster."""
 
 import logging
 from itertools import pairwise
 
 import pytest
 
-from replog.client.consumer import AHEAD_MAX, FAILED_MAX, Progress
+from replog.client.consumer.progress import FAILED_MAX, Progress
 from replog.client.errors import TrimmedError
+from replog.client.wire import Leased
 from replog.core.types import TICK_S
 from tests.core.harness.consumer_world import ConsumerWorld
 
@@ -61,7 +62,7 @@ def is_over(process):
 # --- entries that fail ------------------------------------------------------------------------
 
 
-def test_after_eight_tries_in_two_minutes_an_entry_is_set_aside_and_the_next_one_handled(world):
+def test_entry_is_marked_failed_after_eight_attempts_with_backoff(world):
     fill(world, 3)
     handler = Handler(world, fails=lambda entry: entry.id == 2)
     process = world.run_process(handler, until_now=True)
@@ -75,7 +76,7 @@ def test_after_eight_tries_in_two_minutes_an_entry_is_set_aside_and_the_next_one
     assert world.place.holder == ""
 
 
-def test_each_start_first_tries_once_what_was_set_aside(world):
+def test_each_start_retries_failed_entries_once(world):
     fill(world, 4)
     handler = Handler(world, fails=lambda entry: entry.id in (1, 3))
     first = world.run_process(handler, tries=1, until_now=True)
@@ -89,7 +90,7 @@ def test_each_start_first_tries_once_what_was_set_aside(world):
     assert world.place.failed.keys() == {3}
 
 
-def test_without_a_number_of_tries_an_entry_is_tried_for_ever(world):
+def test_entry_is_retried_forever_without_a_limit(world):
     fill(world, 2)
     handler = Handler(world, fails=lambda entry: True)
     world.run_process(handler, tries=None)
@@ -98,18 +99,18 @@ def test_without_a_number_of_tries_an_entry_is_tried_for_ever(world):
     assert len(handler.ids) > 8
 
 
-def test_more_than_a_hundred_entries_are_never_set_aside():
-    progress = Progress(0, {})
+def test_dead_letter_list_refuses_entries_when_full():
+    progress = Progress(Leased(name="mailer", handled_id=0, lag=0))
     for entry_id in range(1, FAILED_MAX + 2):
-        progress.begin(entry_id)
-        assert progress.set_aside(entry_id, "bad") is (entry_id <= FAILED_MAX)
-    assert progress.place()[0] == FAILED_MAX
+        progress.start(entry_id)
+        assert progress.fail(entry_id, "bad") is (entry_id <= FAILED_MAX)
+    assert progress.snapshot().offset == FAILED_MAX
 
 
 # --- what is begun ----------------------------------------------------------------------------
 
 
-def test_nothing_is_begun_while_the_master_was_silent_for_five_seconds(world):
+def test_no_handler_starts_after_five_seconds_without_a_renewal(world):
     fill(world, 50)
     handler = Handler(world, takes_s=0.5)
     world.run_process(handler)
@@ -125,19 +126,19 @@ def test_nothing_is_begun_while_the_master_was_silent_for_five_seconds(world):
     world.run_until(lambda: len(handler.calls) > before)
 
 
-def test_the_place_stays_before_the_first_unfinished_entry():
-    progress = Progress(4, {})
+def test_offset_stays_before_the_first_unfinished_entry():
+    progress = Progress(Leased(name="mailer", handled_id=4, lag=0))
     for entry_id in (5, 6, 7):
-        progress.begin(entry_id)
-    progress.done(6)
-    progress.done(7)
-    assert progress.place()[0] == 4
-    progress.done(5)
-    assert progress.place()[0] == 7
+        progress.start(entry_id)
+    progress.succeed(6)
+    progress.succeed(7)
+    assert progress.snapshot().offset == 4
+    progress.succeed(5)
+    assert progress.snapshot().offset == 7
 
 
 @pytest.mark.parametrize(("takes_s", "least", "most"), [(0.25, 10, 13), (0.01, 2, 4)])
-def test_the_place_is_told_after_each_entry_and_once_a_second_by_who_is_quick(
+def test_slow_handler_commits_each_entry_and_fast_handler_once_a_second(
     world, takes_s, least, most
 ):
     fill(world, 400)
@@ -150,7 +151,7 @@ def test_the_place_is_told_after_each_entry_and_once_a_second_by_who_is_quick(
     assert least <= len(places) <= most
 
 
-def test_workers_keep_the_entries_of_one_topic_in_order_and_the_place_near(world):
+def test_workers_keep_each_topic_in_order(world):
     fill(world, 30, "a", "b", "b")
     handler = Handler(world, takes_s=0.2)
     started = world.now
@@ -162,10 +163,9 @@ def test_workers_keep_the_entries_of_one_topic_in_order_and_the_place_near(world
         assert its == sorted(its)
     took_s = (world.now - started) * TICK_S
     assert 20 * 0.2 <= took_s < 30 * 0.2, "two topics at the same time, each one by one"
-    assert AHEAD_MAX == 1000
 
 
-def test_a_topic_or_all_that_begin_so(world):
+def test_filter_selects_a_topic_or_a_prefix(world):
     fill(world, 6, "order-1", "order-2", "other")
     for topic, ids in (("order-*", [1, 2, 4, 5]), ("order-2", [2, 5])):
         world.set_place(0)
@@ -179,7 +179,7 @@ def test_a_topic_or_all_that_begin_so(world):
 # --- places elsewhere -------------------------------------------------------------------------
 
 
-def test_a_place_in_ones_own_database_counts_with_each_start(world):
+def test_after_replaces_the_stored_offset(world):
     fill(world, 5)
 
     async def after():
@@ -193,7 +193,7 @@ def test_a_place_in_ones_own_database_counts_with_each_start(world):
         world.run_process(handler, after=after, workers=2)
 
 
-def test_a_place_that_is_set_by_hand_counts_for_who_runs(world):
+def test_running_consumer_follows_a_reset(world):
     fill(world, 5)
     handler = Handler(world)
     world.run_process(handler)
@@ -202,7 +202,7 @@ def test_a_place_that_is_set_by_hand_counts_for_who_runs(world):
     world.run_until(lambda: handler.ids == [1, 2, 3, 4, 5, 4, 5])
 
 
-def test_entries_that_were_deleted_are_named_and_never_passed_over(world):
+def test_trimmed_entries_raise_an_error_that_names_them(world):
     fill(world, 5)
     world.first_id = 4
     world.run_process(Handler(world))

@@ -7,7 +7,7 @@ import logging
 import pytest
 from msgspec import structs
 
-from replog.client.consumer import Progress
+from replog.client.consumer.progress import Progress
 from replog.core.consumers import AcquireLease, CommitOffset, Consumer, ConsumerOffsets
 from replog.core.events import ConsumerRequested
 from tests.core.harness.consumer_world import ConsumerWorld
@@ -85,40 +85,22 @@ def without_leases(self, name, found, wish, at):
     return found and structs.replace(found, handled_id=wish.handled_id)
 
 
-def with_old_lease(self, name, found, wish, at):
-    """What a master says of failed entries does not end the lease under which it was asked."""
-    moved = MOVE(self, name, found, wish, at)
-    is_renewed = isinstance(moved, Consumer) and moved.lease and found.lease
-    return structs.replace(moved, lease=found.lease) if is_renewed else moved
-
-
-def without_epoch(self, epoch):
-    """Each master counts anew."""
-    self._leases += 1
-    return f"1-{self._leases}"
-
-
-MOVE = ConsumerOffsets._move
-
-
 @pytest.mark.parametrize(
     ("kind", "rule", "broken", "seeds"),
     [
-        (Progress, "place", lambda self: (self.seen_id, self.failed), range(30)),
+        (Progress, "_offset", lambda self: self.seen_id, range(30)),
         (
             ConsumerOffsets,
-            "_set",
-            staticmethod(lambda _, wish: Consumer(wish.handled_id)),
+            "_reset",
+            lambda self, name, found, wish, at: Consumer(wish.handled_id),
             range(30),
         ),
-        (ConsumerOffsets, "_move", without_leases, range(30)),
-        (ConsumerOffsets, "_move", with_old_lease, (59, 182)),
+        (ConsumerOffsets, "_commit", without_leases, range(30)),
     ],
     ids=[
         "the place passes what is in hand",
         "a place by hand forgets what failed",
         "no lease",
-        "what failed is told twice under one lease",
     ],
 )
 def test_a_broken_rule_skips_an_entry(monkeypatch, kind, rule, broken, seeds):

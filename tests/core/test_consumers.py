@@ -1,4 +1,4 @@
-"""What a master does with the places of consumers; the rules marked † of `core.consumers`."""
+"""How a leader manages the offsets, leases, owners and failed entries of consumers."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ import pytest
 from replog.core.consumers import (
     CONSUMERS_MAX,
     AcquireLease,
+    Caller,
     CommandContext,
     CommitOffset,
     Consumer,
@@ -16,36 +17,39 @@ from replog.core.consumers import (
     DeleteConsumer,
     Denied,
     DeniedReason,
+    FailedAction,
+    ResolveFailed,
 )
 from replog.core.types import ticks
 
 HELD = Consumer(5, "1-1", "a")
-"""By a process that an earlier master knew."""
+"""Leased under an earlier leader."""
 
 
 class Master:
-    """One reign over a log of ten entries, whose disk is as fast as `store` is called."""
+    """A leader with ten entries. It writes a batch only when `store` is called."""
 
     def __init__(self, logged=None, *, epoch=2):
-        self.places = ConsumerOffsets(logged or {}, began=0)
+        self.offsets = ConsumerOffsets(logged or {}, began=0)
+        self.last_id = 10
         self.epoch, self.now, self.batches, self.told = epoch, 0, 0, {}
 
-    def ask(self, wish, name="mailer", *, old_id=0):
+    def ask(self, command, name="mailer", *, old_id=0):
         """Return the answer, or None where it has to be committed first."""
         self.batches += 1
-        at = CommandContext(self.now, self.epoch, last_id=10, old_id=old_id)
-        answers = self.places.ask(self.batches, name, wish, at)
+        at = CommandContext(self.now, self.epoch, last_id=self.last_id, old_id=old_id)
+        answers = self.offsets.apply(self.batches, name, command, at)
         return answers[0][1] if answers else None
 
     def store(self, *, has_entries=False):
         """Let a batch bring what is new; return it, and what was answered then."""
-        changes = self.places.take(self.now, has_entries=has_entries)
-        self.places.logged = {**self.places.logged, **changes}
-        self.places.written((10, self.batches))
-        return changes, [outcome for _, outcome in self.places.committed((10, self.batches))]
+        changes = self.offsets.take(self.now, has_entries=has_entries)
+        self.offsets.logged = {**self.offsets.logged, **changes}
+        self.offsets.written((10, self.batches))
+        return changes, [outcome for _, outcome in self.offsets.committed((10, self.batches))]
 
-    def done(self, wish, name="mailer"):
-        assert self.ask(wish, name) is None, "it is answered once it is committed"
+    def done(self, command, name="mailer"):
+        assert self.ask(command, name) is None, "it is answered once it is committed"
         _, [outcome] = self.store()
         return outcome
 
@@ -58,42 +62,43 @@ def reason_of(outcome):
 # --- leases -----------------------------------------------------------------------------------
 
 
-def test_only_the_newest_lease_moves_the_place():
+def test_only_the_newest_lease_moves_the_offset():
     master = Master()
     first = master.done(AcquireLease("a", 0))
     second = master.done(AcquireLease("a", 0))
-    assert reason_of(master.ask(CommitOffset(9, first.lease))) is DeniedReason.OVER
+    assert reason_of(master.ask(CommitOffset(9, first.lease))) is DeniedReason.LEASE_OVER
     assert master.ask(CommitOffset(7, second.lease)).handled_id == 7
-    assert master.places.get("mailer").handled_id == 7
+    assert master.offsets.get("mailer").handled_id == 7
 
 
-def test_no_two_leases_have_one_number_whichever_master_gives_them():
+def test_leases_are_unique_across_epochs():
     leases = [Master(epoch=epoch).done(AcquireLease("a", 0)).lease for epoch in (1, 2, 11, 12)]
     master = Master(epoch=1)
     leases += [master.done(AcquireLease("a", 0)).lease for _ in range(12)][1:]
     assert len(set(leases)) == len(leases)
 
 
-def test_a_place_that_comes_late_changes_nothing():
+def test_delayed_commit_changes_nothing():
     master = Master()
     lease = master.done(AcquireLease("a", 0)).lease
     assert master.ask(CommitOffset(8, lease)).handled_id == 8
     assert master.ask(CommitOffset(3, lease)).handled_id == 8
     master.ask(CommitOffset(3, lease, failed={2: "late"}))
-    assert master.places.get("mailer") == Consumer(8, lease, "a")
+    assert master.offsets.get("mailer") == Consumer(8, lease, "a")
 
 
-def test_what_failed_is_not_forgotten_over_a_request_that_comes_twice():
+def test_duplicate_commit_does_not_overwrite_later_failures():
     master = Master()
     first = master.done(AcquireLease("a", 0)).lease
     second = master.done(CommitOffset(1, first, failed={3: "bad"})).lease
     master.done(CommitOffset(1, second, failed={3: "bad", 5: "bad"}))
-    assert reason_of(master.ask(CommitOffset(1, first, failed={3: "bad"}))) is DeniedReason.OVER
-    assert master.places.get("mailer").failed == {3: "bad", 5: "bad"}
+    duplicate = CommitOffset(1, first, failed={3: "bad"})
+    assert reason_of(master.ask(duplicate)) is DeniedReason.LEASE_OVER
+    assert master.offsets.get("mailer").failed == {3: "bad", 5: "bad"}
 
 
 @pytest.mark.parametrize(("silent_s", "is_held"), [(9.9, True), (10.0, False)])
-def test_a_silent_holder_loses_the_name_once_another_one_asks(silent_s, is_held):
+def test_silent_holder_loses_the_lease_to_a_standby(silent_s, is_held):
     master = Master({"mailer": HELD})
     master.now = ticks(silent_s)
     outcome = master.ask(AcquireLease("b", 0))
@@ -101,94 +106,96 @@ def test_a_silent_holder_loses_the_name_once_another_one_asks(silent_s, is_held)
     assert (master.ask(CommitOffset(6, "1-1")) == Consumer(6, "1-1", "a")) is is_held
 
 
-def test_a_holder_that_lives_keeps_the_name_and_may_ask_again():
+def test_live_holder_keeps_the_lease_and_can_acquire_it_again():
     master = Master({"mailer": HELD})
     master.now = ticks(9.0)
     assert master.ask(CommitOffset(5, "1-1")) == HELD
     master.now = ticks(18.0)
     assert reason_of(master.ask(AcquireLease("b", 0))) is DeniedReason.HELD
-    assert master.done(AcquireLease("a", 0)).lease == "2-1"
-    assert master.done(CommitOffset(6, "2-1", is_release=True)) == Consumer(6)
+    assert master.done(AcquireLease("a", 0)).lease == "2-1-"
+    assert master.done(CommitOffset(6, "2-1-", is_release=True)) == Consumer(6)
     assert master.done(AcquireLease("b", 0)).handled_id == 6
 
 
-def test_leases_of_before_a_loss_are_over():
+def test_leases_from_before_a_loss_are_revoked():
     master = Master({"mailer": HELD, "new": Consumer(3, "2-1", "b"), "free": Consumer(1)})
-    master.places.end_leases(before=2)
-    assert reason_of(master.ask(CommitOffset(9, "1-1"))) is DeniedReason.OVER
+    master.offsets.end_leases(before=2)
+    assert reason_of(master.ask(CommitOffset(9, "1-1"))) is DeniedReason.LEASE_OVER
     assert master.ask(CommitOffset(9, "2-1"), "new").handled_id == 9
-    assert master.places.get("mailer") == Consumer(5)
+    assert master.offsets.get("mailer") == Consumer(5, holder="a")
 
 
 # --- by hand ----------------------------------------------------------------------------------
 
 
-def test_a_place_that_is_set_by_hand_ends_the_lease_and_keeps_what_failed():
+def test_reset_revokes_the_lease_and_keeps_holder_and_failures():
     master = Master({"mailer": Consumer(5, "1-1", "a", {4: "bad"})})
-    assert master.done(CommitOffset(2)) == Consumer(2, failed={4: "bad"})
-    assert reason_of(master.ask(CommitOffset(6, "1-1"))) is DeniedReason.OVER
+    assert master.done(CommitOffset(2)) == Consumer(2, holder="a", failed={4: "bad"})
+    assert reason_of(master.ask(AcquireLease("b", 0))) is DeniedReason.HELD
+    assert reason_of(master.ask(CommitOffset(6, "1-1"))) is DeniedReason.LEASE_OVER
 
 
-def test_a_consumer_that_is_deleted_is_unknown():
+def test_deleted_consumer_is_unknown():
     master = Master({"mailer": HELD})
     assert master.done(DeleteConsumer()) is None
     assert reason_of(master.ask(DeleteConsumer())) is DeniedReason.UNKNOWN
-    assert reason_of(master.ask(CommitOffset(6, "1-1"))) is DeniedReason.OVER
+    assert reason_of(master.ask(CommitOffset(6, "1-1"))) is DeniedReason.LEASE_OVER
     assert master.done(AcquireLease("b", 3)).handled_id == 3
 
 
 @pytest.mark.parametrize(
-    "wish", [CommitOffset(11), CommitOffset(11, "1-1"), AcquireLease("a", 0, 11)]
+    "command", [CommitOffset(11), CommitOffset(11, "1-1"), AcquireLease("a", 0, 11)]
 )
-def test_no_place_is_behind_the_end_of_the_log(wish):
-    assert reason_of(Master({"mailer": HELD}).ask(wish)) is DeniedReason.BEYOND
+def test_offset_after_the_end_of_the_log_is_denied(command):
+    assert reason_of(Master({"mailer": HELD}).ask(command)) is DeniedReason.OFFSET_BEYOND_END
 
 
-def test_where_a_new_one_begins_does_not_matter_to_a_known_one():
+def test_initial_offset_is_ignored_for_an_existing_consumer():
     assert Master({"mailer": HELD}).done(AcquireLease("a", 99)).handled_id == 5
-    assert reason_of(Master().ask(AcquireLease("a", 99))) is DeniedReason.BEYOND
+    assert reason_of(Master().ask(AcquireLease("a", 99))) is DeniedReason.OFFSET_BEYOND_END
 
 
 # --- limits -----------------------------------------------------------------------------------
 
 
-def test_of_too_many_the_one_goes_whose_next_entry_has_waited_for_longest():
+def test_new_consumer_evicts_the_idle_one_that_is_furthest_behind():
     known = {f"c{at}": Consumer(5) for at in range(CONSUMERS_MAX - 2)}
     known |= {"old": Consumer(2), "held": Consumer(1, "1-1", "a")}
     master = Master(known)
     assert reason_of(master.ask(AcquireLease("b", 0), old_id=3)) is DeniedReason.TOO_MANY
     assert master.ask(AcquireLease("b", 5), old_id=4) is None
-    assert master.places.get("old") is None
-    assert len(master.places.all()) == CONSUMERS_MAX
+    assert master.offsets.get("old") is None
+    assert len(master.offsets.all()) == CONSUMERS_MAX
     master.now = ticks(10.0)
     assert master.ask(AcquireLease("b", 5), "another", old_id=4) is None
-    assert master.places.get("held") is None
+    assert master.offsets.get("held") is None
 
 
-def test_all_together_take_a_mebibyte():
+def test_failed_entries_are_denied_above_the_size_limit():
     errors = dict.fromkeys(range(1, 101), "x" * 100)
     known = {f"c{at}": Consumer(5, "1-1", "a", errors) for at in range(98)}
     master = Master(known | {"mailer": HELD})
+    master.last_id = 100
     assert reason_of(master.ask(CommitOffset(5, "1-1", failed=errors))) is DeniedReason.TOO_MANY
     assert master.ask(CommitOffset(6, "1-1")).handled_id == 6
 
 
-def test_nobody_makes_room_for_one_that_there_is_no_room_for():
-    errors = dict.fromkeys(range(1, 101), "x" * 100)
+def test_denied_consumer_evicts_nobody():
+    errors = dict.fromkeys(range(1, 101), "x" * 104)
     known = {f"c{at}": Consumer(5, failed=errors if at < 99 else {}) for at in range(999)}
     master = Master(known | {"old": Consumer(2)})
     assert reason_of(master.ask(AcquireLease("b", 5), old_id=4)) is DeniedReason.TOO_MANY
-    assert master.places.get("old") is not None
+    assert master.offsets.get("old") is not None
 
 
 # --- into the log -----------------------------------------------------------------------------
 
 
-def test_a_place_alone_is_stored_with_the_next_entries_or_a_second_later():
+def test_offset_is_stored_with_the_next_entries_or_after_a_second():
     master = Master({"mailer": HELD})
     assert master.ask(CommitOffset(6, "1-1")).handled_id == 6
-    assert not master.places.is_due(ticks(0.9))
-    assert master.places.is_due(ticks(1.0))
+    assert not master.offsets.is_due(ticks(0.9))
+    assert master.offsets.is_due(ticks(1.0))
     master.now = ticks(1.0)
     assert master.store(has_entries=True) == ({"mailer": Consumer(6, "1-1", "a")}, [])
     master.ask(CommitOffset(7, "1-1"))
@@ -198,13 +205,13 @@ def test_a_place_alone_is_stored_with_the_next_entries_or_a_second_later():
     assert master.store(has_entries=True)[0]["mailer"].handled_id == 7
 
 
-def test_while_nobody_appends_places_are_stored_less_and_less_often():
+def test_idle_leader_stores_offsets_less_and_less_often():
     master = Master({"mailer": Consumer(0, "1-1", "a")})
     stored_at = []
     for second in range(200):
         master.now = ticks(second)
         master.ask(CommitOffset(second % 2 + len(stored_at), "1-1"))
-        if master.places.is_due(master.now):
+        if master.offsets.is_due(master.now):
             master.store()
             stored_at.append(second)
     pauses = [later - earlier for earlier, later in pairwise(stored_at)]
@@ -213,22 +220,72 @@ def test_while_nobody_appends_places_are_stored_less_and_less_often():
     assert pauses[-1] == 60
 
 
-def test_what_a_full_disk_refused_comes_with_a_later_batch():
+def test_change_that_the_disk_refused_goes_into_a_later_batch():
     master = Master()
     assert master.ask(AcquireLease("a", 0)) is None
-    master.places.take(0, has_entries=False)
-    assert not master.places.is_due(0)
-    master.places.refused()
-    assert master.places.is_due(0)
+    master.offsets.take(0, has_entries=False)
+    assert not master.offsets.is_due(0)
+    master.offsets.refused()
+    assert master.offsets.is_due(0)
     changes, [outcome] = master.store()
     assert changes == {"mailer": outcome}
 
 
-def test_nobody_is_told_of_a_change_that_no_majority_has():
+def test_change_is_not_acknowledged_before_a_majority_has_it():
     master = Master()
     assert master.ask(AcquireLease("a", 0)) is None
-    master.places.take(0, has_entries=True)
-    master.places.written((10, 1))
-    assert [*master.places.committed((10, 0))] == []
-    assert master.places.give_up() == [1]
-    assert [*master.places.committed((10, 1))] == []
+    master.offsets.take(0, has_entries=True)
+    master.offsets.written((10, 1))
+    assert [*master.offsets.committed((10, 0))] == []
+    assert master.offsets.give_up() == [1]
+    assert [*master.offsets.committed((10, 1))] == []
+
+
+# --- restores, owners and failed entries ------------------------------------------------------
+
+
+def test_lease_from_before_a_restore_is_refused_in_the_same_epoch():
+    before, restored = Master(), Master()
+    before.offsets.incarnation, restored.offsets.incarnation = "aaaa", "bbbb"
+    old = before.done(AcquireLease("a", 0)).lease
+    restored.done(AcquireLease("b", 0))
+    assert reason_of(restored.ask(CommitOffset(9, old))) is DeniedReason.LEASE_OVER
+
+
+def test_unowned_consumer_belongs_to_the_token_that_next_leases_it():
+    shop, other = Caller("shop", is_limited=True), Caller("other", is_limited=True)
+    master = Master({"mailer": Consumer(5, failed={3: "bad"})})
+    assert reason_of(master.ask(CommitOffset(9, caller=shop))) is DeniedReason.NOT_OWNER
+    lease = master.done(AcquireLease("a", 0, caller=shop)).lease
+    for command in (
+        AcquireLease("a", 0, caller=other),
+        CommitOffset(9, lease, caller=other),
+        CommitOffset(9, caller=other),
+        ResolveFailed(3, FailedAction.DISMISS, caller=other),
+        DeleteConsumer(caller=other),
+    ):
+        assert reason_of(master.ask(command)) is DeniedReason.NOT_OWNER
+    assert master.done(AcquireLease("a", 0, caller=Caller("admin"))).owner == "shop"
+
+
+def test_dismissed_entry_is_not_restored_by_the_list_of_the_holder():
+    master = Master({"mailer": Consumer(5, "1-1", "a", {3: "bad"})})
+    master.done(ResolveFailed(3, FailedAction.DISMISS))
+    assert master.done(CommitOffset(6, "1-1", {3: "bad", 6: "bad"})).failed == {6: "bad"}
+
+
+def test_retry_stays_requested_until_the_holder_acknowledges_it():
+    master = Master({"mailer": Consumer(5, "1-1", "a", {3: "bad"})})
+    assert reason_of(master.ask(ResolveFailed(4, FailedAction.RETRY))) is DeniedReason.NOT_FAILED
+    master.done(ResolveFailed(3, FailedAction.RETRY))
+    waiting = master.done(CommitOffset(6, "1-1", {3: "bad", 6: "bad"}))
+    assert list(waiting.retries) == [3]
+    assert not master.done(CommitOffset(6, waiting.lease, {3: "worse"}, retried={3})).retries
+
+
+def test_standby_is_not_told_of_a_consumer_before_it_is_committed():
+    master = Master()
+    assert master.ask(AcquireLease("a", 0)) is None
+    assert master.ask(AcquireLease("b", 0)) is None
+    _, [_, denied] = master.store()
+    assert reason_of(denied) is DeniedReason.HELD

@@ -483,7 +483,7 @@ class FakeNode:
         if self.refusal is not None:
             return self.refusal
         at = CommandContext(Tick(0), Epoch(5), EntryId(len(self.lines)))
-        answers = self.places.ask(1, name, wish, at)
+        answers = self.places.apply(1, name, wish, at)
         if not answers:
             self.places.logged = self.places.all()
             self.places.take(Tick(0), has_entries=True)

@@ -51,6 +51,7 @@ CHANGING = [
     *("POST /logs", "POST /trim", "PUT /delay"),
     *("POST /members", "DELETE /members", "PUT /members/master"),
     *("POST /consumers/{name}", "PUT /consumers/{name}", "DELETE /consumers/{name}"),
+    *("POST /consumers/{name}/failed/{id}/retry", "DELETE /consumers/{name}/failed/{id}"),
 ]
 SIMPLE = [
     "text/plain",

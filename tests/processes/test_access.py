@@ -24,19 +24,19 @@ from tests.support.cluster import S1, ProcessCluster, answers, call, wait_live
 from tests.support.following import Stream, opened
 from tests.support.waiting import wait_until
 
-ROLES = ("read", "append", "monitor", "admin", "node")
+ROLES = ("read", "append", "consume", "monitor", "admin", "node")
 ALL = frozenset(ROLES)
 EVERYBODY = {*ALL, None}
 ASKED = {
     "GET /": ALL,
-    "GET /logs": ALL - {"append", "monitor"},
-    "GET /logs/1": ALL - {"append", "monitor"},
-    "GET /logs/stream?from=x": ALL - {"append", "monitor"},
-    "GET /segments": ALL - {"append", "monitor"},
-    "GET /segments/1": ALL - {"append", "monitor"},
-    "GET /topics": ALL - {"append", "monitor"},
-    "POST /logs": ALL - {"read", "monitor"},
-    "GET /logs/1/acks": ALL - {"read", "monitor"},
+    "GET /logs": ALL - {"append", "consume", "monitor"},
+    "GET /logs/1": ALL - {"append", "consume", "monitor"},
+    "GET /logs/stream?from=x": ALL - {"append", "consume", "monitor"},
+    "GET /segments": ALL - {"append", "consume", "monitor"},
+    "GET /segments/1": ALL - {"append", "consume", "monitor"},
+    "GET /topics": ALL - {"append", "consume", "monitor"},
+    "POST /logs": ALL - {"read", "consume", "monitor"},
+    "GET /logs/1/acks": ALL - {"read", "consume", "monitor"},
     "GET /health": ALL,
     "GET /metrics": ALL,
     "GET /cluster": ALL,
@@ -47,6 +47,8 @@ ASKED = {
     "POST /consumers/damaged": ALL - {"read", "monitor"},
     "PUT /consumers/damaged": ALL - {"read", "monitor"},
     "DELETE /consumers/damaged": ALL - {"read", "monitor"},
+    "POST /consumers/damaged/failed/1/retry": ALL - {"read", "monitor"},
+    "DELETE /consumers/damaged/failed/1": ALL - {"read", "monitor"},
     "PUT /delay": {"admin", "node"},
     "POST /members": {"admin", "node"},
     "POST /trim": {"admin", "node"},
@@ -183,9 +185,9 @@ def test_a_refused_token_is_logged_once_a_minute_for_each_address(guarded: Guard
         connection.request("GET", "/logs", headers={"Authorization": f"Bearer {wrong}"})
         assert connection.getresponse().status == 401
         connection.close()
-    last = "refused a token that 127.0.0.3 showed: it is unknown"
+    last = "refused a token from 127.0.0.3: it is unknown"
     wait_until(lambda: last in node.said(), "all of it is written")
-    assert node.said().count("refused a token that 127.0.0.2 showed: it is unknown") == 1
+    assert node.said().count("refused a token from 127.0.0.2: it is unknown") == 1
     assert node.said().count(last) == 1
     assert wrong not in node.said()
 

@@ -28,9 +28,8 @@ from tests.support.waiting import wait_until
 
 README = (ROOT / "README.md").read_text()
 TUTORIAL = (ROOT / "docs/tutorial.md").read_text()
-TOPICS = "".join(
-    (ROOT / "docs/guides" / page).read_text() for page in ("topics.md", "consumers.md")
-)
+TOPICS = (ROOT / "docs/guides/topics.md").read_text()
+CONSUMERS = (ROOT / "docs/guides/consumers.md").read_text()
 TEACHING = (ROOT / "docs/guides/teaching.md").read_text()
 CELL = re.compile(
     r"^```(sh|python)\n(.*?)^```\n(?:```text\n(.*?)^```\n)?", re.DOTALL | re.MULTILINE
@@ -182,8 +181,18 @@ def test_every_cell_of_the_page_on_topics_does_so_too(tmp_path: Path) -> None:
             assert_prints_what_is_shown(terminal, cells(TOPICS))
 
 
+@pytest.mark.slow
+@needs("curl", "jq")
+def test_consumer_guide_prints_what_it_shows(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    with ProcessCluster(tmp_path, failover=True) as cluster:
+        cluster.start_all()
+        with closing(Notebook(cluster.urls, tmp_path, cluster.explain)) as terminal:
+            assert_prints_what_is_shown(terminal, cells(CONSUMERS))
+
+
 def test_every_fence_is_a_cell_and_python_which_is_run_last_comes_last() -> None:
-    for text in (TUTORIAL, TOPICS):
+    for text in (TUTORIAL, TOPICS, CONSUMERS):
         blocks = sum(2 if cell.output else 1 for cell in cells(text))
         assert blocks
         assert text.count("```") == 2 * blocks

@@ -6,10 +6,10 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from replog.core.consumers import Consumer
+from replog.core.consumers import Consumer, FailedAction
 from replog.core.types import EntryId, LogId
 from replog.storage.backup import BackupRewriter, RestorePoint
-from replog.storage.consumers import StoredConsumers, behind
+from replog.storage.consumers import StoredConsumers, replay
 from replog.storage.files import DataFiles
 from replog.storage.format import encode_message
 from replog.storage.log import Log
@@ -141,8 +141,8 @@ def test_a_copy_knows_what_it_received_and_what_is_left_after_a_cut():
 def test_what_a_later_release_says_in_another_form_is_ignored():
     known = {"mailer": MAILER}
     line = b'{"batch":{"first":2,"consumers":{"mailer":{"handled":%b}},"hash":""}}\n'
-    assert behind(line % b'"2"', known) == known
-    assert behind(line % b"2", known)["mailer"].handled_id == 2
+    assert replay(line % b'"2"', known) == known
+    assert replay(line % b"2", known)["mailer"].handled_id == 2
 
 
 def test_a_log_that_is_restored_has_the_places_of_its_last_entry_and_no_leases():
@@ -158,3 +158,10 @@ def test_a_log_that_is_restored_has_the_places_of_its_last_entry_and_no_leases()
     places = {"mailer": Consumer(EntryId(3), failed=MAILER.failed), "other": Consumer(EntryId(2))}
     assert restored.consumers.all == places
     assert restored.head.last_id == log.head.last_id
+
+
+def test_owner_and_requested_retries_survive_a_restart():
+    disk, log = new_log()
+    owned = replace(MAILER, owner="shop", actions={1: FailedAction.RETRY})
+    tell(log, "a", mailer=owned)
+    assert open_log(disk).consumers.all == {"mailer": owned}

@@ -9,7 +9,7 @@ pagination   reads the log in pages, and follows it
 producers    `Producer` and `AsyncProducer`, which batch appends
 batching     the queue in which a producer's appends wait
 arguments    converts messages, keys and times
-consumer     `consume`: leases, offsets and failed entries
+consumer/    `consume`: leases, offsets and failed entries
 wire         request and result types
 errors       the public exceptions
 """

@@ -5,12 +5,9 @@ NETWORK.
 
 from __future__ import annotations
 
-import asyncio
 import functools
 import os
 import secrets
-import socket
-import threading
 from collections.abc import (
     AsyncGenerator,
     AsyncIterator,
@@ -23,8 +20,8 @@ from collections.abc import (
     Sequence,
 )
 from contextlib import aclosing, closing
+from dataclasses import replace
 from operator import length_hint
-from queue import SimpleQueue
 from types import GenericAlias, TracebackType
 from typing import Concatenate, ParamSpec, Self, TypeAlias, TypeVar
 
@@ -38,7 +35,10 @@ from replog.client.connections import (
     logins_in,
     over_tcp,
 )
-from replog.client.consumer import ConsumeOptions, consume
+from replog.client.consumer.options import ConsumeOptions, PlainResult, StopFlag
+from replog.client.consumer.runtime import AsyncioScheduler, Runtime, Scheduler, ThreadScheduler
+from replog.client.consumer.session import consume
+from replog.client.consumer.source import Start
 from replog.client.errors import ClientError
 from replog.client.operations import Operations
 from replog.client.pagination import Entries, Topics
@@ -130,9 +130,32 @@ class _Placed:
         return self._standing.place
 
 
-def _holder() -> str:
-    """Return a name for a process that consumes: another one each time."""
-    return f"{socket.gethostname()[:60]}:{os.getpid()}-{secrets.token_hex(2)}"
+TransportFactory: TypeAlias = Callable[[str], BlockingTransport]
+
+
+def _blocking_tcp(ca: str | os.PathLike[str] | None) -> TransportFactory:
+    return lambda url: BlockingTransport(over_tcp(httpx2.HTTPTransport, url, ca))
+
+
+async def _consume(
+    client: Client | AsyncClient,
+    scheduler: Scheduler,
+    options: ConsumeOptions,
+    tcp: TransportFactory | None,
+) -> None:
+    """Run a consumer. `tcp` is None with a custom transport, which the lease keeper must share."""
+    retrier, connections = client.calls.asking, client.connections
+    runtime = Runtime(scheduler, retrier, scheduler, retrier, lambda: connections.is_closed)
+    if tcp is None:
+        await consume(runtime, options)
+        return
+    own = connections.blocking_copy(tcp)
+    runtime.keeper_scheduler = ThreadScheduler(run)
+    runtime.keeper_retrier = replace(retrier, surroundings=own)
+    try:
+        await consume(runtime, options)
+    finally:
+        await own.close()
 
 
 # --- asyncio ------------------------------------------------------------------------------------
@@ -193,38 +216,6 @@ def _each_topic_awaited(topics: Topics) -> AsyncGenerator[Topic, None]:
     return _one_by_one(topics, iter)
 
 
-class _Task:
-    """A coroutine beside others, for `consuming`."""
-
-    def __init__(self, work: Coroutine[object, None, None]) -> None:
-        self._task = asyncio.ensure_future(work)
-
-    def cancel(self) -> None:
-        self._task.cancel()
-
-    async def wait(self) -> None:
-        await asyncio.wait((self._task,))
-
-
-class _TaskQueue:
-    def __init__(self) -> None:
-        self._queue: asyncio.Queue[Entry | None] = asyncio.Queue()
-
-    def put(self, entry: Entry | None) -> None:
-        self._queue.put_nowait(entry)
-
-    async def get(self) -> Entry | None:
-        return await self._queue.get()
-
-
-class _Tasks:
-    def start(self, work: Coroutine[object, None, None]) -> _Task:
-        return _Task(work)
-
-    def queue(self) -> _TaskQueue:
-        return _TaskQueue()
-
-
 class AsyncClient:
     """A client of a replicated log, as `Client`: the same calls, awaited.
 
@@ -254,6 +245,7 @@ class AsyncClient:
             connect_s=connect_timeout,
             on_retry=on_retry,
         )
+        self._tcp = None if transport else _blocking_tcp(ca)
         self.calls = _calls_of(self.urls, self.connections, retry_for)
         self.before_close: set[Callable[[], Coroutine[object, None, None]]] = set()
 
@@ -286,6 +278,8 @@ class AsyncClient:
     consumers = _awaited(Operations.consumers)
     set_consumer = _awaited(Operations.set_consumer)
     delete_consumer = _awaited(Operations.delete_consumer)
+    retry_failed = _awaited(Operations.retry_failed)
+    dismiss_failed = _awaited(Operations.dismiss_failed)
     read = _awaited_each(Operations.read, AsyncReading, AsyncReading)
     follow = _awaited_each(Operations.follow, AsyncReading, AsyncReading)
     topics = _awaited_each(
@@ -298,17 +292,21 @@ class AsyncClient:
         handle: Callable[[Entry], Awaitable[object]],
         *,
         topic: str | None = None,
-        if_new: int | str = "start",
+        if_new: Start = "start",
         workers: int = 1,
         tries: int | None = 8,
-        after: Callable[[], Awaitable[int]] | None = None,
+        after: Callable[[], Awaitable[int | None]] | None = None,
         until_now: bool = False,
+        stop: StopFlag | None = None,
     ) -> None:
-        """As `Client.consume`; `handle` and `after` are coroutine functions, workers are tasks."""
-        wanted = ConsumeOptions(
-            name, handle, _holder(), topic, if_new, workers, tries, after, until_now
+        """Like `Client.consume`, with coroutine functions for `handle` and `after`.
+
+        The workers are tasks. Cancelling the call cancels the running handlers.
+        """
+        options = ConsumeOptions(
+            name, handle, topic, if_new, workers, tries, after, until_now, stop
         )
-        await consume(self.calls.asking, wanted, _Tasks())
+        await _consume(self, AsyncioScheduler(), options, self._tcp)
 
 
 # --- threads ------------------------------------------------------------------------------------
@@ -388,39 +386,6 @@ def _each_topic(topics: Topics) -> Generator[Topic, None, None]:
     return _each_of(topics, iter)
 
 
-class _Thread:
-    """A coroutine beside others, for `consuming`."""
-
-    def __init__(self, work: Coroutine[object, None, None]) -> None:
-        self._thread = threading.Thread(
-            target=run, args=(work,), name="replog-consume", daemon=True
-        )
-        self._thread.start()
-
-    def cancel(self) -> None:
-        """Do nothing: no thread can be ended from outside."""
-
-    async def wait(self) -> None:
-        self._thread.join()
-
-
-class _ThreadQueue:
-    def __init__(self) -> None:
-        self._queue: SimpleQueue[Entry | None] = SimpleQueue()
-        self.put = self._queue.put
-
-    async def get(self) -> Entry | None:
-        return self._queue.get()
-
-
-class _Threads:
-    def start(self, work: Coroutine[object, None, None]) -> _Thread:
-        return _Thread(work)
-
-    def queue(self) -> _ThreadQueue:
-        return _ThreadQueue()
-
-
 class Client:
     """A client of a replicated log. Threads may share one.
 
@@ -461,6 +426,7 @@ class Client:
             connect_s=connect_timeout,
             on_retry=on_retry,
         )
+        self._tcp = None if transport else _blocking_tcp(ca)
         self.calls = _calls_of(self.urls, self.connections, retry_for)
         self.before_close: set[Callable[[], object]] = set()
 
@@ -493,6 +459,8 @@ class Client:
     consumers = _blocking(Operations.consumers)
     set_consumer = _blocking(Operations.set_consumer)
     delete_consumer = _blocking(Operations.delete_consumer)
+    retry_failed = _blocking(Operations.retry_failed)
+    dismiss_failed = _blocking(Operations.dismiss_failed)
     read = _blocking_each(Operations.read, Reading, Reading)
     follow = _blocking_each(Operations.follow, Reading, Reading)
     topics = _blocking_each(
@@ -502,47 +470,44 @@ class Client:
     def consume(
         self,
         name: str,
-        handle: Callable[[Entry], object],
+        handle: Callable[[Entry], PlainResult],
         *,
         topic: str | None = None,
-        if_new: int | str = "start",
+        if_new: Start = "start",
         workers: int = 1,
         tries: int | None = 8,
-        after: Callable[[], int] | None = None,
+        after: Callable[[], int | None] | None = None,
         until_now: bool = False,
+        stop: StopFlag | None = None,
     ) -> None:
-        """Call `handle` for each entry, in order, and go on where this consumer was the last time.
+        """Call `handle` for each entry in order, starting after the consumer's stored offset.
 
-        The log keeps its place. After a crash some entries are handled again, and none is skipped.
-        One process at a time runs a consumer; others wait, and take over 10 s after it fell silent.
-        It returns only with `until_now`. Ctrl-C, and a SystemExit of `handle`, end it.
+        Delivery is at least once. Only one process runs a consumer; others wait as standbys. The
+        call continues through restarts and failovers, and returns only for `until_now` or `stop`.
+        KeyboardInterrupt and SystemExit end it too.
 
         Args:
-            name: of the consumer, 1 to 64 of `0-9 A-Z a-z . _ : -`.
-            handle: what it raises is logged, and it gets the entry again after 1, 2, 4 … 64 s.
-            topic: only entries with this topic; `order-*` is all that begin so.
-            if_new: where a new consumer begins: "start", "now", an id, or an RFC 3339 time.
-            workers: threads that handle entries at the same time. Those of one topic stay in order.
-            tries: so often is an entry tried before it is set aside, and the next one handled. None
-                tries for ever. The next start tries once more what is set aside.
-            after: returns the last id that your own database has handled: that place counts then,
-                and nothing is set aside.
-            until_now: return when all is handled that was there at the call.
+            name: the consumer, 1 to 64 characters from `0-9 A-Z a-z . _ : -`.
+            handle: if it raises, the error is logged and it is called again after 1, 2, 4 … 64 s.
+            topic: one topic, or a prefix such as "order-*".
+            if_new: where a new consumer starts: "start", "now", an id, a cursor or a time.
+            workers: the number of threads that run `handle`. Each topic stays in order.
+            tries: attempts per entry before it is marked as failed; None retries forever. Failed
+                entries get one more attempt at each start, and after `retry_failed`.
+            after: returns the last id that your own database has processed, or None for none. It
+                replaces the stored offset, and a failing entry is then retried forever.
+            until_now: return once the entries that existed at the start are processed.
+            stop: an event. Once it is set, running handlers finish, the offset is committed, the
+                lease is released, and the call returns.
 
         Raises:
-            TrimmedError: entries that it has not handled were deleted.
-            ClientError: the nodes refuse it, or none was reached at the start.
+            TypeError, ValueError: an argument is not valid, such as an `async def` handler.
+            TrimmedError: entries were deleted before they were processed.
+            ClosedError: the client was closed.
+            ClientError: the consumer was deleted, the token was refused, or no node could be
+                reached at the start.
         """
-
-        async def call(entry: Entry) -> None:
-            handle(entry)
-
-        async def handled() -> int:
-            assert after is not None
-            return after()
-
-        own = None if after is None else handled
-        wanted = ConsumeOptions(
-            name, call, _holder(), topic, if_new, workers, tries, own, until_now
+        options = ConsumeOptions(
+            name, handle, topic, if_new, workers, tries, after, until_now, stop, can_await=False
         )
-        run(consume(self.calls.asking, wanted, _Threads()))
+        run(_consume(self, ThreadScheduler(run), options, self._tcp))

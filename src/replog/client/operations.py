@@ -11,6 +11,7 @@ from math import inf
 from typing import Generic, TypeVar
 
 from replog.client.arguments import Json, Key, Time, key_text, list_of, plain, text_of, time_text
+from replog.client.consumer.source import Start, parse_start, resolve_start
 from replog.client.errors import (
     ClientError,
     ClosedError,
@@ -23,7 +24,6 @@ from replog.client.pagination import (
     ReadRange,
     Topics,
     ask,
-    first_id,
     follow_log,
     list_topics,
     read_pages,
@@ -364,20 +364,28 @@ class Operations:
             within_s=None,
         )
 
-    async def set_consumer(self, name: str, from_: int | str) -> None:
-        """Let a consumer go on with an entry, whether it runs or not; a new name makes one.
+    async def set_consumer(self, name: str, from_: Start) -> None:
+        """Set the next entry of a consumer, even while it runs. A new name creates a consumer.
 
-        What it has set aside stays so.
+        Its failed entries stay on its list until they are processed or dismissed.
 
         Args:
-            from_: the entry: its id, a place, "start", "now", or an RFC 3339 time.
+            from_: an id, a cursor, "start", "now" or a time.
         """
-        handled_id = max(await first_id(self.asking, from_) - 1, 0)
-        await self._change(consumer_request("PUT", name, {"handled_id": handled_id}))
+        first = await resolve_start(self.asking, parse_start(from_, "from_"), "from_")
+        await self._change(consumer_request("PUT", name, {"handled_id": first - 1}))
 
     async def delete_consumer(self, name: str) -> None:
-        """Forget a consumer and its place."""
+        """Delete a consumer and its offset. Processes that run it stop within seconds."""
         await self._change(consumer_request("DELETE", name))
+
+    async def retry_failed(self, name: str, id: int) -> None:
+        """Request one more attempt at a failed entry, without waiting for the attempt."""
+        await self._change(consumer_request("POST", name, below=f"/failed/{id:d}/retry"))
+
+    async def dismiss_failed(self, name: str, id: int) -> None:
+        """Remove an entry from a consumer's failed entries without processing it."""
+        await self._change(consumer_request("DELETE", name, below=f"/failed/{id:d}"))
 
     async def _change(self, request: Request) -> None:
         await self.asking.master(

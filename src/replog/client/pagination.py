@@ -22,7 +22,6 @@ from replog.client.wire import (
     WITH_DETAILS,
     Answer,
     Call,
-    Entry,
     Failed,
     Freshness,
     Lines,
@@ -38,7 +37,6 @@ from replog.client.wire import (
     decoded,
     has_more,
     id_and_log,
-    is_place,
     log_of,
     page_request,
     stream_request,
@@ -283,38 +281,6 @@ async def end_of_log(asking: Retrier, *, topic: str | None = None) -> int:
         return await committed(asking, fresh, topic=topic)
     except (UnavailableError, UnreachableError):
         return await committed(asking, Freshness(seen), topic=topic)
-
-
-async def first_id(asking: Retrier, where: int | str, *, topic: str | None = None) -> int:
-    """Return the id that `start`, `now`, an id, a cursor or an RFC 3339 time stands for.
-
-    With the filter `topic`, `start` and a time stand for the first matching entry from there on.
-    """
-    if isinstance(where, int):
-        return where
-    if is_place(where):
-        # The node refuses a cursor of another log.
-        await ask(asking, partial(_page, {"from": where, "limit": 0, "topic": topic}), Freshness())
-        return id_and_log(where)[0]
-    # The end is fetched first, so that an entry that arrives between the requests is not skipped.
-    end = await end_of_log(asking, topic=topic) if where == "now" or topic is not None else None
-    if where != "now":
-        since = None if where == "start" else where
-        entry = await first_of(
-            asking, ReadRange(None, 1, None, since, None, topic), min_id=end or 0
-        )
-        if entry is not None:
-            return entry.id
-    return 1 + (await end_of_log(asking) if end is None else end)
-
-
-async def first_of(asking: Retrier, where: ReadRange, *, min_id: int = 0) -> Entry | None:
-    """Return the first entry there, at a node that shows `min_id`; None where none is."""
-    fresh = Freshness(max(min_id, asking.nodes.seen_id) or None)
-    async with aclosing(read_pages(asking, where, fresh)) as pages:
-        async for entries in pages:
-            return entries[0]
-    return None
 
 
 @dataclass(slots=True)

@@ -167,6 +167,7 @@ class Leased(Consumer, frozen=True, kw_only=True):
     """A consumer that this process runs, under a lease."""
 
     lease: str | None = None
+    retry: tuple[int, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -719,11 +720,11 @@ class Lines:
 CONSUMERS = Request("GET", "/consumers")
 
 
-def consumer_request(method: str, name: str, body: object = None) -> Request:
+def consumer_request(method: str, name: str, body: object = None, *, below: str = "") -> Request:
     """Return a request about one consumer."""
     content = None if body is None else msgspec.json.encode(body)
     headers = () if body is None else (("Content-Type", JSON),)
-    return Request(method, f"/consumers/{quote(name, safe='')}", headers, content)
+    return Request(method, f"/consumers/{quote(name, safe='')}{below}", headers, content)
 
 
 # --- receipts, status ---------------------------------------------------------------------------

@@ -1,8 +1,8 @@
-"""Consumers: names, each with the id up to which it has handled the log. The log keeps them.
+"""Consumer offsets, leases and failed entries, as the leader manages them.
 
-PURE. The master decides; `storage.consumers` has the form in which they stand in the log. A lease
-lets one process move a place. Whatever is given away, or lets a place pass an entry that failed, is
-answered when it is committed; a place alone is answered at once, and stored soon after.
+The state is replicated in the log; `storage.consumers` has the stored form. A lease lets one
+process commit a consumer's offset. A plain offset commit is acknowledged at once and stored soon
+after, because losing it only repeats entries. Every other command is acknowledged once committed.
 """
 
 from __future__ import annotations
@@ -14,109 +14,159 @@ from enum import StrEnum
 import msgspec
 from msgspec import structs
 
-from replog.core.types import NO_ENTRY, EntryId, Epoch, Tick, ticks
+from replog.core.types import NO_ENTRY, NO_INCARNATION, EntryId, Epoch, Incarnation, Tick, ticks
 
 CONSUMERS_MAX = 1000
 FAILED_MAX = 100
 BYTES_MAX = 1024 * 1024
-"""Of all consumers together, as JSON: each segment of the log begins with them."""
+"""The size of all consumers together as JSON. Every segment header repeats them."""
 
-HELD_FOR = ticks(10.0)
-"""A holder that was silent for so long loses the name, once another one asks for it."""
+LEASE_TIMEOUT = ticks(10.0)
+"""After this much silence from the holder, another process may acquire the lease."""
 
-STORED_EVERY = ticks(1.0)
-STORED_EVERY_MAX = ticks(60.0)
-"""While nobody appends, the pause between batches that bring places alone doubles up to this."""
+STORE_INTERVAL = ticks(1.0)
+STORE_INTERVAL_MAX = ticks(60.0)
+"""While nothing is appended, the interval between batches that only carry offsets doubles."""
 
 Failed = dict[EntryId, str]
-"""The entries that were set aside, each with its error."""
+"""The dead-letter list: the error of each failed entry."""
+
+Rank = tuple[EntryId, int]
+"""The end of a batch: its last id, and the number of empty batches that follow that id."""
 
 _encode = msgspec.json.Encoder().encode
 
-Rank = tuple[EntryId, int]
-"""Where a batch ends: the last id, and how many batches without entries stand behind that."""
+
+class FailedAction(StrEnum):
+    """What an operator wants done with one failed entry."""
+
+    RETRY = "retry"
+    DISMISS = "dismiss"
 
 
-class Consumer(msgspec.Struct, frozen=True):
-    """One consumer.
+class Consumer(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The replicated state of one consumer.
 
     Attributes:
-        handled_id: every entry up to there was handled, or is among `failed`.
-        lease: the newest one, `EPOCH-COUNT`; "" where it has ended.
-        holder: who has it; "" for nobody.
+        handled_id: the offset. Every entry up to it was processed or is in `failed`.
+        lease: the only valid lease, `EPOCH-COUNT-INCARNATION`, or "" if there is none.
+        holder: the process that runs the consumer, or "". It outlasts a revoked lease, because
+            that process may still be running a handler.
+        owner: the name of the token that the consumer belongs to, or "".
+        actions: retries and dismissals that the holder has not acknowledged yet.
     """
 
     handled_id: EntryId
     lease: str = ""
     holder: str = ""
     failed: Failed = {}
+    owner: str = ""
+    actions: dict[EntryId, FailedAction] = {}
+
+    @property
+    def retries(self) -> dict[EntryId, FailedAction]:
+        return {
+            entry_id: action
+            for entry_id, action in self.actions.items()
+            if action is FailedAction.RETRY
+        }
 
 
 Consumers = Mapping[str, Consumer]
-"""By name."""
-
 NO_CONSUMERS: Consumers = {}
 
 Changes = Mapping[str, Consumer | None]
-"""What a batch says of consumers; None is one that was deleted."""
+"""The consumers that a batch changes. None marks a deleted one."""
 
 NO_CHANGES: Changes = {}
 
 
-# --- what is asked, and why it is refused -----------------------------------------------------
+# --- commands and their outcomes ----------------------------------------------------------------
 
 
-class AcquireLease(msgspec.Struct, frozen=True):
-    """A process wants to run the consumer.
+class Caller(msgspec.Struct, frozen=True):
+    """The token that sent a command.
 
     Attributes:
-        begins_after: the place of a new consumer.
-        handled_id: the place that counts from now on, where the process keeps it itself.
+        name: "" if there is no token.
+        is_limited: the token is limited to some topics, and so to the consumers that it owns.
+    """
+
+    name: str = ""
+    is_limited: bool = False
+
+    def may_change(self, consumer: Consumer) -> bool:
+        return not self.is_limited or consumer.owner == self.name
+
+
+class _Command(msgspec.Struct, frozen=True, kw_only=True):
+    caller: Caller = Caller()
+
+
+class AcquireLease(_Command, frozen=True):
+    """Start to run a consumer, and create it if it does not exist.
+
+    Attributes:
+        initial_id: the offset of a new consumer.
+        handled_id: replaces the offset, for a process that stores the offset itself.
     """
 
     holder: str
-    begins_after: EntryId
+    initial_id: EntryId
     handled_id: EntryId | None = None
 
 
-class CommitOffset(msgspec.Struct, frozen=True):
-    """The consumer has come so far.
+class CommitOffset(_Command, frozen=True):
+    """Store an offset.
 
     Attributes:
-        lease: of the process that says so; None sets the place by hand, and ends the lease.
-        failed: all entries that are set aside; None leaves them as they are.
-        is_release: the process ends, and frees the name.
+        lease: the holder's lease. None is a reset by an operator, which revokes the lease.
+        failed: the whole new dead-letter list. None leaves the list unchanged.
+        is_release: the holder has stopped, and another process may start at once.
+        retried: the requested retries that the holder has carried out.
     """
 
     handled_id: EntryId
     lease: str | None = None
     failed: Failed | None = None
     is_release: bool = False
+    retried: frozenset[EntryId] = frozenset()
 
     @property
-    def is_alone(self) -> bool:
-        """Whether a process only moves on, which may be forgotten: it tells the next master."""
+    def is_offset_only(self) -> bool:
+        """Whether a failover may lose the command, because the holder then repeats it."""
         return self.lease is not None and self.failed is None and not self.is_release
 
 
-class DeleteConsumer(msgspec.Struct, frozen=True):
-    """The consumer is to be forgotten."""
+class ResolveFailed(_Command, frozen=True):
+    """Retry or dismiss one failed entry, without disturbing the holder."""
+
+    entry_id: EntryId
+    action: FailedAction
 
 
-Wish = AcquireLease | CommitOffset | DeleteConsumer
+class DeleteConsumer(_Command, frozen=True):
+    pass
+
+
+ConsumerCommand = AcquireLease | CommitOffset | ResolveFailed | DeleteConsumer
 
 
 class DeniedReason(StrEnum):
+    """Why a command was denied. Each value is the name of an HTTP problem type."""
+
     UNKNOWN = "unknown-consumer"
+    NOT_OWNER = "forbidden"
     HELD = "consumer-held"
-    OVER = "lease-over"
+    LEASE_OVER = "lease-over"
     TOO_MANY = "too-many-consumers"
-    BEYOND = "unknown-id"
-    """The place is behind the end of the log."""
+    OFFSET_BEYOND_END = "unknown-id"
+    FAILED_BEYOND_END = "bad-field"
+    NOT_FAILED = "unknown-failed-entry"
 
 
 class Denied(msgspec.Struct, frozen=True):
-    """Nothing was changed. `holder`: who has the name, heard so many ticks ago."""
+    """Nothing was changed. `holder` runs the consumer, and was last heard `silent` ticks ago."""
 
     reason: DeniedReason
     holder: str = ""
@@ -124,15 +174,18 @@ class Denied(msgspec.Struct, frozen=True):
 
 
 Outcome = Consumer | Denied | None
-"""None is a consumer that was deleted."""
+"""None means that the consumer was deleted."""
+
+Response = tuple[int, Outcome]
+"""A request id and its outcome."""
 
 
 class CommandContext(msgspec.Struct, frozen=True):
-    """When a wish comes.
+    """The leader's state when a command arrives.
 
     Attributes:
-        last_id: the last entry that is committed.
-        old_id: a consumer whose next entry stands before it may go where there are too many.
+        last_id: the last committed entry.
+        old_id: a consumer whose next entry is before this id may be evicted at `CONSUMERS_MAX`.
     """
 
     now: Tick
@@ -141,192 +194,299 @@ class CommandContext(msgspec.Struct, frozen=True):
     old_id: EntryId = NO_ENTRY
 
 
-# --- the master's -----------------------------------------------------------------------------
-
-Answer = tuple[int, Outcome]
-"""With the number of the request that gets it."""
+# --- the leader's table -------------------------------------------------------------------------
 
 
 @dataclass(slots=True)
 class ConsumerOffsets:
-    """The consumers of one reign.
+    """The consumers during one leadership.
+
+    A change moves from `pending` to `in_flight` to `logged`, and its response moves with it.
 
     Attributes:
-        logged: what the newest batch of the log says of all.
-        began: when this master began: all holders count as heard then.
-        newer: what no batch has yet. Who waits for that, and for `riding`, stands in the list
-            beside it.
-        riding: what the running batch brings.
-        unanswered: who waits for what is written, until a majority has it.
+        logged: all consumers as of the newest batch in the log.
+        began: when the leadership began. Every holder counts as heard at that time.
+        pending: changes that are in no batch yet.
+        in_flight: changes in the batch that is being written.
+        unanswered: responses that wait for a majority to store their batch.
     """
 
     logged: Consumers
     began: Tick
-    newer: dict[str, Consumer | None] = field(default_factory=dict)
-    _newer_waits: list[Answer] = field(default_factory=list)
-    riding: Changes = field(default_factory=dict)
-    _riding_waits: list[Answer] = field(default_factory=list)
-    unanswered: list[tuple[Rank, Answer]] = field(default_factory=list)
-    _heard: dict[str, Tick] = field(default_factory=dict)
-    _leases: int = 0
+    incarnation: Incarnation = NO_INCARNATION
+    pending: dict[str, Consumer | None] = field(default_factory=dict)
+    _pending_responses: list[Response] = field(default_factory=list)
+    in_flight: Changes = field(default_factory=dict)
+    _in_flight_responses: list[Response] = field(default_factory=list)
+    unanswered: list[tuple[Rank, Response]] = field(default_factory=list)
+    _heard_at: dict[str, Tick] = field(default_factory=dict)
+    _lease_count: int = 0
     _written_at: Tick = Tick(0)
     _due_at: Tick = Tick(0)
-    _pause: Tick = STORED_EVERY
+    _interval: Tick = STORE_INTERVAL
 
     def get(self, name: str) -> Consumer | None:
-        """Return a consumer as this master knows it; None where there is none."""
-        for known in (self.newer, self.riding):
-            if name in known:
-                return known[name]
+        """Return the newest state of a consumer, stored or not."""
+        for changes in (self.pending, self.in_flight):
+            if name in changes:
+                return changes[name]
         return self.logged.get(name)
 
     def all(self) -> Consumers:
-        """Return all of them, by name."""
-        known = {**self.logged, **self.riding, **self.newer}
+        """Return the newest state of every consumer, sorted by name."""
+        known = {**self.logged, **self.in_flight, **self.pending}
         return {name: one for name in sorted(known) if (one := known[name]) is not None}
 
     def silent(self, name: str, now: Tick) -> Tick:
-        """Return how long ago the holder of a name was heard."""
-        return Tick(now - self._heard.get(name, self.began))
+        """Return how long ago the holder of a consumer was last heard."""
+        return Tick(now - self._heard_at.get(name, self.began))
 
-    def _is_held(self, name: str, one: Consumer, now: Tick) -> bool:
-        return bool(one.holder) and self.silent(name, now) < HELD_FOR
+    def _is_held(self, name: str, consumer: Consumer, now: Tick) -> bool:
+        return bool(consumer.holder) and self.silent(name, now) < LEASE_TIMEOUT
 
-    # --- wishes ---------------------------------------------------------------------------
+    # --- commands -------------------------------------------------------------------------
 
-    def ask(self, request: int, name: str, wish: Wish, at: CommandContext) -> list[Answer]:
-        """Change a consumer; return the answer, if it is not one that `committed` gives."""
+    def apply(
+        self, request: int, name: str, command: ConsumerCommand, context: CommandContext
+    ) -> list[Response]:
+        """Apply a command. Return its response, unless `committed` will yield that later."""
         found = self.get(name)
-        changed: Outcome
-        match wish:
-            case AcquireLease():
-                changed = self._lease(name, found, wish, at)
-            case CommitOffset(lease=None):
-                changed = self._set(found, wish)
-            case CommitOffset():
-                changed = self._move(name, found, wish, at)
-            case _:
-                changed = Denied(DeniedReason.UNKNOWN) if found is None else None
-        if isinstance(changed, Consumer):
-            changed = self._refusal(name, found, changed, at) or changed
-        is_place_alone = isinstance(wish, CommitOffset) and wish.is_alone
-        if isinstance(changed, Denied) or (is_place_alone and changed == found):
-            return [(request, changed)]
-        if not self.newer:
-            self._due_at = Tick(max(self._written_at + self._pause, at.now + STORED_EVERY))
-        self.newer[name] = changed
-        if is_place_alone:
-            return [(request, changed)]
-        self._newer_waits.append((request, changed))  # †
+        outcome = self._decide(name, found, command, context)
+        if isinstance(outcome, Consumer):
+            outcome = self._enforce_limits(name, found, outcome, command.caller, context) or outcome
+        is_offset_only = isinstance(command, CommitOffset) and command.is_offset_only
+        if isinstance(outcome, Denied) and outcome.reason is DeniedReason.HELD:
+            return self._after_earlier_responses((request, outcome))
+        if isinstance(outcome, Denied) or (is_offset_only and outcome == found):
+            return [(request, outcome)]
+        if not self.pending:
+            earliest = max(self._written_at + self._interval, context.now + STORE_INTERVAL)
+            self._due_at = Tick(earliest)
+        self.pending[name] = outcome
+        if is_offset_only:
+            return [(request, outcome)]
+        self._pending_responses.append((request, outcome))
         return []
 
-    def _lease(
-        self, name: str, found: Consumer | None, wish: AcquireLease, at: CommandContext
+    def _after_earlier_responses(self, response: Response) -> list[Response]:
+        """Hold a response back until the changes that it reveals are committed.
+
+        A standby that has seen a consumer takes its later absence for a deletion, and stops.
+        """
+        if waiting := self._pending_responses or self._in_flight_responses:
+            waiting.append(response)
+        elif self.unanswered:
+            self.unanswered.append((self.unanswered[-1][0], response))
+        else:
+            return [response]
+        return []
+
+    def _decide(
+        self, name: str, found: Consumer | None, command: ConsumerCommand, context: CommandContext
+    ) -> Outcome:
+        if found is not None and not _is_permitted(command, found):
+            return Denied(DeniedReason.NOT_OWNER)
+        match command:
+            case AcquireLease():
+                return self._acquire(name, found, command, context)
+            case CommitOffset(lease=None):
+                return self._reset(name, found, command, context)
+            case CommitOffset():
+                return self._commit(name, found, command, context)
+            case ResolveFailed():
+                return _resolve(found, command)
+            case DeleteConsumer():
+                return Denied(DeniedReason.UNKNOWN) if found is None else None
+
+    def _acquire(
+        self, name: str, found: Consumer | None, command: AcquireLease, context: CommandContext
     ) -> Consumer | Denied:
-        if found is not None and found.holder != wish.holder and self._is_held(name, found, at.now):
-            return Denied(DeniedReason.HELD, found.holder, self.silent(name, at.now))
-        self._heard[name] = at.now
-        found = found or Consumer(wish.begins_after)
-        handled_id = found.handled_id if wish.handled_id is None else wish.handled_id
-        lease = self._new_lease(at.epoch)
-        return structs.replace(found, handled_id=handled_id, lease=lease, holder=wish.holder)
+        found = found or Consumer(command.initial_id)
+        if found.holder != command.holder and self._is_held(name, found, context.now):
+            return Denied(DeniedReason.HELD, found.holder, self.silent(name, context.now))
+        self._heard_at[name] = context.now
+        return structs.replace(
+            found,
+            handled_id=found.handled_id if command.handled_id is None else command.handled_id,
+            lease=self._new_lease(context.epoch),
+            holder=command.holder,
+            owner=found.owner or command.caller.name,
+            actions=found.retries,
+        )
 
     def _new_lease(self, epoch: Epoch) -> str:
-        """Return a number that no other lease has, nor one of another master †."""
-        self._leases += 1
-        return f"{epoch}-{self._leases}"
+        """Return a lease that no leader has issued before.
 
-    @staticmethod
-    def _set(found: Consumer | None, wish: CommitOffset) -> Consumer:
-        """Set a place by hand; what is set aside stays so †."""
-        failed = found.failed if found else {}
-        return Consumer(wish.handled_id, failed=failed if wish.failed is None else wish.failed)
+        Safety: a restored log uses epochs again. Without the incarnation, a holder from before
+        the restore could match a new lease and move the offset past entries it never received.
+        """
+        self._lease_count += 1
+        return f"{epoch}-{self._lease_count}-{self.incarnation}"
 
-    def _move(
-        self, name: str, found: Consumer | None, wish: CommitOffset, at: CommandContext
+    def _reset(
+        self, name: str, found: Consumer | None, command: CommitOffset, context: CommandContext
+    ) -> Consumer:
+        """Set the offset for an operator, and revoke the lease.
+
+        Safety: the failed entries stay, because the new offset may still be past them. A live
+        holder stays too, so that no standby starts while its handler is running.
+        """
+        found = found or Consumer(command.handled_id, owner=command.caller.name)
+        failed = found.failed if command.failed is None else command.failed
+        return structs.replace(
+            found,
+            handled_id=command.handled_id,
+            lease="",
+            holder=found.holder if self._is_held(name, found, context.now) else "",
+            failed=failed,
+            actions={
+                entry_id: action for entry_id, action in found.retries.items() if entry_id in failed
+            },
+        )
+
+    def _commit(
+        self, name: str, found: Consumer | None, command: CommitOffset, context: CommandContext
     ) -> Consumer | Denied:
-        """Let the holder of the newest lease move its place, forward only †."""
-        if found is None or found.lease != wish.lease:
-            return Denied(DeniedReason.OVER, found.holder if found else "")
-        self._heard[name] = at.now
-        if wish.handled_id < found.handled_id:
-            return found  # it comes late †
-        moved = structs.replace(found, handled_id=wish.handled_id)
-        if wish.is_release:
-            moved = structs.replace(moved, lease="", holder="")
-        elif wish.failed is not None:  # sent twice, the first one must not come behind the next †
-            moved = structs.replace(moved, lease=self._new_lease(at.epoch))
-        return moved if wish.failed is None else structs.replace(moved, failed=wish.failed)
+        """Renew the lease and move the offset, which never goes backwards under one lease."""
+        if found is None or not found.lease or found.lease != command.lease:
+            return Denied(DeniedReason.LEASE_OVER, found.holder if found else "")
+        self._heard_at[name] = context.now
+        if command.handled_id < found.handled_id:
+            return found  # A delayed request.
+        moved = structs.replace(
+            _with_failed(found, command),
+            handled_id=command.handled_id,
+            owner=found.owner or command.caller.name,
+        )
+        if command.is_release:
+            return structs.replace(moved, lease="", holder="")
+        if command.failed is None:
+            return moved
+        # Safety: with the same lease, a delayed duplicate could overwrite a later list.
+        return structs.replace(moved, lease=self._new_lease(context.epoch))
 
-    def _refusal(
-        self, name: str, found: Consumer | None, changed: Consumer, at: CommandContext
+    def _enforce_limits(
+        self,
+        name: str,
+        found: Consumer | None,
+        changed: Consumer,
+        caller: Caller,
+        context: CommandContext,
     ) -> Denied | None:
-        """Return why a place, one more consumer, or more failed entries of one, are not taken.
+        """Deny a change that passes the end of the log or does not fit.
 
-        The consumer whose next entry has waited for longest makes room, if that is old and nobody
-        has its name.
+        At `CONSUMERS_MAX`, a new consumer evicts the idle one that is furthest behind, if that
+        one's next entry is old and the caller could delete it.
         """
         has_moved = found is None or changed.handled_id != found.handled_id
-        if has_moved and changed.handled_id > at.last_id:
-            return Denied(DeniedReason.BEYOND)
+        added = changed.failed.keys() - (found.failed if found else ())
+        if any(entry_id > context.last_id for entry_id in added):
+            return Denied(DeniedReason.FAILED_BEYOND_END)
+        if has_moved and changed.handled_id > context.last_id:
+            return Denied(DeniedReason.OFFSET_BEYOND_END)
         if found is not None and len(changed.failed) <= len(found.failed):
             return None
-        known, oldest = dict(self.all()), None
+        known, evicted = dict(self.all()), None
         if found is None and len(known) >= CONSUMERS_MAX:
-            idle = (one for one in known if not self._is_held(one, known[one], at.now))
-            oldest = min(idle, key=lambda one: known[one].handled_id, default=None)
-            if oldest is None or known.pop(oldest).handled_id + 1 >= at.old_id:
+            idle = (
+                other
+                for other, consumer in known.items()
+                if caller.may_change(consumer) and not self._is_held(other, consumer, context.now)
+            )
+            evicted = min(idle, key=lambda other: known[other].handled_id, default=None)
+            if evicted is None or known.pop(evicted).handled_id + 1 >= context.old_id:
                 return Denied(DeniedReason.TOO_MANY)
         if len(_encode({**known, name: changed})) > BYTES_MAX:
             return Denied(DeniedReason.TOO_MANY)
-        if oldest is not None:
-            self.newer[oldest] = None
+        if evicted is not None:
+            self.pending[evicted] = None
         return None
 
     def end_leases(self, *, before: Epoch) -> None:
-        """End the leases of earlier masters: the log may lack what their holders handled †."""
-        for name, one in self.all().items():
-            if one.lease and int(one.lease.partition("-")[0]) < before:
-                self.newer[name] = structs.replace(one, lease="", holder="")
+        """Revoke the leases of earlier epochs, after a forced promotion or an accepted loss.
 
-    # --- into the log ---------------------------------------------------------------------
+        Safety: the ids that their holders have processed may now belong to other entries.
+        """
+        for name, consumer in self.all().items():
+            if consumer.lease and int(consumer.lease.partition("-")[0]) < before:
+                self.pending[name] = structs.replace(consumer, lease="")
+
+    # --- storing changes ------------------------------------------------------------------
 
     def is_due(self, now: Tick) -> bool:
-        """Whether a batch without entries is to bring what no other one did."""
-        return bool(self.newer) and (bool(self._newer_waits) or now >= self._due_at)
+        """Return whether the pending changes need an empty batch of their own."""
+        return bool(self.pending) and (bool(self._pending_responses) or now >= self._due_at)
 
     def take(self, now: Tick, *, has_entries: bool) -> Changes:
-        """Return what the next batch brings."""
-        is_early = now < self._written_at + STORED_EVERY
-        if not self.newer or (has_entries and is_early and not self._newer_waits):
+        """Return the changes for the next batch."""
+        is_early = now < self._written_at + STORE_INTERVAL
+        if not self.pending or (has_entries and is_early and not self._pending_responses):
             return NO_CHANGES
         if has_entries:
-            self._pause = STORED_EVERY
-        elif not self._newer_waits:
-            self._pause = Tick(min(2 * self._pause, STORED_EVERY_MAX))
+            self._interval = STORE_INTERVAL
+        elif not self._pending_responses:
+            self._interval = Tick(min(2 * self._interval, STORE_INTERVAL_MAX))
         self._written_at = now
-        self.riding, self.newer = self.newer, {}
-        self._riding_waits, self._newer_waits = self._newer_waits, []
-        return self.riding
+        self.in_flight, self.pending = self.pending, {}
+        self._in_flight_responses, self._pending_responses = self._pending_responses, []
+        return self.in_flight
 
     def refused(self) -> None:
-        """Let a later batch bring what the running one did not."""
-        self.newer = {**self.riding, **self.newer}
-        self._newer_waits = self._riding_waits + self._newer_waits
-        self.riding, self._riding_waits = {}, []
+        """Keep the changes of a batch that the disk refused for a later batch."""
+        self.pending = {**self.in_flight, **self.pending}
+        self._pending_responses = self._in_flight_responses + self._pending_responses
+        self.in_flight, self._in_flight_responses = {}, []
 
     def written(self, rank: Rank) -> None:
-        """Take word that the running batch is on disk, and where it stands in the log."""
-        self.unanswered += [(rank, one) for one in self._riding_waits]
-        self.riding, self._riding_waits = {}, []
+        """Record that the batch in flight is on disk and ends at `rank`."""
+        self.unanswered += [(rank, response) for response in self._in_flight_responses]
+        self.in_flight, self._in_flight_responses = {}, []
 
-    def committed(self, held: Rank) -> Iterator[Answer]:
-        """Yield the answers of what is committed, by how far a majority holds the log."""
-        while self.unanswered and self.unanswered[0][0] <= held:
+    def committed(self, quorum_match: Rank) -> Iterator[Response]:
+        """Yield the responses whose batches a majority has stored."""
+        while self.unanswered and self.unanswered[0][0] <= quorum_match:
             yield self.unanswered.pop(0)[1]
 
     def give_up(self) -> list[int]:
-        """Return the requests that wait, and get no answer from this master."""
-        waits = [one for _, one in self.unanswered] + self._riding_waits + self._newer_waits
-        self.unanswered, self._riding_waits, self._newer_waits = [], [], []
-        return [request for request, _ in waits]
+        """Return and forget the waiting requests, which this leader will never answer."""
+        waiting = [response for _, response in self.unanswered]
+        waiting += self._in_flight_responses + self._pending_responses
+        self.unanswered, self._in_flight_responses, self._pending_responses = [], [], []
+        return [request for request, _ in waiting]
+
+
+def _is_permitted(command: ConsumerCommand, consumer: Consumer) -> bool:
+    """Return whether the caller may change the consumer. Any token may lease an unowned one."""
+    is_leasing = isinstance(command, AcquireLease) or (
+        isinstance(command, CommitOffset) and command.lease is not None
+    )
+    return command.caller.may_change(consumer) or (is_leasing and not consumer.owner)
+
+
+def _with_failed(consumer: Consumer, command: CommitOffset) -> Consumer:
+    """Store the holder's dead-letter list, without the entries dismissed since its last one."""
+    if command.failed is None:
+        return consumer
+    failed = {
+        entry_id: error or consumer.failed.get(entry_id, "")  # Errors are blanked for some tokens.
+        for entry_id, error in command.failed.items()
+        if consumer.actions.get(entry_id) is not FailedAction.DISMISS
+    }
+    open_ids = failed.keys() - command.retried
+    actions = {
+        entry_id: action for entry_id, action in consumer.retries.items() if entry_id in open_ids
+    }
+    return structs.replace(consumer, failed=failed, actions=actions)
+
+
+def _resolve(consumer: Consumer | None, command: ResolveFailed) -> Consumer | Denied:
+    if consumer is None:
+        return Denied(DeniedReason.UNKNOWN)
+    if command.entry_id not in consumer.failed:
+        return Denied(DeniedReason.NOT_FAILED)
+    failed, actions = dict(consumer.failed), {**consumer.actions, command.entry_id: command.action}
+    if command.action is FailedAction.DISMISS:
+        del failed[command.entry_id]
+        if not consumer.lease:  # No holder has a copy of the list that could bring it back.
+            del actions[command.entry_id]
+    return structs.replace(consumer, failed=failed, actions=actions)

@@ -1,6 +1,6 @@
-"""Which right each route asks for, and whether a request has it.
+"""Authorization: the role that each route requires, and whether a request's token has it.
 
-NETWORK. A head is judged once, and remembered with that: see `heads.Heads`.
+`HeadParser` caches the result for each request head, until `Access.version` changes.
 """
 
 from __future__ import annotations
@@ -12,8 +12,9 @@ from collections.abc import Collection, Iterable, Mapping
 from ipaddress import ip_address
 from time import monotonic
 from typing import Final
-from urllib.parse import parse_qsl, unquote
+from urllib.parse import parse_qsl, quote, unquote
 
+from replog.core.consumers import Caller
 from replog.http.json_body import quoted
 from replog.http.problems import PROBLEMS, Problem, ProblemError, refusal
 from replog.http.responses import BELOW_LOGS, CONSUMERS_PATH, LOGS_PATH
@@ -27,23 +28,30 @@ log = logging.getLogger("replog.http")
 
 LOGGED_EVERY_S: Final = 60.0
 LOGGED_ADDRESSES_MAX: Final = 1000
-"""In that time; a stranger may have any number of them."""
+"""Bounds the log lines and the memory per interval, since an attacker may have many addresses."""
 
 OPEN_PATHS = frozenset({"/livez", "/readyz", "/docs", "/openapi.json", "/problems", "/console"})
-"""Probes, and what is the same at every node. The console asks its user for a token."""
+"""Health probes and static pages. The console asks its user for a token."""
 
-_READS = frozenset({"GET", "HEAD", "OPTIONS"})
+_READ_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
 
-_WITH_TOPIC = frozenset({LOGS_PATH, f"{BELOW_LOGS}stream"})
-"""What a token reads that is for some topics alone, if the query names one of them."""
+_PATHS_WITH_TOPIC = frozenset({LOGS_PATH, f"{BELOW_LOGS}stream"})
+"""The routes that a topic-limited token can read, if the query names one of its topics."""
+
+_POSITION_PARAMETERS = frozenset({"limit", "since", "min_id", "level", "timeout"})
 
 PASSED_ON: Final = (b"replog-passed-on", b"1")
 AUTHOR: Final = b"replog-by"
-"""Who sent an append to the node that passes it on, percent-encoded; nodes alone may say so."""
+"""The percent-encoded token name of a forwarded append. It is trusted only from a node."""
+CALLER: Final = b"replog-caller"
+"""The token of a forwarded consumer command; see `caller_header`. It is trusted only from a node.
+
+`AUTHOR` would not do, because older nodes forward that header as the client sent it.
+"""
 
 
 def right_for(method: str, path: str) -> Right | None:
-    """Return what a request asks for; None where everybody may send it."""
+    """Return the role that a request requires, or None if it needs no token."""
     if path == WHOLE_SERVER:
         return None
     top = "/" + path.split("/", 2)[1]
@@ -52,20 +60,26 @@ def right_for(method: str, path: str) -> Right | None:
     if path == LINK_PATH:
         return Right.NODE
     if path == LOGS_PATH or path.startswith(BELOW_LOGS):
-        is_read = method in _READS and not path.endswith("/acks")
+        is_read = method in _READ_METHODS and not path.endswith("/acks")
         return Right.READ if is_read else Right.APPEND
     if top in {SEGMENTS_PATH, TOPICS_PATH}:
         return Right.READ
-    if method in _READS:
+    if method in _READ_METHODS:
         return Right.MONITOR
-    return Right.APPEND if top == CONSUMERS_PATH else Right.ADMIN
+    return Right.CONSUME if top == CONSUMERS_PATH else Right.ADMIN
+
+
+def caller_header(caller: Caller) -> tuple[bytes, bytes]:
+    """Return the header that tells the master which token sent a forwarded consumer command."""
+    scope = "limited" if caller.is_limited else "unlimited"
+    return CALLER, f"{scope}:{quote(caller.name)}".encode()
 
 
 class TokenRefusedError(ProblemError):
-    """A request showed a token that is not good for it.
+    """A request has a token that does not permit it.
 
     Attributes:
-        reason: why, without the token.
+        reason: the cause, for the node's log. It never contains the token.
     """
 
     def __init__(self, problem: Problem, reason: str) -> None:
@@ -74,30 +88,29 @@ class TokenRefusedError(ProblemError):
 
 
 class Access:
-    """Judges requests by the tokens that count now.
+    """Checks requests against the current tokens. Without a file, everything is permitted.
 
     Attributes:
-        version: another one once other tokens count.
-        names: under which browsers may ask where no token is wanted; None is any. A foreign page
-            can let its name point to this machine (DNS rebinding), and reads what that answers.
+        version: increases whenever the tokens change.
+        names: the host names that browsers may use while authentication is off; None is any.
+            This prevents DNS rebinding, where another site points its name at this machine.
     """
 
     def __init__(self, file: TokensFile | None = None) -> None:
-        """Without a file everybody may do everything."""
         self._file = file
         self.names: frozenset[str] | None = None
-        self._logged: dict[str, float] = {}
+        self._logged_at: dict[str, float] = {}
         """When a refused token was last logged, by address, the oldest first."""
         self.version = 0
 
     @property
     def is_open(self) -> bool:
-        """Whether a request needs no token."""
+        """Whether requests need no token."""
         return self._file is None or self._file.tokens.is_open
 
     @property
     def node_token(self) -> str | None:
-        """What this node shows to others."""
+        """The token that this node sends to other nodes."""
         return None if self._file is None else self._file.tokens.node_token
 
     @property
@@ -105,28 +118,36 @@ class Access:
         """Why the token file was rejected when it was last read."""
         return None if self._file is None else self._file.error or None
 
-    def look(self) -> None:
-        """Let the tokens count that are in the file now."""
+    def reload(self) -> None:
+        """Apply the current content of the tokens file."""
         if self._file is not None:
-            self.version += self._file.look()
+            self.version += self._file.reload()
 
     def holder(self, fields: Mapping[bytes, bytes]) -> Holder:
-        """Return who sent a request with these headers, or passed it on."""
-        return ANYBODY if self._file is None else self._file.tokens.holder_of(_shown_in(fields))
+        """Return the direct sender of a request, which may be a forwarding node."""
+        return ANYBODY if self._file is None else self._file.tokens.holder_of(_token_in(fields))
 
     def author(self, fields: Mapping[bytes, bytes]) -> Holder:
-        """Return who appends by a request with these headers.
-
-        A node that passes an append on says who sent it, and has judged that itself.
-        """
+        """Return the original sender of an append. A forwarding node has checked its topics."""
         holder = self.holder(fields)
-        if PASSED_ON[0] in fields and Right.NODE in holder.rights:
+        if _is_forwarded(holder, fields):
             name = unquote(fields.get(AUTHOR, b"").decode("latin-1"))
             return Holder(name or None, holder.rights)
         return holder
 
+    def caller(self, fields: Mapping[bytes, bytes]) -> Caller:
+        """Return the original sender of a consumer command.
+
+        An older node forwards no caller, so such a command is anonymous and unrestricted.
+        """
+        holder = self.holder(fields)
+        if _is_forwarded(holder, fields):
+            scope, _, name = fields.get(CALLER, b"").decode("latin-1").partition(":")
+            return Caller(unquote(name), is_limited=scope == "limited")
+        return Caller(holder.name or "", holder.is_limited)
+
     def is_known(self, headers: Iterable[tuple[bytes, bytes]]) -> bool:
-        """Whether a request shows a token that counts, or needs none."""
+        """Return whether a request has a valid token or needs none."""
         return bool(self.holder(dict(headers)).rights)
 
     def allows(self, head: RequestHead) -> bool:
@@ -135,21 +156,23 @@ class Access:
             return True
         holder = self.holder(head.fields)
         if right is Right.READ:
-            return holder.may(right, _topic_in(head.query) if head.path in _WITH_TOPIC else None)
-        return right in holder.rights  # which topics are appended to stands in the body, too
+            return _may_read(holder, head)
+        if right is Right.CONSUME and Right.APPEND in holder.rights:
+            return True
+        return right in holder.rights  # The route checks appended topics and consumer owners.
 
     def check(self, head: RequestHead) -> None:
-        """Refuse a request that has not the right for its route.
+        """Refuse a request whose token does not permit its route.
 
         Raises:
-            ProblemError: unauthorized, forbidden, foreign-name.
+            ProblemError: unauthorized, forbidden or foreign-name.
         """
-        if self.names is not None and self.is_open and not _is_asked_by(self.names, head.fields):
+        if self.names is not None and self.is_open and not _is_own_host(self.names, head.fields):
             raise refusal(
                 "foreign-name",
-                "A browser asked under a name that is not this node's. Use http://127.0.0.1 with "
-                "its port. Where the name is right, start the node with --tokens, or with the name "
-                "in --advertise-url.",
+                "A browser used a host name that is not this node's. Use http://127.0.0.1 with "
+                "the node's port. If the name is right, start the node with --tokens, or with the "
+                "name in --advertise-url.",
             )
         if self.allows(head):
             return
@@ -158,38 +181,41 @@ class Access:
             right = right_for(head.method, head.path)
             assert right is not None
             raise refused_for(holder, right)
-        is_page = head.path == "/"
-        scheme = b"Basic" if is_page else b"Bearer"  # a browser asks its user for the former
-        is_shown = _shown_in(head.fields) is not None
-        unknown = "This token is unknown here; a new one counts after 5 s. " if is_shown else ""
+        scheme = b"Basic" if head.path == "/" else b"Bearer"  # Basic makes a browser prompt.
+        has_token = _token_in(head.fields) is not None
+        unknown = "This token is unknown; a new token takes 5 s to apply. " if has_token else ""
         problem = Problem(
             PROBLEMS["unauthorized"],
-            f"{unknown}Send a token that counts here, as `Authorization: Bearer TOKEN`, or as the "
-            "password: curl -u :TOKEN. `replog` and its Python client take REPLOG_TOKEN.",
+            f"{unknown}Send a valid token as `Authorization: Bearer TOKEN`, or as the password: "
+            "curl -u :TOKEN. `replog` and the Python client read REPLOG_TOKEN.",
             headers=((b"www-authenticate", scheme + b' realm="replog"'),),
         )
-        if not is_shown:
+        if not has_token:
             raise ProblemError(problem)
         raise TokenRefusedError(problem, "it is unknown")
 
     def log_refused(self, error: TokenRefusedError, address: str) -> None:
-        """Log a refused token, once a minute for each address."""
-        now = monotonic()
-        while self._logged and next(iter(self._logged.values())) <= now - LOGGED_EVERY_S:
-            del self._logged[next(iter(self._logged))]
-        if address not in self._logged and len(self._logged) < LOGGED_ADDRESSES_MAX:
-            self._logged[address] = now
-            log.warning("refused a token that %s showed: %s", address, error.reason)
+        """Log a refused token, at most once a minute for each address."""
+        now, logged_at = monotonic(), self._logged_at
+        while logged_at and next(iter(logged_at.values())) <= now - LOGGED_EVERY_S:
+            del logged_at[next(iter(logged_at))]
+        if address not in logged_at and len(logged_at) < LOGGED_ADDRESSES_MAX:
+            logged_at[address] = now
+            log.warning("refused a token from %s: %s", address, error.reason)
+
+
+def _is_forwarded(holder: Holder, fields: Mapping[bytes, bytes]) -> bool:
+    return PASSED_ON[0] in fields and Right.NODE in holder.rights
 
 
 _PORT: Final = re.compile(rb":[0-9]*$")
-_OF_BROWSERS: Final = frozenset({b"accept-language", b"origin", b"sec-fetch-site"})
-"""Headers that browsers send. A page can change the first one, and leave out none."""
+_BROWSER_HEADERS: Final = frozenset({b"accept-language", b"origin", b"sec-fetch-site"})
+"""A page can change the first of these headers, but it cannot remove any of them."""
 
 
-def _is_asked_by(names: Collection[str], fields: Mapping[bytes, bytes]) -> bool:
-    """Return whether a request names one of `names`, or an address, or comes from no browser."""
-    if _OF_BROWSERS.isdisjoint(fields):
+def _is_own_host(names: Collection[str], fields: Mapping[bytes, bytes]) -> bool:
+    """Return whether the Host is one of `names` or an IP address, or the client is no browser."""
+    if _BROWSER_HEADERS.isdisjoint(fields):
         return True
     name = _PORT.sub(b"", fields.get(b"host", b"")).strip(b"[].").decode("latin-1").lower()
     try:
@@ -200,26 +226,43 @@ def _is_asked_by(names: Collection[str], fields: Mapping[bytes, bytes]) -> bool:
 
 
 def refused_for(holder: Holder, right: Right) -> TokenRefusedError:
-    """Return that a token is not good for what was asked with it."""
-    detail = f"The token has not the role {right}, which this asks for."
+    """Return the error for a valid token that lacks a role, or has it only for other topics."""
+    detail = f"The token does not have the role {right}, which this request requires."
     if right in holder.rights:
-        topics = " or ".join(map(quoted, holder.rights[right]))
-        detail = f"The token may {right} only with a topic that begins with {topics}."
+        prefixes = " or ".join(map(quoted, holder.rights[right]))
+        detail = f"The token may {right} only with a topic that begins with {prefixes}."
     problem = Problem(PROBLEMS["forbidden"], detail, {"role": right.value})
-    return TokenRefusedError(problem, f"it has not the role {right} for this")
+    return TokenRefusedError(problem, f"it does not have the role {right} for this request")
 
 
-def _topic_in(query: bytes) -> str | None:
-    """Return the topic that a query names once; the route refuses what is wrong with it."""
+def _may_read(holder: Holder, head: RequestHead) -> bool:
+    """Return whether a token may make a read. The route refuses a malformed query.
+
+    Any reader may ask for `limit=0` without a topic. That returns no entry, only the ids at which
+    the log starts and ends or a time falls, which clients need to find a start position.
+    """
+    if holder.may(Right.READ, None):
+        return True
+    if Right.READ not in holder.rights or head.path not in _PATHS_WITH_TOPIC:
+        return False
     try:
-        names = [value for name, value in parse_qsl(query.decode("ascii")) if name == "topic"]
+        pairs = parse_qsl(head.query.decode("ascii"), keep_blank_values=True)
     except ValueError:
-        return None
-    return names[0] if len(names) == 1 else None
+        return False
+    query = dict(pairs)
+    if len(query) < len(pairs):
+        return False
+    if (
+        head.path == LOGS_PATH
+        and query.get("limit") == "0"
+        and query.keys() <= _POSITION_PARAMETERS
+    ):
+        return True
+    return holder.may(Right.READ, query.get("topic"))
 
 
-def _shown_in(fields: Mapping[bytes, bytes]) -> str | None:
-    """Return the token in the header Authorization (RFC 6750, section 2.1; RFC 7617)."""
+def _token_in(fields: Mapping[bytes, bytes]) -> str | None:
+    """Return the token in the Authorization header (RFC 6750, section 2.1; RFC 7617)."""
     scheme, _, given = fields.get(b"authorization", b"").partition(b" ")
     try:
         if scheme.lower() == b"basic":

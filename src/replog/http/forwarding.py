@@ -25,7 +25,7 @@ from starlette.types import Scope
 
 from replog.core.append.deduplication import KEY_WINDOW_ENTRIES
 from replog.http.api_schema import Parameter
-from replog.http.auth import AUTHOR, PASSED_ON
+from replog.http.auth import AUTHOR, CALLER, PASSED_ON
 from replog.http.limits import Limits, WaitingAppends
 from replog.http.peer_client import NoAnswerError, NoConnectionError, PeerClient
 from replog.http.problems import ProblemError, refusal, unknown_outcome
@@ -62,7 +62,7 @@ PAUSE_STEP_S: Final = 0.003
 LOOK_EVERY_S: Final = 0.05
 """How often a node that waits for the master's answer looks whether that is still the master."""
 
-_ASKED = frozenset({b"content-type", b"content-encoding", KEY_HEADER.key, AUTHOR})
+_ASKED = frozenset({b"content-type", b"content-encoding", KEY_HEADER.key, AUTHOR, CALLER})
 _ANSWERED = frozenset(
     {b"content-type", b"cache-control", b"retry-after", b"log-acks", b"idempotency-replayed"}
 )

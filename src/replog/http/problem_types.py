@@ -124,8 +124,16 @@ _TYPES = (
         "unknown-consumer",
         404,
         "There is no such consumer",
-        "No consumer has this name: none ran under it yet, or it was deleted.",
+        "No consumer has this name: it was never created, or it was deleted.",
         "GET /consumers lists them, and so does `replog consumers`.",
+    ),
+    ProblemType(
+        "unknown-failed-entry",
+        404,
+        "There is no such failed entry",
+        "The entry is not on the consumer's list of failed entries. It never failed, was retried "
+        "successfully, or was dismissed.",
+        "GET /consumers lists the failed entries, and so does `replog consumers --json`.",
     ),
     ProblemType(
         "unauthorized",

@@ -16,7 +16,7 @@ from typing import Final, Protocol
 
 from msgspec.structs import replace
 
-from replog.core.consumers import Outcome, Wish
+from replog.core.consumers import ConsumerCommand, Outcome
 from replog.core.effects import AnswerRead, AppendOutcome, Pending, RefusalReason, Refused, Stored
 from replog.core.errors import ReplogError
 from replog.core.events import (
@@ -283,7 +283,9 @@ class PendingRequests:
         self._handle(RequestAbandoned(request))
         return None
 
-    async def consumer(self, name: str, wish: Wish, old_id: EntryId) -> Outcome | Refused:
+    async def consumer(
+        self, name: str, wish: ConsumerCommand, old_id: EntryId
+    ) -> Outcome | Refused:
         """See `Node.ask_for_consumer`."""
         if self._failure is not None:
             raise self._failure

@@ -1,6 +1,7 @@
-"""Consumers as the log has them: changes in trailers, all of them in headers.
+"""Consumer state in the log: batch trailers hold changes, and segment headers hold a snapshot.
 
-DISK. For whoever writes the log, one thread at a time. See docs/internals/storage-format.md.
+Only the thread that writes the log may use `StoredConsumers`. docs/internals/storage-format.md
+describes the format.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from replog.core.consumers import NO_CONSUMERS, Changes, Consumer, Consumers, Failed
+from replog.core.consumers import NO_CONSUMERS, Changes, Consumer, Consumers, Failed, FailedAction
 from replog.core.errors import StorageError
 from replog.core.types import EntryId
 from replog.storage.lookup import OpenSegment, again
@@ -21,28 +22,28 @@ from replog.storage.segment_set import SegmentSet
 from replog.storage.segments import Segment
 from replog.storage.topic_index import STEP_BYTES, batches_from
 
-_MARK: Final = b',"consumers":{'
-"""Stands in trailers and headers alone: a quotation mark in a message or a key is escaped there."""
+_MARKER: Final = b',"consumers":{'
+"""Occurs only in trailers and headers, because quotation marks in messages and keys are escaped."""
 
 
-class _Written(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
-    """A consumer as it stands in a line. `failed` is None where it is as it was."""
+class _StoredConsumer(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
+    """A consumer in a trailer or a header. `failed` is None if it has not changed."""
 
     lease: str = ""
     holder: str = ""
     handled: EntryId
     failed: Failed | None = None
+    owner: str = ""
+    actions: dict[EntryId, FailedAction] = {}
 
 
-class _Members(msgspec.Struct, frozen=True):
-    consumers: dict[str, _Written | None]
+class _Fields(msgspec.Struct, frozen=True):
+    consumers: dict[str, _StoredConsumer | None]
 
 
 class _Line(msgspec.Struct, frozen=True):
-    """A trailer or a header, of which only the consumers count."""
-
-    batch: _Members | None = None
-    segment: _Members | None = None
+    batch: _Fields | None = None
+    segment: _Fields | None = None
 
 
 _decode_line = msgspec.json.Decoder(_Line).decode
@@ -50,36 +51,38 @@ _encode = msgspec.json.Encoder().encode
 
 
 def encode_changes(changes: Changes, before: Consumers) -> bytes:
-    """Return the member of a trailer that says what has changed; b"" where nothing has."""
+    """Return the `consumers` field of a trailer, or b"" if there are no changes."""
     if not changes:
         return b""
-    written = {name: _written(one, before.get(name)) for name, one in changes.items()}
-    return b',"consumers":' + _encode(written)
+    stored = {name: _to_stored(consumer, before.get(name)) for name, consumer in changes.items()}
+    return b',"consumers":' + _encode(stored)
 
 
-def _written(one: Consumer | None, before: Consumer | None) -> _Written | None:
-    if one is None:
+def _to_stored(consumer: Consumer | None, before: Consumer | None) -> _StoredConsumer | None:
+    if consumer is None:
         return None
-    is_as_before = one.failed == (before.failed if before else {})
-    return _Written(
-        lease=one.lease,
-        holder=one.holder,
-        handled=one.handled_id,
-        failed=None if is_as_before else one.failed,
+    is_unchanged = consumer.failed == (before.failed if before else {})
+    return _StoredConsumer(
+        lease=consumer.lease,
+        holder=consumer.holder,
+        handled=consumer.handled_id,
+        failed=None if is_unchanged else consumer.failed,
+        owner=consumer.owner,
+        actions=consumer.actions,
     )
 
 
-def header_member(known: Consumers | None) -> bytes:
-    """Return the member of a header that tells of all; b"" in a log that never had one."""
-    return b"" if known is None else encode_changes(known, {}) or b',"consumers":{}'
+def encode_snapshot(consumers: Consumers | None) -> bytes:
+    """Return the `consumers` field of a header, or b"" if the log has never had a consumer."""
+    return b"" if consumers is None else encode_changes(consumers, {}) or b',"consumers":{}'
 
 
-def changes_in(lines: bytes) -> Iterator[tuple[bool, dict[str, _Written | None]]]:
-    """Yield what each of some verified lines says of consumers, and whether those are all.
+def _changes_in(lines: bytes) -> Iterator[tuple[bool, dict[str, _StoredConsumer | None]]]:
+    """Yield each `consumers` field in verified lines, after whether it is a snapshot.
 
-    What has another form is from a later release, and says nothing here.
+    A field that does not decode was written by a later release, and is skipped.
     """
-    at = lines.find(_MARK)
+    at = lines.find(_MARKER)
     while at != -1:
         stop = lines.find(b"\n", at) + 1
         try:
@@ -90,76 +93,78 @@ def changes_in(lines: bytes) -> Iterator[tuple[bool, dict[str, _Written | None]]
             yield True, line.segment.consumers
         elif line.batch is not None:
             yield False, line.batch.consumers
-        at = lines.find(_MARK, stop)
+        at = lines.find(_MARKER, stop)
 
 
-def behind(lines: bytes, known: Consumers | None) -> Consumers | None:
-    """Return all consumers behind some lines; `known` is what was known before them."""
-    for are_all, written in changes_in(lines):
-        before = {} if are_all or known is None else known
-        now = dict(before)
-        for name, one in written.items():
-            if one is None:
-                now.pop(name, None)
+def replay(lines: bytes, consumers: Consumers | None) -> Consumers | None:
+    """Return the consumers after `lines`, given the consumers before them."""
+    for is_snapshot, changes in _changes_in(lines):
+        before = {} if is_snapshot or consumers is None else consumers
+        after = dict(before)
+        for name, stored in changes.items():
+            if stored is None:
+                after.pop(name, None)
                 continue
-            failed = one.failed
+            failed = stored.failed
             if failed is None:
                 failed = before[name].failed if name in before else {}
-            now[name] = Consumer(one.handled, one.lease, one.holder, failed)
-        known = now
-    return known
+            after[name] = Consumer(
+                stored.handled, stored.lease, stored.holder, failed, stored.owner, stored.actions
+            )
+        consumers = after
+    return consumers
 
 
 class StoredConsumers:
-    """What the log says of its consumers, up to its end."""
+    """The consumers as of the end of the log, read lazily and then cached."""
 
     def __init__(self, contents: SegmentSet) -> None:
         self._contents = contents
-        self._is_known = False
-        self._known: Consumers | None = None
+        self._is_cached = False
+        self._cached: Consumers | None = None
 
     @property
     def all(self) -> Consumers:
-        """All of them, by name; another object once they have changed.
+        """The consumers by name. Every change gives a new object.
 
-        Where damage hides them, they are what was known before.
+        If damage prevents reading them, this is the last state that could be read.
         """
         with suppress(StorageError):
-            self._read()
-        return self._known or NO_CONSUMERS
+            self._load()
+        return self._cached or NO_CONSUMERS
 
     @property
     def header_member(self) -> bytes:
-        """See `header_member`, for the next header. Raises: DamagedLogError.
+        """The snapshot for the next segment header. Raises `DamagedLogError`.
 
         It is written even if there is no consumer, so that a start need not search older segments.
         """
-        return header_member(self._read() or NO_CONSUMERS)
+        return encode_snapshot(self._load() or NO_CONSUMERS)
 
     def wrote(self, lines: bytes) -> None:
-        """Take what was written behind the end."""
-        if self._is_known and _MARK in lines:
-            self._known = behind(lines, self._known)
+        """Update the cache with lines that were appended to the log."""
+        if self._is_cached and _MARKER in lines:
+            self._cached = replay(lines, self._cached)
 
     def forget(self) -> None:
-        """Read them again when they are asked for: the log has another end."""
-        self._is_known = False
+        """Invalidate the cache, because the end of the log was replaced."""
+        self._is_cached = False
 
-    def _read(self) -> Consumers | None:
-        if not self._is_known:
-            self._known, self._is_known = again(self._look), True
-        return self._known
+    def _load(self) -> Consumers | None:
+        if not self._is_cached:
+            self._cached, self._is_cached = again(self._scan), True
+        return self._cached
 
-    def _look(self) -> Consumers | None:
+    def _scan(self) -> Consumers | None:
         segments = self._contents.segments
-        known: Consumers | None = None
+        consumers: Consumers | None = None
         for segment in segments[self._first_to_read(segments) :]:
             with OpenSegment(self._contents, segment) as opened:
-                place = segment.start
-                while place.offset < segment.stop.offset:
-                    payload, place = batches_from(opened, place, STEP_BYTES)
-                    known = behind(payload, known)
-        return known
+                boundary = segment.start
+                while boundary.offset < segment.stop.offset:
+                    payload, boundary = batches_from(opened, boundary, STEP_BYTES)
+                    consumers = replay(payload, consumers)
+        return consumers
 
     def _first_to_read(self, segments: tuple[Segment, ...]) -> int:
         """Return the index of the segment from which on the log has all consumers.
@@ -179,12 +184,12 @@ class StoredConsumers:
 
     def _header_lists_consumers(self, segment: Segment) -> bool:
         with suppress(OSError), closing(self._contents.open(segment)) as file:
-            return _MARK in read_header_line(file)
+            return _MARKER in read_header_line(file)
         return False
 
     def _mentions_consumers(self, segment: Segment) -> bool:
         """Search the segment's bytes without verifying them, which is many times faster."""
         with suppress(OSError), closing(self._contents.open(segment)) as file:
             offsets = range(0, segment.stop.offset, STEP_BYTES)
-            return any(_MARK in file.read_at(at, STEP_BYTES + len(_MARK)) for at in offsets)
+            return any(_MARKER in file.read_at(at, STEP_BYTES + len(_MARKER)) for at in offsets)
         return False

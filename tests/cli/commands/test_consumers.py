@@ -28,6 +28,8 @@ def node():
 def test_all_are_listed(node):
     assert node.run("consumers").stdout == TABLE
     assert json.loads(node.run("consumers", "--json").stdout) == [MAILER, ARCHIVE]
+    lines = node.run("consumers", "-o", "jsonl").stdout.splitlines()
+    assert [json.loads(line) for line in lines] == [MAILER, ARCHIVE]
 
 
 def test_who_fell_silent_is_marked(node):

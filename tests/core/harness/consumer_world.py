@@ -12,7 +12,9 @@ from contextlib import suppress
 from functools import partial
 from urllib.parse import parse_qsl, urlsplit
 
-from replog.client.consumer import ConsumeOptions, consume
+from replog.client.consumer.options import ConsumeOptions
+from replog.client.consumer.runtime import Runtime
+from replog.client.consumer.session import consume
 from replog.client.retry import NodePool, Retrier
 from replog.client.wire import Answer, Failed
 from replog.core import events
@@ -43,10 +45,10 @@ class Later:
 
 
 class Running:
-    """A coroutine of a process, and who waits for its end."""
+    """A coroutine of a process."""
 
     def __init__(self, process, work):
-        self.process, self.work, self.is_over, self.waiting = process, work, False, []
+        self.process, self.work, self.is_over = process, work, False
         process.running.append(self)
         self.resume(None)
 
@@ -57,34 +59,38 @@ class Running:
         try:
             later = self.work.send(value)
         except StopIteration:
-            for resume in self.waiting:
-                resume(None)
+            pass
         else:
             self.is_over = False
             later.arrange(self.resume)
 
-    def cancel(self):
-        pass
-
-    async def wait(self):
-        if not self.is_over:
-            await Later(self.process, self.waiting.append)
+    async def cancel(self):
+        """Leave the coroutine to end by itself, as a thread does."""
 
 
 class Queue:
     def __init__(self, process):
-        self.process, self.entries, self.waiting = process, deque(), deque()
+        self.process, self.items, self.waiting = process, deque(), []
 
-    def put(self, entry):
+    def put(self, item):
+        self.items.append(item)
         if self.waiting:
-            self.waiting.popleft()(entry)
-        else:
-            self.entries.append(entry)
+            self.process.world.after(0, partial(self.wake, self.waiting[0]))
 
-    async def get(self):
-        if self.entries:
-            return self.entries.popleft()
-        return await Later(self.process, self.waiting.append)
+    def wake(self, waiter):
+        if waiter in self.waiting:
+            self.waiting.remove(waiter)
+            waiter(None)
+
+    async def get(self, timeout_s):
+        def wait(resume):
+            waiter = partial(resume)  # A new object, which an earlier timeout does not match.
+            self.waiting.append(waiter)
+            self.process.world.after(ticks(timeout_s), partial(self.wake, waiter))
+
+        if not self.items:
+            await Later(self.process, wait)
+        return self.items.popleft() if self.items else None
 
 
 class Process:
@@ -94,10 +100,11 @@ class Process:
         self.world, self.name, self.is_alive, self.running = world, name, True, []
         urls = [f"http://{one}" for one in world.nodes]
         self.asking = Retrier(NodePool(urls), self, retry_for_s=None)
-        self.wanted = ConsumeOptions("mailer", handle or self.handle, name, **terms)
+        self.wanted = ConsumeOptions("mailer", handle or self.handle, holder=name, **terms)
 
     def begin(self):
-        Running(self, consume(self.asking, self.wanted, self))
+        runtime = Runtime(self, self.asking, self, self.asking, is_closed=lambda: False)
+        Running(self, consume(runtime, self.wanted))
 
     def kill(self):
         self.is_alive = False
@@ -107,6 +114,9 @@ class Process:
 
     def start(self, work):
         return Running(self, work)
+
+    def is_interruption(self, error):
+        return isinstance(error, KilledError)
 
     def queue(self):
         return Queue(self)
@@ -261,17 +271,18 @@ class ConsumerWorld(World):
         elif url.path == "/health":
             role = "master" if node.core.leader else "secondary"
             told(200, {"role": role, "status": "ok", "node_id": node.name, "log_id": "log"})
-        elif url.path.startswith("/logs") and int(query["from"]) < self.first_id:
+        elif url.path.startswith("/logs") and 1 < int(query.get("from", 1)) < self.first_id:
             told(410, {"type": "/problems/trimmed", "first": self.first_id}, PROBLEM)
         elif url.path == "/logs/stream":
             answer((node, node.runs, int(query["from"])))
         elif url.path == "/logs":
-            first, shown = int(query["from"]), self.shown[node.name]
+            first, shown = max(int(query.get("from", 1)), self.first_id), self.shown[node.name]
             if shown < int(query.get("min_id", 0)):
                 told(504, {"type": "/problems/not-fresh", "retryable": True}, PROBLEM)
                 return
-            body = self.line(first) if first <= shown else b""
-            answer(Answer(call.url, 200, {"log-committed": str(shown)}, body))
+            ids = range(first, shown + 1)[: int(query.get("limit", 0))]
+            headers = {"log-committed": str(shown), "log-first": str(self.first_id)}
+            answer(Answer(call.url, 200, headers, b"".join(map(self.line, ids))))
         else:
             self.wish(node, call.request, told)
 
@@ -279,7 +290,8 @@ class ConsumerWorld(World):
         """Have a core change the consumer; `told` takes what a node answers."""
         body = json.loads(request.body)
         if request.method == "POST":
-            wish = AcquireLease(body["holder"], EntryId(0), body.get("handled_id"))
+            initial_id = 0 if body["if_new"] == "start" else body["if_new"] - 1
+            wish = AcquireLease(body["holder"], EntryId(initial_id), body.get("handled_id"))
         else:
             failed = (
                 {int(at): error for at, error in body["failed"].items()}

@@ -326,8 +326,8 @@ class Node:
             case effects.PersistBatches(batches):
                 for one in batches:
                     assert one.after == disk.head, (one.after, disk.head)
-                    size = len(one.payload)
-                    disk.log += [SEEN[one.payload[at : at + 32]] for at in range(0, size, 32)]
+                    starts = range(0, len(one.payload), 32)
+                    disk.log += [SEEN[one.payload[at : at + 32]] for at in starts]
             case effects.TruncateLog(to):
                 at = disk.heads().index(to)
                 taken = disk.log[at:]
@@ -420,5 +420,6 @@ class Sole(Node):
             shown_id=max(end.last_id for end in disk.heads() if end.last_id <= disk.committed),
             urls=disk.urls,
             has_lost_tail=disk.has_lost_tail,
+            consumers=disk.consumers,
         )
         return Raft(config, stored, now=Tick(0), uniform=draw)

@@ -69,7 +69,7 @@ class Observed:
 
     @property
     def good_body(self):
-        if self.method not in ("POST", "PUT"):
+        if self.method not in ("POST", "PUT") or "requestBody" not in self.operation:
             return None
         return GOOD_BODIES.get(self.path) or GOOD_BODIES[self.method, self.path]
 
@@ -155,7 +155,7 @@ def test_every_listed_method_is_taken_and_no_other(role):
         for path, item in PATHS.items():
             taken = {*map(str.upper, item), *(["HEAD"] if "get" in item else [])}
             for method in METHODS:
-                is_for_master = path == "/consumers/{name}" or (method, path) == ("POST", "/logs")
+                is_for_master = "/consumers/" in path or (method, path) == ("POST", "/logs")
                 if is_for_master and role is Role.SECONDARY:
                     continue  # 405 as well, of another type
                 if path == "/logs/stream" and method in taken:

@@ -1,7 +1,4 @@
-"""`replog consume` and `replog consumers`: commands for entries, and the places of consumers.
-
-SHELL.
-"""
+"""`replog consume` and `replog consumers`: run a command for each entry, and manage consumers."""
 
 from __future__ import annotations
 
@@ -12,15 +9,15 @@ import shutil
 import signal
 import subprocess
 import sys
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from enum import StrEnum
+from functools import partial
 from types import FrameType, TracebackType
-from typing import Annotated, NoReturn
+from typing import Annotated, Self
 
 import typer
 
 import replog
-from replog.cli.commands.read import moment_of
 from replog.cli.node_client import NodeClient, UrlOption
 from replog.cli.output import (
     DEFAULT_URL,
@@ -31,6 +28,7 @@ from replog.cli.output import (
     chosen,
     fail,
     note,
+    parse_topic,
     print_table,
     style_of,
 )
@@ -40,71 +38,90 @@ HEADER = ("CONSUMER", "HANDLED", "LAG", "HELD BY", "FAILED")
 NUMBERS = frozenset({"HANDLED", "LAG", "FAILED"})
 
 
-class Change(StrEnum):
-    """What is to become of a consumer; the value is the word on the command line."""
-
+class Action(StrEnum):
     SET = "set"
     DELETE = "delete"
+    RETRY = "retry"
+    DISMISS = "dismiss"
 
 
 def consumers(
-    change: Annotated[
-        Change | None, typer.Argument(metavar="set|delete", help="what is to change")
+    action: Annotated[
+        Action | None,
+        typer.Argument(metavar="set|delete|retry|dismiss", help="Omit it to list the consumers."),
     ] = None,
-    name: Annotated[str | None, typer.Argument(metavar="NAME", help="of the consumer")] = None,
+    name: Annotated[str | None, typer.Argument(metavar="NAME", help="The consumer.")] = None,
+    entry_id: Annotated[
+        int | None, typer.Argument(metavar="ID", min=1, help="The entry to retry or dismiss.")
+    ] = None,
     first: Annotated[
         str | None,
-        typer.Option("--from", metavar="ID|start|now|TIME", help="the entry to go on with"),
+        typer.Option("--from", metavar="ID|start|now|TIME", help="The next entry to deliver."),
     ] = None,
     url: UrlOption = DEFAULT_URL,
     output: OutputOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """List the consumers of the log and their places, or change one.
+    """List consumers with their offsets, or change one.
 
     \b
-    replog consumers                              how far each is, who runs it, what failed
-    replog consumers set mailer --from 1043       the next entry that it gets, also while it runs
-    replog consumers set mailer --from 2h         what came in the last two hours
-    replog consumers delete mailer
+    replog consumers                              offset, lag, holder and failed entries
+    replog consumers set mailer --from 1043       deliver entry 1043 next
+    replog consumers set mailer --from 2h         replay the last two hours
+    replog consumers retry mailer 17              attempt the failed entry 17 again
+    replog consumers dismiss mailer 17            give up on the failed entry 17
+    replog consumers delete mailer                delete the consumer, and stop its processes
 
-    What a consumer has set aside is tried again when it starts.
+    Every change also works while the consumer is running.
     """
     form = chosen(output, as_json=as_json)
-    if change is not None and name is None:
-        fail(f"say which one: replog consumers {change} NAME", ExitCode.USAGE)
-    if (change is Change.SET) is (first is None):
-        fail("`replog consumers set NAME --from ID` names the next entry", ExitCode.USAGE)
+    if action is not None and name is None:
+        fail(f"name the consumer: replog consumers {action} NAME", ExitCode.USAGE)
+    if (action is Action.SET) is (first is None):
+        fail("set and --from go together: replog consumers set NAME --from ID", ExitCode.USAGE)
+    if (action in {Action.RETRY, Action.DISMISS}) is (entry_id is None):
+        fail("give an entry id to retry and dismiss only: consumers retry NAME ID", ExitCode.USAGE)
     with NodeClient(url) as node:
-
-        def ask() -> list[replog.Consumer]:
-            if change is Change.SET and name is not None and first is not None:
-                node.client.set_consumer(name, _entry(first))
-            elif change is Change.DELETE and name is not None:
-                node.client.delete_consumer(name)
-            return node.client.consumers()
-
-        found = node.or_beside(ask)
-    if change is not None:
-        done = "is deleted" if change is Change.DELETE else f"goes on with {first}"
-        note(f"{style_of(sys.stderr).green('✓')} {name} {done}")
-    elif form.is_json:
-        print(json.dumps([_row(one) for one in found], ensure_ascii=False), flush=True)
+        if action is not None and name is not None:
+            done = node.or_beside(lambda: _change(node, action, name, entry_id or 0, first or ""))
+            note(f"{style_of(sys.stderr).green('✓')} {name} {done}")
+            return
+        found = node.or_beside(lambda: node.client.consumers())  # noqa: PLW0108 - it is replaced
+    if form.is_json:
+        rows = [_row(one) for one in found]
+        for document in rows if output is Format.JSONL else [rows]:
+            print(json.dumps(document, ensure_ascii=False), flush=True)
     elif found or form is Format.RAW:
         print_consumers(found, has_header=form is not Format.RAW)
     else:
-        note("there are no consumers: `replog consume NAME -- COMMAND` makes one")
+        note("there are no consumers; `replog consume NAME -- COMMAND` creates one")
+
+
+def _change(node: NodeClient, action: Action, name: str, entry_id: int, first: str) -> str:
+    """Carry out an action, and return the words that describe its result."""
+    match action:
+        case Action.SET:
+            node.client.set_consumer(name, _start(node, first, "--from"))
+            return f"continues from {first}"
+        case Action.DELETE:
+            node.client.delete_consumer(name)
+            return "is deleted"
+        case Action.RETRY:
+            node.client.retry_failed(name, entry_id)
+            return f"will retry entry {entry_id}"
+        case Action.DISMISS:
+            node.client.dismiss_failed(name, entry_id)
+            return f"has dismissed entry {entry_id}"
 
 
 def consumers_of(node: NodeClient) -> list[replog.Consumer]:
-    """Return all consumers; none where a node of an older version does not know any."""
+    """Return all consumers, or none if the node is too old to have any."""
     with suppress(replog.RequestError):
         return node.client.consumers()
     return []
 
 
 def print_consumers(found: list[replog.Consumer], *, has_header: bool = True) -> None:
-    """Print a table of consumers."""
     rows = (
         (one.name, str(one.handled_id), str(one.lag), _holder(one), _failed(one)) for one in found
     )
@@ -132,90 +149,134 @@ def _failed(one: replog.Consumer) -> str:
     return str(len(one.failed)) if one.failed else "-"
 
 
-def _entry(text: str) -> int | str:
-    """Return where a consumer is to go on, as the client takes it. Raises: CommandError."""
-    if text.isascii() and text.isdigit():
-        return int(text)
-    return text if text in {"start", "now"} else moment_of(text)
+def _start(node: NodeClient, text: str, option: str) -> int:
+    """Return the id that a start position stands for. An invalid one is a usage error."""
+    from replog.client.clients import run
+    from replog.client.consumer.source import parse_start, resolve_start
+
+    try:
+        return run(resolve_start(node.client.calls.asking, parse_start(text, option), option))
+    except ValueError as error:
+        fail(str(error), ExitCode.USAGE)
 
 
-# --- a command for each entry -------------------------------------------------------------------
+# --- running a command for each entry -----------------------------------------------------------
 
 
 class CommandFailedError(Exception):
-    """The command did not take the entry."""
+    """The command exited with a nonzero status."""
 
 
 def consume(
-    name: Annotated[str, typer.Argument(metavar="NAME", help="of the consumer")],
+    name: Annotated[str, typer.Argument(metavar="NAME", help="The consumer.")],
     command: Annotated[
-        list[str], typer.Argument(metavar="-- COMMAND …", help="gets the message as its input")
+        list[str],
+        typer.Argument(metavar="-- COMMAND …", help="Receives the message on standard input."),
     ],
     topic: Annotated[
         str | None,
-        typer.Option("--topic", metavar="TOPIC", help="only its entries; 'order-*' begin so"),
+        typer.Option("--topic", metavar="TOPIC", help="One topic, or a prefix such as 'order-*'."),
     ] = None,
     if_new: Annotated[
         str,
-        typer.Option("--if-new", metavar="ID|start|now|TIME", help="where a new consumer begins"),
+        typer.Option("--if-new", metavar="ID|start|now|TIME", help="Where a new consumer starts."),
     ] = "start",
     workers: Annotated[
-        int, typer.Option("--workers", metavar="N", min=1, help="run so many at the same time")
+        int, typer.Option("--workers", metavar="N", min=1, help="Run up to N commands at once.")
     ] = 1,
     tries: Annotated[
         int,
-        typer.Option("--tries", metavar="N", min=0, help="then set an entry aside; 0 is never"),
+        typer.Option(
+            "--tries",
+            metavar="N",
+            min=0,
+            help="Attempts per entry before it is marked as failed; 0 retries forever.",
+        ),
     ] = 8,
     *,
     until_now: Annotated[
-        bool, typer.Option("--until-now", help="end when all is handled that is there")
+        bool, typer.Option("--until-now", help="Exit once the existing entries are processed.")
     ] = False,
     url: UrlOption = DEFAULT_URL,
 ) -> None:
-    """Run a command for each entry; the log keeps the place.
+    """Run a command for each entry, resuming from the consumer's stored offset.
 
     \b
-    replog consume mailer -- ./send-mail                       goes on where it was
-    replog consume mailer --topic 'order-*' -- ./send-mail     entries with these topics
+    replog consume mailer -- ./send-mail                       all entries
+    replog consume mailer --topic 'order-*' -- ./send-mail     topics with this prefix
     replog consume archive --until-now -- sh -c 'cat >> all'   for cron
 
-    The message is the command's standard input, REPLOG_ID and REPLOG_TOPIC are in its environment,
-    and its exit code 0 means handled. Else it is run again after 1, 2, 4 … 64 s. After a crash some
-    entries come again, and none is skipped. One process at a time runs a consumer.
+    The command gets the message on standard input, and REPLOG_ID, REPLOG_TOPIC, REPLOG_TIME and
+    REPLOG_BY in its environment. Unless it exits with 0, it runs again after 1, 2, 4 … 64 s. A
+    crash can repeat entries, but never skips one. On SIGTERM the running command finishes first.
     """
+    topic = parse_topic(topic, may_be_all=True)
     if shutil.which(command[0]) is None:
-        name = printable(command[0])
+        program = printable(command[0])
         if os.path.isfile(command[0]):
-            fail(f"{name} is not executable: chmod +x {name}", ExitCode.USAGE)
-        fail(f"there is no command {name}", ExitCode.USAGE)
+            fail(f"{program} is not executable: chmod +x {program}", ExitCode.USAGE)
+        fail(f"there is no command {program}", ExitCode.USAGE)
     log = logging.StreamHandler()
-    log.setFormatter(_Lines("replog: %(message)s"))
+    log.setFormatter(_ShortFormatter("replog: %(message)s"))
     logging.getLogger("replog.consume").addHandler(log)
-    signal.signal(signal.SIGTERM, _end)
-
-    def run(entry: replog.Entry) -> None:
-        environment = {"REPLOG_ID": str(entry.id), "REPLOG_TOPIC": entry.topic or ""}
-        code = subprocess.run(  # noqa: S603 - the user's own command
-            command, input=entry.message.encode(), env=os.environ | environment, check=False
-        ).returncode
-        if code:
-            raise CommandFailedError(f"exit code {code}")
-
-    with NodeClient(url) as node:
+    with NodeClient(url) as node, _StopSignals() as stop:
         node.or_beside(lambda: consumers_of(node))
         node.client.consume(
             name,
-            run,
+            partial(_run_command, command),
             topic=topic,
-            if_new=_entry(if_new),
+            if_new=if_new if if_new in {"start", "now"} else _start(node, if_new, "--if-new"),
             workers=workers,
             tries=tries or None,
             until_now=until_now,
+            stop=stop,
         )
+    if stop.is_set():
+        raise typer.Exit(128 + stop.number)
 
 
-class _Lines(logging.Formatter):
-    """Says in a line what failed: a traceback of this program would say nothing of the command."""
+def _run_command(command: list[str], entry: replog.Entry) -> None:
+    time = "" if entry.time is None else entry.time.isoformat(timespec="milliseconds")
+    environment = {
+        "REPLOG_ID": str(entry.id),
+        "REPLOG_TOPIC": entry.topic or "",
+        "REPLOG_TIME": time.replace("+00:00", "Z"),
+        "REPLOG_BY": entry.by or "",
+    }
+    code = subprocess.run(  # noqa: S603 - the user's own command
+        command, input=entry.message.encode(), env=os.environ | environment, check=False
+    ).returncode
+    if code:
+        raise CommandFailedError(f"exit code {code}")
+
+
+class _StopSignals:
+    """Turns SIGTERM, SIGHUP and Ctrl-C into a graceful stop. A second Ctrl-C does not wait."""
+
+    def __init__(self) -> None:
+        self.number = 0
+        self._restore = ExitStack()
+
+    def is_set(self) -> bool:
+        return self.number != 0
+
+    def __enter__(self) -> Self:
+        for number in (signal.SIGTERM, signal.SIGHUP, signal.SIGINT):
+            if signal.getsignal(number) is not signal.SIG_IGN:  # As under nohup.
+                self._restore.callback(signal.signal, number, signal.signal(number, self._handle))
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        self._restore.close()
+
+    def _handle(self, number: int, _frame: FrameType | None) -> None:
+        if self.is_set() and number == signal.SIGINT:
+            raise KeyboardInterrupt
+        self.number = number
+
+
+class _ShortFormatter(logging.Formatter):
+    """Omits tracebacks, which would show this program and not the user's command."""
 
     def formatException(  # noqa: N802 - the library's name
         self,
@@ -223,9 +284,3 @@ class _Lines(logging.Formatter):
         | tuple[None, None, None],
     ) -> str:
         return f"  {ei[1]}"
-
-
-def _end(number: int, frame: FrameType | None) -> NoReturn:
-    """Free the name before this process ends."""
-    del frame
-    sys.exit(128 + number)

@@ -85,7 +85,8 @@ def members(
     if change is not None and name is not None:
         told = _carry_out(nodes, told, change, _spelt(name))
     if form.is_json:
-        print(json.dumps(told, ensure_ascii=False), flush=True)
+        for document in members_of(told.get("nodes")) if output is Format.JSONL else [told]:
+            print(json.dumps(document, ensure_ascii=False), flush=True)
         return
     rows = members_of(told.get("nodes"))
     is_raw = form is Format.RAW

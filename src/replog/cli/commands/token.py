@@ -1,7 +1,4 @@
-"""`replog token`: make a token, and let it count.
-
-SHELL.
-"""
+"""`replog token`: create an access token."""
 
 from __future__ import annotations
 
@@ -13,22 +10,29 @@ from replog.cli.output import ExitCode, fail
 
 
 def token(
-    file: Annotated[str, typer.Argument(metavar="FILE", help="the nodes' --tokens")],
-    name: Annotated[str, typer.Argument(metavar="NAME", help="who has it; may be given again")],
+    file: Annotated[
+        str, typer.Argument(metavar="FILE", help="The file that the nodes get with --tokens.")
+    ],
+    name: Annotated[
+        str, typer.Argument(metavar="NAME", help="The token's user. Tokens can share a name.")
+    ],
     roles: Annotated[
-        str, typer.Argument(metavar="ROLES", help="read, append, monitor, admin, node")
+        str,
+        typer.Argument(
+            metavar="ROLES", help="Any of read, append, consume, monitor, admin and node."
+        ),
     ],
 ) -> None:
-    """Add a token to a file of tokens, and print it.
+    """Add a token to a tokens file, and print it.
 
     \b
     replog token tokens orders append             for a program that appends
-    replog token tokens reports read,monitor      for one that reads
-    replog token tokens shop append:order-        for topics that begin so alone
-    replog token tokens n1 node                   for the nodes among themselves
+    replog token tokens mailer read,consume       for a program that runs a consumer
+    replog token tokens shop append:order-        only for topics with this prefix
+    replog token tokens n1 node                   for traffic between nodes
 
-    Nodes that were started with --tokens FILE let it count within seconds. It is printed once: the
-    file has its hash alone, but for nodes, which show theirs to each other.
+    Nodes that run with --tokens FILE accept the new token within seconds. The token is printed only
+    once. The file stores its hash, except for node tokens, which nodes must send to each other.
     """
     from replog.tokens import add_token
 

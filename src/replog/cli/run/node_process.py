@@ -227,7 +227,7 @@ async def _watch(is_told: asyncio.Event, access: Access, certificate: Certificat
             async with asyncio.timeout(LOOK_EVERY_S):
                 await is_told.wait()
         is_told.clear()
-        await asyncio.to_thread(access.look)
+        await asyncio.to_thread(access.reload)
         if certificate is not None:
             await asyncio.to_thread(certificate.look)
 

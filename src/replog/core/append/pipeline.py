@@ -384,7 +384,7 @@ class AppendPipeline:
             batches.keys,
             topics=batches.topics,
             authors=batches.authors,
-            consumers=places.take(state.now, has_entries=True) if places.newer else NO_CHANGES,
+            consumers=places.take(state.now, has_entries=True) if places.pending else NO_CHANGES,
         )
         out.append(persist)
 

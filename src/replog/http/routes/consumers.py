@@ -1,6 +1,6 @@
-"""`/consumers`: names with a place in the log, which one process at a time moves.
+"""`/consumers`: leases, offsets and failed entries.
 
-NETWORK. The master alone changes them. Where masters are elected, every node passes that on.
+Only the master changes a consumer. With failover, the other nodes forward requests to it.
 """
 
 from __future__ import annotations
@@ -14,20 +14,22 @@ from typing import Annotated, Final
 import msgspec
 from fastapi import APIRouter, Request
 from fastapi.responses import Response
-from msgspec import UNSET, Meta, UnsetType
+from msgspec import UNSET, Meta, UnsetType, structs
 
 from replog.core.consumers import (
     CONSUMERS_MAX,
     FAILED_MAX,
-    HELD_FOR,
+    LEASE_TIMEOUT,
     AcquireLease,
     CommitOffset,
     Consumer,
+    ConsumerCommand,
     DeleteConsumer,
     Denied,
     DeniedReason,
     Failed,
-    Wish,
+    FailedAction,
+    ResolveFailed,
 )
 from replog.core.effects import RefusalReason, Refused
 from replog.core.errors import StorageError
@@ -41,8 +43,9 @@ from replog.http.api_schema import (
     read_object,
     reference,
     responses,
+    whole_number,
 )
-from replog.http.auth import Access
+from replog.http.auth import CALLER, Access, caller_header
 from replog.http.body import read_small_body
 from replog.http.forwarding import Forwarder, may_pass_on
 from replog.http.json_body import require_json
@@ -61,107 +64,118 @@ from replog.node.status import Freshness, Role, says
 from replog.tokens import Right
 
 NAME_PATH: Final = "/consumers/{name}"
+FAILED_PATH: Final = "/consumers/{name}/failed/{id}"
 
-LOOK_WITHIN_S: Final = 1.0
-PASSED_ON_WITHIN_S: Final = 5.0
-CONFIRMED_WITHIN_S: Final = 2.0
+FORWARD_READ_TIMEOUT_S: Final = 1.0
+FORWARD_CHANGE_TIMEOUT_S: Final = 5.0
+LEADER_CHECK_TIMEOUT_S: Final = 2.0
 ERROR_CHARACTERS_MAX: Final = 100
 
 _NAME_FORM = re.compile(r"[0-9A-Za-z._:-]{1,64}")
 _NAME = Parameter(
     "name",
-    "Of the consumer.",
+    "The name of the consumer.",
     {"type": "string", "pattern": f"^{_NAME_FORM.pattern}$"},
     lambda text: text if _NAME_FORM.fullmatch(text) else None,
-    "1 to 64 of 0-9 A-Z a-z . _ : -",
+    "1 to 64 characters from 0-9 A-Z a-z . _ : -",
     place="path",
 )
+_FAILED_ID = whole_number("id", "The id of the failed entry.", minimum=1, place="path")
 
 _Id = Annotated[int, Meta(ge=0, le=NUMBER_MAX)]
+_OFFSET = says("The offset: every entry up to this id was processed or is in `failed`.")
 
 
+# The names of these four classes are released as OpenAPI schema names.
 class LeaseAsked(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Who wants to run a consumer."""
+    """A request for the lease of a consumer."""
 
     holder: Annotated[
-        str, Meta(min_length=1, max_length=100), says("Which process asks, for people.")
+        str, Meta(min_length=1, max_length=100), says("A unique name for the calling process.")
     ]
     if_new: Annotated[
         str | _Id,
-        says("Where a new one begins: `start`, `now`, or with this entry. A known one goes on."),
+        says("Where a new consumer starts: `start`, `now` or an id. Ignored if it exists."),
     ] = "start"
     handled_id: Annotated[
-        _Id | UnsetType, says("The place that counts from now on: you keep it yourself.")
+        _Id | UnsetType, says("Replaces the offset, if you store the offset yourself.")
     ] = UNSET
 
 
 class PlaceTold(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """How far a consumer has come."""
+    """An offset commit, or a reset of the offset."""
 
-    handled_id: Annotated[_Id, says("Every entry up to there was handled, or is set aside.")]
+    handled_id: Annotated[_Id, _OFFSET]
     lease: Annotated[
-        str | UnsetType, says("As POST answered it. Without it the place is set by hand.")
+        str | UnsetType, says("The lease from the last response. Omit it to reset the offset.")
     ] = UNSET
     failed: Annotated[
         dict[str, str] | UnsetType,
-        says("All entries that are set aside, each with its error; only where that changes."),
+        says("The error of every failed entry, by id. Send it only when the list changes."),
     ] = UNSET
-    release: Annotated[bool, says("The process ends, and frees the name.")] = False
+    retried: Annotated[
+        tuple[int, ...], says("The ids from `retry` that you have retried. Requires `failed`.")
+    ] = ()
+    release: Annotated[bool, says("Release the lease, so that another process can start.")] = False
 
 
-class ConsumerView(msgspec.Struct, frozen=True):
-    """A consumer and its place."""
+class ConsumerView(msgspec.Struct, frozen=True, kw_only=True):
+    """A consumer and its offset."""
 
-    consumer: Annotated[str, says("Its name.")]
-    handled_id: Annotated[int, says("Every entry up to there was handled, or is set aside.")]
-    lag: Annotated[int, says("Entries behind that.")]
-    holder: Annotated[str | None, says("Which process has the name; null for none.")]
+    consumer: Annotated[str, says("The name of the consumer.")]
+    handled_id: Annotated[int, _OFFSET]
+    lag: Annotated[int, says("The number of entries after the offset.")]
+    holder: Annotated[str | None, says("The process that runs the consumer, or null.")]
     heard_s: Annotated[
-        float | None, says("How long ago it was heard; null where only the master knows.")
+        float | None, says("Seconds since the holder was last heard. Only the master knows this.")
     ]
     failed: Annotated[
         dict[str, str],
-        says("What is set aside: the errors by id. They are empty for a token that may not read."),
+        says("The error of each failed entry, by id; empty if the token may not read the entry."),
     ]
+    retry: Annotated[tuple[int, ...], says("The failed entries that are waiting for a retry.")]
+    owner: Annotated[str | None, says("The name of the token that the consumer belongs to.")]
 
 
-class LeasedView(ConsumerView, frozen=True):
-    """A consumer, for the process that runs it."""
+class LeasedView(ConsumerView, frozen=True, kw_only=True):
+    """A consumer, as its lease holder sees it."""
 
-    lease: Annotated[str | None, says("For the next PUT; null where it has ended.")]
+    lease: Annotated[str | None, says("The lease for the next PUT, or null if there is none.")]
 
 
 _PARAMETERS: Final = {"parameters": [_NAME.described]}
+_FAILED_PARAMETERS: Final = {"parameters": [_NAME.described, _FAILED_ID.described]}
 _LEASE_EXAMPLE = '{"holder": "cron"}'
-_PLACE_EXAMPLE = '{"lease": "5-12", "handled_id": 1045}'
+_COMMIT_EXAMPLE = '{"lease": "5-12-9f3c01ab", "handled_id": 1045}'
 _REFUSED = (
     *("unsupported-media-type", "not-the-master", "no-answer", "no-quorum", "disk-full"),
     *("superseded", "log-found-elsewhere", "damaged", "stopping", "not-ready"),
 )
 _BAD_BODY = ("malformed-json", "bad-field", "too-large")
-_BAD_PLACE = ("unknown-id", "trimmed", "too-many-consumers")
+_BAD_OFFSET = ("unknown-id", "trimmed", "too-many-consumers")
+_BAD_FAILED = f'The field "failed" may have up to {FAILED_MAX} keys, each the id of an entry.'
 
 
-def consumers_router(node: Node, passing_on: Forwarder, access: Access) -> APIRouter:
-    """Return the routes, served from `node`; errors are for who may read the log (`access`)."""
+def consumers_router(node: Node, forwarder: Forwarder, access: Access) -> APIRouter:
     router = APIRouter(tags=["log"])
-    changes = _Changes(node, passing_on, access)
-    _add_reads(router, node, changes)
-    _add_changes(router, node, changes)
+    master = _MasterProxy(node, forwarder, access)
+    _add_reads(router, node, master)
+    _add_changes(router, node, master)
+    _add_failed_actions(router, master)
     return router
 
 
-def _add_reads(router: APIRouter, node: Node, changes: _Changes) -> None:
+def _add_reads(router: APIRouter, node: Node, master: _MasterProxy) -> None:
     listed: Schema = {"type": "array", "items": reference(ConsumerView)}
 
     @router.get(
         CONSUMERS_PATH,
         responses=responses(answer("All consumers.", listed)),
-        summary="The consumers of the log",
+        summary="List consumers",
     )
     async def consumers(request: Request) -> Response:
-        """By name. A node without a master tells what its copy of the log says."""
-        return await changes.look(
+        """The list is sorted by name. A node without a master responds from its own log."""
+        return await master.read(
             request, lambda: json_response([_view(node, *one) for one in node.consumers.items()])
         )
 
@@ -169,54 +183,54 @@ def _add_reads(router: APIRouter, node: Node, changes: _Changes) -> None:
         NAME_PATH,
         responses=responses(answer("The consumer.", ConsumerView), "unknown-consumer"),
         openapi_extra=_PARAMETERS,
-        summary="One consumer",
+        summary="Get a consumer",
     )
     async def consumer(request: Request) -> Response:
-        """As it stands in the list of all."""
+        """The fields are the same as in the list of consumers."""
         name = _NAME.read(request.path_params["name"])
 
-        def here() -> Response:
-            one = node.consumers.get(name)
-            if one is None:
-                raise ProblemError(_denied(name, Denied(DeniedReason.UNKNOWN), node.feed.shown_id))
-            return json_response(_view(node, name, one))
+        def read_locally() -> Response:
+            found = node.consumers.get(name)
+            if found is None:
+                raise ProblemError(_problem(name, Denied(DeniedReason.UNKNOWN), node))
+            return json_response(_view(node, name, found))
 
-        return await changes.look(request, here)
+        return await master.read(request, read_locally)
 
 
-def _add_changes(router: APIRouter, node: Node, changes: _Changes) -> None:
-    deleted = responses({"description": "It is forgotten."}, *_REFUSED, "unknown-consumer")
+def _add_changes(router: APIRouter, node: Node, master: _MasterProxy) -> None:
+    deleted = responses({"description": "The consumer was deleted."}, *_REFUSED, "unknown-consumer")
     deleted[204] = deleted.pop(200)
 
     @router.post(
         NAME_PATH,
         responses=responses(
-            answer("It is yours.", LeasedView, LOG_MASTER),
-            *(*_BAD_BODY, *_BAD_PLACE, *_REFUSED, "consumer-held"),
+            answer("The caller holds the lease.", LeasedView, LOG_MASTER),
+            *(*_BAD_BODY, *_BAD_OFFSET, *_REFUSED, "consumer-held"),
         ),
         openapi_extra={**_PARAMETERS, **json_body(LeaseAsked, _LEASE_EXAMPLE)},
-        summary="Run a consumer",
+        summary="Acquire the lease of a consumer",
     )
     async def lease(request: Request) -> Response:
-        """Go on behind `handled_id`, and tell your place every 3 s at least, with the lease."""
+        """Resume after `handled_id`, and renew the lease with a PUT at least every 3 seconds."""
         body = await read_small_body(request.receive, request.scope["headers"])
-        asked = read_object(body, LeaseAsked, _LEASE_EXAMPLE)
-        return await changes.make(request, partial(_lease, node, asked), body)
+        fields = read_object(body, LeaseAsked, _LEASE_EXAMPLE)
+        return await master.change(request, partial(_acquire_command, node, fields), body)
 
     @router.put(
         NAME_PATH,
         responses=responses(
-            answer("It is there now.", LeasedView, LOG_MASTER),
-            *(*_BAD_BODY, *_BAD_PLACE, *_REFUSED, "lease-over"),
+            answer("The consumer with its new offset.", LeasedView, LOG_MASTER),
+            *(*_BAD_BODY, *_BAD_OFFSET, *_REFUSED, "lease-over"),
         ),
-        openapi_extra={**_PARAMETERS, **json_body(PlaceTold, _PLACE_EXAMPLE)},
-        summary="Move a consumer",
+        openapi_extra={**_PARAMETERS, **json_body(PlaceTold, _COMMIT_EXAMPLE)},
+        summary="Commit or reset the offset of a consumer",
     )
     async def place(request: Request) -> Response:
-        """Without a lease any place can be set, also while the consumer runs."""
+        """Without a lease, this sets any offset and revokes the lease of the running process."""
         body = await read_small_body(request.receive, request.scope["headers"])
-        told = read_object(body, PlaceTold, _PLACE_EXAMPLE)
-        return await changes.make(request, partial(_place, node, told), body)
+        fields = read_object(body, PlaceTold, _COMMIT_EXAMPLE)
+        return await master.change(request, lambda _: _commit_command(node, fields), body)
 
     @router.delete(
         NAME_PATH,
@@ -226,155 +240,216 @@ def _add_changes(router: APIRouter, node: Node, changes: _Changes) -> None:
         summary="Delete a consumer",
     )
     async def delete(request: Request) -> Response:
-        """If it runs, its process begins it anew."""
-        require_json(request.scope["headers"])  # there is none, but a foreign page cannot say so
-        return await changes.make(request, lambda _: DeleteConsumer(), b"")
+        """The lease ends, and `replog consume` and the Python client stop."""
+        _refuse_cross_site(request)
+        return await master.change(request, lambda _: DeleteConsumer(), b"")
 
 
-def _lease(node: Node, asked: LeaseAsked, name: str) -> AcquireLease:
-    if isinstance(asked.if_new, int):
+def _add_failed_actions(router: APIRouter, master: _MasterProxy) -> None:
+    problems = (*_REFUSED, "unknown-consumer", "unknown-failed-entry")
+
+    async def resolve(request: Request, action: FailedAction) -> Response:
+        _refuse_cross_site(request)
+        command = ResolveFailed(EntryId(_FAILED_ID.read(request.path_params["id"])), action)
+        return await master.change(request, lambda _: command, b"")
+
+    @router.post(
+        f"{FAILED_PATH}/retry",
+        responses=responses(
+            answer("The retry was requested.", ConsumerView, LOG_MASTER), *problems
+        ),
+        openapi_extra=_FAILED_PARAMETERS,
+        summary="Retry a failed entry",
+    )
+    async def retry_failed(request: Request) -> Response:
+        """The running process, or else the next one, attempts the entry once more."""
+        return await resolve(request, FailedAction.RETRY)
+
+    @router.delete(
+        FAILED_PATH,
+        responses=responses(
+            answer("The entry was dismissed.", ConsumerView, LOG_MASTER), *problems
+        ),
+        openapi_extra=_FAILED_PARAMETERS,
+        summary="Dismiss a failed entry",
+    )
+    async def dismiss_failed(request: Request) -> Response:
+        """The entry leaves the list of failed entries without being processed."""
+        return await resolve(request, FailedAction.DISMISS)
+
+
+def _refuse_cross_site(request: Request) -> None:
+    """Require the JSON content type even without a body, since another site cannot send it."""
+    require_json(request.scope["headers"])
+
+
+def _acquire_command(node: Node, fields: LeaseAsked, name: str) -> AcquireLease:
+    if isinstance(fields.if_new, int):
         if name not in node.consumers:
-            refuse_trimmed(asked.if_new, node.first_id)
-        after = max(asked.if_new - 1, 0)
-    elif asked.if_new in {"start", "now"}:
-        after = node.first_id - 1 if asked.if_new == "start" else node.feed.shown_id
+            refuse_trimmed(fields.if_new, node.first_id)
+        initial_id = max(fields.if_new - 1, 0)
+    elif fields.if_new in {"start", "now"}:
+        initial_id = node.first_id - 1 if fields.if_new == "start" else node.feed.shown_id
     else:
         text = 'The field "if_new" must be "start", "now", or the id of an entry.'
         raise refusal("bad-field", text, field="if_new")
-    handled_id = None if asked.handled_id is UNSET else EntryId(asked.handled_id)
-    return AcquireLease(asked.holder, EntryId(after), handled_id)
+    handled_id = None if fields.handled_id is UNSET else EntryId(fields.handled_id)
+    return AcquireLease(fields.holder, EntryId(initial_id), handled_id)
 
 
-def _place(node: Node, told: PlaceTold, name: str) -> CommitOffset:
-    del name
-    lease = None if told.lease is UNSET else told.lease
+def _commit_command(node: Node, fields: PlaceTold) -> CommitOffset:
+    lease = None if fields.lease is UNSET else fields.lease
     if lease is None:
-        refuse_trimmed(told.handled_id + 1, node.first_id)
-    failed = None if told.failed is UNSET else _failed(told.failed, node.feed.shown_id)
-    return CommitOffset(EntryId(told.handled_id), lease, failed, told.release)
+        refuse_trimmed(fields.handled_id + 1, node.first_id)
+    failed = None if fields.failed is UNSET else _parse_failed(fields.failed)
+    if fields.retried and failed is None:
+        raise refusal("bad-field", 'The field "retried" requires "failed".', field="retried")
+    retried = frozenset(map(EntryId, fields.retried))
+    return CommitOffset(EntryId(fields.handled_id), lease, failed, fields.release, retried)
 
 
-def _failed(told: dict[str, str], last_id: EntryId) -> Failed:
-    ids = [int(text) if text.isdecimal() and len(text) < 17 else 0 for text in told]
-    if len(ids) > FAILED_MAX or not all(0 < one <= last_id for one in ids):
-        text = f'The field "failed" may name {FAILED_MAX} entries of the log, by their ids.'
-        raise refusal("bad-field", text, field="failed")
-    errors = (error[:ERROR_CHARACTERS_MAX] for error in told.values())
+def _parse_failed(given: dict[str, str]) -> Failed:
+    """Check the form of the ids. Only a serving leader knows whether those entries exist."""
+    ids = [int(text) if text.isdecimal() and len(text) < 17 else 0 for text in given]
+    if len(ids) > FAILED_MAX or not all(ids):
+        raise refusal("bad-field", _BAD_FAILED, field="failed")
+    errors = (error[:ERROR_CHARACTERS_MAX] for error in given.values())
     return dict(sorted(zip(map(EntryId, ids), errors, strict=True)))
 
 
-def _view(node: Node, name: str, one: Consumer) -> ConsumerView:
-    return ConsumerView(*_members(node, name, one))
-
-
-def _members(
-    node: Node, name: str, one: Consumer
-) -> tuple[str, int, int, str | None, float | None, dict[str, str]]:
-    return (
-        name,
-        one.handled_id,
-        max(node.feed.shown_id - one.handled_id, 0),
-        one.holder or None,
-        node.holder_silent_s(name) if one.holder else None,
-        {str(at): error for at, error in one.failed.items()},
+def _view(node: Node, name: str, consumer: Consumer) -> ConsumerView:
+    return ConsumerView(
+        consumer=name,
+        handled_id=consumer.handled_id,
+        lag=max(node.feed.shown_id - consumer.handled_id, 0),
+        holder=consumer.holder or None,
+        heard_s=node.holder_silent_s(name) if consumer.holder else None,
+        failed={str(entry_id): error for entry_id, error in consumer.failed.items()},
+        retry=tuple(consumer.retries),
+        owner=consumer.owner or None,
     )
 
 
-class _Changes:
-    """Has the master answer."""
+class _MasterProxy:
+    """Runs a request on the master, which may be this node or another one."""
 
-    def __init__(self, node: Node, passing_on: Forwarder, access: Access) -> None:
+    def __init__(self, node: Node, forwarder: Forwarder, access: Access) -> None:
         self._node = node
-        self._passing_on = passing_on
+        self._forwarder = forwarder
         self._access = access
 
-    async def look(self, request: Request, here: Callable[[], Response]) -> Response:
-        """Answer what an elected master knows, or else what this node does."""
+    async def read(self, request: Request, read_locally: Callable[[], Response]) -> Response:
+        """Return the elected master's response, or this node's own if there is none."""
         node = self._node
-        is_at_master = node.role is Role.MASTER or not node.has_failover
-        if not is_at_master and node.master_url and may_pass_on(dict(request["headers"])):
+        is_local = node.role is Role.MASTER or not node.has_failover
+        if not is_local and node.master_url and may_pass_on(dict(request["headers"])):
             with suppress(ProblemError):
-                target = request.url.path
-                told = await self._passing_on.to(
-                    node.master_url, "GET", target, within_s=LOOK_WITHIN_S
+                forwarded = await self._forwarder.to(
+                    node.master_url, "GET", request.url.path, within_s=FORWARD_READ_TIMEOUT_S
                 )
-                if told.status < 500:
-                    return self._shown(request, response_of(told))
-        return self._shown(request, here())
+                if forwarded.status < 500:
+                    return self._redact(request, response_of(forwarded))
+        return self._redact(request, read_locally())
 
-    async def make(self, request: Request, wish: Callable[[str], Wish], body: bytes) -> Response:
-        """Make the change here or at the master, whichever node that is by then."""
+    async def change(
+        self, request: Request, make_command: Callable[[str], ConsumerCommand], body: bytes
+    ) -> Response:
+        """Apply the command that `make_command` builds from the name of the consumer."""
         node, name = self._node, _NAME.read(request.path_params["name"])
-
-        async def here() -> Response | None:
-            try:
-                outcome = await node.ask_for_consumer(name, wish(name))
-            except StorageError as error:
-                raise unreadable(error) from error
-            match outcome:
-                case Refused(reason=RefusalReason.NOT_READY):
-                    return None
-                case Refused(reason=RefusalReason.SUPERSEDED) if node.has_failover:
-                    return None
-                case Refused():
-                    raise ProblemError(refused_problem(outcome))
-                case Denied():
-                    # A master that was replaced unheard may know an older lease than counts †.
-                    sure = Freshness(is_linearizable=True, timeout_s=CONFIRMED_WITHIN_S)
-                    if node.has_failover and not (await node.read_point(sure)).is_met:
-                        return None
-                    raise ProblemError(_denied(name, outcome, node.feed.shown_id))
-                case Consumer():
-                    lease = outcome.lease or None
-                    return json_response(LeasedView(*_members(node, name, outcome), lease))
-                case None:
-                    return Response(status_code=204)
-
         if node.role is not Role.MASTER and not node.has_failover:
-            where = f": ask {node.master_url}" if node.master_url else ""
-            raise refusal(
-                "not-the-master",
-                f"This node is a secondary, and changes no consumers{where}.",
-                master=node.master_url,
-            )
-        answered = self._passing_on.at_master(request, here, body, within_s=PASSED_ON_WITHIN_S)
-        told = self._shown(request, await answered)
+            advice = f" Send the request to {node.master_url}." if node.master_url else ""
+            detail = f"This node is a secondary and cannot change consumers.{advice}"
+            raise refusal("not-the-master", detail, master=node.master_url)
+        caller = self._access.caller(dict(request["headers"]))
+
+        async def apply_locally() -> Response | None:
+            return await self._apply(name, structs.replace(make_command(name), caller=caller))
+
+        # The master trusts this header from a node, so the client's own must not reach it.
+        headers = [header for header in request["headers"] if header[0] != CALLER]
+        outgoing = Request({**request.scope, "headers": [*headers, caller_header(caller)]})
+        response = await self._forwarder.at_master(
+            outgoing, apply_locally, body, within_s=FORWARD_CHANGE_TIMEOUT_S
+        )
+        response = self._redact(request, response)
         if node.role is not Role.MASTER and node.master_url is not None:
-            told.headers["log-master"] = node.master_url  # where to ask the next time
-        return told
+            response.headers["log-master"] = node.master_url
+        return response
 
-    def _shown(self, request: Request, response: Response) -> Response:
-        """Return what a client may see: a program may quote the entry that it failed."""
-        holder = self._access.holder(dict(request["headers"]))
-        if response.status_code != 200 or holder.may(Right.READ, None):
+    async def _apply(self, name: str, command: ConsumerCommand) -> Response | None:
+        """Apply a command on this node. Return None if the next master has to decide."""
+        node = self._node
+        try:
+            outcome = await node.ask_for_consumer(name, command)
+        except StorageError as error:
+            raise unreadable(error) from error
+        match outcome:
+            case Refused(reason=RefusalReason.NOT_READY):
+                return None
+            case Refused(reason=RefusalReason.SUPERSEDED) if node.has_failover:
+                return None
+            case Refused():
+                raise ProblemError(refused_problem(outcome))
+            case Denied():
+                # A master that was replaced without noticing would deny a valid lease.
+                check = Freshness(is_linearizable=True, timeout_s=LEADER_CHECK_TIMEOUT_S)
+                if node.has_failover and not (await node.read_point(check)).is_met:
+                    return None
+                raise ProblemError(_problem(name, outcome, node))
+            case Consumer():
+                view = _view(node, name, outcome)
+                if isinstance(command, ResolveFailed):
+                    return json_response(view)
+                return json_response(
+                    LeasedView(**structs.asdict(view), lease=outcome.lease or None)
+                )
+            case None:
+                return Response(status_code=204)
+
+    def _redact(self, request: Request, response: Response) -> Response:
+        """Blank the errors that may quote entries which the token cannot read."""
+        token = self._access.holder(dict(request["headers"]))
+        if response.status_code != 200 or token.may(Right.READ, None):
             return response
-        told = msgspec.json.decode(bytes(response.body))
-        for one in told if isinstance(told, list) else [told]:
-            one["failed"] = dict.fromkeys(one["failed"], "")
-        return json_response(told)
+        body = msgspec.json.decode(bytes(response.body))
+        for view in body if isinstance(body, list) else [body]:
+            if Right.READ not in token.rights or view.get("owner") != token.name:
+                view["failed"] = dict.fromkeys(view["failed"], "")
+        return json_response(body)
 
 
-def _denied(name: str, denied: Denied, last_id: EntryId) -> Problem:
+def _problem(name: str, denied: Denied, node: Node) -> Problem:
     holder, heard_s = denied.holder or None, denied.silent * TICK_S
-    detail, members = f"There is no consumer {name}.", dict[str, object]()
+    detail, fields = f"There is no consumer {name}.", dict[str, object]()
     match denied.reason:
-        case DeniedReason.HELD:
-            free_s = HELD_FOR * TICK_S
-            detail = (
-                f"{holder} runs {name}, and was heard {heard_s:.1f} s ago. "
-                f"After {free_s:.0f} s of silence another one may."
-            )
-            members = {"holder": holder, "heard_s": heard_s}
-        case DeniedReason.OVER:
-            who = f"{holder} runs it now" if holder else "its place was set, or it was deleted"
-            detail = f"This lease of {name} is over: {who}. Ask for it again with POST."
-            members = {"holder": holder}
-        case DeniedReason.BEYOND:
-            detail = f"The log ends with entry {last_id}, before the place that you name."
-            members = {"committed": last_id}
-        case DeniedReason.TOO_MANY:
-            detail = f"There is no room for {name}, or for more that it failed."
-            members = {"limit": CONSUMERS_MAX}
         case DeniedReason.UNKNOWN:
             pass
-    return Problem(PROBLEMS[denied.reason.value], detail, members)
+        case DeniedReason.NOT_OWNER:
+            detail = (
+                f"The consumer {name} does not belong to this token, and a token that is limited "
+                "to some topics can change only its own consumers. Use another consumer name."
+            )
+            fields = {"role": Right.CONSUME.value}
+        case DeniedReason.HELD:
+            detail = (
+                f"{holder} runs {name} and was last heard {heard_s:.1f} s ago. Another process "
+                f"can take over after {LEASE_TIMEOUT * TICK_S:.0f} s of silence."
+            )
+            fields = {"holder": holder, "heard_s": heard_s}
+        case DeniedReason.LEASE_OVER:
+            detail = (
+                f"This lease of {name} has ended: another process took over, or the consumer was "
+                "reset or deleted. Acquire a new lease with POST."
+            )
+            fields = {"holder": holder}
+        case DeniedReason.OFFSET_BEYOND_END:
+            detail = f"The offset is after the end of the log, which is entry {node.feed.shown_id}."
+            fields = {"committed": node.feed.shown_id}
+        case DeniedReason.FAILED_BEYOND_END:
+            detail, fields = _BAD_FAILED, {"field": "failed"}
+        case DeniedReason.NOT_FAILED:
+            detail = f"That entry is not among the failed entries of {name}."
+        case DeniedReason.TOO_MANY:
+            detail = f"The cluster has no capacity for {name} or for more of its failed entries."
+            fields = {"limit": CONSUMERS_MAX}
+    return Problem(PROBLEMS[denied.reason.value], detail, fields)

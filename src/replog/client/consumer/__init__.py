@@ -1,0 +1,9 @@
+"""`consume`: call a handler for each entry, while the cluster stores the offset.
+
+session   the main loop, the workers and the attempts at an entry; start here
+options   validates the arguments
+lease     acquires, renews and releases the lease, and commits the offset
+progress  tracks the offset and the failed entries between commits
+source    reads the entries, and resolves start positions
+runtime   threads for `Client`, and tasks for `AsyncClient`
+"""

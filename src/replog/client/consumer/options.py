@@ -1,0 +1,112 @@
+"""The arguments of `consume`, validated before any request is sent."""
+
+from __future__ import annotations
+
+import inspect
+import os
+import secrets
+import socket
+from collections.abc import Callable, Sized
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Protocol, TypeAlias
+
+from replog.client.arguments import Dataclass, plain
+from replog.client.consumer.source import Start, parse_start
+from replog.client.pagination import topic_filter_of
+from replog.client.wire import Entry
+
+PlainResult: TypeAlias = float | Sized | Dataclass | None
+"""What a synchronous handler may return. With `object`, type checkers would accept `async def`."""
+
+
+class StopFlag(Protocol):
+    """A flag such as `threading.Event` or `asyncio.Event`."""
+
+    def is_set(self) -> bool: ...
+
+
+def _new_holder() -> str:
+    return f"{socket.gethostname()[:60]}:{os.getpid()}-{secrets.token_hex(2)}"
+
+
+@dataclass(slots=True)
+class ConsumeOptions:
+    """The arguments of `Client.consume`. `holder` identifies this call to the master."""
+
+    name: str
+    handle: Callable[[Entry], object]
+    topic: str | None = None
+    if_new: Start = "start"
+    workers: int = 1
+    tries: int | None = 8
+    after: Callable[[], object] | None = None
+    until_now: bool = False
+    stop: StopFlag | None = None
+    can_await: bool = True
+    holder: str = field(default_factory=_new_holder)
+
+    def __post_init__(self) -> None:
+        if not isinstance(self.name, str):
+            raise TypeError(f"name must be a str, got {self.name!r}")
+        if not isinstance(self.topic, str | None):
+            raise TypeError(f"topic must be a str, got {self.topic!r}")
+        self.name = plain(self.name)
+        self.topic = None if self.topic is None else topic_filter_of(plain(self.topic))
+        self.if_new = parse_start(self.if_new, "if_new")
+        _check_count(self.workers, "workers")
+        if self.tries is not None:
+            _check_count(self.tries, "tries")
+        self._check_function(self.handle, "handle", "entry")
+        if self.after is not None:
+            self._check_function(self.after, "after")
+            if self.workers > 1:
+                raise ValueError("after stores a single offset, so it requires one worker")
+        if self.stop is not None and not hasattr(self.stop, "is_set"):
+            raise TypeError(f"stop must be an event with is_set(), got {self.stop!r}")
+
+    def _check_function(self, function: object, name: str, *parameters: str) -> None:
+        if not callable(function):
+            raise TypeError(f"{name} must be a function, got {function!r}")
+        inner: object = function
+        while isinstance(inner, partial):
+            inner = inner.func
+        for body in (inner, type(inner).__call__):
+            if inspect.isgeneratorfunction(body) or inspect.isasyncgenfunction(body):
+                raise TypeError(f"{name} must not use yield: calling a generator runs nothing")
+            if inspect.iscoroutinefunction(body) and not self.can_await:
+                raise TypeError(f"{name} is an async function: use AsyncClient.consume")
+        try:
+            signature = inspect.signature(function, follow_wrapped=False)
+        except (TypeError, ValueError):  # Some built-in functions have no signature.
+            return
+        try:
+            signature.bind(*parameters)
+        except TypeError as error:
+            raise TypeError(f"cannot call {name}({', '.join(parameters)}): {error}") from None
+
+
+def _check_count(value: object, name: str) -> None:
+    if not isinstance(value, int):
+        raise TypeError(f"{name} must be an int, got {value!r}")
+    if value < 1:
+        raise ValueError(f"{name} must be 1 or more, got {value}")
+
+
+async def awaited(result: object) -> object:
+    """Await the result of a call if it is awaitable, and any coroutine that this returns."""
+    if inspect.isawaitable(result):
+        result = await result
+    while inspect.iscoroutine(result):
+        result = await result
+    return result
+
+
+def refuse_unfinished(result: object, name: str) -> None:
+    """Raise `TypeError` if a call returned its work instead of doing it."""
+    if inspect.iscoroutine(result):
+        result.close()
+    if inspect.isawaitable(result):
+        raise TypeError(f"{name} returned an awaitable: use AsyncClient.consume")
+    if inspect.isgenerator(result) or inspect.isasyncgen(result):
+        raise TypeError(f"{name} returned a generator, which nothing would run")

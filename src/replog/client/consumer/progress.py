@@ -1,0 +1,137 @@
+"""The offset and the failed entries of one lease, shared by the workers and the lease keeper."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable
+from dataclasses import dataclass
+from threading import Lock
+
+from replog.client.wire import Leased
+
+FAILED_MAX = 100
+
+
+@dataclass(frozen=True, slots=True)
+class Commit:
+    """A consistent snapshot. An offset may pass a failed entry only together with `failed`.
+
+    Attributes:
+        changes: how `failed` differs from the master's list. None removes an entry.
+        retried: the requested retries that were carried out.
+    """
+
+    offset: int
+    failed: dict[int, str]
+    changes: dict[int, str | None]
+    retried: frozenset[int]
+
+
+class Progress:
+    """Tracks which entries are finished. It is thread-safe.
+
+    Attributes:
+        seen_id: every matching entry up to this id has been started.
+        uncommitted: the started entries after the master's offset, in order.
+        due_retries: failed entries that are waiting for another attempt.
+        retrying: the failed entries that are due or being attempted.
+    """
+
+    def __init__(self, lease: Leased) -> None:
+        self.seen_id = lease.handled_id
+        self.uncommitted: deque[int] = deque()
+        self.due_retries: deque[int] = deque()
+        self.retrying: set[int] = set()
+        self._lock = Lock()
+        self._unfinished: dict[int, None] = {}
+        # Local changes are kept apart from the master's list, which an operator can change too.
+        self._stored = lease.failed
+        self._changes: dict[int, str | None] = {}
+        self._requested = lease.retry
+        self._retried: set[int] = set()
+        self.schedule_retries(lease.retry)
+
+    @property
+    def is_busy(self) -> bool:
+        return bool(self._unfinished or self.retrying)
+
+    def start(self, entry_id: int) -> None:
+        with self._lock:
+            self._unfinished[entry_id] = None
+            self.uncommitted.append(entry_id)
+            self.seen_id = max(self.seen_id, entry_id)
+
+    def skip_to(self, entry_id: int) -> None:
+        """Record that no matching entry up to `entry_id` remains to be started."""
+        with self._lock:
+            self.seen_id = max(self.seen_id, entry_id)
+
+    def succeed(self, entry_id: int) -> None:
+        with self._lock:
+            self._unfinished.pop(entry_id, None)
+            if entry_id in self._stored or entry_id in self._changes:
+                self._changes[entry_id] = None
+
+    def fail(self, entry_id: int, error: str) -> bool:
+        """Put an entry on the dead-letter list. Return False if the list is full."""
+        with self._lock:
+            failed = self._failed()
+            if len(failed) >= FAILED_MAX and entry_id not in failed:
+                return False
+            self._changes[entry_id] = error
+            self._unfinished.pop(entry_id, None)
+            return True
+
+    def is_failed(self, entry_id: int) -> bool:
+        with self._lock:
+            return entry_id in self._failed()
+
+    def schedule_retries(self, ids: Iterable[int]) -> None:
+        """Make failed entries due. Those after the offset are left to arrive in log order."""
+        with self._lock:
+            for entry_id in sorted(set(ids) - self.retrying - self._retried):
+                if entry_id <= self._offset():
+                    self.retrying.add(entry_id)
+                    self.due_retries.append(entry_id)
+
+    def end_retry(self, entry_id: int, error: str | None = None) -> None:
+        """Record that a retry is over, with the new error if it failed again."""
+        with self._lock:
+            if error is not None and self._failed().get(entry_id, error) != error:
+                self._changes[entry_id] = error
+            if entry_id in self._requested:
+                self._retried.add(entry_id)
+            self.retrying.discard(entry_id)
+
+    def forget_requests(self) -> None:
+        """Stop acknowledging retries, for a master of a release that does not have them."""
+        with self._lock:
+            self._requested = ()
+            self._retried.clear()
+
+    def snapshot(self) -> Commit:
+        with self._lock:
+            changes, retried = dict(self._changes), frozenset(self._retried)
+            return Commit(self._offset(), self._failed(), changes, retried)
+
+    def count_uncommitted(self, offset: int) -> int:
+        """Return how many entries up to `offset` were processed since the last commit."""
+        with self._lock:
+            return sum(entry_id <= offset for entry_id in self.uncommitted)
+
+    def confirm(self, commit: Commit, response: Leased) -> None:
+        """Adopt the master's response to `commit`."""
+        with self._lock:
+            self._stored, self._requested = response.failed, response.retry
+            self._changes = dict(self._changes.items() - commit.changes.items())
+            self._retried -= commit.retried
+            while self.uncommitted and self.uncommitted[0] <= response.handled_id:
+                self.uncommitted.popleft()
+        self.schedule_retries(response.retry)
+
+    def _offset(self) -> int:
+        return next(iter(self._unfinished), self.seen_id + 1) - 1
+
+    def _failed(self) -> dict[int, str]:
+        merged = {**self._stored, **self._changes}
+        return {entry_id: error for entry_id, error in merged.items() if error is not None}

@@ -1,0 +1,217 @@
+"""Run the coroutines of `consume` concurrently, as threads or as asyncio tasks."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import queue
+import threading
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Generic, Protocol, TypeVar
+
+from replog.client.errors import ClientError
+from replog.client.retry import Retrier, Stream, Transport
+from replog.client.wire import Answer, Call, Failed
+
+T = TypeVar("T")
+
+POLL_S = 0.1
+"""How often waiting code checks for a stop, which a signal handler may request without locks."""
+
+
+class Task(Protocol):
+    async def cancel(self) -> None:
+        """Cancel an asyncio task and wait for it. A thread is left to end by itself."""
+
+
+class Queue(Protocol[T]):
+    def put(self, item: T) -> None:
+        """Add an item, from any thread."""
+
+    async def get(self, timeout_s: float) -> T | None:
+        """Return the next item, or None after the timeout."""
+
+
+class Scheduler(Protocol):
+    def start(self, work: Coroutine[object, None, None]) -> Task: ...
+
+    def queue(self) -> Queue[T]: ...
+
+    def is_interruption(self, error: BaseException) -> bool:
+        """Return whether an exception from a handler is meant to stop the whole consumer."""
+
+
+@dataclass(slots=True)
+class Runtime:
+    """Where the parts of one `consume` call run.
+
+    The lease keeper has a thread and connections of its own, so that it outlasts both a handler
+    that blocks the event loop and `close()`.
+
+    Attributes:
+        is_closed: returns whether the client has been closed.
+    """
+
+    scheduler: Scheduler
+    retrier: Retrier
+    keeper_scheduler: Scheduler
+    keeper_retrier: Retrier
+    is_closed: Callable[[], bool]
+    _process: int = field(default_factory=os.getpid)
+
+    @property
+    def is_forked(self) -> bool:
+        """Whether this is a forked child. A child must leave its parent's lease alone."""
+        return os.getpid() != self._process
+
+
+class Signal:
+    """Wakes one waiter. Notifications that arrive while it is busy count as one."""
+
+    def __init__(self, scheduler: Scheduler) -> None:
+        self._queue: Queue[bool] = scheduler.queue()
+        self._is_set = False
+
+    def notify(self) -> None:
+        if not self._is_set:
+            self._is_set = True
+            self._queue.put(self._is_set)
+
+    async def wait(self) -> None:
+        """Return after a notification or after `POLL_S`. The caller rechecks its condition."""
+        await self._queue.get(POLL_S)
+        self._is_set = False
+
+
+class InterruptibleTransport:
+    """Calls `check` before requests and during pauses, so that it can end a retry loop."""
+
+    def __init__(self, inner: Transport, check: Callable[[], None]) -> None:
+        self._inner, self._check = inner, check
+
+    async def ask(self, call: Call) -> Answer | Failed:
+        self._check()
+        return await self._inner.ask(call)
+
+    async def open(self, call: Call) -> Stream | Answer | Failed:
+        self._check()
+        opened = await self._inner.open(call)
+        return (
+            opened if isinstance(opened, Answer | Failed) else _CheckedStream(opened, self._check)
+        )
+
+    async def pause(self, seconds: float) -> None:
+        ends_at = self.clock() + seconds
+        while (left_s := ends_at - self.clock()) > 0:
+            self._check()
+            await self._inner.pause(min(POLL_S, left_s))
+
+    def clock(self) -> float:
+        return self._inner.clock()
+
+    def jitter(self) -> float:
+        return self._inner.jitter()
+
+    def new_key(self) -> str:
+        return self._inner.new_key()
+
+    def on_retry(self, error: ClientError) -> None:
+        self._inner.on_retry(error)
+
+
+@dataclass(frozen=True, slots=True)
+class _CheckedStream:
+    inner: Stream
+    check: Callable[[], None]
+
+    async def read(self) -> bytes | Failed:
+        self.check()
+        return await self.inner.read()
+
+    async def close(self) -> None:
+        await self.inner.close()
+
+
+# --- threads ------------------------------------------------------------------------------------
+
+
+class _Thread:
+    async def cancel(self) -> None:
+        pass
+
+
+class _ThreadQueue(Generic[T]):
+    def __init__(self) -> None:
+        self._queue: queue.SimpleQueue[T] = queue.SimpleQueue()
+
+    def put(self, item: T) -> None:
+        self._queue.put(item)
+
+    async def get(self, timeout_s: float) -> T | None:
+        try:
+            return self._queue.get(timeout=timeout_s)
+        except queue.Empty:
+            return None
+
+
+@dataclass(frozen=True, slots=True)
+class ThreadScheduler:
+    """Gives each coroutine a daemon thread, in which `run` drives it."""
+
+    run: Callable[[Coroutine[object, None, None]], None]
+
+    def start(self, work: Coroutine[object, None, None]) -> Task:
+        threading.Thread(target=self.run, args=(work,), name="replog-consume", daemon=True).start()
+        return _Thread()
+
+    def queue(self) -> Queue[T]:
+        return _ThreadQueue()
+
+    def is_interruption(self, error: BaseException) -> bool:
+        return isinstance(error, KeyboardInterrupt | SystemExit)
+
+
+# --- asyncio ------------------------------------------------------------------------------------
+
+
+@dataclass(frozen=True, slots=True)
+class _AsyncioTask:
+    task: asyncio.Task[None]
+
+    async def cancel(self) -> None:
+        self.task.cancel()
+        await asyncio.wait((self.task,))
+
+
+class _AsyncioQueue(Generic[T]):
+    def __init__(self) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._queue: asyncio.Queue[T] = asyncio.Queue()
+
+    def put(self, item: T) -> None:
+        with suppress(RuntimeError):  # The loop is closed, so nothing is waiting.
+            self._loop.call_soon_threadsafe(self._queue.put_nowait, item)
+
+    async def get(self, timeout_s: float) -> T | None:
+        try:
+            async with asyncio.timeout(timeout_s):
+                return await self._queue.get()
+        except TimeoutError:
+            return None
+
+
+class AsyncioScheduler:
+    def start(self, work: Coroutine[object, None, None]) -> Task:
+        return _AsyncioTask(asyncio.create_task(work))
+
+    def queue(self) -> Queue[T]:
+        return _AsyncioQueue()
+
+    def is_interruption(self, error: BaseException) -> bool:
+        if isinstance(error, asyncio.CancelledError):
+            # A handler also gets this error when it awaits some other task that was cancelled.
+            task = asyncio.current_task()
+            return task is None or task.cancelling() > 0
+        return isinstance(error, KeyboardInterrupt | SystemExit)

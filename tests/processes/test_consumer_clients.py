@@ -1,0 +1,212 @@
+"""`consume` in both clients and the CLI, against one cluster with failover and tokens."""
+
+import asyncio
+import json
+import subprocess
+import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from datetime import UTC, datetime
+from itertools import count
+
+import httpx2
+import pytest
+
+from replog import AsyncClient, Client, ClosedError, NotAllowedError, RequestError
+from replog.tokens import add_token
+from tests.support.cluster import S1, S2, ProcessCluster, clean_environment
+from tests.support.waiting import DEADLINE_S, wait_until
+
+ROLES = {"node": "node", "admin": "admin", "shop": "read:t,consume", "other": "read:t,append:t"}
+NUMBERS = count()
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    directory = tmp_path_factory.mktemp("consumers")
+    tokens = {name: add_token(str(directory / "tokens"), name, ROLES[name]) for name in ROLES}
+    options = ["--tokens", str(directory / "tokens")]
+    secondaries = {S1: options, S2: options}
+    with ProcessCluster(
+        directory, failover=True, master_options=options, secondary_options=secondaries
+    ) as made:
+        made.start_all()
+        made.tokens = tokens
+        yield made
+
+
+@pytest.fixture
+def client(cluster):
+    with Client(cluster.urls, token=cluster.tokens["admin"]) as made:
+        yield made
+
+
+@pytest.fixture
+def name(client):
+    """The name of a new consumer, and of a topic with the entries a, b and c."""
+    made = f"t{next(NUMBERS)}."
+    client.append_many(list("abc"), topic=made, w="majority")
+    return made
+
+
+def state(client, name):
+    return next((one for one in client.consumers() if one.name == name), None)
+
+
+@contextmanager
+def running(client, name, handle, **options):
+    stop = threading.Event()
+    with ThreadPoolExecutor(1) as pool:
+        try:
+            yield pool.submit(client.consume, name, handle, topic=name, stop=stop, **options)
+        finally:
+            stop.set()
+
+
+async def async_handler(entry):
+    pass
+
+
+def generator_handler(entry):
+    yield entry
+
+
+@pytest.mark.parametrize(
+    ("options", "cause"),
+    [
+        ({"handle": async_handler}, "async"),
+        ({"handle": generator_handler}, "yield"),
+        ({"handle": lambda: None}, "cannot call handle"),
+        ({"topic": "*.paid"}, "topic"),
+        ({"after": lambda: "3"}, "after"),
+        *(({"if_new": bad}, "if_new") for bad in (-1, True, 1.5, "soon", "2026-99-99")),
+    ],
+)
+def test_invalid_argument_is_refused_before_the_consumer_exists(client, options, cause):
+    with pytest.raises((TypeError, ValueError), match=cause):
+        client.consume("refused", **{"handle": print, "until_now": True, **options})
+    assert state(client, "refused") is None
+
+
+def test_handler_that_returns_a_coroutine_is_refused_at_the_first_entry(client, name):
+    with pytest.raises(TypeError, match="awaitable"):
+        client.consume(name, lambda entry: async_handler(entry), until_now=True)  # noqa: PLW0108
+    assert state(client, name).handled_id == 0
+
+
+def test_limited_token_consumes_its_prefix_through_a_secondary_and_owns_the_consumer(cluster, name):
+    seen, url, tokens = [], cluster.urls[1], cluster.tokens
+    with Client(url, token=tokens["shop"]) as shop:
+        start = datetime(2020, 1, 1, tzinfo=UTC)
+        shop.consume(name, seen.append, topic=f"{name}*", if_new=start, until_now=True)
+        assert [(one.message, one.by) for one in seen] == [(text, "admin") for text in "abc"]
+        assert seen[0].time > start
+        shop.set_consumer(name, "start")
+        with pytest.raises(NotAllowedError):
+            shop.consume("everything", print, until_now=True)
+    headers = {"Authorization": f"Bearer {tokens['other']}", "Replog-Caller": "unlimited:shop"}
+    for url in cluster.urls:
+        moved = httpx2.put(f"{url}/consumers/{name}", json={"handled_id": 1}, headers=headers)
+        assert moved.status_code == 403
+        assert httpx2.get(f"{url}/logs?limit=1", headers=headers).status_code == 403
+
+
+def test_after_that_returns_none_starts_from_the_beginning(client, name):
+    seen = []
+    for _ in range(2):
+        client.consume(name, seen.append, topic=name, after=lambda: None, until_now=True)
+    assert [one.message for one in seen] == list("abcabc")
+
+
+def test_failed_entries_are_retried_and_dismissed_while_the_consumer_runs(client, name):
+    seen = []
+
+    def handle(entry):
+        seen.append(entry.message)
+        if len(seen) <= 3:
+            raise BaseException("\ud83d")  # noqa: TRY002 - not even an Exception, nor UTF-8
+
+    with running(client, name, handle, tries=1):
+        wait_until(lambda: len(getattr(state(client, name), "failed", ())) == 3, "all have failed")
+        first, second, third = state(client, name).failed
+        client.dismiss_failed(name, first)
+        client.retry_failed(name, second)
+        wait_until(lambda: state(client, name).failed.keys() == {third}, "the retry succeeds")
+    assert seen == list("abcb")
+    client.set_consumer(name, "start")
+    client.consume(name, handle, topic=name, until_now=True)
+    assert (seen[4:], state(client, name).failed) == (list("abc"), {})
+
+
+def test_deleting_the_consumer_stops_it(client, name):
+    seen = []
+    with running(client, name, seen.append) as call:
+        wait_until(lambda: len(seen) == 3, "it has processed the entries")
+        client.delete_consumer(name)
+        with pytest.raises(RequestError, match="was deleted"):
+            call.result(DEADLINE_S)
+    assert state(client, name) is None
+
+
+def test_closing_the_client_commits_the_running_entry_and_releases(cluster, client, name):
+    own, seen = Client(cluster.urls, token=cluster.tokens["admin"]), []
+    with pytest.raises(ClosedError):
+        own.consume(name, lambda entry: (seen.append(entry.id), own.close()), topic=name)
+    assert ([state(client, name).handled_id], state(client, name).holder) == (seen, None)
+
+
+def test_offset_is_committed_while_a_handler_blocks_the_event_loop(cluster, client, name):
+    async def handle(entry):
+        if entry.message == "b":
+            wait_until(lambda: state(client, name).handled_id == entry.id - 1, "a is committed")
+            stop.set()
+
+    async def main():
+        async with AsyncClient(cluster.urls, token=cluster.tokens["admin"]) as own:
+            await own.consume(name, handle, topic=name, stop=stop)
+
+    stop = asyncio.Event()
+    asyncio.run(main())
+    assert (state(client, name).lag, state(client, name).holder) == (1, None)
+
+
+FORKS = """
+import os, sys
+from replog import Client
+
+client = Client(sys.argv[1])
+
+def handle(entry):
+    if (child := os.fork()) == 0:
+        sys.exit()
+    os.waitpid(child, 0)
+    print([one.holder is not None for one in client.consumers() if one.name == sys.argv[2]])
+
+client.consume(sys.argv[2], handle, topic=sys.argv[2], until_now=True)
+"""
+
+
+def run(cluster, *arguments):
+    environment = clean_environment() | {"REPLOG_TOKEN": cluster.tokens["admin"]}
+    environment |= {"REPLOG_URL": cluster.urls[0], "PYTHONUNBUFFERED": "1"}
+    command = [sys.executable, *arguments]
+    return subprocess.run(
+        command, env=environment, capture_output=True, text=True, timeout=60, check=False
+    )
+
+
+def test_forked_child_that_exits_leaves_the_lease_alone(cluster, name):
+    assert run(cluster, "-c", FORKS, cluster.urls[0], name).stdout == "[True]\n" * 3
+
+
+def test_sigterm_lets_the_command_finish_then_commits_and_releases(cluster, client, name):
+    script = 'kill $PPID; echo "$(cat) $REPLOG_BY"'
+    done = run(cluster, "-m", "replog", "consume", name, "--topic", name, "--", "sh", "-c", script)
+    assert (done.returncode, done.stdout) == (143, "a admin\n")
+    assert (state(client, name).lag, state(client, name).holder) == (2, None)
+
+
+def test_members_prints_one_node_per_line_as_jsonl(cluster):
+    lines = run(cluster, "-m", "replog", "members", "-o", "jsonl").stdout.splitlines()
+    assert {json.loads(line)["url"] for line in lines} == set(cluster.urls)
