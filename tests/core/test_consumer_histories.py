@@ -98,8 +98,8 @@ def without_leases(self, name, found, wish, at):
         (ConsumerOffsets, "_commit", without_leases, range(30)),
     ],
     ids=[
-        "the place passes what is in hand",
-        "a place by hand forgets what failed",
+        "the offset passes a running entry",
+        "a reset forgets the failed entries",
         "no lease",
     ],
 )
@@ -107,6 +107,18 @@ def test_a_broken_rule_skips_an_entry(monkeypatch, kind, rule, broken, seeds):
     monkeypatch.setattr(kind, rule, broken)
     with pytest.raises(AssertionError, match="Consumer"):
         hold(*seeds)
+
+
+def without_epoch(self, epoch):
+    """Every master numbers its leases from 1."""
+    self._lease_count += 1
+    return f"1-{self._lease_count}"
+
+
+def with_old_lease(self, name, found, command, context, commit=ConsumerOffsets._commit):
+    """A change of the failed entries does not replace the lease."""
+    moved = commit(self, name, found, command, context)
+    return structs.replace(moved, lease=found.lease) if isinstance(moved, Consumer) else moved
 
 
 def ask_master(world, command):
@@ -132,3 +144,16 @@ def test_a_replaced_lease_is_rejected_unless_two_masters_issue_the_same_one(
     world.run(90.0)
     assert ask_master(world, AcquireLease("second", 0))[0] == 200
     assert ask_master(world, CommitOffset(0, first["lease"]))[0] == status
+
+
+@pytest.mark.parametrize(("is_planted", "status"), [(False, 409), (True, 200)])
+def test_a_duplicate_list_of_failures_is_rejected_unless_the_lease_stays_the_same(
+    monkeypatch, is_planted, status
+):
+    if is_planted:
+        monkeypatch.setattr(ConsumerOffsets, "_commit", with_old_lease)
+    world = reigning(ConsumerWorld(1))
+    world.run(1.0)
+    _, granted = ask_master(world, AcquireLease("first", 0))
+    command = CommitOffset(0, granted["lease"], failed={})
+    assert [ask_master(world, command)[0] for _ in range(2)] == [200, status]
