@@ -115,7 +115,7 @@ def without_epoch(self, epoch):
     return f"1-{self._lease_count}"
 
 
-def with_old_lease(self, name, found, command, context, commit=ConsumerOffsets._commit):
+def with_old_lease(self, name, found, command, context, *, commit=ConsumerOffsets._commit):
     """A change of the failed entries does not replace the lease."""
     moved = commit(self, name, found, command, context)
     return structs.replace(moved, lease=found.lease) if isinstance(moved, Consumer) else moved

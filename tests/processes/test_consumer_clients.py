@@ -171,6 +171,34 @@ def test_offset_is_committed_while_a_handler_blocks_the_event_loop(cluster, clie
     assert (state(client, name).lag, state(client, name).holder) == (1, None)
 
 
+@pytest.mark.parametrize("workers", [1, 2])
+def test_cancelled_consumer_keeps_the_lease_during_cleanup_and_then_releases(
+    cluster, client, name, workers
+):
+    async def main():
+        started, holders = asyncio.Event(), []
+
+        async def handle(entry):
+            try:
+                started.set()
+                await asyncio.Event().wait()
+            finally:
+                await asyncio.sleep(0.3)  # Longer than the consumer's polling interval.
+                holders.append(state(client, name).holder)
+
+        async with AsyncClient(cluster.urls, token=cluster.tokens["admin"]) as own:
+            task = asyncio.create_task(own.consume(name, handle, topic=name, workers=workers))
+            await started.wait()
+            task.cancel()
+            await asyncio.wait([task])
+        assert task.cancelled()
+        return holders
+
+    [holder] = asyncio.run(main())
+    assert holder is not None
+    assert (state(client, name).holder, state(client, name).failed) == (None, {})
+
+
 FORKS = """
 import os, sys
 from replog import Client

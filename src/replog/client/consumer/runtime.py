@@ -188,18 +188,19 @@ class _AsyncioTask:
 class _AsyncioQueue(Generic[T]):
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
-        self._queue: asyncio.Queue[T] = asyncio.Queue()
+        self._queue: asyncio.Queue[T | None] = asyncio.Queue()
 
     def put(self, item: T) -> None:
         with suppress(RuntimeError):  # The loop is closed, so nothing is waiting.
             self._loop.call_soon_threadsafe(self._queue.put_nowait, item)
 
     async def get(self, timeout_s: float) -> T | None:
+        # Before Python 3.11.3, `asyncio.timeout` fails in a task that is being cancelled.
+        timer = self._loop.call_later(timeout_s, self._queue.put_nowait, None)
         try:
-            async with asyncio.timeout(timeout_s):
-                return await self._queue.get()
-        except TimeoutError:
-            return None
+            return await self._queue.get()
+        finally:
+            timer.cancel()
 
 
 class AsyncioScheduler:
