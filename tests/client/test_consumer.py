@@ -208,3 +208,28 @@ def test_trimmed_entries_raise_an_error_that_names_them(world):
     world.run_process(Handler(world))
     with pytest.raises(TrimmedError, match=r"the entries 1 to 3, and .* consumers set mailer"):
         world.run(5.0)
+
+
+def test_standby_waits_for_a_long_handler_after_a_reset(world):
+    fill(world, 1)
+    holder, standby = Handler(world, takes_s=25.0), Handler(world)
+    world.run_process(holder)
+    world.run_until(lambda: holder.calls)
+    world.run_process(standby)
+    world.set_place(0)
+    world.run(24.0)
+    assert (holder.ids, standby.ids) == ([1], [])
+
+
+def test_standby_survives_a_failover_and_takes_over_afterwards(world):
+    fill(world, 1)
+    holder, standby = world.run_process(Handler(world)), Handler(world)
+    world.run_until(lambda: world.handled_id == 1)
+    world.run_process(standby)
+    world.run(2.0)
+    world.stop(world.master.name, power=False)
+    world.run(15.0)
+    assert world.place.holder == holder.name
+    holder.kill()
+    fill(world, 1)
+    world.run_until(lambda: standby.ids == [2])

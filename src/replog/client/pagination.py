@@ -239,14 +239,8 @@ async def follow_log(
     topic: str | None,
     details: bool,
     retry_for_s: float | None,
-    on_skip: Callable[[int], None] | None = None,
 ) -> Entries:
-    """Yield each entry from `first` on once. None starts after what is committed now.
-
-    Args:
-        on_skip: called after a heartbeat of a filtered stream, with an id up to which every
-            matching entry has been yielded.
-    """
+    """Yield each entry from `first` on once. None starts after what is committed now."""
     if first is None:
         # Fixed here: a stream that breaks before its first entry must not begin later.
         first = 1 + await end_of_log(asking, topic=topic)
@@ -259,7 +253,6 @@ async def follow_log(
         asking.patience(),
         log,
         details=details,
-        on_skip=on_skip,
     )
     while True:
         failures = Failures()
@@ -304,7 +297,6 @@ class _Follower:
     log_id: str
     url: str = ""
     details: bool = False
-    on_skip: Callable[[int], None] | None = None
 
     async def open_one(self, failures: Failures) -> Stream | None:
         """Return the stream of a node; None where none is there, and `failures` say why.
@@ -390,7 +382,7 @@ class _Follower:
                     self.asking.nodes.saw(self.next_id - 1)
                 yield Part(entries, self.log_id[:LOG_DIGITS])  # none is a sign of life
                 beats = 0 if data.strip() else beats + 1
-                if self._has_gaps and (beats == SILENT_BEATS or (beats and self.on_skip)):
+                if self._has_gaps and beats == SILENT_BEATS:
                     await self._pass_others()
                 if beats == SILENT_BEATS:
                     beats = 0
@@ -448,8 +440,6 @@ class _Follower:
         page = await self._next_page(self.url)
         if page is not None and not page.body:
             self.next_id = max(self.next_id, committed_of(page) + 1)
-            if self.on_skip is not None:
-                self.on_skip(self.next_id - 1)
 
     async def _next_page(self, url: str) -> Answer | None:
         """Return the page with the next entry of the topic, which is empty where there is none."""
