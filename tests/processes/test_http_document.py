@@ -248,7 +248,7 @@ def _fill(cluster: ProcessCluster) -> None:
 def test_every_command_is_answered_as_it_is_shown(tmp_path: Path) -> None:
     with ProcessCluster(tmp_path, failover=True) as cluster:
         cluster.start_all().wait_voting(MASTER, S1, S2)
-        tag, is_filled = "", False
+        tag, lease, is_filled = "", "", False
         for one in COMMANDS:
             if one in OF_MEMBERS:
                 continue
@@ -257,7 +257,10 @@ def test_every_command_is_answered_as_it_is_shown(tmp_path: Path) -> None:
             if one.command == "curl localhost:8001/logs" and not is_filled:
                 is_filled = True
                 _fill(cluster)
-            got = run(one, cluster, tmp_path, tag)
+            command = re.sub(r'(?<="lease": ")[^"]+', lease, one.command)
+            got = run(Shown(command, one.below), cluster, tmp_path, tag)
+            if '"lease":"' in got.body:
+                lease = json.loads(got.body)["lease"]
             cluster.node[S2].send(signal.SIGCONT)
             if "Idempotency-Key" in one.command:
                 assert "idempotency-replayed" not in got.headers

@@ -3,7 +3,7 @@
 import json
 
 from replog import Client
-from replog.storage.consumers import behind
+from replog.storage.consumers import replay
 from tests.cli.runner import invoke
 from tests.support.cluster import ProcessCluster, call
 from tests.support.waiting import wait_until
@@ -12,7 +12,7 @@ from tests.support.waiting import wait_until
 def restored_offsets(backup, target, *options):
     assert invoke("restore", "--from", backup, target, *options).exit_code == 0
     log = b"".join(path.read_bytes() for path in sorted((target / "segments").iterdir()))
-    return {name: each.handled_id for name, each in (behind(log, None) or {}).items()}
+    return {name: each.handled_id for name, each in (replay(log, None) or {}).items()}
 
 
 def test_backup_has_the_offsets_is_private_and_fails_on_a_damaged_node(tmp_path):
