@@ -13,7 +13,7 @@ from tests.support.cluster import clean_environment
 
 COMMANDS = [
     "serve", "up", "append", "get", "tail", "topics", "acks", "consume",
-    "consumers", "status", "top", "doctor",
+    "consumers", "outbox", "status", "top", "doctor",
     "members", "trim", "cheat", "bench", "verify", "check", "backup", "restore", "mirror",
     "notary", "prove", "export", "token",
     "completion",

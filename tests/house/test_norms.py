@@ -99,6 +99,7 @@ TIMES.add("CLOCK_REALTIME")
 LOOKS = TIMES.union(*WALL_CLOCKS.values())
 
 MAY_LOOK = {
+    "replog.client.arguments": 'the time from which `since="7d"` counts back',
     "replog.node.disk_worker": "`time` of a batch's trailer: never before the batch before it, "
     "whatever the clock says, and nobody decides by it",
     "replog.node.pending_requests": "since when a node holds an entry, for people: made of ticks",

@@ -1,7 +1,7 @@
 """Convert the values that Python programs pass to the client into what a request can carry.
 
-PURE, except that relative times read the clock. Every function raises `TypeError` or `ValueError`
-for a value that it cannot convert, so that bad input fails before a request is sent.
+Every function raises `TypeError` or `ValueError` for a value that it cannot convert, so that bad
+input fails before a request is sent.
 """
 
 from __future__ import annotations
