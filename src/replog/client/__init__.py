@@ -8,7 +8,8 @@ connections  the HTTP transport
 pagination   reads the log in pages, and follows it
 producers    `Producer` and `AsyncProducer`, which batch appends
 batching     the queue in which a producer's appends wait
-arguments    converts messages, keys and times
+arguments    converts messages and keys
+times        converts times and ages
 consumer/    `consume`: leases, offsets and failed entries
 wire         request and result types
 errors       the public exceptions

@@ -1,16 +1,15 @@
 """Convert the values that Python programs pass to the client into what a request can carry.
 
-Every function raises `TypeError` or `ValueError` for a value that it cannot convert, so that bad
-input fails before a request is sent.
+PURE. Every function raises `TypeError` or `ValueError` for a value that it cannot convert, so that
+bad input fails before a request is sent.
 """
 
 from __future__ import annotations
 
 import dataclasses
 import json
-import re
 from collections.abc import Iterable, Mapping
-from datetime import UTC, date, datetime, time, timedelta
+from datetime import date, time
 from decimal import Decimal
 from enum import Enum
 from typing import Any, ClassVar, Protocol, TypeAlias, TypeVar, cast
@@ -32,13 +31,7 @@ Json: TypeAlias = str | Mapping[Any, object] | list[Any] | Dataclass  # type: ig
 Key: TypeAlias = str | UUID
 """An idempotency key."""
 
-Time: TypeAlias = str | datetime
-"""An aware datetime, an RFC 3339 time, a day, or an age such as "90s", "15m", "12h", "7d", "2w"."""
-
 KEY_BYTES_MAX = 255
-
-_AGE = re.compile(r"([0-9]{1,5})([smhdw])")
-_AGE_UNITS = {"s": "seconds", "m": "minutes", "h": "hours", "d": "days", "w": "weeks"}
 
 _dumps = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
 
@@ -119,25 +112,3 @@ def key_text(key: object) -> str:
     if not 1 <= size <= KEY_BYTES_MAX:
         raise ValueError(f"an idempotency key has {size} bytes, expected 1 to {KEY_BYTES_MAX}")
     return plain(key)
-
-
-def time_text(value: object, name: str = "a time") -> str:
-    """Return a `Time` as text for a node, which validates it. An age counts back from now.
-
-    Args:
-        name: the argument that errors refer to.
-    """
-    if isinstance(value, datetime):
-        if value.utcoffset() is None:
-            raise ValueError(
-                f"{name} is a naive datetime: give it a time zone, as in datetime.now(UTC)"
-            )
-        return value.astimezone(UTC).isoformat()
-    if isinstance(value, date):
-        return value.isoformat()
-    if not isinstance(value, str):
-        raise TypeError(f'{name} must be a datetime or a str such as "7d", got {value!r}')
-    age = _AGE.fullmatch(value)
-    if age is None:
-        return plain(value)
-    return (datetime.now(UTC) - timedelta(**{_AGE_UNITS[age[2]]: int(age[1])})).isoformat()

@@ -1,6 +1,6 @@
 """What a client can be asked, each call once, for `AsyncClient` and `Client` alike.
 
-PURE. Both take their methods, signatures and docstrings from here.
+Both take their methods, signatures and docstrings from here.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from dataclasses import dataclass, field, replace
 from math import inf
 from typing import Generic, TypeVar
 
-from replog.client.arguments import Json, Key, Time, key_text, list_of, plain, text_of, time_text
+from replog.client.arguments import Json, Key, key_text, list_of, plain, text_of
 from replog.client.consumer.source import Start, parse_start, resolve_start
 from replog.client.errors import (
     ClientError,
@@ -29,6 +29,7 @@ from replog.client.pagination import (
     read_pages,
 )
 from replog.client.retry import Doubt, Retrier, RetryBudget, is_forgotten
+from replog.client.times import Time, time_text
 from replog.client.wire import (
     ANSWER_WITHIN_S,
     CONSUMERS,

@@ -10,7 +10,7 @@ import shlex
 import sys
 from contextlib import closing
 from dataclasses import dataclass, replace
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Annotated, Self
@@ -43,8 +43,6 @@ from replog.core.text import printable
 if TYPE_CHECKING:
     from replog.client.wire import Part
 
-_AGO = re.compile(r"([0-9]{1,5})([smhdw])")
-_UNITS = {"s": "seconds", "m": "minutes", "h": "hours", "d": "days", "w": "weeks"}
 
 TopicOption = Annotated[
     str | None,
@@ -231,11 +229,9 @@ def _read(node: NodeClient, printer: Printer, where: _Where) -> None:
 
 def moment_of(since: str) -> str:
     """Return a time as a node takes it: `10m` and its like count back from this machine's clock."""
-    ago = _AGO.fullmatch(since)
-    if ago is None:
-        return since
-    length = timedelta(**{_UNITS[ago[2]]: int(ago[1])})
-    return (datetime.now(UTC) - length).isoformat()
+    from replog.client.times import time_text
+
+    return time_text(since)
 
 
 _PLACE = re.compile(r"start|now|-?[1-9][0-9]{0,14}|[1-9][0-9]{0,14}-[0-9a-f]{8}")

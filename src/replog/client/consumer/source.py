@@ -1,7 +1,4 @@
-"""Read a consumer's entries, from nodes of any release, without passing one unnoticed.
-
-PURE.
-"""
+"""Read a consumer's entries, from nodes of any release, without passing one unnoticed."""
 
 from __future__ import annotations
 
@@ -11,7 +8,6 @@ from dataclasses import dataclass, replace
 from datetime import date
 from typing import TypeAlias
 
-from replog.client.arguments import Time, time_text
 from replog.client.errors import (
     ClientError,
     ClosedError,
@@ -30,6 +26,7 @@ from replog.client.pagination import (
     matches_topic,
 )
 from replog.client.retry import Retrier
+from replog.client.times import Time, time_text
 from replog.client.wire import (
     WITH_DETAILS,
     Answer,

@@ -1,0 +1,37 @@
+"""Convert the times that callers pass, including ages such as "7d", into what a node accepts."""
+
+from __future__ import annotations
+
+import re
+from datetime import UTC, date, datetime, timedelta
+from typing import TypeAlias
+
+from replog.client.arguments import plain
+
+Time: TypeAlias = str | datetime
+"""An aware datetime, an RFC 3339 time, a day, or an age such as "90s", "15m", "12h", "7d", "2w"."""
+
+_AGE = re.compile(r"([0-9]{1,5})([smhdw])")
+_AGE_UNITS = {"s": "seconds", "m": "minutes", "h": "hours", "d": "days", "w": "weeks"}
+
+
+def time_text(value: object, name: str = "a time") -> str:
+    """Return a `Time` as text for a node, which validates it. An age counts back from now.
+
+    Args:
+        name: the argument that errors refer to.
+    """
+    if isinstance(value, datetime):
+        if value.utcoffset() is None:
+            raise ValueError(
+                f"{name} is a naive datetime: give it a time zone, as in datetime.now(UTC)"
+            )
+        return value.astimezone(UTC).isoformat()
+    if isinstance(value, date):
+        return value.isoformat()
+    if not isinstance(value, str):
+        raise TypeError(f'{name} must be a datetime or a str such as "7d", got {value!r}')
+    age = _AGE.fullmatch(value)
+    if age is None:
+        return plain(value)
+    return (datetime.now(UTC) - timedelta(**{_AGE_UNITS[age[2]]: int(age[1])})).isoformat()
