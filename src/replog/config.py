@@ -730,7 +730,7 @@ def ignored_variables(environment: Mapping[str, str]) -> list[str]:
     Service named "replog" (REPLOG_SERVICE_HOST, REPLOG_PORT_8000_TCP).
     """
     settings = {setting.variable: setting for setting in TABLE}
-    others = {"REPLOG_CONFIG", "REPLOG_TOKEN", "REPLOG_URL"}
+    others = {"REPLOG_CONFIG", "REPLOG_TOKEN", "REPLOG_URL", "REPLOG_WEBHOOK_SECRET"}
     return sorted(
         name
         for name, text in environment.items()

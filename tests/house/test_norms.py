@@ -19,7 +19,7 @@ from tests.house.source import (
 
 PURE_MAY_IMPORT = {
     "__future__", "abc", "array", "binascii", "bisect", "collections", "collections.abc",
-    "contextlib", "dataclasses", "datetime", "html", "posixpath", "textwrap",
+    "contextlib", "dataclasses", "datetime", "decimal", "html", "posixpath", "textwrap",
     "enum", "functools", "hashlib", "heapq", "itertools", "json", "math", "msgspec", "operator",
     "re", "string", "struct", "types", "typing", "urllib.parse",
 }  # fmt: skip
@@ -37,7 +37,8 @@ def test_a_pure_module_imports_nothing_that_is_not():
         for path in pure
         for what in set(imports_of(path)) - PURE_MAY_IMPORT - _pure_modules()
     }
-    assert sorted(impure) == []
+    uuid_for_its_type_only = ("replog.client.arguments", "uuid")
+    assert impure == {uuid_for_its_type_only}
     assert [name_of(path) for path in pure if CLOCK.search(path.read_text())] == []
 
 
@@ -99,7 +100,8 @@ TIMES.add("CLOCK_REALTIME")
 LOOKS = TIMES.union(*WALL_CLOCKS.values())
 
 MAY_LOOK = {
-    "replog.client.arguments": 'the time from which `since="7d"` counts back',
+    "replog.cli.webhook": "the header `webhook-timestamp`",
+    "replog.client.times": 'the time from which `since="7d"` counts back',
     "replog.node.disk_worker": "`time` of a batch's trailer: never before the batch before it, "
     "whatever the clock says, and nobody decides by it",
     "replog.node.pending_requests": "since when a node holds an entry, for people: made of ticks",
@@ -115,7 +117,6 @@ MAY_LOOK = {
     "replog.lesson.cluster_control": "when something was done to a node, beside the times in the "
     "nodes' logs",
     "replog.cli.commands.status": "the time in the head of the screen",
-    "replog.cli.commands.read": "what `--since 10m` counts back from; it chooses what is shown",
 }
 
 

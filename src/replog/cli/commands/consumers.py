@@ -9,11 +9,12 @@ import shutil
 import signal
 import subprocess
 import sys
-from contextlib import ExitStack, suppress
+from collections.abc import Callable
+from contextlib import ExitStack, closing, suppress
 from enum import StrEnum
 from functools import partial
 from types import FrameType, TracebackType
-from typing import Annotated, Self
+from typing import TYPE_CHECKING, Annotated, Self
 
 import typer
 
@@ -34,8 +35,12 @@ from replog.cli.output import (
 )
 from replog.core.text import printable
 
+if TYPE_CHECKING:
+    from replog.cli.webhook import WebhookSender
+
 HEADER = ("CONSUMER", "HANDLED", "LAG", "HELD BY", "FAILED")
 NUMBERS = frozenset({"HANDLED", "LAG", "FAILED"})
+COMMAND_TRIES = 8
 
 
 class Action(StrEnum):
@@ -170,9 +175,13 @@ class CommandFailedError(Exception):
 def consume(
     name: Annotated[str, typer.Argument(metavar="NAME", help="The consumer.")],
     command: Annotated[
-        list[str],
+        list[str] | None,
         typer.Argument(metavar="-- COMMAND …", help="Receives the message on standard input."),
-    ],
+    ] = None,
+    post: Annotated[
+        str | None,
+        typer.Option("--post", metavar="URL", help="Send each entry as a webhook instead."),
+    ] = None,
     topic: Annotated[
         str | None,
         typer.Option("--topic", metavar="TOPIC", help="One topic, or a prefix such as 'order-*'."),
@@ -185,14 +194,15 @@ def consume(
         int, typer.Option("--workers", metavar="N", min=1, help="Run up to N commands at once.")
     ] = 1,
     tries: Annotated[
-        int,
+        int | None,
         typer.Option(
             "--tries",
             metavar="N",
             min=0,
-            help="Attempts per entry before it is marked as failed; 0 retries forever.",
+            help="Attempts per entry before it is marked as failed; 0 retries forever. "
+            f"[{COMMAND_TRIES}, or 0 with --post]",
         ),
-    ] = 8,
+    ] = None,
     *,
     until_now: Annotated[
         bool, typer.Option("--until-now", help="Exit once the existing entries are processed.")
@@ -205,25 +215,30 @@ def consume(
     replog consume mailer -- ./send-mail                       all entries
     replog consume mailer --topic 'order-*' -- ./send-mail     topics with this prefix
     replog consume archive --until-now -- sh -c 'cat >> all'   for cron
+    replog consume crm --post https://example.com/hook         Standard Webhooks
 
     The command gets the message on standard input, and REPLOG_ID, REPLOG_TOPIC, REPLOG_TIME and
     REPLOG_BY in its environment. Unless it exits with 0, it runs again after 1, 2, 4 … 64 s. A
     crash can repeat entries, but never skips one. On SIGTERM the running command finishes first.
     """
     topic = parse_topic(topic, may_be_all=True)
-    if shutil.which(command[0]) is None:
-        program = printable(command[0])
-        if os.path.isfile(command[0]):
-            fail(f"{program} is not executable: chmod +x {program}", ExitCode.USAGE)
-        fail(f"there is no command {program}", ExitCode.USAGE)
+    if bool(command) is (post is not None):
+        fail("give either a command after --, or --post URL", ExitCode.USAGE)
+    if command:
+        _check_program(command[0])
+    if tries is None:  # An outage of a webhook receiver must not mark entries as failed.
+        tries = COMMAND_TRIES if command else 0
     log = logging.StreamHandler()
     log.setFormatter(_ShortFormatter("replog: %(message)s"))
     logging.getLogger("replog.consume").addHandler(log)
-    with NodeClient(url) as node, _StopSignals() as stop:
+    with NodeClient(url) as node, ExitStack() as stack, _StopSignals() as stop:
+        handler: Callable[[replog.Entry], None] = partial(_run_command, command or [])
+        if post is not None:
+            handler = stack.enter_context(closing(_webhook_sender(post, node))).send
         node.or_beside(lambda: consumers_of(node))
         node.client.consume(
             name,
-            partial(_run_command, command),
+            handler,
             topic=topic,
             if_new=if_new if if_new in {"start", "now"} else _start(node, if_new, "--if-new"),
             workers=workers,
@@ -233,6 +248,31 @@ def consume(
         )
     if stop.is_set():
         raise typer.Exit(128 + stop.number)
+
+
+def _check_program(name: str) -> None:
+    if shutil.which(name) is None:
+        program = printable(name)
+        if os.path.isfile(name):
+            fail(f"{program} is not executable: chmod +x {program}", ExitCode.USAGE)
+        fail(f"there is no command {program}", ExitCode.USAGE)
+
+
+def _webhook_sender(url: str, node: NodeClient) -> WebhookSender:
+    from replog.cli import webhook
+    from replog.client.wire import LOG_DIGITS
+
+    try:
+        webhook.check_url(url)
+        keys = webhook.parse_secrets(os.environ.get(webhook.SECRET_VARIABLE, ""))
+    except ValueError as error:
+        fail(str(error), ExitCode.USAGE)
+    log_id = node.or_beside(node.health).log_id
+    if log_id is None:
+        fail(
+            f"{node.url} has not joined a log yet; try again when it is ready", ExitCode.ENVIRONMENT
+        )
+    return webhook.WebhookSender(url, keys, log_id[:LOG_DIGITS])
 
 
 def _run_command(command: list[str], entry: replog.Entry) -> None:

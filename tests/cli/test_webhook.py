@@ -1,0 +1,150 @@
+"""`replog consume --post`, checked with the reference verifier of Standard Webhooks."""
+
+import json
+import threading
+from base64 import b64encode
+from dataclasses import dataclass
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+import pytest
+from standardwebhooks import Webhook, WebhookVerificationError
+
+from replog import Client, Entry
+from replog.cli import webhook
+from replog.testing import free_ports
+from tests.support.cluster import ProcessCluster, replog
+from tests.support.waiting import DEADLINE_S
+
+pytestmark = pytest.mark.processes
+
+NEW, OLD, OTHER = (f"whsec_{b64encode(bytes([n]) * 32).decode()}" for n in range(3))
+HANG = 0
+
+
+@dataclass
+class Delivery:
+    path: str
+    headers: dict
+    body: bytes
+    client_port: int
+
+
+class Receiver(BaseHTTPRequestHandler):
+    """Responds with the server's `statuses` in turn, and then with 204."""
+
+    protocol_version = "HTTP/1.1"
+
+    def do_POST(self):
+        body = self.rfile.read(int(self.headers["content-length"]))
+        server = self.server
+        server.deliveries.append(
+            Delivery(self.path, dict(self.headers), body, self.client_address[1])
+        )
+        status = server.statuses.pop(0) if server.statuses else 204
+        if status == HANG:
+            server.is_over.wait(DEADLINE_S)
+            self.close_connection = True
+            return
+        self.send_response(status)
+        self.send_header("Location", "/elsewhere")
+        self.send_header("Content-Length", "0")
+        self.end_headers()
+
+    def log_message(self, *arguments):
+        pass
+
+
+@pytest.fixture
+def receiver():
+    with ThreadingHTTPServer(("127.0.0.1", 0), Receiver) as server:
+        server.deliveries, server.statuses, server.is_over = [], [], threading.Event()
+        server.url = f"http://127.0.0.1:{server.server_port}/hook"
+        threading.Thread(target=server.serve_forever, args=[0.01]).start()
+        yield server
+        server.is_over.set()
+        server.shutdown()
+
+
+@pytest.fixture(scope="module")
+def client(tmp_path_factory):
+    with (
+        ProcessCluster(tmp_path_factory.mktemp("node"), secondaries=0) as cluster,
+        Client(cluster.start_all().urls) as client,
+    ):
+        yield client
+
+
+def consume(client, name, *options, **settings):
+    common = ["--topic", name, "--until-now", "--url", client.urls[0]]
+    return replog("consume", name, *common, *options, settings=settings)
+
+
+def test_entries_arrive_in_order_on_one_connection_signed_with_each_secret(client, receiver):
+    messages = ["é\n", '{"a":1}']
+    ids = client.append_many(messages, topic="signed").ids
+    proxy = f"http://127.0.0.1:{free_ports(1)[0]}"
+    settings = {"REPLOG_WEBHOOK_SECRET": f"{NEW} {OLD}", "http_proxy": proxy, "no_proxy": ""}
+    ended = consume(client, "signed", "--post", receiver.url, **settings)
+    assert ended.returncode == 0, ended.stderr
+    expected = [
+        {"id": number, "topic": "signed", "message": message}
+        for number, message in zip(ids, messages, strict=True)
+    ]
+    for secret in (NEW, OLD):
+        assert [Webhook(secret).verify(d.body, d.headers) for d in receiver.deliveries] == expected
+    first = receiver.deliveries[0]
+    with pytest.raises(WebhookVerificationError):
+        Webhook(OTHER).verify(first.body, first.headers)
+    assert first.headers["webhook-id"] == f"{ids[0]}-{client.status().nodes[0].log_id[:8]}"
+    assert len({delivery.client_port for delivery in receiver.deliveries}) == 1
+
+
+def test_redirect_is_retried_with_the_same_id_and_not_followed(client, receiver):
+    client.append("one", topic="retried")
+    receiver.statuses = [307]
+    assert consume(client, "retried", "--post", receiver.url).returncode == 0
+    first, second = receiver.deliveries
+    assert (second.path, second.headers["webhook-id"]) == ("/hook", first.headers["webhook-id"])
+    assert "webhook-signature" not in first.headers
+
+
+def test_tries_marks_an_entry_as_failed_with_the_status(client, receiver):
+    failed = client.append_many(["one", "two"], topic="failing").first
+    receiver.statuses = [400]
+    consume(client, "failing", "--post", receiver.url, "--tries", "1")
+    assert [json.loads(delivery.body)["message"] for delivery in receiver.deliveries] == [
+        "one",
+        "two",
+    ]
+    [consumer] = [one for one in client.consumers() if one.name == "failing"]
+    assert list(consumer.failed) == [failed]
+    assert "400" in consumer.failed[failed]
+
+
+def test_receiver_that_hangs_or_is_down_fails_the_attempt(receiver, monkeypatch):
+    monkeypatch.setattr(webhook, "TIMEOUT_S", 0.2)
+    receiver.statuses = [HANG]
+    for url in (receiver.url, f"http://127.0.0.1:{free_ports(1)[0]}"):
+        sender = webhook.WebhookSender(url, [], "1f3a9c2b")
+        with pytest.raises(webhook.DeliveryError):
+            sender.send(Entry(1, "one"))
+        sender.close()
+
+
+@pytest.mark.parametrize(
+    ("options", "secret"),
+    [
+        ([], ""),
+        (["--post", "URL", "--", "true"], ""),
+        (["--post", "localhost/hunter2"], ""),
+        (["--post", "URL"], "whsec_hunter2!"),
+        (["--post", "URL"], "hunter2A"),
+        (["--post", "URL"], f"{NEW} whsec_"),
+    ],
+)
+def test_usage_error_creates_no_consumer_and_prints_no_secret(client, receiver, options, secret):
+    options = [receiver.url if option == "URL" else option for option in options]
+    ended = consume(client, "mistaken", *options, REPLOG_WEBHOOK_SECRET=secret)
+    assert ended.returncode == 2
+    assert "hunter2" not in ended.stderr
+    assert "mistaken" not in [one.name for one in client.consumers()]
