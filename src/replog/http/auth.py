@@ -17,7 +17,7 @@ from urllib.parse import parse_qsl, quote, unquote
 from replog.core.consumers import Caller
 from replog.http.json_body import quoted
 from replog.http.problems import PROBLEMS, Problem, ProblemError, refusal
-from replog.http.responses import BELOW_LOGS, CONSUMERS_PATH, LOGS_PATH
+from replog.http.responses import BELOW_LOGS, CONSUMERS_PATH, INGEST_PATH, LOGS_PATH
 from replog.http.routes.segments import SEGMENTS_PATH
 from replog.http.routes.topics import TOPICS_PATH
 from replog.http.server.parser import WHOLE_SERVER, RequestHead
@@ -62,6 +62,8 @@ def right_for(method: str, path: str) -> Right | None:
     if path == LOGS_PATH or path.startswith(BELOW_LOGS):
         is_read = method in _READ_METHODS and not path.endswith("/acks")
         return Right.READ if is_read else Right.APPEND
+    if f"{top}/" == INGEST_PATH:
+        return Right.APPEND
     if top in {SEGMENTS_PATH, TOPICS_PATH}:
         return Right.READ
     if method in _READ_METHODS:

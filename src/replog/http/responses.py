@@ -25,6 +25,7 @@ NO_STORE = (b"cache-control", b"no-store")
 
 LOGS_PATH = "/logs"
 BELOW_LOGS = "/logs/"
+INGEST_PATH = "/ingest/"
 CONSUMERS_PATH = "/consumers"
 
 CLOSE = (b"connection", b"close")

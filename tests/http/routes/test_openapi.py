@@ -35,6 +35,7 @@ GOOD_BODIES = {
     ("POST", "/consumers/{name}"): b'{"holder":"x"}',
     ("PUT", "/consumers/{name}"): b'{"handled_id":0}',
     "/logs": b'{"message":"x"}',
+    "/ingest/{topic}": b'{"event":"x"}',
     "/delay": b'{"seconds":0}',
     "/trim": b'{"to":1}',
     "/members": b'{"node":"http://127.0.0.1:1"}',
@@ -51,7 +52,7 @@ OPERATIONS = [(method.upper(), path) for path, item in PATHS.items() for method 
 
 def target_of(path):
     """Return a path with its parameters filled in."""
-    return path.replace("{name}", "damaged").replace("{id}", "1")
+    return path.replace("{name}", "damaged").replace("{id}", "1").replace("{topic}", "t")
 
 
 @dataclass

@@ -1,6 +1,7 @@
 """The routes of the HTTP API.
 
 append     `POST /logs`; `append_body`, `append_readers` and `append_options` parse the request
+ingest     `POST /ingest/TOPIC`; the other `ingest_*` modules parse the body
 acks       `GET /logs/{id}/acks`
 read       `GET /logs`; the other `read_*` modules parse and describe the request
 stream     `GET /logs/stream`; `topic_router` wakes the subscribers of topics

@@ -99,7 +99,7 @@ class AppendRoute:
         self._body_bytes_max = limits.request_body_bytes_max
         self._plain_bytes_max = limits.message_bytes_max  # a body is longer than its message
         self._default_timeout_s = default_timeout_s
-        self._arriving = BytesInFlight(limits.request_bytes_max)
+        self.arriving = BytesInFlight(limits.request_bytes_max)
         self.outcomes: Counter[str] = Counter()
         self.waiting = WaitingAppends(
             count_max=limits.waiting_appends_max, bytes_max=limits.request_bytes_max
@@ -111,7 +111,7 @@ class AppendRoute:
 
     @property
     def bytes_in_flight(self) -> int:
-        return self._arriving.held + self.waiting.size
+        return self.arriving.held + self.waiting.size
 
     def begin_at_once(self, head: RequestHead, body: bytes, finish: Finish) -> Append | None:
         """Begin an append whose body is here; None leaves it to `append`."""
@@ -157,7 +157,7 @@ class AppendRoute:
             raise ProblemError(_not_the_master(self.node.master_url))
         fields = dict(headers)
         kind_of_body(fields, APPEND_KINDS)  # before all of it has come
-        body = await read_body(receive, fields, self._body_bytes_max, budget=self._arriving)
+        body = await read_body(receive, fields, self._body_bytes_max, budget=self.arriving)
         size = len(body)
         answered: asyncio.Future[WholeAnswer] = asyncio.get_running_loop().create_future()
 
@@ -169,12 +169,28 @@ class AppendRoute:
             append = self._begin(headers, fields, scope["query_string"], body, finish)
             del body  # only the messages are kept while it waits
         finally:
-            self._arriving.give_back(size)
+            self.arriving.give_back(size)
         try:
             answer = await answered
         finally:
             append.hang_up()
         await send_answer(send, answer.status, answer.headers, answer.body)
+
+    async def submit(
+        self, request: AppendRequest, size: int, author: Holder, *, may_go_on: bool
+    ) -> WholeAnswer:
+        """Append a request that another route has parsed. Raises: ProblemError."""
+        answered: asyncio.Future[WholeAnswer] = asyncio.get_running_loop().create_future()
+
+        def finish(answer: WholeAnswer) -> None:
+            if not answered.done():
+                answered.set_result(answer)
+
+        append = self._begun(request, size, finish, author, may_go_on=may_go_on)
+        try:
+            return await answered
+        finally:
+            append.hang_up()
 
     def _begin(
         self,

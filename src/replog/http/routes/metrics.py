@@ -20,6 +20,7 @@ from replog.core.consumers import NO_CONSUMERS, Consumers
 from replog.core.types import EntryId
 from replog.http.api_schema import responses, text_answer
 from replog.http.routes.append import AppendRoute
+from replog.http.routes.ingest import IngestRoute
 from replog.http.routes.stream import Subscribers
 from replog.node.node import Node
 from replog.node.status import Health, Role
@@ -45,6 +46,7 @@ class MetricsSnapshot(msgspec.Struct, frozen=True):
     waiting: int
     followers: int
     outcomes: Mapping[str, int]
+    truncated_records: int
     masters: int
     entries: int
     written_bytes: int
@@ -54,7 +56,11 @@ class MetricsSnapshot(msgspec.Struct, frozen=True):
 
 
 def metrics_router(
-    node: Node, appends: AppendRoute, followers: Subscribers, certificate: Certificate | None
+    node: Node,
+    appends: AppendRoute,
+    ingest: IngestRoute,
+    followers: Subscribers,
+    certificate: Certificate | None,
 ) -> APIRouter:
     """Return the route, served from `node`."""
     router = APIRouter(tags=["operations"])
@@ -75,6 +81,7 @@ def metrics_router(
             waiting=appends.waiting.count,
             followers=followers.count,
             outcomes=dict(appends.outcomes),
+            truncated_records=ingest.truncated_records,
             masters=timeline.masters,
             entries=timeline.entries,
             written_bytes=node.written_bytes,
@@ -180,6 +187,8 @@ def _counters(figures: MetricsSnapshot) -> Iterator[Metric]:
     yield CounterMetricFamily("replog_appended_entries", entries, value=figures.entries)
     size = "Bytes that were written to this log since its start."
     yield CounterMetricFamily("replog_appended_bytes", size, value=figures.written_bytes)
+    cut = "Ingested records that exceeded the message limit."
+    yield CounterMetricFamily("replog_truncated_records", cut, value=figures.truncated_records)
     asked = CounterMetricFamily("replog_requests", "Answered appends.", labels=["outcome"])
     for outcome, count in sorted(figures.outcomes.items()):
         asked.add_metric([outcome], count)

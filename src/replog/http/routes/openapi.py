@@ -29,6 +29,7 @@ from replog.http.routes.append_options import CONCERN
 from replog.http.routes.cluster import ClusterView
 from replog.http.routes.consumers import ConsumerView, LeaseAsked, LeasedView, PlaceTold
 from replog.http.routes.health import Delay, DelayChange, Liveness, Readiness, health_schemas
+from replog.http.routes.ingest import INGEST, Ingested
 from replog.http.routes.members import MembersView, NodeNamed
 from replog.http.routes.pages import PAGE_HEADERS, docs_page
 from replog.http.routes.read_openapi import HEAD, HEAD_ENTRY, READ, READ_ENTRY
@@ -57,6 +58,7 @@ LOG_PATHS: dict[str, object] = {
     "/logs/stream": {"get": FOLLOW, "head": HEAD_FOLLOW},
     "/logs/{id}": {"get": READ_ENTRY, "head": HEAD_ENTRY},
     "/logs/{id}/acks": {"get": ACKS, "head": ACKS_HEAD},
+    "/ingest/{topic}": {"post": INGEST},
 }
 """The routes that FastAPI does not know."""
 
@@ -64,7 +66,7 @@ LOG_PATHS: dict[str, object] = {
 _TYPES = (
     *(Entry, BatchEntry, Appended, AppendedBatch, Pending, PendingBatch, Receipt),
     *(SegmentsView, ClusterView, MembersView, NodeNamed, Delay, DelayChange, Liveness, Readiness),
-    *(TrimTo, TrimmedView, Topic),
+    *(TrimTo, TrimmedView, Topic, Ingested),
     *(ConsumerView, LeasedView, LeaseAsked, PlaceTold),
 )
 """What routes take and answer, beside what is written out as a schema."""

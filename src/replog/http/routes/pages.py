@@ -138,7 +138,7 @@ _INTRODUCTION = (
 )
 
 
-_EXAMPLES = {"id": "1", "name": "trimmed", "node": "http://127.0.0.1:8003"}
+_EXAMPLES = {"id": "1", "name": "trimmed", "topic": "audit", "node": "http://127.0.0.1:8003"}
 """What stands in a line for curl in place of a parameter."""
 
 

@@ -1,0 +1,279 @@
+"""`POST /ingest/TOPIC`: store what log shippers and webhook senders send, in their own formats.
+
+Unlike `POST /logs`, this route never reads options from a record. Most senders drop a batch after
+a 4xx and retry after a 503, so every failure that a retry may cure is a 503.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import re
+from collections import deque
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+from typing import Annotated, Final, Literal
+
+import msgspec
+from msgspec import UNSET, UnsetType
+from starlette.types import Receive, Scope, Send
+
+from replog.http.api_schema import (
+    Parameter,
+    Parameters,
+    Schema,
+    answer,
+    one_word,
+    operation,
+    problem_response,
+    responses,
+)
+from replog.http.auth import Access, refused_for
+from replog.http.body import ClientGone, read_body
+from replog.http.forwarding import may_pass_on, problem_in
+from replog.http.limits import Limits
+from replog.http.problems import PROBLEMS, Problem, ProblemError, ProblemType, refusal
+from replog.http.responses import (
+    INGEST_PATH,
+    JSON_HEADER,
+    WholeAnswer,
+    log_refused_append,
+    send_answer,
+    whole_problem,
+)
+from replog.http.routes.append import AppendRoute
+from replog.http.routes.append_body import AppendRequest, keys_of_batch
+from replog.http.routes.append_options import TOPIC
+from replog.http.routes.ingest_body import PROTOBUF, Batch, Delivery, inflate, parse_batches
+from replog.node.status import Role, says
+from replog.tokens import Holder, Right
+
+log = logging.getLogger("replog.http")
+
+OTLP_SUFFIX: Final = "/v1/logs"
+
+APPEND_TIMEOUT_S: Final = 8.0
+"""OTLP exporters and GitHub give up after 10 s."""
+
+INLINE_BYTES_MAX: Final = 32 * 1024
+"""Parsing a smaller body of JSON or text costs about as much as handing it to a thread."""
+
+_SPLIT = Parameter(
+    "split",
+    "An object with an array of this name becomes one entry for each element. Its other members "
+    "are dropped.",
+    {"type": "string", "minLength": 1},
+    lambda text: text if re.fullmatch(r'[^"\\\x00-\x1f]+', text) else None,
+    "the name of a JSON member, without quotes or backslashes",
+)
+_DEDUPE = one_word("dedupe", "Stores requests with identical bodies only once.", ("body",))
+_TIMEOUT = Parameter("timeout", "Ignored; kube-apiserver adds it.", {"type": "string"}, str)
+_TOPIC = replace(
+    TOPIC, meaning=f"The topic of all entries. Append `{OTLP_SUFFIX}` for OTLP.", place="path"
+)
+_PARAMETERS = Parameters(_TOPIC, _SPLIT, _DEDUPE, _TIMEOUT)
+
+
+class Ingested(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """All records are committed."""
+
+    status: Annotated[Literal["success"], says("Always `success`.")]
+    count: Annotated[int, says("The number of records.")]
+    first: Annotated[int | UnsetType, says("The id of the first entry, if there is one.")] = UNSET
+    last: Annotated[int | UnsetType, says("The id of the last entry, if there is one.")] = UNSET
+    truncated: Annotated[
+        int | UnsetType, says("How many records exceeded the message limit, if any did.")
+    ] = UNSET
+
+
+class _AppendResponse(msgspec.Struct, frozen=True):
+    """The members of a response to an append that are needed here."""
+
+    first: int = 0
+    last: int = 0
+    id: int = 0
+    detail: str = ""
+
+
+class IngestRoute:
+    """Parses ingestion requests, and appends their records within the limits of all appends."""
+
+    def __init__(self, appends: AppendRoute, limits: Limits, access: Access) -> None:
+        self._appends = appends
+        self._limits = limits
+        self._access = access
+        # A parser's result is counted only when it is complete, and parsers compete with the
+        # event loop for the GIL. Running one at a time bounds both the memory and the delay.
+        self._parser = ThreadPoolExecutor(1, thread_name_prefix="replog-ingest")
+        self.truncated_records = 0
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        try:
+            response = await self._ingest(scope, receive)
+        except ProblemError as error:
+            problem = error.problem
+            log_refused_append(scope.get("client"), problem)
+            self._appends.outcomes[problem.kind.name] += 1
+            if problem.status == 503:
+                problem = replace(problem, kind=_as_503(problem.kind))
+            response = whole_problem(problem)
+        except ClientGone:
+            return
+        await send_answer(send, response.status, response.headers, response.body)
+
+    async def _ingest(self, scope: Scope, receive: Receive) -> WholeAnswer:
+        delivery = _delivery(scope)
+        author = self._access.author(delivery.fields)
+        if not author.may(Right.APPEND, delivery.topic):
+            raise refused_for(author, Right.APPEND)
+        batches = await self._read(receive, delivery)
+        first = last = count = truncated = 0
+        try:
+            while batches:
+                batch = batches.popleft()
+                self._appends.arriving.give_back(batch.size)  # It counts as a waiting append now.
+                response = await self._append(batch, delivery, author)
+                result = msgspec.json.decode(response.body, type=_AppendResponse)
+                name = problem_in(response)
+                if name == "idempotency-key-reused" and delivery.is_binary_cloud_event:
+                    result = _AppendResponse(result.id, result.id)  # Only its headers differ.
+                elif response.status != 200:
+                    return _failure(response, name, result.detail, stored=count)
+                first, last = first or result.first, result.last
+                count += len(batch.messages)
+                truncated += batch.truncated
+        finally:
+            self._appends.arriving.give_back(sum(batch.size for batch in batches))
+            if truncated:
+                self.truncated_records += truncated
+                log.warning("truncated %d oversized records of topic %s", truncated, delivery.topic)
+        ingested = Ingested("success", count, first or UNSET, last or UNSET, truncated or UNSET)
+        return _success(ingested, delivery)
+
+    async def _read(self, receive: Receive, delivery: Delivery) -> deque[Batch]:
+        """Read and parse the body. The caller gives the sizes of the batches back to the budget."""
+        budget, size_max = self._appends.arriving, self._limits.batch_body_bytes_max
+        run = asyncio.get_running_loop().run_in_executor
+        body = await read_body(receive, delivery.fields, size_max, budget=budget)
+        if delivery.encoding != "identity":
+            size = len(body)
+            try:
+                body = await run(self._parser, inflate, body, delivery.encoding, size_max)
+            finally:
+                budget.give_back(size)
+            budget.take(len(body))
+        try:
+            if len(body) <= INLINE_BYTES_MAX and not delivery.is_otlp:
+                batches = parse_batches(body, delivery, self._limits)
+            else:
+                batches = await run(self._parser, parse_batches, body, delivery, self._limits)
+        finally:
+            budget.give_back(len(body))
+        budget.take(sum(batch.size for batch in batches))
+        return deque(batches)
+
+    async def _append(self, batch: Batch, delivery: Delivery, author: Holder) -> WholeAnswer:
+        node, count = self._appends.node, len(batch.messages)
+        may_forward = may_pass_on(delivery.fields)
+        can_forward = may_forward and (node.has_failover or node.master_url is not None)
+        request = AppendRequest(
+            tuple(batch.messages),
+            concern=None,
+            timeout_s=APPEND_TIMEOUT_S,
+            keys=() if batch.key is None else keys_of_batch(batch.key, count),
+            is_batch=True,
+            topics=(delivery.topic,) * count,
+        )
+        if node.role is Role.MASTER or can_forward:
+            try:
+                return await self._appends.submit(
+                    request, batch.size, author, may_go_on=may_forward
+                )
+            except ProblemError as error:
+                problem = error.problem
+        else:
+            problem = Problem(PROBLEMS["not-ready"], "This node cannot forward to a master.")
+        self._appends.outcomes[problem.kind.name] += 1
+        return whole_problem(problem)
+
+
+def _delivery(scope: Scope) -> Delivery:
+    """Validate everything but the body. Raises: ProblemError."""
+    path: str = scope["path"]
+    if scope["method"] != "POST":
+        detail = f"{INGEST_PATH}TOPIC takes POST, not {scope['method']}."
+        allow = ((b"allow", b"POST"),)
+        raise ProblemError(Problem(PROBLEMS["method-not-allowed"], detail, headers=allow))
+    topic = path.removesuffix(OTLP_SUFFIX)[len(INGEST_PATH) :]
+    if not topic or "\ufffd" in topic:  # The server decodes invalid UTF-8 as this character.
+        detail = f"The path must name a topic in UTF-8, as in {INGEST_PATH}audit."
+        raise refusal("bad-parameter", detail, parameter=_TOPIC.name)
+    given = _PARAMETERS.parse(scope["query_string"])
+    fields = dict(scope["headers"])
+    media_type = fields.get(b"content-type", b"").partition(b";")[0]
+    delivery = Delivery(
+        topic=_TOPIC.read(topic),
+        is_otlp=path.endswith(OTLP_SUFFIX),
+        split=_SPLIT(given),
+        dedupes_body=_DEDUPE(given) is not None,
+        media_type=media_type.strip().lower().decode("latin-1"),
+        fields=fields,
+    )
+    delivery.check_format()
+    return delivery
+
+
+def _success(ingested: Ingested, delivery: Delivery) -> WholeAnswer:
+    content_type, body = JSON_HEADER, b"{}" if delivery.is_otlp else msgspec.json.encode(ingested)
+    if delivery.is_otlp and not delivery.is_json:
+        content_type, body = (b"content-type", PROTOBUF.encode()), b""
+    return WholeAnswer(200, [content_type, (b"content-length", b"%d" % len(body))], body)
+
+
+def _failure(response: WholeAnswer, name: str, detail: str, *, stored: int) -> WholeAnswer:
+    """Return the response to an append that failed after `stored` records of the request."""
+    if 400 <= response.status < 500 and name not in ("not-the-master", "ask-the-master"):
+        return response
+    kind = PROBLEMS.get(name, PROBLEMS["outcome-unknown"])  # A 202 has no problem type.
+    if kind.status < 500:
+        kind = PROBLEMS["not-ready"]
+    if kind.name == "outcome-unknown":
+        detail = "The nodes did not confirm the records in time, but may have stored them. Retry."
+    if stored:
+        kind = replace(kind, is_retryable=False)  # `retryable` promises that nothing was stored.
+        detail = f"The first {stored} records were stored. The next batch failed: {detail}"
+    return whole_problem(Problem(_as_503(kind), detail))
+
+
+def _as_503(kind: ProblemType) -> ProblemType:
+    return replace(kind, status=503, retry_after_s=kind.retry_after_s or 1)
+
+
+_TRANSIENT = (
+    *("outcome-unknown", "no-answer", "no-quorum", "superseded", "log-found-elsewhere", "damaged"),
+    *("overloaded", "not-ready", "stopping", "disk-full", "internal-error"),
+)
+_LINES: Schema = {"schema": {"type": "string", "description": "One record on each line."}}
+
+INGEST = operation(
+    "ingest",
+    "Store records from a log shipper or webhook",
+    "Stores each JSON value, array element, line of text, CloudEvent or OTLP log record as one "
+    "entry. Any node accepts the request. A large request is stored as several batches.",
+    takes=_PARAMETERS,
+    body={
+        "description": "The body may be compressed with gzip or deflate.",
+        "content": {
+            "application/json": {"schema": {}, "example": {"event": "login", "user": "u1"}},
+            "application/x-ndjson": _LINES,
+            "text/plain": _LINES,
+        },
+    },
+    answers={
+        **responses(
+            answer("All records are committed. OTLP gets its empty response instead.", Ingested),
+            *("malformed-json", "malformed-text", "too-large", "unsupported-media-type"),
+        ),
+        503: problem_response([_as_503(PROBLEMS[name]) for name in _TRANSIENT]),
+    },
+)

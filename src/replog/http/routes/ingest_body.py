@@ -1,0 +1,261 @@
+"""Turn the body of an ingestion request into batches of messages.
+
+These functions share no state with the node, so they can run in a thread. Each raises
+`ProblemError` for a body that it refuses.
+"""
+
+from __future__ import annotations
+
+import gzip
+import re
+import zlib
+from base64 import b64encode
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from functools import lru_cache
+from hashlib import sha256
+from io import BytesIO
+from itertools import chain
+from typing import Final
+from urllib.parse import unquote_to_bytes
+
+import msgspec
+
+from replog.core.text import BYTE_ORDER_MARK
+from replog.http.json_body import quoted
+from replog.http.limits import ENTRY_GROWTH_BYTES, Limits
+from replog.http.problems import refusal
+from replog.http.routes.ingest_json import compact, elements, valid_utf8, values
+from replog.http.routes.ingest_otlp import otlp_records
+from replog.storage.format import encode_message
+
+RECORDS_MAX: Final = 200_000
+PROTOBUF: Final = "application/x-protobuf"
+DELIVERY_IDS: Final = (b"idempotency-key", b"webhook-id", b"x-github-delivery", b"ce-id")
+
+_UNLABELLED: Final = ("", "application/x-www-form-urlencoded")
+"""libcurl labels every body as a form, unless the program sets a content type."""
+
+_LINE = re.compile(rb"[^\n]+")
+_QUOTE: Final = ord('"')
+_decode_string = msgspec.json.Decoder(str).decode
+
+
+@dataclass(frozen=True, slots=True)
+class Delivery:
+    """What the path, query and headers of a request say about its body."""
+
+    topic: str
+    is_otlp: bool
+    split: str | None
+    dedupes_body: bool
+    media_type: str
+    fields: Mapping[bytes, bytes]
+
+    @property
+    def is_json(self) -> bool:
+        return self.media_type.endswith(("json", "jsonl"))
+
+    @property
+    def is_binary_cloud_event(self) -> bool:
+        is_structured = self.media_type.startswith("application/cloudevents")
+        return b"ce-specversion" in self.fields and not is_structured and not self.is_otlp
+
+    @property
+    def encoding(self) -> str:
+        return self.fields.get(b"content-encoding", b"").decode("latin-1").lower() or "identity"
+
+    def check_format(self) -> None:
+        """Refuse a content type or encoding that cannot be read."""
+        kind = f"The content type {quoted(self.media_type)} is not supported."
+        is_text = self.media_type in _UNLABELLED or self.media_type.startswith("text/")
+        if self.encoding not in ("identity", "gzip", "deflate"):
+            detail = f"The encoding {quoted(self.encoding)} is not supported. Use gzip or deflate."
+        elif self.is_json:
+            return
+        elif b"origin" in self.fields or b"sec-fetch-site" in self.fields:
+            # A page of another site can send text and forms without a CORS preflight.
+            detail = "A browser page must send Content-Type: application/json."
+        elif self.is_otlp and self.media_type != PROTOBUF:
+            detail = f"{kind} Send OTLP as {PROTOBUF} or application/json."
+        elif self.is_otlp or is_text or self.is_binary_cloud_event:
+            return
+        else:
+            detail = f"{kind} Send JSON or lines of text, or OTLP to a path that ends in /v1/logs."
+        raise refusal("unsupported-media-type", detail)
+
+
+@dataclass(slots=True)
+class Batch:
+    """The messages of one append, with their total size and the number that were truncated."""
+
+    messages: list[bytes]
+    size: int = 0
+    truncated: int = 0
+    key: str | None = None
+
+
+def inflate(body: bytes, encoding: str, size_max: int) -> bytes:
+    """Decompress a gzip or deflate body, and stop as soon as it exceeds `size_max`."""
+    try:
+        if encoding == "gzip":
+            with gzip.GzipFile(fileobj=BytesIO(body)) as file:
+                inflated = file.read(size_max + 1)
+        else:
+            inflated = _inflate_deflate(body, size_max)
+    except (gzip.BadGzipFile, EOFError, zlib.error) as error:
+        raise refusal("malformed-text", f"The body is not valid {encoding}: {error}.") from error
+    if len(inflated) > size_max:
+        detail = f"The decompressed body exceeds {size_max} bytes. Send smaller batches."
+        raise refusal("too-large", detail, limit=size_max)
+    return inflated.removeprefix(BYTE_ORDER_MARK)
+
+
+def _inflate_deflate(body: bytes, size_max: int) -> bytes:
+    # RFC 9110 requires the zlib header (RFC 1950), but some senders omit it.
+    has_header = int.from_bytes(body[:2]) % 31 == 0 and int.from_bytes(body[:1]) & 15 == 8
+    stream = zlib.decompressobj(zlib.MAX_WBITS if has_header else -zlib.MAX_WBITS)
+    inflated = stream.decompress(body, size_max + 1)
+    if body and len(inflated) <= size_max and (not stream.eof or stream.unused_data):
+        raise zlib.error("the stream does not end where the body does")
+    return inflated
+
+
+def parse_batches(body: bytes, delivery: Delivery, limits: Limits) -> list[Batch]:
+    """Parse the whole body into batches that each fit the limits of an append."""
+    try:
+        batches = _batches(_records(body, delivery), limits)
+    except (ValueError, RecursionError, msgspec.DecodeError) as error:
+        cause = "it is nested too deeply" if isinstance(error, RecursionError) else str(error)[:200]
+        detail = f"The body is not valid {'OTLP' if delivery.is_otlp else 'JSON'}: {cause}."
+        is_protobuf = delivery.is_otlp and not delivery.is_json
+        raise refusal("malformed-text" if is_protobuf else "malformed-json", detail) from error
+    _assign_keys(batches, body, delivery)
+    return batches
+
+
+def _batches(records: Iterable[bytes], limits: Limits) -> list[Batch]:
+    message_bytes_max, total_max = limits.message_bytes_max, limits.request_bytes_max
+    batches: list[Batch] = []
+    batch, room_bytes, room_entries, total = Batch([]), 0, 0, 0
+    for count, record in enumerate(records, 1):
+        is_cut = len(record) > message_bytes_max
+        if is_cut:
+            total += len(record)  # OTLP repeats a resource in each record, so this bounds the work.
+        message = encode_message((_stand_in(record, limits) if is_cut else record).decode())
+        size = len(message)
+        total += size
+        if count > RECORDS_MAX or total > total_max:
+            limit, unit = (RECORDS_MAX, "records") if count > RECORDS_MAX else (total_max, "bytes")
+            detail = f"The entries of this request exceed {limit} {unit}. Send smaller batches."
+            raise refusal("too-large", detail, limit=limit)
+        room_bytes -= size + ENTRY_GROWTH_BYTES
+        if room_bytes < 0 or not room_entries:
+            batches.append(batch := Batch([]))
+            room_bytes = limits.batch_body_bytes_max - size - ENTRY_GROWTH_BYTES
+            room_entries = limits.batch_entries_max
+        room_entries -= 1
+        batch.messages.append(message)
+        batch.size += size
+        batch.truncated += is_cut
+    return batches
+
+
+def _stand_in(record: bytes, limits: Limits) -> bytes:
+    """Describe a record that is too large. Refusing it would make the sender drop its batch."""
+    head = record[: limits.message_bytes_max // 16].decode(errors="ignore")
+    digest = sha256(record).hexdigest()
+    stand_in = msgspec.json.encode(
+        {"truncated": True, "bytes": len(record), "sha256": digest, "head": head}
+    )
+    if len(stand_in) > (limit := limits.message_bytes_max):
+        detail = f"A record exceeds the message limit of {limit} bytes, even when truncated."
+        raise refusal("too-large", detail, limit=limit)
+    return stand_in
+
+
+def _assign_keys(batches: list[Batch], body: bytes, delivery: Delivery) -> None:
+    """Give the batches idempotency keys that only the same delivery of the same body has."""
+    ids = [delivery.fields.get(name, b"") for name in DELIVERY_IDS]
+    if not any(ids) and not delivery.dedupes_body:
+        return
+    source = delivery.fields.get(b"ce-source", b"")
+    request = sha256(msgspec.json.encode([delivery.topic, source, *ids]))
+    request.update(body)
+    for batch in batches:
+        # The master refuses a known key with other messages, which another `split` or other
+        # limits would cause. A CloudEvent is the same event even if its tracing headers change.
+        if not (delivery.is_binary_cloud_event and any(ids)):
+            request.update(b"".join(batch.messages))
+        batch.key = f"ingest-{request.hexdigest()[:32]}"
+
+
+def _records(body: bytes, delivery: Delivery) -> Iterable[bytes]:
+    """Return the text of each record as valid UTF-8."""
+    if delivery.is_otlp and not delivery.is_json:
+        return otlp_records(body, is_json=False)
+    is_json = delivery.is_json or (delivery.media_type in _UNLABELLED and _is_one_document(body))
+    if delivery.is_binary_cloud_event:
+        return [_structured_event(body, delivery, is_json=is_json)]
+    body = valid_utf8(body, is_json=is_json)
+    if delivery.is_otlp:
+        return otlp_records(body, is_json=True)
+    if is_json:
+        return _json_records(body, delivery.split)
+    return filter(None, (line[0].removesuffix(b"\r") for line in _LINE.finditer(body)))
+
+
+def _is_one_document(body: bytes) -> bool:
+    try:
+        return compact(body).startswith((b"{", b"["))
+    except (msgspec.DecodeError, RecursionError):
+        return False
+
+
+def _json_records(body: bytes, split: str | None) -> Iterator[bytes]:
+    may_split = split is not None or b'"EventList"' in body
+    for value in values(body):
+        records: Iterable[bytes] = elements(value) if value[0] == ord("[") else (value,)
+        if may_split:
+            records = chain.from_iterable(_split(record, split) for record in records)
+        for record in records:
+            yield _decode_string(record).encode() if record[0] == _QUOTE else record
+
+
+def _split(record: bytes, name: str | None) -> Iterable[bytes]:
+    """Return the elements of the record's array `name`, or the record if it has no such array."""
+    if not record.startswith(b"{"):
+        return (record,)
+    # kube-apiserver drops the query from its webhook URL, so it cannot ask for `split`.
+    is_list = b'"EventList"' in record and _member(record, "kind") == b'"EventList"'
+    if is_list and _member(record, "apiVersion").startswith(b'"audit.k8s.io/'):
+        name = "items"
+    array = b"" if name is None else _member(record, name)
+    return elements(array) if array.startswith(b"[") else (record,)
+
+
+def _member(record: bytes, name: str) -> bytes:
+    """Return the JSON text of one member of an object, or no bytes if it is missing."""
+    return bytes(msgspec.structs.astuple(_member_decoder(name).decode(record))[0])
+
+
+@lru_cache(maxsize=32)
+def _member_decoder(name: str) -> msgspec.json.Decoder[msgspec.Struct]:
+    fields = [("value", msgspec.Raw, msgspec.Raw())]
+    return msgspec.json.Decoder(msgspec.defstruct("_Member", fields, rename={"value": name}))
+
+
+def _structured_event(body: bytes, delivery: Delivery, *, is_json: bool) -> bytes:
+    """Convert a CloudEvent from binary mode to structured mode, which keeps its attributes."""
+    event: dict[str, object] = {
+        name[3:].decode("latin-1"): unquote_to_bytes(value).decode(errors="backslashreplace")
+        for name, value in delivery.fields.items()
+        if name.startswith(b"ce-")
+    }
+    if delivery.media_type:
+        event["datacontenttype"] = delivery.fields[b"content-type"].decode("latin-1")
+    if body and is_json:
+        event["data"] = msgspec.Raw(compact(valid_utf8(body, is_json=True)))
+    elif body:
+        event["data_base64"] = b64encode(body).decode()
+    return msgspec.json.encode(event)

@@ -1,0 +1,255 @@
+"""Convert the log records of an OTLP export request, in protobuf or JSON, to flat JSON objects.
+
+Both encodings are read through one interface, so they give the same result. A nested message is
+read only when it is needed and is written as text at once, so no tree of objects is built.
+"""
+
+from __future__ import annotations
+
+import struct
+from base64 import b64encode
+from collections.abc import Callable, Iterable, Iterator
+from datetime import UTC, datetime
+from typing import Final, Protocol, Self
+
+import msgspec
+from msgspec.json import encode
+
+from replog.http.routes.ingest_json import compact, elements, valid_utf8
+
+_DEPTH_MAX: Final = 100
+"""How deeply values may nest. The protobuf libraries have the same limit."""
+
+_COPIED_BYTES_MAX: Final = 32 * 1024 * 1024
+"""Each level of nesting copies a value, so its size times its depth is limited as well."""
+
+_NUMBERS: Final = {
+    "resourceLogs": 1, "resource": 1, "scopeLogs": 2, "scope": 1, "name": 1, "logRecords": 2,
+    "timeUnixNano": 1, "severityNumber": 2, "severityText": 3, "body": 5, "traceId": 9,
+    "spanId": 10, "observedTimeUnixNano": 11, "eventName": 12, "key": 1, "value": 2, "values": 1,
+    "stringValue": 1, "boolValue": 2, "intValue": 3, "doubleValue": 4, "arrayValue": 5,
+    "kvlistValue": 6, "bytesValue": 7, "attributes": 1,
+}  # fmt: skip
+"""The numbers of the fields that are read, by their names in JSON (opentelemetry-proto)."""
+_NUMBER_MAX: Final = max(_NUMBERS.values())
+_RECORD_ATTRIBUTES: Final = 6
+"""`attributes` is the only name that has another number in a log record than elsewhere."""
+
+_VALUE_FIELDS: Final = tuple(name for name in _NUMBERS if name.endswith("Value"))
+_NOT_FINITE: Final = {"nan": "NaN", "inf": "Infinity", "-inf": "-Infinity"}
+_VARINT, _FIXED64, _BYTES, _FIXED32 = 0, 1, 2, 5
+_WIRE_TYPES: Final = {"boolValue": _VARINT, "intValue": _VARINT, "doubleValue": _FIXED64}
+
+
+class _Message(Protocol):
+    """A message in either encoding. A missing field has its default value, as in protobuf."""
+
+    size: int
+
+    def has(self, name: str) -> bool: ...
+    def one(self, name: str) -> Self: ...
+    def each(self, name: str, number: int | None = None, /) -> Iterator[Self]: ...
+    def text(self, name: str) -> str: ...
+    def integer(self, name: str) -> int: ...
+    def nanoseconds(self, name: str) -> int: ...
+    def double(self, name: str) -> float: ...
+    def binary(self, name: str, as_text: Callable[[bytes], str]) -> str: ...
+
+
+class _Protobuf:
+    def __init__(self, data: memoryview) -> None:
+        self._data = data
+        self.size = len(data)
+        self._last = {tag: value for tag, value in self._fields() if tag >> 3 <= _NUMBER_MAX}
+
+    def _fields(self) -> Iterator[tuple[int, memoryview]]:
+        data, at = self._data, 0
+        while at < len(data):
+            tag, start = _varint(data, at)
+            wire_type = tag & 7
+            if tag >> 3 == 0 or wire_type not in (_VARINT, _FIXED64, _BYTES, _FIXED32):
+                raise ValueError("a protobuf field has an invalid tag")
+            if wire_type == _BYTES:
+                size, start = _varint(data, start)
+                at = start + size
+            elif wire_type == _VARINT:
+                at = _varint(data, start)[1]
+            else:
+                at = start + (8 if wire_type == _FIXED64 else 4)
+            if at > len(data):
+                raise ValueError("a protobuf field is incomplete")
+            yield tag, data[start:at]
+
+    def _get(self, name: str, wire_type: int, default: bytes = b"") -> memoryview:
+        return self._last.get(_NUMBERS[name] << 3 | wire_type) or memoryview(default)
+
+    def has(self, name: str) -> bool:
+        return _NUMBERS[name] << 3 | _WIRE_TYPES.get(name, _BYTES) in self._last
+
+    def one(self, name: str) -> Self:
+        return type(self)(self._get(name, _BYTES))
+
+    def each(self, name: str, number: int | None = None) -> Iterator[Self]:
+        wanted = (number or _NUMBERS[name]) << 3 | _BYTES
+        fields = self._fields() if wanted in self._last else ()
+        return (type(self)(value) for tag, value in fields if tag == wanted)
+
+    def text(self, name: str) -> str:
+        return valid_utf8(bytes(self._get(name, _BYTES)), is_json=False).decode()
+
+    def integer(self, name: str) -> int:
+        value = _varint(self._get(name, _VARINT, b"\0"), 0)[0]
+        return value - (value >> 63 << 64)
+
+    def nanoseconds(self, name: str) -> int:
+        return int.from_bytes(self._get(name, _FIXED64), "little")
+
+    def double(self, name: str) -> float:
+        return float(struct.unpack("<d", self._get(name, _FIXED64, bytes(8)))[0])
+
+    def binary(self, name: str, as_text: Callable[[bytes], str]) -> str:
+        return as_text(bytes(self._get(name, _BYTES)))
+
+
+def _varint(data: memoryview, at: int) -> tuple[int, int]:
+    """Return the number at `at`, and the position after it."""
+    if at < len(data) and data[at] < 128:
+        return data[at], at + 1
+    value = 0
+    for count, byte in enumerate(data[at : at + 10]):
+        value |= (byte & 127) << 7 * count
+        if byte < 128:
+            return value % 2**64, at + count + 1
+    raise ValueError("a protobuf number is incomplete")
+
+
+_NULL: Final = msgspec.Raw(b"null")
+_decode_fields = msgspec.json.Decoder(
+    msgspec.defstruct("_Fields", [(name, msgspec.Raw, _NULL) for name in _NUMBERS], gc=False)
+).decode
+_decode_text = msgspec.json.Decoder(str).decode
+_decode_integer = msgspec.json.Decoder(int | bool | str).decode
+_decode_double = msgspec.json.Decoder(float | str).decode
+
+
+class _Json:
+    """OTLP/JSON, in which numbers may be strings and binary fields are already text."""
+
+    def __init__(self, data: bytes | msgspec.Raw) -> None:
+        self._fields = _decode_fields(data)
+        self.size = len(data)
+
+    def _get(self, name: str, default: bytes) -> msgspec.Raw:
+        value: msgspec.Raw = getattr(self._fields, name)
+        return msgspec.Raw(default) if value == _NULL else value
+
+    def has(self, name: str) -> bool:
+        return bool(getattr(self._fields, name) != _NULL)
+
+    def one(self, name: str) -> Self:
+        return type(self)(self._get(name, b"{}"))
+
+    def each(self, name: str, _number: int | None = None, /) -> Iterator[Self]:
+        array = bytes(self._get(name, b"[]"))
+        if not array.startswith(b"["):
+            raise ValueError(f"{name} is not an array")
+        return map(type(self), elements(array))
+
+    def text(self, name: str) -> str:
+        return _decode_text(self._get(name, b'""'))
+
+    def integer(self, name: str) -> int:
+        return int(_decode_integer(self._get(name, b"0")))
+
+    def nanoseconds(self, name: str) -> int:
+        if not 0 <= (value := self.integer(name)) < 2**64:
+            raise ValueError(f"{name} is out of range")
+        return value
+
+    def double(self, name: str) -> float:
+        return float(_decode_double(self._get(name, b"0")))
+
+    def binary(self, name: str, as_text: Callable[[bytes], str]) -> str:
+        return self.text(name).lower() if as_text is bytes.hex else self.text(name)
+
+
+def otlp_records(body: bytes, *, is_json: bool) -> Iterator[bytes]:
+    """Yield each log record with its scope and resource.
+
+    Raises:
+        ValueError, msgspec.DecodeError: the body is not an export request.
+    """
+    request: _Message = _Json(body or b"{}") if is_json else _Protobuf(memoryview(body))
+    if not request.has("resourceLogs") and (compact(body or b"{}") != b"{}" if is_json else body):
+        raise ValueError("it has no resourceLogs")  # Success would hide that records were dropped.
+    for resource_logs in request.each("resourceLogs"):
+        resource = _object(resource_logs.one("resource").each("attributes"))
+        for scope_logs in resource_logs.each("scopeLogs"):
+            scope = scope_logs.one("scope").text("name")
+            for record in scope_logs.each("logRecords"):
+                members = {
+                    "time": _time(record.nanoseconds("timeUnixNano")),
+                    "observed_time": _time(record.nanoseconds("observedTimeUnixNano")),
+                    "severity": record.text("severityText"),
+                    "severity_number": record.integer("severityNumber"),
+                    "event": record.text("eventName"),
+                    "body": _unless(b"null", _value(record.one("body"), 0)),
+                    "attributes": _unless(
+                        b"{}", _object(record.each("attributes", _RECORD_ATTRIBUTES))
+                    ),
+                    "trace_id": record.binary("traceId", bytes.hex),
+                    "span_id": record.binary("spanId", bytes.hex),
+                    "scope": scope,
+                    "resource": _unless(b"{}", resource),
+                }
+                yield encode({name: value for name, value in members.items() if value})
+
+
+def _unless(empty: bytes, value: bytes) -> msgspec.Raw | None:
+    return None if value == empty else msgspec.Raw(value)
+
+
+def _time(unix_ns: int) -> str | None:
+    seconds, nanoseconds = divmod(unix_ns, 10**9)
+    moment = datetime.fromtimestamp(seconds, UTC).isoformat().removesuffix("+00:00")
+    return f"{moment}.{nanoseconds:09}Z" if unix_ns else None
+
+
+def _value(value: _Message, depth: int) -> bytes:
+    """Return an `AnyValue` as plain JSON."""
+    if depth > _DEPTH_MAX or depth * value.size > _COPIED_BYTES_MAX:
+        raise ValueError("a value is nested too deeply")
+    plain: object
+    match name := next(filter(value.has, _VALUE_FIELDS), ""):
+        case "arrayValue":
+            items = value.one(name).each("values")
+            return b"[%b]" % _joined(_value(item, depth + 1) for item in items)
+        case "kvlistValue":
+            return _object(value.one(name).each("values"), depth + 1)
+        case "stringValue":
+            plain = value.text(name)
+        case "boolValue":
+            plain = bool(value.integer(name))
+        case "intValue":
+            plain = value.integer(name)
+        case "doubleValue":
+            number = value.double(name)
+            plain = _NOT_FINITE.get(str(number), number)
+        case "bytesValue":
+            plain = value.binary(name, lambda data: b64encode(data).decode())
+        case _:
+            plain = None
+    return encode(plain)
+
+
+def _object(pairs: Iterable[_Message], depth: int = 0) -> bytes:
+    members = (encode(pair.text("key")) + b":" + _value(pair.one("value"), depth) for pair in pairs)
+    return b"{%b}" % _joined(members)
+
+
+def _joined(parts: Iterable[bytes]) -> bytes:
+    """Join with commas. Unlike `bytes.join`, this does not hold all parts at once."""
+    joined = bytearray()
+    for part in parts:
+        joined += b"," + part if joined else part
+    return bytes(joined)

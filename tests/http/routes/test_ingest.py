@@ -1,0 +1,123 @@
+"""`POST /ingest/TOPIC` against a fake node: responses, retries and the memory budget."""
+
+import gzip
+import json
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from unittest.mock import patch
+
+import pytest
+
+from replog.core.effects import InDoubtReason, RefusalReason, Refused
+from replog.http.limits import Limits
+from replog.http.routes.ingest_body import parse_batches
+from tests.http.served import Served
+from tests.support.waiting import DEADLINE_S, wait_until
+
+JSON = {"Content-Type": "application/json"}
+GZIP = {**JSON, "Content-Encoding": "gzip"}
+SMALL = Limits(message_bytes_max=1000, batch_entries_max=2, request_bytes_max=100_000)
+
+
+def post(served, body, target="/ingest/t", headers=JSON):
+    return served.request("POST", target, body, headers)
+
+
+def stored(served):
+    return [json.loads(line)["message"] for line in served.node.lines]
+
+
+def test_response_counts_records_across_batches_and_reports_truncation():
+    with Served(limits=SMALL) as served:
+        assert json.loads(post(served, b"[]").body) == {"status": "success", "count": 0}
+        response = json.loads(post(served, b'[1,2,"%b",4,5]' % (b"x" * 1001)).body)
+        assert response == {"status": "success", "count": 5, "first": 1, "last": 5, "truncated": 1}
+        assert stored(served)[3:] == ["4", "5"]
+        assert served.app.log_routes.appends.bytes_in_flight == 0
+
+
+@pytest.mark.parametrize(
+    ("target", "body", "headers", "status"),
+    [
+        ("/ingest", b"{}", JSON, 400),
+        ("/ingest/v1/logs", b"{}", JSON, 400),
+        ("/ingest/a*", b"{}", JSON, 400),
+        ("/ingest/%ff", b"{}", JSON, 400),
+        ("/ingest/t?w=1", b"{}", JSON, 400),
+        ("/ingest/t?split=%22", b"{}", JSON, 400),
+        ("/ingest/t", b"1 2 3 {", JSON, 400),
+        ("/ingest/t", gzip.compress(b"{}")[:-1], GZIP, 400),
+        ("/ingest/t", gzip.compress(b" " * 100_001), GZIP, 413),
+        ("/ingest/t", b"{}", {"Content-Encoding": "br"}, 415),
+        ("/ingest/t", b"{}", {"Content-Type": "application/msgpack"}, 415),
+        ("/ingest/t", b"{}", {"Content-Type": "text/plain", "Origin": "null"}, 415),
+        ("/ingest/t/v1/logs", b"{}", {"Content-Type": "text/plain"}, 415),
+    ],
+    ids=lambda value: value if isinstance(value, str) else "",
+)
+def test_bad_request_stores_nothing_and_holds_no_memory(target, body, headers, status):
+    with Served(limits=SMALL) as served:
+        assert post(served, body, target, headers).problem()["status"] == status
+        assert stored(served) == []
+        assert served.app.log_routes.appends.bytes_in_flight == 0
+
+
+@pytest.mark.parametrize(
+    ("fault", "value", "name"),
+    [
+        ("refusal", Refused(RefusalReason.DISK_FULL, "full"), "disk-full"),
+        ("doubt", InDoubtReason.DISK_FAILED, "outcome-unknown"),
+        ("reachable", 1, "outcome-unknown"),
+    ],
+)
+def test_failure_that_a_retry_may_cure_is_a_503(fault, value, name):
+    with Served(limits=SMALL) as served, patch("replog.http.routes.ingest.APPEND_TIMEOUT_S", 0):
+        setattr(served.node, fault, value)
+        response = post(served, b"[1,2,3]")
+        assert response.status == response.problem()["status"] == 503
+        assert response.problem()["type"] == f"/problems/{name}"
+        assert "retry-after" in response.headers
+        assert served.app.log_routes.appends.bytes_in_flight == 0
+
+
+def test_failure_of_a_later_batch_says_how_many_records_were_stored():
+    with Served(limits=SMALL) as served:
+        append = served.node.append
+
+        async def append_then_fill_the_disk(*arguments, **options):
+            outcome = await append(*arguments, **options)
+            served.node.refusal = Refused(RefusalReason.DISK_FULL, "full")
+            return outcome
+
+        served.node.append = append_then_fill_the_disk
+        problem = post(served, b"[1,2,3]").problem()
+        assert (problem["status"], problem["retryable"]) == (503, False)
+        assert "first 2 records" in problem["detail"]
+
+
+def test_inflated_body_counts_against_the_budget_while_the_node_keeps_serving():
+    may_parse = threading.Event()
+
+    def parse_later(*arguments):
+        assert may_parse.wait(DEADLINE_S)
+        return parse_batches(*arguments)
+
+    body = gzip.compress(b"{}".ljust(60_000))
+    with (
+        Served(limits=SMALL) as served,
+        patch("replog.http.routes.ingest.parse_batches", parse_later),
+        ThreadPoolExecutor() as pool,
+    ):
+        first = pool.submit(post, served, body, headers=GZIP)
+        wait_until(lambda: served.app.log_routes.appends.bytes_in_flight == 60_000, "it inflates")
+        refused = served.append(b'{"message":"x"}'.ljust(60_000))
+        may_parse.set()
+        assert refused.problem()["type"] == "/problems/overloaded"
+        assert first.result().status == 200
+
+
+def test_otlp_response_is_empty_in_the_encoding_of_the_request(master):
+    for media_type, body in (("application/json", b"{}"), ("application/x-protobuf", b"")):
+        response = post(master, body, "/ingest/t/v1/logs", {"Content-Type": media_type})
+        assert (response.status, response.body) == (200, body)
+        assert response.headers["content-type"] == media_type

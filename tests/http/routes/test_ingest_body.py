@@ -1,0 +1,202 @@
+"""The records that `ingest_body`, `ingest_json` and `ingest_otlp` find in a body."""
+
+import gzip
+import hashlib
+import json
+import random
+import tracemalloc
+import zlib
+
+import pytest
+from google.protobuf.json_format import ParseDict
+from opentelemetry.proto.collector.logs.v1.logs_service_pb2 import ExportLogsServiceRequest
+
+from replog.http.limits import Limits
+from replog.http.problems import ProblemError
+from replog.http.routes import ingest_body, ingest_json
+from replog.http.routes.ingest_body import PROTOBUF, Delivery, inflate, parse_batches
+
+JSON = "application/json"
+
+
+def batches(body, media_type=JSON, *, split=None, is_otlp=False, fields=None, **limits):
+    delivery = Delivery("t", is_otlp, split, False, media_type, fields or {})
+    return parse_batches(body, delivery, Limits(**limits))
+
+
+def records(*arguments, **options):
+    return [json.loads(one) for batch in batches(*arguments, **options) for one in batch.messages]
+
+
+def refusal_status(function, *arguments, **options):
+    with pytest.raises(ProblemError) as refused:
+        function(*arguments, **options)
+    return refused.value.problem.status
+
+
+@pytest.mark.parametrize(
+    ("media_type", "body", "expected"),
+    [
+        (JSON, b'{"z": 1.10, "key": 12345678901234567890}', ['{"z":1.10,"key":12345678901234567890}']),
+        (JSON, b'[\n"a\\nb", [1], null\n]\n{}{}7', ["a\nb", "[1]", "null", "{}", "{}", "7"]),
+        (JSON, b'{"a":"\xff\xc3\xa9"}', ['{"a":"\\\\xffé"}']),
+        (JSON, b" \r\n", []),
+        ("text/plain", b"[a]\r\n\r\n\n b\xff", ["[a]", " b\\xff"]),
+        ("", b"[1,\n2]", ["1", "2"]),
+        ("", b"[1] one\n2", ["[1] one", "2"]),
+    ],
+)  # fmt: skip
+def test_body_is_split_into_records(media_type, body, expected):
+    assert records(body, media_type) == expected
+
+
+@pytest.mark.parametrize(
+    "body",
+    [b"{}\n{", b"{},{}", b"[1,]", b"{} ]", b'{} "a', b'{} {"a":"}', b"NaN", b"[" * 100_000],
+    ids=lambda body: body[:12].decode(),
+)
+def test_malformed_json_is_refused(body):
+    assert refusal_status(batches, body) == 400
+
+
+def random_value(rng, depth=0):
+    text = "".join(rng.choices('a"\\[]{}, \né', k=rng.randrange(5)))
+    kind = rng.randrange(4 if depth < 3 else 2)
+    children = [random_value(rng, depth + 1) for _ in range(rng.randrange(3) if kind > 1 else 0)]
+    return [text, rng.choice([None, True, -1.5]), children, {text: children}][kind]
+
+
+def test_scanner_finds_the_values_that_the_standard_library_wrote(monkeypatch):
+    monkeypatch.setattr(ingest_json, "_ELEMENTS_AT_ONCE", 0)
+    rng = random.Random(1)
+    for _ in range(300):
+        values = [random_value(rng) for _ in range(rng.randrange(6))]
+        indent = rng.choice([None, 1])
+        array = json.dumps(values, indent=indent).encode()
+        sequence = rng.choice(" \n").join(json.dumps(one, indent=indent) for one in values)
+        assert [*map(json.loads, ingest_json.elements(array))] == values
+        assert [*map(json.loads, ingest_json.values(sequence.encode()))] == values
+
+
+def test_split_applies_only_to_objects_with_that_array():
+    audit = b'{"kind":"EventList","apiVersion":"audit.k8s.io/v1","items":[1,2]}'
+    other = b'{"kind":"EventList","apiVersion":"v1","items":[1]}'
+    assert records(audit + other) == ["1", "2", other.decode()]
+    assert records(b'{"r":[1,"a"],"x":0}{"r":3}{"r":[]}4', split="r") == ["1", "a", '{"r":3}', "4"]
+
+
+def test_oversized_record_is_replaced_by_a_description():
+    record = "é" * 501
+    before, stand_in = records(f"{record[1:]}\n{record}".encode(), "", message_bytes_max=1000)
+    assert before == record[1:]
+    assert json.loads(stand_in) == {
+        "truncated": True,
+        "bytes": 1002,
+        "sha256": hashlib.sha256(record.encode()).hexdigest(),
+        "head": "é" * 31,
+    }
+
+
+def test_batches_and_requests_keep_their_limits(monkeypatch):
+    assert [len(one.messages) for one in batches(b"1 2 3", batch_bytes_max=140)] == [2, 1]
+    limits = {"message_bytes_max": 10, "request_bytes_max": 70_000}
+    assert refusal_status(batches, b"\0\0\0\0\0\0\n" * 2000, "", **limits) == 413
+    monkeypatch.setattr(ingest_body, "RECORDS_MAX", 3)
+    assert len(records(b"[1,2,3]")) == 3
+    assert refusal_status(batches, b"[1,2,3,4]") == 413
+
+
+@pytest.mark.parametrize("template", [b"[%b0]", b'{"a":[%b0]}'])
+def test_memory_does_not_grow_with_the_number_of_nested_values(template, monkeypatch):
+    monkeypatch.setattr(ingest_body, "RECORDS_MAX", 10)
+    body = template % (b"[]," * 500_000)
+    tracemalloc.start()
+    try:
+        assert refusal_status(batches, body, split="a") == 413
+        assert tracemalloc.get_traced_memory()[1] < 8 * len(body)
+    finally:
+        tracemalloc.stop()
+
+
+def test_compressed_body_is_inflated_up_to_the_limit():
+    deflated = zlib.compress(b"abcd")
+    for encoding, body in [
+        ("gzip", gzip.compress(b"ab") + gzip.compress(b"cd")),
+        ("deflate", deflated),
+        ("deflate", deflated[2:-4]),
+    ]:
+        assert inflate(body, encoding, 4) == b"abcd"
+        assert refusal_status(inflate, body, encoding, 3) == 413
+        assert refusal_status(inflate, body[:-2], encoding, 4) == 400
+        assert refusal_status(inflate, body + b"more", encoding, 4) == 400
+
+
+def test_keys_repeat_only_for_the_same_id_and_records():
+    def keys(body, delivery_id, **options):
+        fields = {b"webhook-id": delivery_id}
+        return [one.key for one in batches(body, fields=fields, batch_entries_max=1, **options)]
+
+    body = b'{"r":[1,1]}'
+    assert keys(body, b"") == [None]
+    assert keys(body, b"a") == keys(body, b"a")
+    others = keys(body, b"a") + keys(body, b"b") + keys(b"{}", b"a") + keys(body, b"a", split="r")
+    assert len(set(others)) == 5
+
+
+def test_binary_cloud_event_is_stored_in_structured_form():
+    fields = {b"ce-specversion": b"1.0", b"ce-subject": b"caf%C3%A9", b"content-type": b"image/png"}
+    [event] = records(b"\x89", "image/png", fields=fields)
+    assert json.loads(event) == {
+        "specversion": "1.0",
+        "subject": "café",
+        "datacontenttype": "image/png",
+        "data_base64": "iQ==",
+    }
+
+
+def export(*log_records):
+    resource = {"attributes": [{"key": "service.name", "value": {"stringValue": "shop"}}]}
+    scope_logs = {"scope": {"name": "audit"}, "logRecords": list(log_records)}
+    return {"resourceLogs": [{"resource": resource, "scopeLogs": [scope_logs]}]}
+
+
+def test_otlp_gives_the_same_records_in_both_encodings():
+    values = [
+        {"stringValue": ""}, {"boolValue": False}, {"intValue": "-5"}, {"doubleValue": 2},
+        {"doubleValue": "NaN"}, {"bytesValue": "/w=="}, {}, {"kvlistValue": {}},
+    ]  # fmt: skip
+    record = {
+        "timeUnixNano": "1700000000000000789",
+        "severityNumber": 9,
+        "severityText": "INFO",
+        "body": {"intValue": 0},
+        "attributes": [{"key": "all", "value": {"arrayValue": {"values": values}}}],
+        "flags": 1,
+    }
+    message = ParseDict(export(record, {}), ExportLogsServiceRequest())
+    message.resource_logs[0].scope_logs[0].log_records[0].span_id = b"\xab" * 8
+    from_protobuf = records(message.SerializeToString(), PROTOBUF, is_otlp=True)
+    text = json.dumps(export({**record, "spanId": "AB" * 8}, {}), indent=1)
+    assert records(text.encode(), is_otlp=True) == from_protobuf
+    shared = {"scope": "audit", "resource": {"service.name": "shop"}}
+    full = {
+        "time": "2023-11-14T22:13:20.000000789Z",
+        "severity": "INFO",
+        "severity_number": 9,
+        "body": 0,
+        "attributes": {"all": ["", False, -5, 2.0, "NaN", "/w==", None, {}]},
+        "span_id": "ab" * 8,
+    }
+    assert [*map(json.loads, from_protobuf)] == [full | shared, shared]
+
+
+def test_malformed_otlp_is_refused():
+    deep = {}
+    for _ in range(102):
+        deep = {"arrayValue": {"values": [deep]}}
+    bad_records = [7, {"timeUnixNano": "-1"}, {"severityText": 1}, {"body": deep}]
+    for request in ([], {"resourceLogs": 7}, {"resource_logs": []}, *map(export, bad_records)):
+        assert refusal_status(batches, json.dumps(request).encode(), is_otlp=True) == 400
+    whole = ParseDict(export({"severityNumber": 9}), ExportLogsServiceRequest()).SerializeToString()
+    for body in (b"\0\0", b"\x08\x01", b"{}", *(whole[:end] for end in range(1, len(whole)))):
+        assert refusal_status(batches, body, PROTOBUF, is_otlp=True) == 400
