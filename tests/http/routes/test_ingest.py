@@ -110,7 +110,7 @@ def test_inflated_body_counts_against_the_budget_while_the_node_keeps_serving():
     ):
         first = pool.submit(post, served, body, headers=GZIP)
         wait_until(lambda: served.app.log_routes.appends.bytes_in_flight == 60_000, "it inflates")
-        refused = served.append(b'{"message":"x"}'.ljust(60_000))
+        refused = post(served, b"{}".ljust(60_000))
         may_parse.set()
         assert refused.problem()["type"] == "/problems/overloaded"
         assert first.result().status == 200

@@ -37,7 +37,7 @@ def refusal_status(function, *arguments, **options):
 @pytest.mark.parametrize(
     ("media_type", "body", "expected"),
     [
-        (JSON, b'{"z": 1.10, "key": 12345678901234567890}', ['{"z":1.10,"key":12345678901234567890}']),
+        (JSON, b'{"z": 1.10, "key": 9007199254740993}', ['{"z":1.10,"key":9007199254740993}']),
         (JSON, b'[\n"a\\nb", [1], null\n]\n{}{}7', ["a\nb", "[1]", "null", "{}", "{}", "7"]),
         (JSON, b'{"a":"\xff\xc3\xa9"}', ['{"a":"\\\\xffé"}']),
         (JSON, b" \r\n", []),

@@ -13,6 +13,7 @@ from collections import deque
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from typing import Annotated, Final, Literal
+from urllib.parse import unquote
 
 import msgspec
 from msgspec import UNSET, UnsetType
@@ -199,14 +200,14 @@ class IngestRoute:
 
 def _delivery(scope: Scope) -> Delivery:
     """Validate everything but the body. Raises: ProblemError."""
-    path: str = scope["path"]
+    path = unquote(scope["raw_path"], errors="surrogateescape")  # The topic rules refuse these.
     if scope["method"] != "POST":
         detail = f"{INGEST_PATH}TOPIC takes POST, not {scope['method']}."
         allow = ((b"allow", b"POST"),)
         raise ProblemError(Problem(PROBLEMS["method-not-allowed"], detail, headers=allow))
     topic = path.removesuffix(OTLP_SUFFIX)[len(INGEST_PATH) :]
-    if not topic or "\ufffd" in topic:  # The server decodes invalid UTF-8 as this character.
-        detail = f"The path must name a topic in UTF-8, as in {INGEST_PATH}audit."
+    if not topic:
+        detail = f"The path must name a topic, as in {INGEST_PATH}audit."
         raise refusal("bad-parameter", detail, parameter=_TOPIC.name)
     given = _PARAMETERS.parse(scope["query_string"])
     fields = dict(scope["headers"])
@@ -253,6 +254,7 @@ _TRANSIENT = (
     *("outcome-unknown", "no-answer", "no-quorum", "superseded", "log-found-elsewhere", "damaged"),
     *("overloaded", "not-ready", "stopping", "disk-full", "internal-error"),
 )
+_RECORDS: Schema = {"type": ["object", "array"], "additionalProperties": {}, "items": {}}
 _LINES: Schema = {"schema": {"type": "string", "description": "One record on each line."}}
 
 INGEST = operation(
@@ -264,7 +266,7 @@ INGEST = operation(
     body={
         "description": "The body may be compressed with gzip or deflate.",
         "content": {
-            "application/json": {"schema": {}, "example": {"event": "login", "user": "u1"}},
+            "application/json": {"schema": _RECORDS, "example": {"event": "login", "user": "u1"}},
             "application/x-ndjson": _LINES,
             "text/plain": _LINES,
         },

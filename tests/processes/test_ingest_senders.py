@@ -1,0 +1,144 @@
+"""Real senders, configured as docs/guides/ingest.md shows, against a cluster with tokens.
+
+The senders get no proxy or exporter settings from the environment.
+"""
+
+import json
+import os
+import re
+import subprocess
+import sys
+import urllib.request
+from contextlib import contextmanager, suppress
+from urllib.error import HTTPError
+
+import pytest
+
+from replog.testing import LocalCluster, free_ports
+from tests.house.source import ROOT
+from tests.support.tools import needs
+from tests.support.waiting import DEADLINE_S, wait_until
+
+GUIDE = (ROOT / "docs/guides/ingest.md").read_text()
+ROLES = {"node": "node", "admin": "admin", "shipper": "append", "narrow": "append:own-"}
+TOKENS = {name: f"test-token-of-{name}-0123456789" for name in ROLES}
+ENVIRONMENT = {"PATH": os.environ["PATH"]}
+OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+
+
+@pytest.fixture(scope="module")
+def urls(tmp_path_factory):
+    """The nodes of a cluster without failover. The secondaries come first, and must forward."""
+    file = tmp_path_factory.mktemp("ingest") / "tokens"
+    file.write_text("".join(f"{name} {role} {TOKENS[name]}\n" for name, role in ROLES.items()))
+    file.chmod(0o600)
+    options = ["--tokens", str(file)]
+    with LocalCluster(master_options=options, secondary_options=options) as cluster:
+        yield cluster.urls[::-1]
+
+
+def request(url, body=None, token="admin", **headers):
+    headers = {name.replace("_", "-"): value for name, value in headers.items()}
+    headers |= {"Authorization": f"Bearer {TOKENS[token]}", "Content-Type": "application/json"}
+    with OPENER.open(urllib.request.Request(url, body, headers), timeout=DEADLINE_S) as response:
+        return response.read()
+
+
+def entries(urls, topic):
+    return json.loads(request(f"{urls[-1]}/logs?topic={topic}&with=by,json"))
+
+
+def shipped(urls, topic, count, explain=str):
+    wait_until(lambda: len(entries(urls, topic)) >= count, "the records arrive", explain=explain)
+    found = entries(urls, topic)
+    assert {entry["by"] for entry in found} == {"shipper"}
+    return [entry["message"] for entry in found]
+
+
+def settings(language, urls):
+    [text] = re.findall(rf"^```{language}\n(.*?)^```$", GUIDE, re.DOTALL | re.MULTILINE)
+    text = re.sub(r"http://127\.0\.0\.1:800(\d)", lambda port: urls[int(port[1])], text)
+    return text.replace("TOKEN", TOKENS["shipper"])
+
+
+@contextmanager
+def running(directory, *command):
+    """Run a program until the block ends, and yield a function that returns its output."""
+    path = directory / "output"
+    with (
+        path.open("wb") as output,
+        subprocess.Popen(command, env=ENVIRONMENT, stdout=output, stderr=output) as process,
+    ):
+        try:
+            yield path.read_text
+        finally:
+            process.kill()
+
+
+def test_python_logging_record_arrives_through_the_opentelemetry_sdk(urls):
+    script = settings("sh", urls) + 'exec "$0" -c "$1"'
+    command = ["sh", "-c", script, sys.executable, settings("python", urls)]
+    subprocess.run(command, env=ENVIRONMENT, check=True, timeout=DEADLINE_S)
+    [record] = shipped(urls, "app", 1)
+    assert (record["body"], record["severity"]) == ("order 17 is late", "WARNING")
+    assert (record["scope"], record["attributes"]["user"]) == ("orders", "u1")
+    assert record["resource"]["service.name"] == "shop"
+
+
+@needs("syslog-ng")
+def test_syslog_ng_ships_every_line(urls, tmp_path):
+    lines = [f'line "{number}"' for number in range(200)]
+    (tmp_path / "input").write_text("".join(f"{line}\n" for line in lines))
+    (tmp_path / "conf").write_text(
+        "@version: 3.38\noptions { use-dns(no); dns-cache(no); };\n"
+        + settings("conf", urls)
+        + f'log {{ source {{ file("{tmp_path}/input" flags(no-parse)); }};\n'
+        + "  destination(d_replog); flags(flow-control); };\n"
+    )
+    files = [f"--{name}={tmp_path}/{name}" for name in ("persist-file", "pidfile", "control")]
+    command = ["syslog-ng", "-F", "-e", "--no-caps", "-f", tmp_path / "conf", *files]
+    with running(tmp_path, *command) as output:
+        assert [record["MESSAGE"] for record in shipped(urls, "syslog", 200, output)] == lines
+
+
+@needs("prometheus-alertmanager")
+def test_alertmanager_notification_is_split_into_alerts(urls, tmp_path):
+    (tmp_path / "conf").write_text(settings("yaml", urls))
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+    flags = [f"--config.file={tmp_path}/conf", f"--storage.path={tmp_path}/data"]
+    flags += [f"--web.listen-address={address}", "--cluster.listen-address="]
+    alerts = json.dumps([{"labels": {"alertname": name}} for name in "ab"]).encode()
+
+    def accepts_alerts():
+        with suppress(OSError):
+            request(f"http://{address}/api/v2/alerts", alerts)
+            return True
+        return False
+
+    with running(tmp_path, "prometheus-alertmanager", *flags) as output:
+        wait_until(accepts_alerts, "Alertmanager listens", explain=output)
+        stored = shipped(urls, "alerts", 2, output)
+    assert sorted(alert["labels"]["alertname"] for alert in stored) == ["a", "b"]
+
+
+def test_limited_token_ingests_only_into_its_topics(urls):
+    request(f"{urls[0]}/ingest/own-1", b"{}", "narrow")
+    with pytest.raises(HTTPError) as refused:
+        request(f"{urls[0]}/ingest/other", b"{}", "narrow")
+    with refused.value as response:
+        assert response.code == 403
+    assert [entry["by"] for entry in entries(urls, "own-1")] == ["narrow"]
+
+
+def test_redelivered_cloud_event_is_stored_once_even_with_a_new_trace(urls):
+    event = {"ce_specversion": "1.0", "ce_id": "1", "ce_source": "/shop"}
+    responses = {
+        request(f"{url}/ingest/events", b"{}", "shipper", ce_traceparent=trace, **event)
+        for url, trace in zip(urls, "aab", strict=True)
+    }
+    assert len(responses) == len(shipped(urls, "events", 1)) == 1
+
+
+def test_truncated_record_is_counted_in_the_metrics(urls):
+    request(f"{urls[0]}/ingest/large", b'"%b"' % (b"x" * 1_100_000))
+    assert b"\nreplog_truncated_records_total 1.0\n" in request(f"{urls[0]}/metrics")
