@@ -48,7 +48,7 @@ def test_an_append_is_taken_behind_the_page_whose_tag_it_names(master):
 # --- pages of other origins ----------------------------------------------------------------------
 
 CHANGING = [
-    *("POST /logs", "POST /trim", "PUT /delay"),
+    *("POST /logs", "POST /ingest/{topic}", "POST /trim", "PUT /delay"),
     *("POST /members", "DELETE /members", "PUT /members/master"),
     *("POST /consumers/{name}", "PUT /consumers/{name}", "DELETE /consumers/{name}"),
     *("POST /consumers/{name}/failed/{id}/retry", "DELETE /consumers/{name}/failed/{id}"),
@@ -71,7 +71,7 @@ def test_these_are_all_the_requests_that_change_anything(master):
 
 
 @each("said", [{"Origin": "http://a"}, {"Origin": "null"}, {"Sec-Fetch-Site": "cross-site"}])
-@each("path", ["/logs", "/members", "/trim", "/consumers/x"])
+@each("path", ["/logs", "/ingest/t", "/members", "/trim", "/consumers/x"])
 def test_a_page_of_another_origin_can_post_nothing_unasked(master, path, said):
     with master.connect() as connection:
         for kind in SIMPLE:
