@@ -259,7 +259,7 @@ def test_every_command_is_answered_as_it_is_shown(tmp_path: Path) -> None:
                 _fill(cluster)
             command = re.sub(r'(?<="lease": ")[^"]+', lease, one.command)
             got = run(Shown(command, one.below), cluster, tmp_path, tag)
-            if '"lease":"' in got.body:
+            if '"holder"' in one.command:
                 lease = json.loads(got.body)["lease"]
             cluster.node[S2].send(signal.SIGCONT)
             if "Idempotency-Key" in one.command:

@@ -26,7 +26,7 @@ class ConsumerOffset(msgspec.Struct, frozen=True):
     consumer: str
     handled_id: EntryId
     failed: Failed
-    owner: str = ""
+    owner: str | None = None
 
 
 class OffsetSnapshot(msgspec.Struct, frozen=True):
@@ -47,7 +47,7 @@ class OffsetSnapshot(msgspec.Struct, frozen=True):
             each.consumer: {
                 "handled_id": min(each.handled_id, last_id),
                 "failed": {at: error for at, error in each.failed.items() if at <= last_id},
-                "owner": each.owner,
+                "owner": each.owner or "",
             }
             for each in self.offsets
         }
