@@ -1,7 +1,7 @@
-"""The lesson of `replog up --lab`: scenes that a person plays on the nodes, one sentence at a time.
+"""The lesson of `replog up --lab`: steps through a scene, one caption per key press.
 
-SHELL. All who watch see the same step. What happened is on a tape: going back, or playing a step
-again, leaves the nodes alone.
+All connected pages show the same step. Steps are recorded, so going back or replaying a step does
+not touch the nodes.
 """
 
 from __future__ import annotations
@@ -18,19 +18,19 @@ from replog.lesson.cluster_control import LOOK_EVERY_S, ClusterControl, begin
 from replog.lesson.recording import Frame, Picture, fact_in
 from replog.lesson.scenes import SCENES, Scene, UnexpectedOutcomeError
 
-NEWS_WITHIN_S: Final = 15.0
-"""A page that is gone is noticed when something is sent to it."""
+KEEPALIVE_INTERVAL_S: Final = 15.0
+"""A closed page is only noticed when a write to it fails, so idle streams get keepalives."""
 
-SETTLING: Final = "One moment: all nodes come back."
-TOO_LONG: Final = "That took too long. Press R to play the scene again."
+RESETTING_CAPTION: Final = "One moment: all nodes come back."
+TIMEOUT_CAPTION: Final = "That took too long. Press R to play the scene again."
 
 
 @dataclass(slots=True)
 class Step:
-    """A sentence, and the moments that it is said of.
+    """A caption and the frames that are played under it.
 
     Attributes:
-        only: the kinds of moments that belong to it; all where it is empty.
+        only: the kinds of frames that this step accepts. If empty, it accepts all kinds.
     """
 
     says: str
@@ -38,12 +38,12 @@ class Step:
     moments: list[Frame] = field(default_factory=list)
 
 
-class Now(msgspec.Struct, frozen=True):
-    """What a page shows.
+class PlayerState(msgspec.Struct, frozen=True):
+    """The caption and the state of the controls.
 
     Attributes:
-        run: another one each time that a step is played, also when it is played again.
-        is_ready: there is more to come at once.
+        run: changes whenever a step starts to play, including a replay.
+        is_ready: whether the scene is waiting for the presenter to press Next.
     """
 
     run: int
@@ -55,180 +55,191 @@ class Now(msgspec.Struct, frozen=True):
     is_slow: bool
 
 
-class News(msgspec.Struct, frozen=True, omit_defaults=True):
-    """What a page does not know yet.
+class PageUpdate(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The changes since the previous update to the same page.
 
     Attributes:
-        begins: the picture with which a step begins, where another one is shown from now on.
+        begins: the initial picture of the step. It is set only when a step starts to play.
     """
 
-    now: Now
+    now: PlayerState
     begins: Picture | None = None
     moments: Sequence[Frame] = ()
 
 
 class Lesson:
-    """Plays scenes on a stage, and tells all who watch."""
+    """Plays scenes on a cluster and streams them to the connected pages."""
 
-    def __init__(self, stage: ClusterControl, scenes: Sequence[Scene] = SCENES) -> None:
+    def __init__(self, cluster: ClusterControl, scenes: Sequence[Scene] = SCENES) -> None:
         self.scenes = scenes
-        self._stage = stage
-        self._scene = 0
-        self._steps = [Step(SETTLING)]
-        self._shown = 0
-        self._run = 0
+        self._cluster = cluster
+        self._scene_index = 0
+        self._steps = [Step(RESETTING_CAPTION)]
+        self._step_index = 0
+        self._playback_id = 0
         self._is_paused = self._is_slow = False
-        self._first = stage.tape.picture()
-        """The picture with which the scene begins."""
-        self._unshown: list[Frame] = []
-        """What happened, and belongs to a sentence that is not said yet."""
-        self._next: asyncio.Event | None = None
-        """Set when a person wants the next sentence; None where the scene is not ready for it."""
-        self._is_over = False
-        self._playing: asyncio.Task[object] | None = None
-        self._news = asyncio.Event()
-        """Set, and replaced, when there is something new to tell."""
+        self._first_picture = cluster.tape.picture()
+        self._pending_frames: list[Frame] = []
+        """Recorded frames that belong to a later caption."""
+        self._next_pressed: asyncio.Event | None = None
+        """Set when the presenter presses Next; None while the scene is busy."""
+        self._is_scene_over = False
+        self._scene_task: asyncio.Task[object] | None = None
+        self._changed = asyncio.Event()
+        """Set and then replaced on every change, which wakes all pages."""
 
-    def hear(self, line: str) -> None:
-        """Take a line of a node's log."""
-        if (fact := fact_in(line)) is not None:
-            self._stage.tape.hear(fact)
+    def handle_log_line(self, line: str) -> None:
+        """Record a line of a node's JSON log, if it describes something that the lesson shows."""
+        if (observation := fact_in(line)) is not None:
+            self._cluster.tape.hear(observation)
 
     async def run(self) -> None:
-        """Play the first scene, and show what happens, until cancelled."""
-        self._play(0)
+        """Start the first scene, and collect frames until cancelled."""
+        self._start_scene(0)
         while True:
             await asyncio.sleep(LOOK_EVERY_S)
-            self._unshown += self._stage.moments()
-            self._hand_out()
+            self._pending_frames += self._cluster.moments()
+            self._assign_frames()
 
-    # --- the scene ------------------------------------------------------------------------------
+    # --- playing a scene -----------------------------------------------------------------------
 
-    async def say(self, text: str, only: str = "") -> None:
-        """Say a sentence once a person wants it; the first one of a scene comes by itself.
+    async def narrate(self, text: str, only: str = "") -> None:
+        """Wait for Next, then show a caption. The first caption of a scene appears immediately.
 
         Args:
-            only: the kinds of moments that it is said of: what else happens waits for the next one.
+            only: the kinds of frames to play under it. Other frames wait for a later caption.
         """
         if self._steps:
-            self._next = asyncio.Event()
-            self._tell()
-            await self._next.wait()
-            self._next = None
+            self._next_pressed = asyncio.Event()
+            self._notify_pages()
+            await self._next_pressed.wait()
+            self._next_pressed = None
         self._steps.append(Step(text, frozenset(only.split())))
-        self._show(len(self._steps) - 1)
-        self._hand_out()
+        self._show_step(len(self._steps) - 1)
+        self._assign_frames()
 
-    def _hand_out(self) -> None:
-        """Give the last sentence those moments that belong to it, up to one that does not."""
+    def _assign_frames(self) -> None:
+        """Move pending frames to the latest step, stopping at the first that it does not accept."""
         if not self._steps:
-            return  # nothing is said yet
-        step, count = self._steps[-1], len(self._unshown)
-        while self._unshown and (not step.only or self._unshown[0].kind in step.only):
-            step.moments.append(self._unshown.pop(0))
-        if len(self._unshown) < count:
-            self._tell()
+            return  # the scene has no caption yet
+        step, count = self._steps[-1], len(self._pending_frames)
+        while self._pending_frames and (not step.only or self._pending_frames[0].kind in step.only):
+            step.moments.append(self._pending_frames.pop(0))
+        if len(self._pending_frames) < count:
+            self._notify_pages()
 
-    def _play(self, scene: int) -> None:
-        if self._playing is not None:
-            self._playing.cancel()
-        self._playing = begin(self._play_scene(scene))
+    def _start_scene(self, scene: int) -> None:
+        if self._scene_task is not None:
+            self._scene_task.cancel()
+        self._scene_task = begin(self._play_scene(scene))
 
     async def _play_scene(self, scene: int) -> None:
-        self._scene, self._is_over, self._next = scene, False, None
-        if not await self._stage.is_settled():  # else the scene begins at once
-            self._steps = [Step(SETTLING)]
-            self._show(0)
+        self._scene_index, self._is_scene_over, self._next_pressed = scene, False, None
+        if not await self._cluster.is_settled():  # otherwise the scene starts immediately
+            self._steps = [Step(RESETTING_CAPTION)]
+            self._show_step(0)
         try:
-            while not await self._has_played(scene):
+            while not await self._try_scene(scene):
                 pass
         except (TimeoutError, msgspec.ValidationError):
-            self._steps.append(Step(TOO_LONG))
-            self._show(len(self._steps) - 1)
-        self._is_over = True
-        self._tell()
+            self._steps.append(Step(TIMEOUT_CAPTION))
+            self._show_step(len(self._steps) - 1)
+        self._is_scene_over = True
+        self._notify_pages()
 
-    async def _has_played(self, scene: int) -> bool:
-        """Play a scene; return False where it has to be played anew before anybody saw it."""
-        await self._stage.settle()
-        self._first = self._stage.begin()
-        self._unshown, self._steps = [], []
+    async def _try_scene(self, scene: int) -> bool:
+        """Play a scene; return False if its setup had the wrong outcome and must be repeated."""
+        await self._cluster.settle()
+        self._first_picture = self._cluster.begin()
+        self._pending_frames, self._steps = [], []
         try:
-            await self.scenes[scene].play(self.say, self._stage)
+            await self.scenes[scene].play(self.narrate, self._cluster)
         except UnexpectedOutcomeError:
             return False
         return True
 
-    # --- who plays ------------------------------------------------------------------------------
+    # --- presenter ------------------------------------------------------------------------------
 
-    def do(self, what: str) -> None:
-        """Take a wish of who plays: a button's name, or the number of a scene."""
+    def handle_command(self, command: str) -> None:
+        """Apply a button's name or a scene number. Unknown commands are ignored."""
         last = len(self._steps) - 1
-        match what:
-            case "next" if self._shown < last:
-                self._show(self._shown + 1)
-            case "next" if self._is_over and self._scene + 1 < len(self.scenes):
-                self._play(self._scene + 1)
-            case "next" if self._next is not None:
-                self._next.set()
-            case "back" if self._shown > 0:
-                self._show(self._shown - 1)
-            case "back" if self._scene > 0:
-                self._play(self._scene - 1)
-            case "again" if self._steps and self._steps[-1].says == TOO_LONG:
-                self._play(self._scene)
+        match command:
+            case "next" if self._step_index < last:
+                self._show_step(self._step_index + 1)
+            case "next" if self._is_scene_over and self._scene_index + 1 < len(self.scenes):
+                self._start_scene(self._scene_index + 1)
+            case "next" if self._next_pressed is not None:
+                self._next_pressed.set()
+            case "back" if self._step_index > 0:
+                self._show_step(self._step_index - 1)
+            case "back" if self._scene_index > 0:
+                self._start_scene(self._scene_index - 1)
+            case "again" if self._steps and self._steps[-1].says == TIMEOUT_CAPTION:
+                self._start_scene(self._scene_index)
             case "again":
-                self._show(self._shown)
+                self._show_step(self._step_index)
             case "pause":
                 self._is_paused = not self._is_paused
             case "slow":
                 self._is_slow = not self._is_slow
-            case _ if what.isdecimal() and 0 < int(what) <= len(self.scenes):
-                self._play(int(what) - 1)
+            case _ if command.isdecimal() and 0 < int(command) <= len(self.scenes):
+                self._start_scene(int(command) - 1)
             case _:
                 return
-        self._tell()
+        self._notify_pages()
 
-    def _show(self, step: int) -> None:
-        self._shown, self._is_paused = step, False
-        self._run += 1
-        self._tell()
+    def _show_step(self, step: int) -> None:
+        self._step_index, self._is_paused = step, False
+        self._playback_id += 1
+        self._notify_pages()
 
-    # --- who watches ----------------------------------------------------------------------------
+    # --- pages ----------------------------------------------------------------------------------
 
-    def _tell(self) -> None:
-        self._news.set()
-        self._news = asyncio.Event()
+    def _notify_pages(self) -> None:
+        self._changed.set()
+        self._changed = asyncio.Event()
 
-    async def watch(self) -> AsyncGenerator[News | None, None]:
-        """Yield all that is new for one page; None where nothing was for some seconds."""
-        before, told = None, 0
+    async def watch(self) -> AsyncGenerator[PageUpdate | None, None]:
+        """Yield the updates for one page, and None whenever a keepalive is due."""
+        before, sent = None, 0
         while True:
-            news, now = self._news, self._now()
+            changed, now = self._changed, self._state()
             begins = None
             if before is None or now.run != before.run:
-                begins, told = self._beginning(), 0
-            moments = self._steps[self._shown].moments[told:] if self._steps else []
+                begins, sent = self._initial_picture(), 0
+            moments = self._steps[self._step_index].moments[sent:] if self._steps else []
             if begins is not None or moments or now != before:
-                before, told = now, told + len(moments)
-                yield News(now, begins, moments)
+                before, sent = now, sent + len(moments)
+                yield PageUpdate(now, begins, moments)
                 continue
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(NEWS_WITHIN_S):
-                    await news.wait()
+                async with asyncio.timeout(KEEPALIVE_INTERVAL_S):
+                    await changed.wait()
                 continue
             yield None
 
-    def _now(self) -> Now:
-        is_last = self._shown >= len(self._steps) - 1
-        is_ready = not is_last or self._next is not None or self._is_over
-        says = self._steps[self._shown].says if self._steps else SETTLING
-        return Now(
-            self._run, self._scene, self._shown, says, is_ready, self._is_paused, self._is_slow
+    def _state(self) -> PlayerState:
+        is_last = self._step_index >= len(self._steps) - 1
+        is_ready = not is_last or self._next_pressed is not None or self._is_scene_over
+        says = self._steps[self._step_index].says if self._steps else RESETTING_CAPTION
+        return PlayerState(
+            self._playback_id,
+            self._scene_index,
+            self._step_index,
+            says,
+            is_ready,
+            self._is_paused,
+            self._is_slow,
         )
 
-    def _beginning(self) -> Picture:
-        """Return the picture with which the shown step begins."""
-        before = (step.moments[-1] for step in reversed(self._steps[: self._shown]) if step.moments)
+    def _initial_picture(self) -> Picture:
+        """Return the picture from which the current step starts."""
+        before = (
+            step.moments[-1] for step in reversed(self._steps[: self._step_index]) if step.moments
+        )
         last = next(before, None)
-        return self._first if last is None else msgspec.structs.replace(last.picture, flights=())
+        return (
+            self._first_picture
+            if last is None
+            else msgspec.structs.replace(last.picture, flights=())
+        )

@@ -1,7 +1,7 @@
-"""The page of the lesson of `replog up --lab`: who sits at this machine plays, others can watch.
+"""The HTTP server of the lesson: a page for the presenter, and a read-only page for viewers.
 
-NETWORK. `replog up` serves it, and no node does: no scene ends this process, and where a cable is
-cut no node sees both sides.
+It runs in `replog up` rather than in a node, because scenes kill nodes, and because no node sees
+both sides of a network partition.
 """
 
 from __future__ import annotations
@@ -18,16 +18,18 @@ from replog.http.routes.console import lesson_page
 from replog.lesson.player import Lesson
 
 HEAD_BYTES_MAX: Final = 16 * 1024
-HEAD_WITHIN_S: Final = 10.0
+HEAD_TIMEOUT_S: Final = 10.0
 PAGES_MAX: Final = 500
-"""That watch at once: a lecture hall, and no more than this process may have open."""
+"""Limit on connected pages: enough for a lecture hall, and below the usual open-file limit."""
 
 
 class PageSetup(msgspec.Struct, frozen=True):
-    """What a page is told first.
+    """The first event of a page's stream.
 
     Attributes:
-        room: where others can watch, and that as a code for phones; "" where they cannot.
+        plays: whether this page controls the lesson.
+        room: the URL for viewers, or "" without `--room`.
+        room_code: that URL as a QR code in a data URI.
     """
 
     scenes: tuple[str, ...]
@@ -37,10 +39,10 @@ class PageSetup(msgspec.Struct, frozen=True):
 
 
 class LessonServer:
-    """Serves a lesson on a socket; only where a page `plays` can it change anything.
+    """Serves a lesson on one socket. It accepts commands only if `plays` is true.
 
     Attributes:
-        room: where others can watch; "" where they cannot.
+        room: the URL for viewers, or "" without `--room`.
     """
 
     def __init__(self, lesson: Lesson, listener: socket.socket, *, plays: bool) -> None:
@@ -48,8 +50,8 @@ class LessonServer:
         self._lesson = lesson
         self._listener = listener
         self._host, self._port = listener.getsockname()
-        self._plays = plays
-        self._pages = 0
+        self._is_presenter = plays
+        self._page_count = 0
 
     @property
     def url(self) -> str:
@@ -57,83 +59,91 @@ class LessonServer:
 
     @property
     def greeting(self) -> str:
-        """What `replog up` says of it."""
-        return f"{'the lesson' if self._plays else 'to watch it from elsewhere'}:  {self.url}"
+        """The line that `replog up` prints to announce this page."""
+        return (
+            f"{'the lesson' if self._is_presenter else 'to watch it from elsewhere'}:  {self.url}"
+        )
 
     async def run(self) -> None:
         """Serve until cancelled."""
-        server = await asyncio.start_server(self._answer, sock=self._listener, limit=HEAD_BYTES_MAX)
+        server = await asyncio.start_server(
+            self._handle_connection, sock=self._listener, limit=HEAD_BYTES_MAX
+        )
         async with server:
             await server.serve_forever()
 
     def close(self) -> None:
-        """Give the port back, where it never ran."""
+        """Release the port of a server that was never run."""
         self._listener.close()
 
-    async def _answer(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def _handle_connection(
+        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+    ) -> None:
         try:
-            async with asyncio.timeout(HEAD_WITHIN_S):
+            async with asyncio.timeout(HEAD_TIMEOUT_S):
                 head = (await reader.readuntil(b"\r\n\r\n")).decode("latin-1")
-            await self._reply(writer, head)
+            await self._handle_request(writer, head)
             await writer.drain()
         except (OSError, TimeoutError, asyncio.IncompleteReadError, asyncio.LimitOverrunError):
-            pass  # the page is gone, or it was none
+            pass  # the client disconnected or did not speak HTTP
         except asyncio.CancelledError:
-            pass  # `replog up` ends, and Python 3.11 would show this as an error
+            pass  # `replog up` is stopping; Python 3.11 would log the cancellation as an error
         finally:
             writer.close()
 
-    async def _reply(self, writer: asyncio.StreamWriter, head: str) -> None:
-        first, *lines = head.split("\r\n")
-        fields = {
+    async def _handle_request(self, writer: asyncio.StreamWriter, head: str) -> None:
+        request_line, *lines = head.split("\r\n")
+        headers = {
             name.lower(): value.strip()
             for name, _, value in (line.partition(":") for line in lines)
         }
-        method, _, rest = first.partition(" ")
+        method, _, rest = request_line.partition(" ")
         path = rest.partition(" ")[0]
         if (method, path) == ("GET", "/"):
             text, policy = lesson_page()
             kind = "Content-Type: text/html; charset=utf-8"
-            _write(writer, "200 OK", text, kind, f"Content-Security-Policy: {policy}")
+            _write_response(writer, "200 OK", text, kind, f"Content-Security-Policy: {policy}")
         elif (method, path) == ("GET", "/watch"):
-            await self._tell(writer)
-        elif method == "POST" and path.startswith("/do/") and self._may_play(fields):
-            self._lesson.do(path.removeprefix("/do/"))
-            _write(writer, "204 No Content", "")
+            await self._stream_updates(writer)
+        elif method == "POST" and path.startswith("/do/") and self._can_control(headers):
+            self._lesson.handle_command(path.removeprefix("/do/"))
+            _write_response(writer, "204 No Content", "")
         else:
-            _write(writer, "404 Not Found", "The lesson is at /\n", "Content-Type: text/plain")
+            _write_response(
+                writer, "404 Not Found", "The lesson is at /\n", "Content-Type: text/plain"
+            )
 
-    def _may_play(self, fields: dict[str, str]) -> bool:
-        """Return whether this page asks, and no other one that the same browser shows."""
-        is_own = fields.get("host") in {f"127.0.0.1:{self._port}", f"localhost:{self._port}"}
-        return self._plays and is_own and fields.get("sec-fetch-site") == "same-origin"
+    def _can_control(self, headers: dict[str, str]) -> bool:
+        """Accept only the presenter's own page, which blocks CSRF and DNS rebinding."""
+        is_own = headers.get("host") in {f"127.0.0.1:{self._port}", f"localhost:{self._port}"}
+        return self._is_presenter and is_own and headers.get("sec-fetch-site") == "same-origin"
 
-    async def _tell(self, writer: asyncio.StreamWriter) -> None:
-        """Tell a page all that is new, until it is closed (server-sent events)."""
-        if self._pages >= PAGES_MAX:
-            _write(writer, "503 Service Unavailable", "So many watch already.\n")
+    async def _stream_updates(self, writer: asyncio.StreamWriter) -> None:
+        """Send updates as server-sent events until the page disconnects."""
+        if self._page_count >= PAGES_MAX:
+            _write_response(writer, "503 Service Unavailable", "So many watch already.\n")
             return
-        self._pages += 1
+        self._page_count += 1
         titles = tuple(scene.title for scene in self._lesson.scenes)
-        code = segno.make_qr(self.room).svg_data_uri(border=2) if self.room else ""
-        hello = PageSetup(titles, self._plays, self.room, code)
+        qr_code = segno.make_qr(self.room).svg_data_uri(border=2) if self.room else ""
+        setup = PageSetup(titles, self._is_presenter, self.room, qr_code)
         try:
-            writer.write(_head("200 OK", "Content-Type: text/event-stream"))
-            writer.write(b"event: hello\ndata: %b\n\n" % msgspec.json.encode(hello))
-            async with contextlib.aclosing(self._lesson.watch()) as all_news:
-                async for news in all_news:
-                    line = b":" if news is None else b"data: " + msgspec.json.encode(news)
+            writer.write(_response_head("200 OK", "Content-Type: text/event-stream"))
+            writer.write(b"event: hello\ndata: %b\n\n" % msgspec.json.encode(setup))
+            async with contextlib.aclosing(self._lesson.watch()) as updates:
+                async for update in updates:
+                    line = b":" if update is None else b"data: " + msgspec.json.encode(update)
                     writer.write(line + b"\n\n")
                     await writer.drain()
         finally:
-            self._pages -= 1
+            self._page_count -= 1
 
 
-def _head(status: str, *fields: str) -> bytes:
+def _response_head(status: str, *headers: str) -> bytes:
     fixed = ("Connection: close", "Cache-Control: no-store", "X-Content-Type-Options: nosniff")
-    return "".join(f"{line}\r\n" for line in (f"HTTP/1.1 {status}", *fields, *fixed, "")).encode()
+    return "".join(f"{line}\r\n" for line in (f"HTTP/1.1 {status}", *headers, *fixed, "")).encode()
 
 
-def _write(writer: asyncio.StreamWriter, status: str, text: str, *fields: str) -> None:
+def _write_response(writer: asyncio.StreamWriter, status: str, text: str, *headers: str) -> None:
     body = text.encode()
-    writer.write(_head(status, f"Content-Length: {len(body)}", *fields) + body)
+    writer.write(_response_head(status, f"Content-Length: {len(body)}", *headers) + body)

@@ -459,7 +459,7 @@ class Supervisor:
         async for line in process.stderr:
             text = line.decode(errors="replace").rstrip("\n")
             if self._lesson is not None:
-                self._lesson.hear(text)
+                self._lesson.handle_log_line(text)
             if (record := parse_log_record(text)) is None:
                 note(text)  # output of the interpreter, such as a crash
                 continue

@@ -1,7 +1,7 @@
-"""The page at /console and that of the lesson, made of the files in `console`.
+"""Assembles the pages of the console and the lesson from the assets in `http/console`.
 
-DISK. A browser gets all in one answer: it starts sooner than with a file for each module, and no
-part can be missing.
+Each page is a single response with its script and styles inlined. It loads faster than separate
+modules would, and it cannot be loaded in part.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ MODULES = (
     "append",
     "console",
 )
-"""Each behind those that it imports."""
+"""The console's JavaScript modules, each listed after the modules that it imports."""
 
 _IMPORT = re.compile(r"^import (.+) from '\./(\w+)\.js'$", re.MULTILINE)
 _EXPORT = re.compile(r"^export (?=(?:const|function|async function) (\w+))", re.MULTILINE)
@@ -31,25 +31,25 @@ _EXPORT = re.compile(r"^export (?=(?:const|function|async function) (\w+))", re.
 
 @cache
 def console_page() -> tuple[str, str]:
-    """Return the console, and the policy by which a browser runs its script and nothing else.
+    """Return the console's HTML and its Content-Security-Policy.
 
-    The policy ends with the addresses that the page may ask: more may follow.
+    The policy ends with `connect-src`, so the caller can append further origins.
     """
-    return _page("index.html", "console.css", "".join(map(_scope, MODULES)))
+    return _inline_assets("index.html", "console.css", "".join(map(_wrap_module, MODULES)))
 
 
 @cache
 def lesson_page() -> tuple[str, str]:
-    """Return the page of `replog up --lab`, and its policy."""
-    return _page("lesson.html", "lesson.css", _read("lesson.js"))
+    """Return the lesson's HTML and its Content-Security-Policy."""
+    return _inline_assets("lesson.html", "lesson.css", _read("lesson.js"))
 
 
-def _page(name: str, style_name: str, script: str) -> tuple[str, str]:
+def _inline_assets(name: str, style_name: str, script: str) -> tuple[str, str]:
     style = _read(style_name)
     page = _read(name).replace("<style>", f"<style>{style}")
     page = page.replace('<script type="module">', f'<script type="module">{script}')
     policy = (
-        f"default-src 'none'; script-src {_source(script)}; style-src {_source(style)}; "
+        f"default-src 'none'; script-src {_csp_hash(script)}; style-src {_csp_hash(style)}; "
         "img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; "
         "connect-src 'self'"
     )
@@ -60,13 +60,13 @@ def _read(name: str) -> str:
     return files("replog.http").joinpath("console", name).read_text(encoding="utf-8")
 
 
-def _scope(module: str) -> str:
-    """Return a module as a function of the one script, which returns what it exports."""
+def _wrap_module(module: str) -> str:
+    """Rewrite an ES module as an immediately invoked function that returns its exports."""
     text = _read(f"{module}.js")
     exported = ", ".join(_EXPORT.findall(text))
     text = _EXPORT.sub("", _IMPORT.sub(r"const \1 = \2_js", text))
     return f"const {module}_js = (() => {{\n{text}return {{ {exported} }}\n}})()\n"
 
 
-def _source(text: str) -> str:
+def _csp_hash(text: str) -> str:
     return f"'sha256-{b64encode(sha256(text.encode()).digest()).decode()}'"
