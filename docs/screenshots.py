@@ -96,11 +96,11 @@ def main(port: int) -> None:
             page.goto(f"http://127.0.0.1:{port + 90}/")
             page.keyboard.press("4")
             page.keyboard.press("s")  # slowly: a vote is long on its way
-            for said in ("What if it dies?", " dies.", "Nobody leads", "asks for votes"):
+            for said in ("if it crashes?", "heartbeats stop", "no master", "requests votes"):
                 expect(page.locator("#says")).to_contain_text(said, timeout=30_000)
                 expect(page.locator("[data-do=next][aria-disabled=false]")).to_be_visible()
                 page.keyboard.press(" ")
-            expect(page.locator("#says")).to_contain_text("says yes")
+            expect(page.locator("#says")).to_contain_text("once per epoch")
             expect(page.locator(".token.yes")).to_be_visible()
             page.wait_for_timeout(1500)
             picture(page, "lesson-vote")

@@ -35,7 +35,8 @@ MISPLACED = """() => {
   }
   return [
     ...all('#says span, #picture :is(text, rect, circle), footer button').filter(isOut),
-    ...all('.entry').filter(one => box(one.lastChild).right > box(one.firstChild).right),
+    ...all('.entry:not(.token)')
+      .filter(one => box(one.children[1]).right > box(one.lastChild).left),
     ...all('#says span').filter(one => box(one).bottom > heads),
   ].map(one => one.outerHTML)
 }"""
@@ -88,7 +89,7 @@ class Stage:
     def columns(self) -> list[list[str]]:
         """Return the entries that the picture shows of each node that is up."""
         nodes = self.page.locator("#picture > :is(.master, .secondary)").all()
-        return [node.locator(".entry").all_text_contents() for node in nodes]
+        return [node.locator(".entry .left").all_text_contents() for node in nodes]
 
     def shows(self, *last: str) -> None:
         """Wait until each node that is up has these entries, and the same ones before them."""
@@ -104,7 +105,7 @@ class Stage:
         wait_until(is_so, f"all nodes show {last}", explain=lambda: str(self.columns()))
 
 
-SENTENCES = (5, 5, 4, 8, 7, 5, 5, 3, 4)
+SENTENCES = (5, 5, 4, 8, 8, 5, 5, 3, 4)
 """Of each scene."""
 
 ENDS = (
@@ -143,6 +144,11 @@ def test_each_scene_is_played_to_its_end(
                 said = stage.plays(scene)
                 assert not [text for text in said if "too long" in text]
                 stage.shows(*last)
+                # The last entry of every scene is appended in the current epoch.
+                epoch = stage.page.locator(".master .epoch").text_content().split()[1]
+                assert (
+                    stage.page.locator(".master .entry .right").last.text_content() == f"e{epoch}"
+                )
         assert stage.faults == []
         stage.page.close()
 
@@ -155,7 +161,8 @@ def test_who_sits_at_the_machine_plays_and_others_watch(
         stage, phone = Stage(browser, running), Stage(browser, running, at=ROOM_AT)
         wait_until(stage.waits, "the first scene begins", explain=stage.explain)
         stage.page.keyboard.press("ArrowRight")
-        second = "A client sends an entry to the master."
+        wait_until(lambda: stage.says().startswith("A client sends"), "the second step begins")
+        second = stage.says()
         for page in (stage, phone):
             wait_until(lambda page=page: page.says() == second, "all see it")  # type: ignore[misc]
         phone.page.keyboard.press("ArrowRight")

@@ -105,3 +105,22 @@ def test_an_entry_keeps_its_text_where_a_killed_node_did_not_tell_of_it():
     shown.hear(Observation(1, "stored", B, id=7))
     [moment] = shown.moments(1 + BURST_MS)
     assert [row.message for row in moment.picture.nodes[1].log] == ["plum"]
+
+
+def test_conflicting_entries_show_the_epochs_in_which_they_were_appended():
+    shown = tape()
+    shown.nodes[A].epoch = 1
+    shown.hear(Observation(0, "appended", A, id=6))
+    shown.hear(Observation(1000, "elected", B, epoch=2))
+    shown.hear(Observation(1001, "appended", B, id=6))
+    shown.hear(Observation(1002, "received", C, B, 6))
+    *_, last = shown.moments(2000)
+    assert [node.log[0].epoch for node in last.picture.nodes] == [1, 2, 2]
+
+
+def test_a_rejected_pre_vote_is_shown_before_an_election_that_follows_immediately():
+    shown = tape()
+    shown.hear(Observation(0, "no", A, "c"))
+    shown.hear(Observation(1, "stands", A, epoch=2))
+    shown.hear(Observation(2, "vote", C, "a", epoch=2))
+    assert kinds(shown.moments(1000)) == ["tries", "vote", "stands", "vote"]

@@ -9,16 +9,21 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
+from contextlib import closing
 from typing import Final, Protocol, TypedDict, Unpack
 
 import msgspec
 
 from replog.http.local_client import HOST, request, request_bytes
+from replog.http.peer_client import NoAnswerError, PeerClient
 from replog.lesson.recording import BURST_MS, ROWS, Frame, Observation, Picture, Recording
+from replog.storage.format import TRAILER_BEGINNING, parse_trailer
 
 LOOK_EVERY_S: Final = 0.04
 SETTLE_EVERY_S: Final = 0.1
 ANSWER_WITHIN_S: Final = 20.0
+SEGMENT_TAIL_BYTES: Final = 256 * 1024
+"""How much of a segment is searched for the epochs of the newest entries."""
 BEFORE: Final = ("salt", "milk", "bread")
 """What an empty log holds before the first scene."""
 
@@ -56,6 +61,7 @@ class _Row(msgspec.Struct):
 
     node_id: str | None
     role: str | None
+    epoch: int | None
     head: str | None
     committed_id: int | None
     voters: int | None
@@ -65,6 +71,14 @@ class _Row(msgspec.Struct):
 
 class _View(msgspec.Struct):
     nodes: list[_Row]
+
+
+class _Segment(msgspec.Struct):
+    first: int
+
+
+class _SegmentList(msgspec.Struct):
+    segments: list[_Segment]
 
 
 class _Appended(msgspec.Struct):
@@ -90,8 +104,9 @@ class ClusterControl:
     @property
     def master(self) -> str:
         """The URL of the node that leads, "" while none does."""
-        nodes = self.tape.nodes.items()
-        return next((url for url, node in nodes if node.is_up and node.role == "master"), "")
+        nodes = self.tape.nodes
+        masters = [url for url, node in nodes.items() if node.is_up and node.role == "master"]
+        return max(masters, key=self.epoch, default="")
 
     @property
     def others(self) -> list[str]:
@@ -100,6 +115,9 @@ class ClusterControl:
 
     def name(self, url: str) -> str:
         return self.tape.nodes[url].name
+
+    def epoch(self, url: str) -> int:
+        return self.tape.nodes[url].epoch
 
     def last_id(self, url: str) -> int:
         return max(self.tape.nodes[url].log, default=0)
@@ -145,20 +163,18 @@ class ClusterControl:
         for url in urls:
             self._cluster.bring_back(url)
 
-    def cut(self, *sides: Iterable[str]) -> None:
-        """Cut all cables between the sides; without any all are whole."""
+    def isolate(self, *urls: str) -> None:
+        """Partition these nodes from the rest. Without arguments, heal the partition."""
         self._act()
-        side_of = {url: side for side, urls in enumerate(sides) for url in urls}
-        self.tape.cuts = {
-            frozenset((a, b)) for a in side_of for b in side_of if side_of[a] != side_of[b]
-        }
+        isolated = self.tape.isolated = set(urls)
         for url in self.ports:
-            self._cluster.cut(url, [o for o in self.ports if frozenset((url, o)) in self.tape.cuts])
-        self._tell("cut" if sides else "joined", next(iter(self.ports)))
+            self._cluster.cut(url, set(self.ports) - isolated if url in isolated else isolated)
+        self._tell("cut" if urls else "joined", next(iter(self.ports)))
 
     async def delay(self, url: str, seconds: int) -> None:
         """Let a node store everything so late."""
         await request(self.ports[url], "PUT", "/delay", {"seconds": seconds})
+        self._act()
         self._tell("late", url, id=seconds)
 
     # --- the client -----------------------------------------------------------------------------
@@ -167,7 +183,7 @@ class ClusterControl:
         self, text: str, at: str, *, label: str = "", **terms: Unpack[AppendTerms]
     ) -> int:
         """Append as a client does; return the entry's id, 0 where it is not known to be stored."""
-        question, began = self._ask(at, label or text, text), time.monotonic()
+        question, began = self._ask(at, f"append {label or text}", text), time.monotonic()
         body = {"message": text, **terms}
         status, told = await request(
             self.ports[at], "POST", "/logs", body, within_s=ANSWER_WITHIN_S
@@ -175,11 +191,12 @@ class ClusterControl:
         entry_id = msgspec.convert(told, _Appended).log.id if status == 200 else 0
         if entry_id:
             self.tape.texts[entry_id] = text
+            self.tape.epochs[entry_id] = max(map(self.epoch, self.ports))
             self._tell("told", at, id=question, text=f"✓ {_since(began)}")
         elif status == 503:
-            self._tell("refused", at, id=question, text="refused", other="no")
+            self._tell("refused", at, id=question, text="rejected", other="no")
         else:  # it may be stored, or not: the node cannot know
-            self._tell("refused", at, id=question, text="unknown", other="?")
+            self._tell("refused", at, id=question, text="outcome unknown", other="?")
         await asyncio.sleep(2 * BURST_MS / 1000)  # the next one is another story
         return entry_id
 
@@ -187,14 +204,14 @@ class ClusterControl:
         self, text: str, at: str, *, label: str, **terms: Unpack[AppendTerms]
     ) -> None:
         """Append, and lose the connection before the answer is read."""
-        question, after = self._ask(at, label, text), self.last_id(at)
+        question, after = self._ask(at, f"append {label}", text), self.last_id(at)
         _, writer = await asyncio.open_connection(HOST, self.ports[at])
         try:
             writer.write(request_bytes("POST", "/logs", {"message": text, **terms}))
             await self.until(lambda: self.tape.nodes[at].committed > after)
         finally:
             writer.transport.abort()
-        self._tell("lost", at, id=question, text="no answer")
+        self._tell("lost", at, id=question, text="no response")
 
     async def read(self, at: str, path: str, label: str) -> None:
         """Read one entry as a client does."""
@@ -234,6 +251,7 @@ class ClusterControl:
                 node.role, node.committed = row.role or "", row.committed_id or 0
                 node.log = {one.id: one.message for one in row.entries or ()}
                 node.coming, node.late_s = {}, round(row.delay_s or 0)
+                node.epoch, node.epochs = row.epoch or 0, {}
                 node.told = max(node.log, default=0)
                 rows.append(row)
         return rows
@@ -243,15 +261,15 @@ class ClusterControl:
         rows = await self._look()
         masters = [row for row in rows if row.role == "master"]
         is_equal = len(rows) == len(self.ports) and len({row.head for row in rows}) == 1
-        is_quick = not self.tape.cuts and not any(row.delay_s for row in rows)
+        is_quick = not self.tape.isolated and not any(row.delay_s for row in rows)
         return is_equal and is_quick and len(masters) == 1 and masters[0].voters is not None
 
     async def settle(self) -> None:
         """Undo what was done to the nodes, and wait until their logs are the same."""
         for task in self._tasks:
             task.cancel()
-        if self.tape.cuts:
-            self.cut()
+        if self.tape.isolated:
+            self.isolate()
         for url, node in self.tape.nodes.items():
             self._cluster.bring_back(url)
             if node.late_s:
@@ -262,6 +280,24 @@ class ClusterControl:
             body = {"message": text, "w": "all"}
             await request(self.ports[master], "POST", "/logs", body, within_s=ANSWER_WITHIN_S)
         await self._wait_settled()
+        await self._load_epochs(master)
+
+    async def _load_epochs(self, url: str) -> None:
+        """Read the epochs of the newest entries, which only the batch trailers record."""
+        _, body = await request(self.ports[url], "GET", "/segments", within_s=ANSWER_WITHIN_S)
+        tail = [(b"range", b"bytes=-%d" % SEGMENT_TAIL_BYTES)]
+        with closing(PeerClient()) as client:
+            for segment in msgspec.convert(body, _SegmentList).segments[-2:]:
+                try:
+                    async with asyncio.timeout(ANSWER_WITHIN_S):
+                        reply = await client(url, "GET", f"/segments/{segment.first}", headers=tail)
+                except NoAnswerError as error:
+                    raise TimeoutError from error
+                for line in reply.body.splitlines(keepends=True)[1:]:  # the first may be partial
+                    if line.startswith(TRAILER_BEGINNING):
+                        batch = parse_trailer(line)
+                        ids = range(batch.first_id, batch.last_id + 1)
+                        self.tape.epochs |= dict.fromkeys(ids, batch.epoch)
 
     async def _wait_settled(self) -> None:
         while True:

@@ -21,8 +21,8 @@ from replog.lesson.scenes import SCENES, Scene, UnexpectedOutcomeError
 KEEPALIVE_INTERVAL_S: Final = 15.0
 """A closed page is only noticed when a write to it fails, so idle streams get keepalives."""
 
-RESETTING_CAPTION: Final = "One moment: all nodes come back."
-TIMEOUT_CAPTION: Final = "That took too long. Press R to play the scene again."
+RESETTING_CAPTION: Final = "Resetting the cluster …"
+TIMEOUT_CAPTION: Final = "The scene took too long. Press R to restart it."
 
 
 @dataclass(slots=True)

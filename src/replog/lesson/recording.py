@@ -7,7 +7,6 @@ other: an election takes 5 ms, and a person needs a second for each of its steps
 
 from __future__ import annotations
 
-from bisect import bisect_right
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -19,8 +18,8 @@ import msgspec
 from replog.core.effects import LogEvent
 
 ORDER: Final = (
-    "cut", "joined", "dead", "up", "late", "down", "stands", "tries", "vote", "elected", "follows",
-    "gone", "ask", "appended", "received", "stored", "acked", "committed", "told", "refused",
+    "cut", "joined", "dead", "up", "late", "ask", "down", "tries", "stands", "vote", "elected",
+    "follows", "gone", "appended", "received", "stored", "acked", "committed", "told", "refused",
     "lost", "shown",
 )  # fmt: skip
 """Of what happens together, the cause before its effect."""
@@ -64,6 +63,7 @@ class Observation:
     other: str = ""
     id: int = 0
     text: str = ""
+    epoch: int = 0
 
 
 class _LogRecord(msgspec.Struct):
@@ -74,6 +74,7 @@ class _LogRecord(msgspec.Struct):
     event: str = ""
     node_id: str = ""
     candidate: str = ""
+    epoch: int = 0
     last_id: int = 0
     step: str = ""
     entry_id: int = 0
@@ -93,7 +94,8 @@ def fact_in(line: str) -> Observation | None:
         return Observation(at_ms, "acked", record.url, record.sender, record.entry_id)
     if (kind := _KIND_BY_EVENT.get(record.event)) is None:
         return None
-    return Observation(at_ms, kind, record.url, record.candidate or record.node_id, record.last_id)
+    other = record.candidate or record.node_id
+    return Observation(at_ms, kind, record.url, other, record.last_id, epoch=record.epoch)
 
 
 # --- what a browser gets --------------------------------------------------------------------------
@@ -114,6 +116,7 @@ class Row(msgspec.Struct, frozen=True, array_like=True):
     id: int
     message: str
     state: int
+    epoch: int
 
 
 class NodePicture(msgspec.Struct, frozen=True):
@@ -123,6 +126,7 @@ class NodePicture(msgspec.Struct, frozen=True):
     port: int
     is_up: bool
     role: str
+    epoch: int
     log: tuple[Row, ...]
     late_s: int
 
@@ -133,6 +137,7 @@ class ClientRequest(msgspec.Struct):
     id: int
     text: str
     at: str
+    options: str = ""
     answer: str = ""
     state: str = "waits"
 
@@ -141,7 +146,7 @@ class Picture(msgspec.Struct, frozen=True):
     """All that is seen at one moment, and what flies before it is so."""
 
     nodes: tuple[NodePicture, ...]
-    cuts: tuple[tuple[str, str], ...]
+    isolated: tuple[str, ...]
     client: tuple[ClientRequest, ...]
     flights: tuple[Flight, ...] = ()
 
@@ -150,12 +155,12 @@ class Frame(msgspec.Struct, frozen=True):
     """A picture of the tape.
 
     Attributes:
-        act: counts what was done to the nodes until then.
+        elapsed_ms: real time since the latest action of the scene, such as a crash or a request.
     """
 
     kind: str
     at_ms: float
-    act: int
+    elapsed_ms: float
     picture: Picture
 
 
@@ -170,6 +175,9 @@ class Shown:
     port: int
     is_up: bool = True
     role: str = "secondary"
+    epoch: int = 0
+    epochs: dict[int, int] = field(default_factory=dict)
+    """The epoch in which each entry was appended, by entry id."""
     log: dict[int, str] = field(default_factory=dict)
     coming: dict[int, str] = field(default_factory=dict)
     """Entries that were received and are not on disk."""
@@ -178,13 +186,20 @@ class Shown:
     """The last entry of which the node said that it has it."""
     late_s: int = 0
 
-    def drawn(self, texts: Mapping[int, str]) -> NodePicture:
+    def drawn(self, texts: Mapping[int, str], epochs: Mapping[int, int]) -> NodePicture:
         rows = sorted({**self.coming, **self.log}.items())[-ROWS:]
         log = (
-            Row(one, text or texts.get(one, ""), (one in self.log) + (one <= self.committed))
+            Row(
+                one,
+                text or texts.get(one, ""),
+                (one in self.log) + (one <= self.committed),
+                self.epochs.get(one) or epochs.get(one, 0),
+            )
             for one, text in rows
         )
-        return NodePicture(self.name, self.port, self.is_up, self.role, tuple(log), self.late_s)
+        return NodePicture(
+            self.name, self.port, self.is_up, self.role, self.epoch, tuple(log), self.late_s
+        )
 
 
 class Recording:
@@ -198,8 +213,8 @@ class Recording:
         }
         self.by_id: dict[str, str] = {}
         """URLs by node_id."""
-        self.cuts: set[frozenset[str]] = set()
-        """Pairs of URLs."""
+        self.isolated: set[str] = set()
+        """The URLs of the nodes that a network partition separates from the rest."""
         self.asked: list[ClientRequest] = []
         self.acts: list[float] = []
         """When something was done to the nodes."""
@@ -211,6 +226,8 @@ class Recording:
         """When each kind of thing happened last in this scene."""
         self.texts: dict[int, str] = {}
         """Of entries that a client knows to be stored; a killed node may not have told of them."""
+        self.epochs: dict[int, int] = {}
+        """The epochs of committed entries, by id."""
         self._writes = ""
         """The text that is being appended."""
         self._began_ms = 0.0
@@ -222,8 +239,6 @@ class Recording:
         if fact.at_ms < self._began_ms:
             return
         self._facts.append(fact)
-        if fact.kind == "no":  # a node that tries out whether it would be elected does not say so
-            self._facts.append(Observation(fact.at_ms, "tries", self.by_id[fact.other], fact.node))
 
     def moments(self, now_ms: float) -> Iterator[Frame]:
         """Yield what is complete: nothing followed for a while."""
@@ -239,7 +254,25 @@ class Recording:
         yield from self._told(burst)
 
     def _told(self, burst: Sequence[Observation]) -> Iterator[Frame]:
-        ranked = sorted(burst, key=lambda fact: _rank(fact.kind))
+        # A pre-candidate logs nothing, so its request is inferred from the rejection.
+        candidates = {fact.node for fact in burst if fact.kind == "stands"}
+        pre_votes = [
+            Observation(fact.at_ms, "tries", self.by_id[fact.other], fact.node)
+            for fact in burst
+            if fact.kind == "no" and self.by_id[fact.other] not in candidates
+        ]
+        if pre_votes and candidates:  # a fast election followed: show the failed pre-vote first
+            rejected = {one.node for one in pre_votes}
+            earlier = [
+                fact
+                for fact in burst
+                if _rank(fact.kind) < _rank("tries")
+                or (fact.kind == "no" and self.by_id[fact.other] in rejected)
+            ]
+            yield from self._told(earlier)
+            yield from self._told([fact for fact in burst if fact not in earlier])
+            return
+        ranked = sorted([*burst, *pre_votes], key=lambda fact: _rank(fact.kind))
         for rank, together in groupby(ranked, key=lambda fact: _rank(fact.kind)):
             facts = list(together)
             # Several entries that go the same way fly together.
@@ -248,7 +281,8 @@ class Recording:
             if flights or picture != self._last:
                 self.seen[ORDER[rank]] = at_ms
                 shown = msgspec.structs.replace(picture, flights=tuple(flights.values()))
-                yield Frame(ORDER[rank], at_ms, bisect_right(self.acts, at_ms), shown)
+                acted_ms = max((one for one in self.acts if one <= at_ms), default=at_ms)
+                yield Frame(ORDER[rank], at_ms, at_ms - acted_ms, shown)
             self._last = picture
 
     def begin(self, now_ms: float) -> Picture:
@@ -260,15 +294,16 @@ class Recording:
 
     def picture(self) -> Picture:
         """Return the picture as it is now."""
-        cuts = sorted(sorted(self.nodes[url].name for url in pair) for pair in self.cuts)
         return Picture(
-            tuple(node.drawn(self.texts) for node in self.nodes.values()),
-            tuple((a, b) for a, b in cuts),
+            tuple(node.drawn(self.texts, self.epochs) for node in self.nodes.values()),
+            tuple(sorted(self.nodes[url].name for url in self.isolated)),
             tuple(msgspec.structs.replace(one) for one in self.asked[-QUESTIONS:]),
         )
 
     def _take(self, fact: Observation) -> Iterator[Flight]:
         """Change the picture; yield what flies."""
+        node = self.nodes[fact.node]
+        node.epoch = max(node.epoch, fact.epoch)
         if fact.kind in {"ask", "told", "refused", "lost"}:
             yield self._client(fact)
         elif fact.kind in {"stands", "tries", "vote", "no", "elected", "follows", "down"}:
@@ -281,9 +316,10 @@ class Recording:
         other = self.nodes.get(fact.other)
         match fact.kind:
             case "appended":
-                node.log[entry_id] = self._writes
+                node.log[entry_id], node.epochs[entry_id] = self._writes, node.epoch
             case "received" if other is not None and entry_id not in node.log:
                 node.coming[entry_id] = other.log.get(entry_id, "")
+                node.epochs[entry_id] = other.epochs.get(entry_id, 0)
                 yield Flight(other.name, node.name, "entry", str(entry_id))
             case "stored" if entry_id not in node.log:
                 node.log[entry_id] = node.coming.pop(entry_id, "")
@@ -330,18 +366,16 @@ class Recording:
         node.role = {"stands": "candidate", "elected": "master"}.get(fact.kind, "secondary")
         if fact.kind == "stands":
             for url, other in self.nodes.items():
-                if (
-                    other is not node
-                    and other.is_up
-                    and frozenset((url, fact.node)) not in self.cuts
-                ):
+                is_reachable = (url in self.isolated) == (fact.node in self.isolated)
+                if other is not node and other.is_up and is_reachable:
                     yield Flight(node.name, other.name, "ask", "vote?")
 
     def _client(self, fact: Observation) -> Flight:
         name = self.nodes[fact.node].name
         if fact.kind == "ask":
             self._writes = fact.other or self._writes
-            self.asked.append(ClientRequest(fact.id, fact.text, name))
+            label, _, options = fact.text.partition(", ")
+            self.asked.append(ClientRequest(fact.id, label, name, options))
             return Flight(CLIENT, name, "entry", fact.other or "?")
         question = next(one for one in self.asked if one.id == fact.id)
         question.answer, question.state = fact.text, fact.kind

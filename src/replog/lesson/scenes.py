@@ -36,188 +36,230 @@ class Scene(NamedTuple):
     play: Callable[[Narrator, ClusterControl], Awaitable[None]]
 
 
-async def copied(say: Narrator, stage: ClusterControl) -> None:
+async def log_replication(narrate: Narrator, stage: ClusterControl) -> None:
     master, n = stage.master, len(stage.ports)
-    await say(
-        f"{_number(n).capitalize()} nodes keep the same log. {stage.name(master)} is the master."
+    await narrate(
+        f"{_number(n).capitalize()} nodes keep the same log. {stage.name(master)} is the master "
+        "(leader), and the others are secondaries (followers)."
     )
-    await say("A client sends an entry to the master.", "ask appended")
+    await narrate(
+        "A client sends an entry to the master. "
+        f"The master appends it with the current epoch (term), {stage.epoch(master)}.",
+        "ask appended",
+    )
     stage.beside(stage.append("coffee", master))
-    await say("The master copies it to the others.", "received stored")
-    await say("Each of them says: I have it on disk.", "acked")
-    await say(f"{_most(n).capitalize()} have it: now it is safe, and the client gets its answer.")
-
-
-async def what_w_costs(say: Narrator, stage: ClusterControl) -> None:
-    master, others, n = stage.master, stage.others, len(stage.ports)
-    slow, most = others[-1], n // 2 + 1
-    name = stage.name(slow)
-    await say(f"{name} is slow today: it stores everything {LATE_S} seconds late.")
-    await stage.delay(slow, LATE_S)
-    await say(
-        f"w={most}: this append waits for {_number(most)} nodes. The slow one holds up nobody."
+    await narrate("The master replicates the entry to the secondaries.", "received stored")
+    await narrate("Each secondary writes it to disk and acknowledges it.", "acked")
+    await narrate(
+        f"A quorum, {_most(n)} nodes, has the entry. "
+        "Now it is committed, and the client gets its response."
     )
-    await stage.append("tea", master, label=f"tea, w={most}", w=most)
-    await say(f"w={n}: this one waits for all {_number(n)}, and so for {name}.")
+
+
+async def write_concern(narrate: Narrator, stage: ClusterControl) -> None:
+    master, others, n = stage.master, stage.others, len(stage.ports)
+    slow, quorum = others[-1], n // 2 + 1
+    name = stage.name(slow)
+    await narrate(f"{name} is slow: it stores every entry {LATE_S} seconds late.")
+    await stage.delay(slow, LATE_S)
+    await narrate(
+        f"With write concern w={quorum}, an append waits for {_number(quorum)} nodes. "
+        f"{name} does not delay it."
+    )
+    await stage.append("tea", master, label=f"tea, w={quorum}", w=quorum)
+    await narrate(f"With w={n}, an append waits for all {_number(n)} nodes, including {name}.")
     await stage.append("cake", master, label=f"cake, w={n}", w=n)
-    await say(f"Now every copy is slow. Even w=1 waits {LATE_S} seconds. Why?")
+    await narrate(f"Now every secondary is slow. Even w=1 waits {LATE_S} seconds. Why?")
     for url in others:
         await stage.delay(url, LATE_S)
     await stage.append("soup", master, label="soup, w=1", w=1)
-    await say("An entry that only one node has can die with it. So a majority must have it first.")
+    await narrate(
+        "An entry on only one node can be lost in a failover. "
+        "The master responds only after a quorum has it."
+    )
 
 
-async def secondary_dies(say: Narrator, stage: ClusterControl) -> None:
-    master, lost, n = stage.master, stage.others[-1], len(stage.ports)
-    name = stage.name(lost)
-    await say(f"{name} is a secondary. What if it dies?")
-    await say(f"{name} dies, in the middle of its work.")
-    stage.end(lost)
-    await say(f"The log goes on: {_most(n)} are enough.")
+async def secondary_failure(narrate: Narrator, stage: ClusterControl) -> None:
+    master, failed, n = stage.master, stage.others[-1], len(stage.ports)
+    name = stage.name(failed)
+    await narrate(f"{name} is a secondary. What happens if it crashes?")
+    await narrate(f"{name} crashes.")
+    stage.end(failed)
+    await narrate(f"Appends are still committed, because {_most(n)} nodes are a quorum.")
     for text in ("toast", "juice"):
         await stage.append(text, master)
-    await say(f"{name} is back. By itself it takes what it missed.")
-    stage.bring_back(lost)
-    await stage.until(lambda: stage.has(lost, stage.last_id(master)))
+    await narrate(f"{name} restarts. The master sends it the entries that it missed.")
+    stage.bring_back(failed)
+    await stage.until(lambda: stage.has(failed, stage.last_id(master)))
 
 
-async def master_dies(say: Narrator, stage: ClusterControl) -> None:
-    lost, others = stage.master, stage.others
-    old = stage.name(lost)
-    await say(f"{old} is the master. What if it dies?")
-    await say(f"{old} dies.", "dead")
-    stage.end(lost)
+async def leader_election(narrate: Narrator, stage: ClusterControl) -> None:
+    failed, others = stage.master, stage.others
+    old = stage.name(failed)
+    await narrate(f"{old} is the master and sends heartbeats. What happens if it crashes?")
+    await narrate(f"{old} crashes, and its heartbeats stop.", "dead")
+    stage.end(failed)
     stage.beside(stage.append("pizza", others[0]))
-    await say("Nobody leads now. An append has to wait.", "ask")
-    await stage.until(lambda: stage.master not in {"", lost})
-    new = stage.name(stage.master)
-    silence_s = (stage.tape.seen["stands"] - stage.tape.seen["dead"]) / 1000
-    await say(f"{new} has had no master for {silence_s:.1f} seconds. It asks for votes.", "stands")
-    voters = sorted(map(stage.name, stage.tape.votes[stage.master]))
-    if len(voters) == 1:
-        [one] = voters
-        await say(
-            f"{one} has one vote. {new} has all entries that {one} has, so {one} says yes.", "vote"
-        )
-    else:
-        await say(
-            f"{_all(voters)} have one vote each. {new} has all their entries, so they say yes.",
-            "vote",
-        )
-    await say(f"With its own vote {new} has a majority: it is the new master.", VOTES)
-    await say("The append that waited is stored now.")
-    await say(f"{old} comes back. It follows {new}, and takes what it missed.")
-    stage.bring_back(lost)
-    await stage.until(lambda: stage.has(lost, stage.last_id(stage.master)))
-
-
-async def cable_cut(say: Narrator, stage: ClusterControl) -> None:
-    old, others = stage.master, stage.others
-    name, rest = stage.name(old), _all(map(stage.name, others))
-    await say(f"All nodes run. Somebody cuts the cable to {name}.", "cut")
-    stage.cut([old], others)
-    stage.beside(stage.append("apple", old))
-    await say(f"{name} still thinks that it is the master, and takes an entry.", "ask appended")
-    await stage.until(lambda: stage.master not in {"", old} and "refused" in stage.tape.seen)
-    new, seen = stage.master, stage.tape.seen
-    only = "refused down" if seen["refused"] < seen["stands"] else f"refused down {VOTES}"
-    await say(f"But {name} is alone. Without a majority it may not say: stored.", only)
-    await say(f"{rest} hear nothing of {name}. They elect {stage.name(new)}.", VOTES)
-    await say("They are a majority, so they go on.")
-    last_id = await stage.append("peach", new)
-    await say(
-        f"The cable is back. {name} follows {stage.name(new)}: its apple gives way to the peach."
+    await narrate("There is no master, so an append has to wait.", "ask")
+    await stage.until(lambda: stage.master not in {"", failed})
+    new, epoch = stage.name(stage.master), stage.epoch(stage.master)
+    timeout_s = (stage.tape.seen["stands"] - stage.tape.seen["dead"]) / 1000
+    await narrate(
+        f"{new}'s election timeout expires after {timeout_s:.1f} s. "
+        f"It becomes a candidate, starts epoch {epoch} and requests votes.",
+        "stands",
     )
-    stage.cut()
-    await stage.until(lambda: stage.has(old, last_id, "peach"))
-    await say("Nobody was told that the apple is stored. What was answered stays.")
+    voters = sorted(map(stage.name, stage.tape.votes[stage.master]))
+    await narrate(
+        "A node votes once per epoch, and only for a log that is at least as up to date as its "
+        f"own. {_all(voters)} {'votes' if len(voters) == 1 else 'vote'} for {new}.",
+        "stands vote",
+    )
+    await narrate(
+        f"With its own vote, {new} has a quorum. It is the master of epoch {epoch}.", VOTES
+    )
+    await narrate(f"The waiting append is committed in epoch {epoch}.")
+    await narrate(f"{old} restarts. It sees the higher epoch, follows {new} and catches up.")
+    stage.bring_back(failed)
+    await stage.until(lambda: stage.has(failed, stage.last_id(stage.master)))
 
 
-async def short_log(say: Narrator, stage: ClusterControl) -> None:
+async def network_partition(narrate: Narrator, stage: ClusterControl) -> None:
+    isolated, others = stage.master, stage.others
+    old, rest = stage.name(isolated), _all(map(stage.name, others))
+    await narrate(f"A network partition isolates {old}, the master.", "cut")
+    stage.isolate(isolated)
+    stage.beside(stage.append("apple", isolated))
+    await narrate(
+        f"{old} has not noticed yet. It appends an entry in epoch {stage.epoch(isolated)}.",
+        "ask appended",
+    )
+    await stage.until(
+        lambda: stage.master not in {"", isolated} and {"refused", "down"} <= set(stage.tape.seen)
+    )
+    master, seen = stage.master, stage.tape.seen
+    new, epoch = stage.name(master), stage.epoch(master)
+    step_down = f"Without a quorum {old} cannot commit, so it steps down."
+    election = (
+        f"{rest} get no heartbeats, and an election timeout expires. "
+        f"They elect {new} in epoch {epoch}."
+    )
+    if seen["down"] < seen["stands"]:
+        await narrate(step_down, "refused down")
+        await narrate(election, f"refused {VOTES}")
+    else:
+        await narrate(election, VOTES)
+        await narrate(step_down, f"refused down {VOTES}")
+    await narrate(f"{rest} are a quorum, so they can commit an entry.")
+    last_id = await stage.append("peach", master)
+    await narrate(
+        f"Two entries have id {last_id}. "
+        "The log whose last entry has the higher epoch is more up to date."
+    )
+    await narrate(
+        f"The partition heals. {old} follows {new}, "
+        f"and its uncommitted entry {last_id} is overwritten."
+    )
+    stage.isolate()
+    await stage.until(lambda: stage.has(isolated, last_id, "peach"))
+    await narrate("The apple was never acknowledged. A committed entry is never overwritten.")
+
+
+async def election_restriction(narrate: Narrator, stage: ClusterControl) -> None:
     behind, n = stage.others[-1], len(stage.ports)
     others = [url for url in stage.ports if url != behind]
-    back = others[: n // 2]
-    stage.cut([behind], others)
+    restarted = others[: n // 2]
+    stage.isolate(behind)
     await stage.append("plum", stage.master, w=n - 1)
+    await stage.until(lambda: "told" in stage.tape.seen)
     stage.end(*others)
-    stage.cut()
-    stage.bring_back(*back)
+    stage.isolate()
+    stage.bring_back(*restarted)
     await stage.until(lambda: stage.master not in {"", others[-1]} and stage.tape.votes != {})
-    refusing = [url for url in back if (url, behind) in stage.tape.refused]
+    refusing = [url for url in restarted if (url, behind) in stage.tape.refused]
     if not refusing:
-        raise UnexpectedOutcomeError  # another node was quicker to ask
+        raise UnexpectedOutcomeError  # another node won before the outdated one requested votes
     name, new = stage.name(behind), stage.name(stage.master)
-    are, says = "is" if len(back) == 1 else "are", "says" if len(refusing) == 1 else "say"
-    await say(f"A cable is cut, so {name} misses an entry: the plum.", f"cut {COPIES}")
-    await say("Then all others die, and the cable is back.", "dead joined down")
-    await say(f"{_all(map(stage.name, back))} {are} back. {name} wants to lead.", "up tries")
-    await say(
-        f"{_all(map(stage.name, refusing))} {says} no: {name} lacks the plum, and that is safe.",
+    restart = "restarts" if len(restarted) == 1 else "restart"
+    refuse = "refuses" if len(refusing) == 1 else "refuse"
+    await narrate(
+        f"A partition isolates {name}. The others commit an entry without it.", f"cut {COPIES}"
+    )
+    await narrate("Then all other nodes crash, and the partition heals.", "dead joined down")
+    await narrate(
+        f"{_all(map(stage.name, restarted))} {restart}. {name} requests votes (a pre-vote).",
+        "up tries",
+    )
+    await narrate(
+        f"{_all(map(stage.name, refusing))} {refuse}: {name}'s log is missing a committed entry. "
+        "Voters compare the last epoch first, then the last id.",
         "vote",
     )
-    await say(f"{new} is elected, and {name} takes the plum from it.")
+    await narrate(f"{new}'s log is up to date, so {new} is elected. {name} gets the missing entry.")
     stage.bring_back(*others)
     await stage.until(lambda: stage.has(behind, stage.last_id(stage.master)))
 
 
-async def majority(say: Narrator, stage: ClusterControl) -> None:
+async def quorum_loss(narrate: Narrator, stage: ClusterControl) -> None:
     urls, n = list(stage.ports), len(stage.ports)
     half = n // 2
     if n % 2:
         lost = stage.others[-half - 1 :]
         left = [url for url in urls if url not in lost]
-        await say(f"{_number(len(lost)).capitalize()} of {_number(n)} nodes die.")
+        await narrate(f"{_number(len(lost)).capitalize()} of {_number(n)} nodes crash.")
         stage.end(*lost)
-        names = _all(map(stage.name, left))
-        alone = f"{names} alone {'is' if half == 1 else 'are'} no majority"
+        no_quorum = f"{_all(map(stage.name, left))} {'is' if half == 1 else 'are'} not a quorum"
     else:
         left, lost = urls[:half], urls[half:]
-        await say(f"A cable is cut: {_number(half)} nodes against {_number(half)}.")
-        stage.cut(left, lost)
-        alone = "Neither side is a majority"
+        await narrate("A network partition splits the cluster in half.")
+        stage.isolate(*lost)
+        no_quorum = "Neither side is a quorum"
     await stage.until(lambda: not stage.master)
-    await say(f"{alone}. So nobody takes an append.")
+    await narrate(f"{no_quorum}, so there is no master and appends are rejected.")
     await stage.append("salad", left[0], timeout=0.5)
-    await say("Why so strict? No node can see if the others are dead, or only the cable.")
-    await say("If both sides went on, there would be two different logs. Waiting is right.")
+    await narrate("Why so strict? A node cannot tell a crash from a network partition.")
+    await narrate(
+        "If both sides accepted appends, their logs would diverge. Only one side can have a quorum."
+    )
     if n % 2:
-        await say(f"{stage.name(lost[0])} is back: {_most(n)}. They elect a master, and go on.")
+        await narrate(
+            f"{stage.name(lost[0])} restarts. A quorum elects a master, and appends resume."
+        )
         stage.bring_back(lost[0])
     else:
-        await say("The cable is back. They elect a master, and go on.")
-        stage.cut()
+        await narrate("The partition heals. The nodes elect a master, and appends resume.")
+        stage.isolate()
     await stage.until(lambda: bool(stage.master))
     await stage.append("salad", stage.master)
 
 
-async def old_answer(say: Narrator, stage: ClusterControl) -> None:
+async def stale_reads(narrate: Narrator, stage: ClusterControl) -> None:
     master, slow = stage.master, stage.others[-1]
     name = stage.name(slow)
-    await say(f"{name} is {LATE_S} seconds late. Whoever reads there may get an old answer.")
+    await narrate(f"{name} lags by {LATE_S} seconds, so a read from {name} can be stale.")
     await stage.delay(slow, LATE_S)
-    await say(
-        f"A client appends at {stage.name(master)}, then reads at {name}: its own entry is missing."
+    await narrate(
+        f"A client appends to {stage.name(master)}, then reads from {name}. "
+        "Its own entry is missing."
     )
     await stage.append("honey", master)
-    await stage.read(slow, "/logs?last=1", "the newest?")
-    await say(f"With min_id it says what it must see. {name} answers once it has that.")
+    await stage.read(slow, "/logs?last=1", "read last")
+    await narrate(f"With min_id, the client names the entry that it must see. {name} waits for it.")
     last_id = await stage.append("sugar", master)
-    await stage.read(slow, f"/logs/{last_id}?min_id={last_id}&timeout=9", f"min_id={last_id}?")
+    path = f"/logs/{last_id}?min_id={last_id}&timeout=9"
+    await stage.read(slow, path, f"read, min_id={last_id}")
 
 
-async def lost_answer(say: Narrator, stage: ClusterControl) -> None:
+async def idempotent_retries(narrate: Narrator, stage: ClusterControl) -> None:
     master = stage.master
     name, key = stage.name(master), f"K{stage.last_id(master)}"
     label = f"pasta, {key}"
-    await say(
-        f"A client appends, and gives its request a key: {key}.",
-        COPIES,
-    )
+    await narrate(f"A client appends an entry with the idempotency key {key}.", COPIES)
     stage.beside(stage.append_and_miss_the_answer("pasta", master, label=label, key=key))
-    await say("The entry is stored, but the answer gets lost.")
-    await say(f"Was it stored? The client cannot know. It sends the same again, with {key}.", "ask")
+    await narrate("The entry is committed, but the response is lost.")
+    await narrate("The client cannot know the outcome. It retries with the same key.", "ask")
     stage.beside(stage.append("pasta", master, label=label, key=key))
-    await say(f"{name} knows the key. It stores nothing, and repeats its first answer.")
+    await narrate(f"{name} recognizes the key. It appends nothing and repeats its response.")
 
 
 def _most(n: int) -> str:
@@ -234,13 +276,13 @@ def _all(names: Iterable[str]) -> str:
 
 
 SCENES: Final = (
-    Scene("An entry is copied", copied),
-    Scene("What w costs", what_w_costs),
-    Scene("A secondary dies", secondary_dies),
-    Scene("The master dies", master_dies),
-    Scene("A cable is cut", cable_cut),
-    Scene("Who may lead", short_log),
-    Scene("Why a majority", majority),
-    Scene("An old answer", old_answer),
-    Scene("A lost answer", lost_answer),
+    Scene("Log replication", log_replication),
+    Scene("Write concern", write_concern),
+    Scene("Secondary failure", secondary_failure),
+    Scene("Leader election", leader_election),
+    Scene("Network partition", network_partition),
+    Scene("Election restriction", election_restriction),
+    Scene("Quorum", quorum_loss),
+    Scene("Stale reads", stale_reads),
+    Scene("Idempotent retries", idempotent_retries),
 )

@@ -4,6 +4,7 @@ const find = selector => document.querySelector(selector)
 const picture = find('#picture')
 const isStill = matchMedia('(prefers-reduced-motion: reduce)')
 const FLIGHT_MS = 1000, REST_MS = 450, SLOWER = 3
+const CLIENT_COLUMNS = 1.1   // width of the client, in node columns
 const CAUSES = new Set(['ask', 'stands'])   // who asks is seen before the question flies
 
 /**
@@ -33,7 +34,7 @@ source.onmessage = ({ data }) => {
   if (told.begins) play(told.begins)
   news()
 }
-source.onerror = () => { say('replog up has ended. This page goes on when it runs again.') }
+source.onerror = () => { say('replog up has stopped. This page reconnects when it runs again.') }
 
 // ---- playing --------------------------------------------------------------------------------
 
@@ -104,15 +105,15 @@ function cross(place, size) {
 
 function measure() {
   const width = picture.clientWidth, height = picture.clientHeight
-  const column = width / (shown.nodes.length + 0.85)
-  const text = Math.min(height * 0.06, column * 0.145), radius = Math.min(column * 0.17, height * 0.078)
+  const column = width / (shown.nodes.length + CLIENT_COLUMNS)
+  const text = Math.min(height * 0.06, column * 0.122), radius = Math.min(column * 0.17, height * 0.078)
   const head = Math.min(height * 0.17, column) + radius, row = text * 1.5, rows = head + radius + text * 2.85
-  return { width, column, text, radius, head, row, rows, fit: Math.max(2, Math.floor((height - rows) / row)) }
+  return { width, column, text, radius, head, row, rows, fit: Math.max(2, Math.floor((height - rows - text) / row)) }
 }
 
 function place(name) {
   const { column } = measure(), index = shown.nodes.findIndex(node => node.name === name)
-  return index < 0 ? column * 0.42 : column * (0.85 + index + 0.5)
+  return index < 0 ? column * CLIENT_COLUMNS / 2 : column * (CLIENT_COLUMNS + index + 0.5)
 }
 
 /** Return the way from one head to another; all begin and end on top of them. */
@@ -133,73 +134,61 @@ function draw(told) {
   for (const node of told.nodes) {
     const kind = node.is_up ? node.role : 'down'
     const group = make('g', { class: kind, transform: `translate(${place(node.name)} 0)` },
-      make('circle', { class: 'head', cy: head, r: radius }),
+      make('circle', { class: 'head', cy: head, r: radius }, make('title', {}, `Port ${node.port}`)),
       make('text', { y: head, 'font-size': radius * 1.15 }, node.name),
       make('text', { y: head + radius + text, 'font-size': text, class: 'role bold' }, roleOf(node)),
-      make('text', { y: head + radius + text * 2.1, 'font-size': text * 0.78, class: 'muted' }, `:${node.port}`))
+      make('text', { y: head + radius + text * 2.1, 'font-size': text * 0.9, class: 'epoch' }, `epoch ${node.epoch}`))
     if (!node.is_up) {
       const mark = make('g', { transform: `translate(${radius * 0.78} ${head - radius * 0.78})` })
       cross(mark, radius * 0.3)
       group.append(mark)
     }
-    for (const [id, message, how] of node.log) {
+    for (const [id, message, how, epoch] of node.log) {
       if (id < bottom) continue
       const width = column - Math.min(28, column * 0.1), y = rows + (id - bottom) * row
       group.append(make('g', { class: `entry ${['coming', 'open', ''][how]}` },
         make('rect', { x: -width / 2, y: y + row * 0.05, width, height: row * 0.88, rx: row * 0.12 }),
-        make('text', { x: -width / 2 + text * 0.5, y: y + row * 0.51, 'font-size': text, class: 'left' }, `${id} ${message}`)))
+        make('text', { x: -width / 2 + text * 0.3, y: y + row * 0.51, 'font-size': text, class: 'left' }, `${id} ${message}`),
+        make('text', { x: width / 2 - text * 0.25, y: y + row * 0.51, 'font-size': text * 0.72, class: 'right bold' }, epoch ? `e${epoch}` : '')))
     }
     parts.push(group)
   }
   parts.push(client(told))
   picture.replaceChildren(...parts)
-  picture.setAttribute('aria-label', told.nodes.map(node => `${node.name}: ${roleOf(node)}, ${node.log.length ? `last entry ${node.log.at(-1)[0]}` : 'empty'}`).join('. '))
+  picture.setAttribute('aria-label', told.nodes.map(node => `${node.name}: ${roleOf(node)}, epoch ${node.epoch}, ${node.log.length ? `last entry ${node.log.at(-1)[0]}` : 'empty'}`).join('. '))
 }
 
-const roleOf = node => !node.is_up ? 'dead' : node.role === 'candidate' ? 'wants votes' : node.late_s ? `${node.late_s} s late` : node.role
+const roleOf = node => !node.is_up ? 'down' : node.late_s ? `${node.late_s} s delay` : node.role
 
 function client(told) {
   const { column, text, radius, head } = measure(), width = Math.min(column * 0.74, radius * 3.4)
   const group = make('g', { class: 'client', transform: `translate(${place('client')} 0)` },
     make('rect', { class: 'head', x: -width / 2, y: head - radius * 0.8, width, height: radius * 1.6, rx: radius * 0.2 }),
     make('text', { y: head, 'font-size': text }, 'client'))
-  const longest = Math.max(...told.client.map(({ text }) => text.length)), size = Math.min(text, column * 1.2 / longest)
-  told.client.forEach(({ text: what, at, answer, state }, line) => {
-    const y = head + radius + text * (1 + line * 3.1), x = -column * 0.4
+  told.client.forEach(({ text: what, at, options, answer, state }, line) => {
+    const y = head + radius + text * (1 + line * 2.7), x = -column * CLIENT_COLUMNS / 2
     group.append(
-      make('text', { x, y, 'font-size': size, class: 'left bold' }, what),
-      make('text', { x, y: y + text * 1.2, 'font-size': size * 0.9, class: `left ${state}` }, answer || `asks ${at} …`))
+      make('text', { x, y, 'font-size': text * 0.8, class: 'left bold' }, `${what} → ${at}`),
+      make('text', { x, y: y + text * 1.1, 'font-size': text * 0.8, class: `left ${state}` }, `${options && `${options}: `}${answer || 'waiting …'}`))
   })
   return group
 }
 
 function arcs(told) {
-  const parts = [], isCut = (a, b) => told.cuts.some(pair => pair.includes(a) && pair.includes(b))
+  const parts = [], isCut = (a, b) => told.isolated.includes(a) !== told.isolated.includes(b)
   for (const leader of told.nodes.filter(node => node.is_up && node.role !== 'secondary'))
     for (const other of told.nodes)
       if (other !== leader && other.is_up && !isCut(leader.name, other.name)) parts.push(make('path', { d: arc(leader.name, other.name), class: 'arc' }))
-  const alone = told.nodes.find(({ name }) => told.cuts.every(pair => pair.includes(name)))
-  if (told.cuts.length && !alone) parts.push(wall(told))
-  else for (const [a, b] of told.cuts) parts.push(...ends(a, b))
-  return parts
+  return told.isolated.length ? [...wall(told.isolated), ...parts] : parts
 }
 
-/** Two ends of a cable, and nothing between them. */
-function ends(a, b) {
-  const way = make('path', { d: arc(a, b), class: 'arc cut' }), length = way.getTotalLength()
-  way.setAttribute('stroke-dasharray', `${length * 0.41} ${length * 0.18}`)
-  return [way, ...[[0.41, 0.4], [0.59, 0.6]].map(([end, before]) => {
-    const { x, y } = way.getPointAtLength(length * end), to = way.getPointAtLength(length * before)
-    const size = measure().text * 0.4 / Math.hypot(to.x - x, to.y - y), dx = (to.y - y) * size, dy = (x - to.x) * size
-    return make('path', { d: `M${x - dx},${y - dy}L${x + dx},${y + dy}`, class: 'arc cut' })
-  })]
-}
-
-/** What stands between two sides of several nodes each: the first that cannot reach A begins the other side. */
-function wall({ cuts, nodes }) {
-  const [first] = nodes, other = nodes.find(node => node !== first && cuts.some(pair => pair.includes(first.name) && pair.includes(node.name)))
-  const x = place(other.name) - measure().column / 2
-  return make('path', { d: `M${x},${measure().text}V${picture.clientHeight}`, class: 'arc cut wall' })
+/** Draw a wall around the isolated nodes, which are always adjacent. Other connections pass above it. */
+function wall(names) {
+  const { column, text, radius, head } = measure(), x = place(names[0]) - column * 0.49, width = column * (names.length - 0.02)
+  const top = names.length > 1 ? 0 : head - radius - text * 0.35, bottom = picture.clientHeight - 2
+  return [
+    make('rect', { x, y: top, width, height: bottom - top, rx: text * 0.4, class: 'wall' }),
+    make('text', { x: x + width / 2, y: bottom - text * 0.55, 'font-size': text * 0.7, class: 'lost bold' }, 'partitioned')]
 }
 
 new ResizeObserver(() => shown && draw(shown)).observe(picture)
@@ -220,7 +209,7 @@ function drawWords() {
   scenes.forEach((title, index) => {
     const button = find('#scenes').children[index]
     const isNow = index === now.scene
-    button.textContent = isNow ? `${index + 1}  ${title}` : index + 1
+    button.textContent = `${index + 1} ${title}`
     button.disabled = !plays
     button.toggleAttribute('aria-current', isNow)
   })
@@ -228,9 +217,8 @@ function drawWords() {
   find('[data-do=pause]').ariaPressed = now.is_paused
   find('[data-do=slow]').ariaPressed = now.is_slow
   find('[data-do=next]').ariaDisabled = !now.is_ready
-  const gaps = moments.slice(1).map((moment, index) => moment.act === moments[index].act ? moment.at_ms - moments[index].at_ms : 0)
-  const took = gaps.reduce((sum, gap) => sum + gap, 0)   // without the time between two acts: that is the teacher's
-  find('#took').textContent = took >= 1 ? `in reality ${took < 1000 ? `${Math.round(took)} ms` : `${(took / 1000).toFixed(1)} s`}` : ''
+  const took = moments.at(-1)?.elapsed_ms ?? 0
+  find('#took').textContent = took >= 1 ? `real time: ${took < 1000 ? `${Math.round(took)} ms` : `${(took / 1000).toFixed(1)} s`}` : ''
 }
 
 const room = find('#room')
