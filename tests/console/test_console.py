@@ -166,7 +166,7 @@ def test_a_slow_copy_is_named_and_an_append_that_needs_it_waits(
     page.locator("#concern label").last.click()
     page.fill("#message", "needs all")
     page.press("#message", "Enter")
-    console.says("#answer", r"Waiting for 3 of 3(?s:.)*waits")
+    console.says("#answer", r"Waiting for 3 of 3(?s:.)*waiting")
     console.says("#answer", r"Stored as entry \d+, after [23]\.\d s")
     slider.press("Home")
     console.says("#events", f"{slow} is not delayed any more")
@@ -215,7 +215,7 @@ def test_a_killed_node_is_down_and_then_catches_up_and_its_page_goes_on_elsewher
     stories.append(cluster, "while one is away", w=2)
     console.says(".node.away .state", "down, 1 behind")
     console.page.reload()
-    console.says(f".row > :nth-child({place(cluster, S2)})", r"\d+\s*on every disk")
+    console.says(f".row > :nth-child({place(cluster, S2)})", r"\d+\s*✓")
     console.says("#events", rf"^[\d:]+\s+{lost} falls behind")
     cluster.start(S2)
     head = call("GET", f"{cluster.url(MASTER)}/health").json()["head"]
@@ -308,13 +308,13 @@ def test_consumers_show_how_far_they_are_and_what_failed(
     run = call("POST", url, body=json.dumps({"holder": "h1", "handled_id": last - 2})).json()
     console = Console(browser, cluster.url(S1))
     page = console.page
-    console.says("#consumers", "^mailer 2 to go$")
-    console.says(".row u", "^mailer$")
-    assert page.inner_text(".row:has(u) .master").endswith("mailerwelcome")
+    console.says("#consumers", "^mailer 2$")
+    page.get_by_role("img", name="Offset of mailer").wait_for()
+    assert re.search(r"mail\s*welcome$", page.inner_text(".row:has(u) .master"))
     failed = {"lease": run["lease"], "failed": {last - 1: "no such address"}}
     answer = call("PUT", url, body=json.dumps(failed | {"handled_id": last - 1}))
     assert answer.is_success, answer.text
-    console.says("#consumers", "^mailer 1 to go, 1 failed$")
+    console.says("#consumers", "^mailer 1, 1 failed$")
     button = page.get_by_role("button", name="mailer")
     button.press("Enter")
     console.says("#consumers p", f"^Entry {last - 1}: no such address$")
@@ -352,7 +352,7 @@ def test_a_topic_is_found_by_its_name_and_read_back_to_its_first_entry(
     wait_until(is_at_the_first, "the first entry of the topic is shown")
     page.keyboard.press("End")
     page.fill("#find", "")
-    console.says("#bar", "A line is an entry, the newest on top")
+    console.says("#bar", "Entries, newest first")
     console.close()
 
 
@@ -433,7 +433,7 @@ def test_where_the_page_scrolls_the_log_takes_wheel_and_finger_only_while_it_is_
         move()
         console.says("#bar", r"Paused at entry \d+, [1-9]\d* newer above")
         page.click("#follow")
-        console.says("#bar", "the newest on top")
+        console.says("#bar", "newest first")
     assert scrolled() == 0
     wheel()
     wait_until(lambda: scrolled() == 72, "the wheel scrolls the page")
@@ -497,7 +497,7 @@ def test_the_page_is_calm_under_load_and_asks_nothing_while_it_is_hidden(
     console.says("#bar", r"A line is [\d,]+ entries")
     page.fill("#find", "busy")
     page.press("#find", "Enter")
-    console.says("#bar", "A line is an entry of this topic")
+    console.says("#bar", "Entries of this topic")
     assert_calm()
     page.evaluate("window.isHidden = true")
     wait_until(lambda: is_quiet(console), "a hidden page asks nothing")
@@ -635,7 +635,7 @@ def test_a_node_that_returns_is_catching_up_and_one_with_a_full_disk_is_named(
 
     views = [view("link-lost", now, is_up=False, lag=500, late_ms=9000)]
     console = Console(browser, cluster.url(MASTER), told=lambda: views[-1])
-    console.says("#verdict", "^B is silent")
+    console.says("#verdict", "^B is unreachable")
     for scheme in ("light", "dark"):
         assert_accessible(console.page, scheme)
     views.append(view("link-up", now + 1, lag=400, late_ms=9000))
@@ -708,13 +708,14 @@ def test_when_the_master_dies_the_election_and_the_new_master_are_shown(
         assert "new master" not in page.inner_text("#events")
         cluster.kill(MASTER)
         console.says("#verdict", f"^[ABC] is the new master. {lost} is down. w=3 waits")
+        assert page.get_attribute("#verdict", "class") == "lost"
         heir = page.inner_text("#verdict")[0]
         nodes = {name(cluster, node): node for node in (S1, S2)}
         voter = next(node for letter, node in nodes.items() if letter != heir)
         console.says(column(cluster, nodes[heir]), r"^Master(?s:.)*epoch \d+, 2 votes")
         console.says(column(cluster, voter), f"voted for {heir}")
         console.says(column(cluster, MASTER), "^Secondary(?s:.)*down")
-        console.says("#events", f"{heir} is the new master(?s:.)*{heir} asks for votes")
+        console.says("#events", f"{heir} is the new master(?s:.)*{heir} requests votes")
         cluster.start(MASTER)
         console.says("#verdict", "All is well")
         assert page.inner_text("#events").count("is the new master") == 1
@@ -738,13 +739,13 @@ def test_the_page_asks_for_a_token_and_leaves_out_what_that_may_not_do(
             page.fill("#secret", token)
             page.press("#secret", "Enter")
 
-        console.says("#token", "This cluster asks for a token")
+        console.says("#token", "This cluster requires a token")
         assert_accessible(page, "light")
         show("none that counts")
-        console.says("#token", "This token does not count here")
+        console.says("#token", "This token is not valid")
         show(tokens["monitor"])
         console.says("#why", "may not append: that takes the role append")
-        console.says("#bar", "may not read the log: that takes the role read")
+        console.says("#bar", "may not read the log: it needs the read role")
         assert page.is_disabled("#append .primary")
         for role, is_off in (("read", True), ("admin", False)):
             page.evaluate("sessionStorage.clear()")

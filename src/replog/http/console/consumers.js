@@ -31,7 +31,7 @@ export function drawConsumers() {
       errors.before(button)
     }
     const button = buttons.get(name)
-    write(button.lastChild, `${lag(one) ? `${count(lag(one))} to go` : 'has all'}${failed ? `, ${count(failed)} failed` : ''}`)
+    write(button.lastChild, `${count(lag(one))}${failed ? `, ${count(failed)} failed` : ''}`)
     button.classList.toggle('failed', failed > 0)
     button.ariaPressed = chosen === name
   }

@@ -1,6 +1,6 @@
 // Which nodes hold an entry, and since when.
 
-import { ask, cluster, count, duration, find, make, write } from './cluster.js'
+import { absence, ask, cluster, count, duration, find, make, write } from './cluster.js'
 
 /** Return the receipt of an entry, with `after`: for each node that holds it the ms since the master had it. */
 export async function receiptOf(id, signal) {
@@ -30,7 +30,7 @@ export function drawLanes(element, after, { answered, now } = {}) {
     const lane = element.children[place], ms = after.get(node), isOpen = !after.has(node)
     lane.className = `lane ${isOpen ? 'open' : ''}`
     write(lane.children[0], node.name)
-    write(lane.children[2], isOpen ? node.is_up ? 'waits' : 'away' : ms ? duration(ms) : 'on disk')
+    write(lane.children[2], isOpen ? node.is_up ? 'waiting' : absence([node]) : ms ? duration(ms) : 'on disk')
     find('i', lane).style.transform = `scaleX(${isOpen && !now ? 0 : Math.max(0.015, (isOpen ? now : ms ?? 0) / reach)})`
   })
   const mark = find('.mark', element), way = find('.way', element)
