@@ -94,6 +94,7 @@ def main(port: int) -> None:
         with cluster(port, data_dir, "--lab", "--fresh"):
             page = browser.new_page(viewport=SIZE, color_scheme="light")
             page.goto(f"http://127.0.0.1:{port + 90}/")
+            expect(page.locator("#says")).to_contain_text("same log", timeout=30_000)
             page.keyboard.press("4")
             page.keyboard.press("s")  # slowly: a vote is long on its way
             for said in ("if it crashes?", "heartbeats stop", "no master", "requests votes"):

@@ -144,11 +144,10 @@ def test_each_scene_is_played_to_its_end(
                 said = stage.plays(scene)
                 assert not [text for text in said if "too long" in text]
                 stage.shows(*last)
-                # The last entry of every scene is appended in the current epoch.
                 epoch = stage.page.locator(".master .epoch").text_content().split()[1]
-                assert (
-                    stage.page.locator(".master .entry .right").last.text_content() == f"e{epoch}"
-                )
+                badge = stage.page.locator(".master .entry .right").last.text_content()
+                # Only scene 6 appends its last entry before its election.
+                assert (badge == f"e{epoch}") is (scene != 6)
         assert stage.faults == []
         stage.page.close()
 
