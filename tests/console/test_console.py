@@ -367,10 +367,15 @@ def test_a_topic_is_followed_on_after_its_entries_were_trimmed(
         page = console.page
         page.get_by_role("button", name="quiet").click()
         console.says("#log", "old")
+        held = []
+        page.route("**/logs?topic=quiet*", lambda route: held.append(route), times=1)
         for _ in range(20):
             last = append_to(cluster, "busy", *["x" * 1000] * 50)
+        # Playwright runs the route handler only during one of its own calls.
+        wait_until(lambda: bool(page.title() and held), "the page polls the topic")
         done = replog("trim", "--to", str(last), "--yes", "--url", cluster.url(MASTER))
         assert done.returncode == 0, done.stderr
+        held[0].continue_()  # this request was made before the trim and arrives after it
         wait_until(lambda: "old" not in page.inner_text("#log"), "the old entry is gone")
         append_to(cluster, "quiet", "new")
         wait_until(lambda: lines(page) == ["new"], "the topic goes on")
