@@ -82,7 +82,7 @@ def main(port: int) -> None:
             page.reload()  # which sorts the topics
             page.press("#message", "Enter")
             take_orders(url, 3)
-            expect(page.locator("#verdict")).to_contain_text("All is well")
+            expect(page.locator("#verdict")).to_contain_text("The cluster is healthy")
             picture(page, "console")
             page.locator("input[type=range]").last.fill("7")  # the step of 3 s
             take_orders(url, 10)

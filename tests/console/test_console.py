@@ -139,7 +139,7 @@ def test_a_slow_copy_is_named_and_an_append_that_needs_it_waits(
 ) -> None:
     console = Console(browser, cluster.url(S1))  # which passes on what is for others
     page, slow = console.page, name(cluster, S2)
-    console.says("#verdict", "All is well")
+    console.says("#verdict", "The cluster is healthy")
     slider = page.get_by_label(f"Delay of {slow}")
     with page.expect_request("**/delay?*") as asked:
         slider.press("ArrowRight")
@@ -169,8 +169,8 @@ def test_a_slow_copy_is_named_and_an_append_that_needs_it_waits(
     console.says("#answer", r"Waiting for 3 of 3(?s:.)*waiting")
     console.says("#answer", r"Stored as entry \d+, after [23]\.\d s")
     slider.press("Home")
-    console.says("#events", f"{slow} is not delayed any more")
-    console.says("#verdict", "All is well. 3 nodes hold the same .* proven by hash")
+    console.says("#events", f"{slow} is no longer delayed")
+    console.says("#verdict", "The cluster is healthy. 3 nodes have the same .* with hash")
     console.close()
 
 
@@ -200,12 +200,12 @@ def test_a_killed_node_is_down_and_then_catches_up_and_its_page_goes_on_elsewher
     stories.append(cluster, "on every disk", w="all")
     console, own = Console(browser, cluster.url(MASTER)), Console(browser, cluster.url(S2))
     lost = name(cluster, S2)
-    console.says("#verdict", "All is well")
-    own.says("#verdict", "All is well")
+    console.says("#verdict", "The cluster is healthy")
+    own.says("#verdict", "The cluster is healthy")
     own.page.focus("#message")
     cluster.kill(S2)
     console.says("#verdict", f"^{lost} is down. w=3 waits until it is back, w=2 does not")
-    own.says("#verdict", rf"^{lost} does not answer. What you see is from \d\d:\d\d:\d\d")
+    own.says("#verdict", rf"^{lost} is unreachable. The page was last updated at \d\d:\d\d:\d\d")
     link = own.page.get_by_role("link", name="the console of ")
     assert link.get_attribute("href") in {f"{cluster.url(one)}/console" for one in (MASTER, S1)}
     own.page.keyboard.press("Shift+Tab")  # whoever writes is left in peace
@@ -216,11 +216,13 @@ def test_a_killed_node_is_down_and_then_catches_up_and_its_page_goes_on_elsewher
     console.says(".node.away .state", "down, 1 behind")
     console.page.reload()
     console.says(f".row > :nth-child({place(cluster, S2)})", r"\d+\s*✓")
-    console.says("#events", rf"^[\d:]+\s+{lost} falls behind")
+    console.says("#events", rf"^[\d:]+\s+{lost} is lagging")
     cluster.start(S2)
     head = call("GET", f"{cluster.url(MASTER)}/health").json()["head"]
     for page in (console, own):
-        page.says("#verdict", f"All is well. 3 nodes hold the same .* proven by hash {head[:8]}")
+        page.says(
+            "#verdict", f"The cluster is healthy. 3 nodes have the same .* with hash {head[:8]}"
+        )
         page.says("#events", rf"{lost} has caught up 1 entry in \d+\.\d s")
         page.close()
 
@@ -336,7 +338,7 @@ def test_a_topic_is_found_by_its_name_and_read_back_to_its_first_entry(
     append_to(cluster, "returns", "new", "newer")
     console = Console(browser, cluster.url(S2))
     page = console.page
-    console.says("#verdict", "All is well")
+    console.says("#verdict", "The cluster is healthy")
     page.fill("#find", '"returns"')
     page.press("#find", "Enter")
     console.says("#bar", "1 found in the last")
@@ -454,7 +456,7 @@ def test_each_line_to_copy_does_the_same_append(cluster: ProcessCluster, browser
     message, topic = """it's "5 %" of $HOME \\n in Łódź""", """it's "one" $topic"""
     console = Console(browser, cluster.url(S1))
     page = console.page
-    console.says("#verdict", "All is well")
+    console.says("#verdict", "The cluster is healthy")
     page.fill("#message", message)
     page.fill("#topic", topic)
     before = int(call("GET", f"{cluster.url(MASTER)}/health").json()["last_id"])
@@ -481,7 +483,7 @@ def test_the_page_is_calm_under_load_and_asks_nothing_while_it_is_hidden(
     url = own_cluster.url(MASTER)
     console = Console(browser, url)
     page = console.page
-    console.says("#verdict", "All is well")
+    console.says("#verdict", "The cluster is healthy")
     session = page.context.new_cdp_session(page)
     session.send("Performance.enable", {"timeDomain": "threadTicks"})  # not the time of others
 
@@ -499,7 +501,7 @@ def test_the_page_is_calm_under_load_and_asks_nothing_while_it_is_hidden(
         assert len(console.requests) - asked <= 4 * elapsed_s + 1
 
     assert_calm()
-    console.says("#bar", r"A line is [\d,]+ entries")
+    console.says("#bar", r"Each row represents [\d,]+ entries")
     page.fill("#find", "busy")
     page.press("#find", "Enter")
     console.says("#bar", "Entries of this topic")
@@ -525,7 +527,7 @@ def test_the_page_fits_every_width_and_is_accessible_in_light_and_in_dark(
 ) -> None:
     console = Console(browser, cluster.url(MASTER))
     page = console.page
-    console.says("#verdict", "All is well")
+    console.says("#verdict", "The cluster is healthy")
     topics = [f"{number} {'long' * 40}" for number in range(12)]
     listed = json.dumps([{"topic": topic, "count": 300, "last_id": 300} for topic in topics])
     page.route("**/topics?*", lambda route: route.fulfill(body=listed))
@@ -611,12 +613,12 @@ def test_any_number_of_nodes_and_entries_fits_whatever_the_nodes_are_called(
     console = Console(browser, cluster.url(MASTER), told=lambda: views[-1])
     for nodes, last_id, verdict in (
         (1, 0, "The log is empty"),
-        (2, 7, "2 nodes hold the same 7 entries"),
-        (9, 10_000_000, "9 nodes hold the same 10,000,000 entries"),
+        (2, 7, "2 nodes have the same 7 entries"),
+        (9, 10_000_000, "9 nodes have the same 10,000,000 entries"),
     ):
         views.append(view(nodes, last_id))
         console.page.reload()
-        console.says("#verdict", f"All is well. {verdict}")
+        console.says("#verdict", f"The cluster is healthy. {verdict}")
         if last_id:
             console.says("#log", f"{last_id:,}\\s*order {last_id} paid")
         assert console.page.locator("#nodes .node").count() == nodes
@@ -644,11 +646,11 @@ def test_a_node_that_returns_is_catching_up_and_one_with_a_full_disk_is_named(
     for scheme in ("light", "dark"):
         assert_accessible(console.page, scheme)
     views.append(view("link-up", now + 1, lag=400, late_ms=9000))
-    console.says("#verdict", "^B is catching up. 400 entries to go")
+    console.says("#verdict", "^B is catching up. 400 entries remaining")
     for scheme in ("light", "dark"):
         assert_accessible(console.page, scheme)
     views.append(view("caught-up", now + 2))
-    console.says("#verdict", "^All is well")
+    console.says("#verdict", "^The cluster is healthy")
     views.append(view("disk-full", now - 3000, status="disk-full"))  # its clock is slow
     console.says("#verdict", "^B has a full disk")
     console.says("#events", r"^[\d:]+\s+B has caught up(?s:.)*B has a full disk")
@@ -668,7 +670,7 @@ def test_where_masters_are_elected_every_append_costs_a_majority(
 
     views = [view("candidate", votes=1)]
     console = Console(browser, cluster.url(MASTER), told=lambda: views[-1])
-    console.says("#verdict", "^The nodes elect a master. A has 1 of 3 votes")
+    console.says("#verdict", "^Election in progress. A has 1 of 3 votes")
     console.says(".node .facts", r"^epoch 1, 1 vote\s*$")
     views.append(view("master", others[1]))
     console.says("#verdict", "^C is 3 s behind. w=3 waits for it, w=2 does not")
@@ -689,7 +691,7 @@ def test_after_a_take_over_another_column_is_the_masters(tmp_path: Path, browser
         console = Console(browser, cluster.url(S2))
         console.says(column(cluster, MASTER), f"^Master\\s+:{cluster.node[MASTER].port}")
         cluster.kill(MASTER)
-        console.says("#verdict", "No master answers")
+        console.says("#verdict", "No master is reachable")
         cluster.stop(S1)
         heir = Node(S1, tmp_path, cluster.node[S1].port, role="master")
         heir.options = ("--secondary", cluster.url(S2), "--secondary", cluster.url(MASTER))
@@ -709,7 +711,7 @@ def test_when_the_master_dies_the_election_and_the_new_master_are_shown(
         cluster.start_all().wait_voting(S1)
         console = Console(browser, cluster.url(S1))
         page, lost = console.page, name(cluster, MASTER)
-        console.says("#verdict", "All is well")
+        console.says("#verdict", "The cluster is healthy")
         assert "new master" not in page.inner_text("#events")
         cluster.kill(MASTER)
         console.says("#verdict", f"^[ABC] is the new master. {lost} is down. w=3 waits")
@@ -722,7 +724,7 @@ def test_when_the_master_dies_the_election_and_the_new_master_are_shown(
         console.says(column(cluster, MASTER), "^Secondary(?s:.)*down")
         console.says("#events", f"{heir} is the new master(?s:.)*{heir} requests votes")
         cluster.start(MASTER)
-        console.says("#verdict", "All is well")
+        console.says("#verdict", "The cluster is healthy")
         assert page.inner_text("#events").count("is the new master") == 1
         assert any("/topics?" in url for url in console.requests)
         assert page.is_hidden("#topics"), "the log has none"
@@ -749,8 +751,8 @@ def test_the_page_asks_for_a_token_and_leaves_out_what_that_may_not_do(
         show("none that counts")
         console.says("#token", "This token is not valid")
         show(tokens["monitor"])
-        console.says("#why", "may not append: that takes the role append")
-        console.says("#bar", "may not read the log: it needs the read role")
+        console.says("#why", "requires a token with the append role")
+        console.says("#bar", "requires a token with the read role")
         assert page.is_disabled("#append .primary")
         for role, is_off in (("read", True), ("admin", False)):
             page.evaluate("sessionStorage.clear()")
@@ -798,7 +800,7 @@ def test_a_search_goes_on_to_the_first_hit_and_can_be_stopped(
             append_to(cluster, "hay", *["x"] * 600)
         console = Console(browser, cluster.url(MASTER))
         page = console.page
-        console.says("#verdict", "All is well")
+        console.says("#verdict", "The cluster is healthy")
         page.fill("#find", "needle")
         page.press("#find", "Enter")
         console.says("#log", "the needle")
@@ -810,5 +812,5 @@ def test_a_search_goes_on_to_the_first_hit_and_can_be_stopped(
         # Playwright calls the handler of a route only within a call of its own.
         wait_until(lambda: page.evaluate("true") and bool(asked), "the search has begun")
         page.click("text=Stop")
-        console.says("#bar", "^Nothing in the last .*; scroll on")
+        console.says("#bar", "^No matches in the last .*; scroll down")
         console.close()
