@@ -370,7 +370,7 @@ def test_a_topic_is_followed_on_after_its_entries_were_trimmed(
         page.get_by_role("button", name="quiet").click()
         console.says("#log", "old")
         held = []
-        page.route("**/logs?topic=quiet*", lambda route: held.append(route), times=1)
+        page.route("**/logs?topic=quiet*", lambda route, _: held.append(route), times=1)
         for _ in range(20):
             last = append_to(cluster, "busy", *["x" * 1000] * 50)
         # Playwright runs the route handler only during one of its own calls.

@@ -311,7 +311,7 @@ def test_the_page_begins_with_the_calls_and_has_lines_for_curl_that_work_at_this
     contents = page.partition("<h2")[0]
     listed = re.findall(r'<a href="#([^"]+)">.*?<code>([^<]+)</code>', contents)
     assert {path for _, path in listed} == set(PATHS)
-    assert all(f'<h2 id="{anchor}">' in page for anchor, _ in listed)
+    assert all(f'<h3 id="{anchor}">' in page for anchor, _ in listed)
     lines = re.findall(r"<pre>curl (.*)</pre>", page)
     assert len(lines) == len(OPERATIONS)
     assert all(URLS[0] in line for line in lines)
@@ -322,14 +322,24 @@ def test_the_page_begins_with_the_calls_and_has_lines_for_curl_that_work_at_this
             assert master.request("GET", line.removeprefix(URLS[0])).status == 200, line
 
 
+def test_docs_page_groups_routes_collapses_responses_and_shows_how_to_send_a_token(master):
+    page = master.request("GET", "/docs").body.decode()
+    consumers = page.partition("<h2>Consumers</h2>")[2].partition("<h2")[0]
+    paths = re.findall(r"<h3.*?<code>([^<]+)</code>", consumers)
+    assert set(paths) == {"/consumers", "/consumers/{name}"}
+    assert page.count("<details><summary>Responses</summary>") == len(OPERATIONS)
+    assert page.count("<details>") == page.count("</details>")
+    assert f'curl -H "Authorization: Bearer $TOKEN" {URLS[0]}/logs' in page
+
+
 def test_the_page_shows_every_member_and_says_what_each_answer_is(master):
     page = master.request("GET", "/docs").body.decode()
     assert "Successful Response" not in page
     for name, schema in SCHEMAS.items():
-        section = page.partition(f'<h2 id="{name}">')[2].partition("<h2")[0]
+        section = page.partition(f'<h3 id="{name}">')[2].partition("<h3")[0]
         assert section, name
         for member in schema.get("properties", {}):
             assert f"<code>{member}</code>" in section, (name, member)
-    health = page.partition('id="get-health"')[2].partition("<h2")[0]
+    health = page.partition('id="get-health"')[2].partition("<h3")[0]
     assert 'href="#HealthOfMaster"' in health
     assert 'href="#HealthOfSecondary"' in health

@@ -10,6 +10,7 @@ import json
 import re
 from collections.abc import Iterator, Mapping
 from html import escape
+from typing import NamedTuple
 
 from fastapi import APIRouter, Request
 from fastapi.responses import HTMLResponse, PlainTextResponse, Response
@@ -27,12 +28,13 @@ body { font: 16px/1.5 system-ui, sans-serif; max-width: 60rem; margin: 2rem auto
        color: #222; background: #fff }
 code, pre { font: 14px/1.4 ui-monospace, monospace; background: #f3f3f3; border-radius: 3px }
 code { padding: 0 .2em } pre { padding: .6em; overflow-x: auto }
-h2 { border-top: 1px solid #ccc; padding-top: 1rem; font-size: 1.15rem }
+h2 { margin-top: 3rem } summary { cursor: pointer }
+h3 { border-top: 1px solid #ccc; padding-top: 1rem; font-size: 1.05rem }
 table { border-collapse: collapse; margin: .5rem 0 } th { text-align: left }
 td, th { padding: .15rem 1rem .15rem 0; vertical-align: top }
 .method { display: inline-block; min-width: 4.5rem; font-weight: 700 }
 @media (prefers-color-scheme: dark) { body { color: #ddd; background: #181818 }
-  code, pre { background: #2a2a2a } a { color: #8ab4f8 } h2 { border-color: #444 } }
+  code, pre { background: #2a2a2a } a { color: #8ab4f8 } h3 { border-color: #444 } }
 """
 
 PAGE_HEADERS = {
@@ -95,11 +97,11 @@ def pages_router(node: Node, access: Access) -> APIRouter:
 
 _WAYS = (
     ("console", "all nodes and their logs, live, in a browser"),
-    ("logs?last=10", "the last entries; /logs shows all, and the master takes new ones there"),
-    ("health", "how this node sees itself and the others"),
-    ("readyz", "whether it serves in full"),
+    ("logs?last=10", "the newest entries; GET /logs reads the log and POST /logs appends"),
+    ("health", "the state of this node and its peers"),
+    ("readyz", "whether this node is ready for requests"),
     ("docs", "all routes, each with an example"),
-    ("problems", "what a node answers instead of success"),
+    ("problems", "all error types, with causes and fixes"),
 )
 
 
@@ -133,10 +135,27 @@ def _start_page(title: str, state: list[str]) -> str:
 # --- the OpenAPI document as HTML ----------------------------------------------------------
 
 _INTRODUCTION = (
-    '<p>As a document for programs: <a href="openapi.json">/openapi.json</a>. '
-    'All problems: <a href="problems">/problems</a>.</p>'
+    '<p>OpenAPI document: <a href="openapi.json">/openapi.json</a>. '
+    'Error types: <a href="problems">/problems</a>.</p>'
 )
 
+
+_AUTHENTICATION = (
+    '<h2 id="authentication">Authentication</h2>'
+    "<p>If the node requires a token, send it as a bearer token with every request, or as the "
+    "password of basic authentication. <code>replog token</code> creates tokens.</p>"
+    '<pre>TOKEN=...\ncurl -H "Authorization: Bearer $TOKEN" {url}/logs</pre>'
+)
+
+_GROUPS = {
+    "Write and read": {"logs", "topics"},
+    "Consumers": {"consumers"},
+    "Monitor": {"health", "livez", "readyz", "cluster", "metrics"},
+    "Administer": {"members", "trim", "delay"},
+    "Back up and copy": {"segments"},
+    "Errors": {"problems"},
+}
+"""The first path segments of each group of routes. The titles follow `replog --help`."""
 
 _EXAMPLES = {"id": "1", "name": "trimmed", "topic": "audit", "node": "http://127.0.0.1:8003"}
 """What stands in a line for curl in place of a parameter."""
@@ -153,6 +172,8 @@ def docs_page(document: Mapping[str, object], url: str) -> str:
             f"<h1>{escape(str(info['title']))} {escape(str(info['version']))}</h1>",
             _INTRODUCTION,
             *_contents(document),
+            _AUTHENTICATION.format(url=escape(url)),
+            '<h2 id="conventions">Conventions</h2>',
             f"<p>{_marked(str(info.get('description', '')))}</p>",
             *_operations(document, url),
             *_schemas(document),
@@ -161,40 +182,59 @@ def docs_page(document: Mapping[str, object], url: str) -> str:
     return html_page(str(info["title"]), body)
 
 
-def _calls(document: Mapping[str, object]) -> Iterator[tuple[str, str, Mapping[str, object]]]:
-    """Yield the method, the path and the operation of each call."""
+class _Route(NamedTuple):
+    method: str
+    path: str
+    operation: Mapping[str, object]
+
+    @property
+    def anchor(self) -> str:
+        return escape(f"{self.method}{self.path}".replace("/", "-"))
+
+    @property
+    def label(self) -> str:
+        return f'<span class="method">{self.method.upper()}</span><code>{escape(self.path)}</code>'
+
+    def text(self, field: str) -> str:
+        """Return a text field of the operation as HTML."""
+        return _marked(str(self.operation.get(field, "")))
+
+
+def _routes_by_group(document: Mapping[str, object]) -> dict[str, list[_Route]]:
+    """Return the routes by the title of their group."""
+    groups: dict[str, list[_Route]] = {title: [] for title in _GROUPS}
+    titles = {segment: title for title, segments in _GROUPS.items() for segment in segments}
     for path, item in _members(document["paths"]).items():
         for method, operation in _members(item).items():
-            yield method, path, _members(operation)
-
-
-def _anchor(method: str, path: str) -> str:
-    return escape(f"{method}{path}".replace("/", "-"))
+            title = titles.get(path.split("/")[1], "Other routes")
+            groups.setdefault(title, []).append(_Route(method, path, _members(operation)))
+    return groups
 
 
 def _contents(document: Mapping[str, object]) -> Iterator[str]:
     yield "<table>"
-    for method, path, operation in _calls(document):
-        if method != "head":  # is that of GET without its body
-            yield (
-                f'<tr><td><a href="#{_anchor(method, path)}"><span class="method">{method.upper()}'
-                f"</span><code>{escape(path)}</code></a></td>"
-                f"<td>{_marked(str(operation.get('summary', '')))}</td></tr>"
-            )
+    for title, routes in _routes_by_group(document).items():
+        yield f'<tr><th colspan="2">{title}</th></tr>'
+        for route in routes:
+            if route.method != "head":  # HEAD is GET without the body
+                yield (
+                    f'<tr><td><a href="#{route.anchor}">{route.label}</a></td>'
+                    f"<td>{route.text('summary')}</td></tr>"
+                )
     yield "</table>"
 
 
 def _operations(document: Mapping[str, object], url: str) -> Iterator[str]:
-    for method, path, operation in _calls(document):
-        yield (
-            f'<h2 id="{_anchor(method, path)}"><span class="method">{method.upper()}</span>'
-            f"<code>{escape(path)}</code> {_marked(str(operation.get('summary', '')))}</h2>"
-        )
-        yield f"<p>{_marked(str(operation.get('description', '')))}</p>"
-        yield f"<pre>{escape(_curl(method, url + path, operation, document))}</pre>"
-        yield from _parameters(operation)
-        yield from _body(operation)
-        yield from _responses(operation)
+    for title, routes in _routes_by_group(document).items():
+        yield f"<h2>{title}</h2>"
+        for route in routes:
+            command = _curl(route.method, url + route.path, route.operation, document)
+            yield f'<h3 id="{route.anchor}">{route.label} {route.text("summary")}</h3>'
+            yield f"<p>{route.text('description')}</p>"
+            yield f"<pre>{escape(command)}</pre>"
+            yield from _body(route.operation)
+            yield from _parameters(route.operation)
+            yield from _responses(route.operation)
 
 
 def _curl(
@@ -227,7 +267,8 @@ def _parameters(operation: Mapping[str, object]) -> Iterator[str]:
     parameters = operation.get("parameters", [])
     if not isinstance(parameters, list) or not parameters:
         return
-    yield "<table><tr><th>Parameter</th><th>In</th><th>Meaning</th></tr>"
+    yield "<details><summary>Parameters</summary>"
+    yield "<table><tr><th>Parameter</th><th>In</th><th>Description</th></tr>"
     for value in parameters:
         parameter = _members(value)
         yield (
@@ -235,7 +276,7 @@ def _parameters(operation: Mapping[str, object]) -> Iterator[str]:
             f"<td>{escape(str(parameter['in']))}</td>"
             f"<td>{_marked(str(parameter.get('description', '')))}</td></tr>"
         )
-    yield "</table>"
+    yield "</table></details>"
 
 
 def _body(operation: Mapping[str, object]) -> Iterator[str]:
@@ -246,7 +287,8 @@ def _body(operation: Mapping[str, object]) -> Iterator[str]:
 
 
 def _responses(operation: Mapping[str, object]) -> Iterator[str]:
-    yield "<table><tr><th>Status</th><th>Meaning</th></tr>"
+    yield "<details><summary>Responses</summary>"
+    yield "<table><tr><th>Status</th><th>Description</th></tr>"
     for status, value in _members(operation["responses"]).items():
         response = _members(value)
         meaning = _marked(str(response.get("description", "")))
@@ -259,26 +301,28 @@ def _responses(operation: Mapping[str, object]) -> Iterator[str]:
             text = _marked(str(_members(header).get("description", "")))
             meaning += f"<br><code>{escape(name)}</code>: {text}"
         yield f"<tr><td>{escape(status)}</td><td>{meaning}</td></tr>"
-    yield "</table>"
+    yield "</table></details>"
 
 
 def _schemas(document: Mapping[str, object]) -> Iterator[str]:
+    yield '<h2 id="schemas">Schemas</h2>'
     for name, value in _all_schemas(document).items():
         schema = _members(value)
-        yield f'<h2 id="{escape(name)}">{escape(name)}</h2>'
+        yield f'<h3 id="{escape(name)}">{escape(name)}</h3>'
         yield f"<p>{_marked(str(schema.get('description', '')))}</p>"
         members = _members(schema.get("properties", {}))
         if not members:
             yield f"<p>{_kind(schema)}</p>"
             continue
-        yield "<table><tr><th>Member</th><th>Type</th><th>Meaning</th></tr>"
+        yield "<details><summary>Fields</summary>"
+        yield "<table><tr><th>Field</th><th>Type</th><th>Description</th></tr>"
         for member, described in members.items():
             meaning = _marked(str(_members(described).get("description", "")))
             yield (
                 f"<tr><td><code>{escape(member)}</code></td>"
                 f"<td>{_kind(_members(described))}</td><td>{meaning}</td></tr>"
             )
-        yield "</table>"
+        yield "</table></details>"
 
 
 def _kind(schema: Mapping[str, object]) -> str:
