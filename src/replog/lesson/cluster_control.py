@@ -319,5 +319,8 @@ def _now_ms() -> float:
 
 
 def _since(began: float) -> str:
-    seconds = time.monotonic() - began
+    return format_duration(time.monotonic() - began)
+
+
+def format_duration(seconds: float) -> str:
     return f"{seconds:.1f} s" if seconds >= 1 else f"{max(1, round(seconds * 1000))} ms"

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Final, NamedTuple, Protocol
 
-from replog.lesson.cluster_control import ClusterControl
+from replog.lesson.cluster_control import ClusterControl, format_duration
 
 VOTES: Final = "stands vote elected follows"
 COPIES: Final = "ask appended received stored acked committed told shown"
@@ -103,9 +103,9 @@ async def leader_election(narrate: Narrator, stage: ClusterControl) -> None:
     await narrate("There is no master, so an append has to wait.", "ask")
     await stage.until(lambda: stage.master not in {"", failed})
     new, epoch = stage.name(stage.master), stage.epoch(stage.master)
-    timeout_s = (stage.tape.seen["stands"] - stage.tape.seen["dead"]) / 1000
+    timeout = format_duration((stage.tape.seen["stands"] - stage.tape.seen["dead"]) / 1000)
     await narrate(
-        f"{new}'s election timeout expires after {timeout_s:.1f} s. "
+        f"{new} is disconnected, so its election timeout expires early, after {timeout}. "
         f"It becomes a candidate, starts epoch {epoch} and requests votes.",
         "stands",
     )
@@ -137,14 +137,14 @@ async def network_partition(narrate: Narrator, stage: ClusterControl) -> None:
     await stage.until(
         lambda: stage.master not in {"", isolated} and {"refused", "down"} <= set(stage.tape.seen)
     )
-    master, seen = stage.master, stage.tape.seen
+    master, shown = stage.master, list(stage.tape.seen)
     new, epoch = stage.name(master), stage.epoch(master)
     step_down = f"Without a quorum {old} cannot commit, so it steps down."
     election = (
         f"{rest} get no heartbeats, and an election timeout expires. "
         f"They elect {new} in epoch {epoch}."
     )
-    if seen["down"] < seen["stands"]:
+    if shown.index("down") < shown.index("stands"):  # frame order can differ from time order
         await narrate(step_down, "refused down")
         await narrate(election, f"refused {VOTES}")
     else:

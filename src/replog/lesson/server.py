@@ -121,7 +121,7 @@ class LessonServer:
     async def _stream_updates(self, writer: asyncio.StreamWriter) -> None:
         """Send updates as server-sent events until the page disconnects."""
         if self._page_count >= PAGES_MAX:
-            _write_response(writer, "503 Service Unavailable", "So many watch already.\n")
+            _write_response(writer, "503 Service Unavailable", "Too many viewers are connected.\n")
             return
         self._page_count += 1
         titles = tuple(scene.title for scene in self._lesson.scenes)

@@ -148,7 +148,7 @@ _AUTHENTICATION = (
 )
 
 _GROUPS = {
-    "Write and read": {"logs", "topics"},
+    "Write and read": {"logs", "topics", "ingest"},
     "Consumers": {"consumers"},
     "Monitor": {"health", "livez", "readyz", "cluster", "metrics"},
     "Administer": {"members", "trim", "delay"},
