@@ -1,7 +1,4 @@
-"""The lesson of `replog up --lab`: played in a real browser, on real nodes.
-
-NETWORK.
-"""
+"""The lesson of `replog up --lab`, played in a real browser on real nodes."""
 
 from __future__ import annotations
 
@@ -21,7 +18,7 @@ from tests.support.waiting import wait_until
 
 pytestmark = needs("chromium")
 
-LESSON_AT, ROOM_AT = 90, 91
+LESSON_PORT_OFFSET, ROOM_PORT_OFFSET = 90, 91
 
 MISPLACED = """() => {
   const find = selector => [...document.querySelectorAll(selector)]
@@ -40,61 +37,67 @@ MISPLACED = """() => {
     ...all('#says span').filter(one => box(one).bottom > heads),
   ].map(one => one.outerHTML)
 }"""
-"""Returns what is cut off, or stands where something else does."""
+"""Returns the elements that are clipped or overlap."""
 
 
-class Stage:
-    """The page of the lesson, and what went wrong on it."""
+class LessonPage:
+    """A browser page with the lesson, and the errors that it logged."""
 
-    def __init__(self, browser: Browser, running: Up, *, at: int = LESSON_AT) -> None:  # noqa: F811
+    def __init__(
+        self,
+        browser: Browser,  # noqa: F811
+        running: Up,
+        *,
+        port_offset: int = LESSON_PORT_OFFSET,
+    ) -> None:
         self.running = running
-        self.url = f"http://127.0.0.1:{running.port + at}/"
+        self.url = f"http://127.0.0.1:{running.port + port_offset}/"
         self.page: Page = browser.new_page(viewport={"width": 1280, "height": 800})
-        self.faults: list[str] = []
-        self.page.on("pageerror", lambda error: self.faults.append(str(error)))
-        self.page.on("console", lambda message: self.faults.append(message.text))
+        self.errors: list[str] = []
+        self.page.on("pageerror", lambda error: self.errors.append(str(error)))
+        self.page.on("console", lambda message: self.errors.append(message.text))
         self.page.goto(self.url)
 
-    def waits(self) -> bool:
-        """Return whether the lesson waits for who plays."""
+    def is_ready(self) -> bool:
+        """Return whether the lesson waits for the presenter."""
         return self.page.get_attribute("[data-do=next]", "aria-disabled") == "false"
 
-    def says(self) -> str:
+    def caption(self) -> str:
         return self.page.inner_text("#says").replace("\n", " ")
 
     def scene(self) -> str:
         return self.page.inner_text("#scenes [aria-current]")[:1]
 
-    def plays(self, scene: int) -> list[str]:
-        """Play a scene to its end; return what was said."""
+    def play(self, scene: int) -> list[str]:
+        """Play a scene to its end; return its captions."""
         if self.scene() != str(scene):
             self.page.keyboard.press(str(scene))
         said: list[str] = []
 
-        def goes_on() -> bool:
-            # The sentence first: the page may go on between two looks at it.
-            return self.says() not in said and self.scene() == str(scene) and self.waits()
+        def has_advanced() -> bool:
+            # Read the caption first, because the page may advance between two reads.
+            return self.caption() not in said and self.scene() == str(scene) and self.is_ready()
 
-        for _ in range(SENTENCES[scene - 1]):
-            wait_until(goes_on, f"scene {scene} goes on after {said}", explain=self.explain)
-            said.append(self.says())
+        for _ in range(CAPTION_COUNTS[scene - 1]):
+            wait_until(has_advanced, f"scene {scene} goes on after {said}", explain=self.explain)
+            said.append(self.caption())
             assert self.page.evaluate(MISPLACED) == [], said
-            if len(said) < SENTENCES[scene - 1]:
+            if len(said) < CAPTION_COUNTS[scene - 1]:
                 self.page.keyboard.press(" ")
         return said
 
     def explain(self) -> str:
-        return f"{self.says()} {self.faults} {self.running.said()}"
+        return f"{self.caption()} {self.errors} {self.running.said()}"
 
     def columns(self) -> list[list[str]]:
         """Return the entries that the picture shows of each node that is up."""
         nodes = self.page.locator("#picture > :is(.master, .secondary)").all()
         return [node.locator(".entry .left").all_text_contents() for node in nodes]
 
-    def shows(self, *last: str) -> None:
+    def wait_for_entries(self, *last: str) -> None:
         """Wait until each node that is up has these entries, and the same ones before them."""
 
-        def is_so() -> bool:
+        def all_match() -> bool:
             columns = self.columns()
             texts = [[entry.partition(" ")[2] for entry in column] for column in columns]
             return len(columns) > 1 and all(
@@ -102,13 +105,13 @@ class Stage:
                 for column, text in zip(columns, texts, strict=True)
             )
 
-        wait_until(is_so, f"all nodes show {last}", explain=lambda: str(self.columns()))
+        wait_until(all_match, f"all nodes show {last}", explain=lambda: str(self.columns()))
 
 
-SENTENCES = (5, 5, 4, 8, 8, 5, 5, 3, 4)
-"""Of each scene."""
+CAPTION_COUNTS = (5, 5, 4, 8, 8, 5, 5, 3, 4)
+"""The number of captions in each scene."""
 
-ENDS = (
+FINAL_ENTRIES = (
     ("coffee",),
     ("tea", "cake", "soup"),
     ("toast", "juice"),
@@ -138,61 +141,66 @@ def test_each_scene_is_played_to_its_end(
     times: int,
 ) -> None:
     with lesson(tmp_path, "--secondaries", str(secondaries)) as running:
-        stage = Stage(browser, running)
+        presenter = LessonPage(browser, running)
         for _ in range(times):
-            for scene, last in enumerate(ENDS, start=1):
-                said = stage.plays(scene)
+            for scene, last in enumerate(FINAL_ENTRIES, start=1):
+                said = presenter.play(scene)
                 assert not [text for text in said if "too long" in text]
-                stage.shows(*last)
-                epoch = stage.page.locator(".master .epoch").text_content().split()[1]
-                badge = stage.page.locator(".master .entry .right").last.text_content()
+                presenter.wait_for_entries(*last)
+                epoch = presenter.page.locator(".master .epoch").text_content().split()[1]
+                badge = presenter.page.locator(".master .entry .right").last.text_content()
                 # Only scene 6 appends its last entry before its election.
                 assert (badge == f"e{epoch}") is (scene != 6)
-        assert stage.faults == []
-        stage.page.close()
+        assert presenter.errors == []
+        presenter.page.close()
 
 
-def test_who_sits_at_the_machine_plays_and_others_watch(
+def test_only_the_presenter_controls_the_lesson(
     tmp_path: Path,
     browser: Browser,  # noqa: F811
 ) -> None:
     with lesson(tmp_path) as running:
-        stage, phone = Stage(browser, running), Stage(browser, running, at=ROOM_AT)
-        wait_until(stage.waits, "the first scene begins", explain=stage.explain)
-        stage.page.keyboard.press("ArrowRight")
-        wait_until(lambda: stage.says().startswith("A client sends"), "the second step begins")
-        second = stage.says()
-        for page in (stage, phone):
-            wait_until(lambda page=page: page.says() == second, "all see it")  # type: ignore[misc]
+        presenter, phone = (
+            LessonPage(browser, running),
+            LessonPage(browser, running, port_offset=ROOM_PORT_OFFSET),
+        )
+        wait_until(presenter.is_ready, "the first scene begins", explain=presenter.explain)
+        presenter.page.keyboard.press("ArrowRight")
+        wait_until(
+            lambda: presenter.caption().startswith("A client sends"), "the second step begins"
+        )
+        second = presenter.caption()
+        for page in (presenter, phone):
+            wait_until(lambda page=page: page.caption() == second, "all see it")  # type: ignore[misc]
         phone.page.keyboard.press("ArrowRight")
         phone.page.keyboard.press("4")
         assert phone.page.is_hidden("#keys")
         own = {"Sec-Fetch-Site": "same-origin"}
         foreign = {**own, "Host": "lesson.example"}
-        for url, headers in ((phone.url, own), (stage.url, {}), (stage.url, foreign)):
+        for url, headers in ((phone.url, own), (presenter.url, {}), (presenter.url, foreign)):
             assert httpx2.post(f"{url}do/next", headers=headers).status_code == 404
-        assert (stage.says(), stage.scene()) == (second, "1")
-        assert stage.faults == phone.faults == []
+        assert (presenter.caption(), presenter.scene()) == (second, "1")
+        assert presenter.errors == phone.errors == []
 
 
 @pytest.mark.slow
-def test_the_page_is_accessible_and_large_enough_for_the_last_row(
+def test_lesson_is_accessible_and_fits_phones_and_projectors(
     tmp_path: Path,
     browser: Browser,  # noqa: F811
 ) -> None:
     with lesson(tmp_path, "--secondaries", "4") as running:
-        stage = Stage(browser, running)
-        stage.plays(1)
+        presenter = LessonPage(browser, running)
+        presenter.play(1)
         size = "parseFloat(getComputedStyle(document.querySelector('#says')).fontSize)"
-        assert stage.page.evaluate(size) >= 36
+        assert presenter.page.evaluate(size) >= 36
         for scheme in ("light", "dark"):
-            stage.page.emulate_media(color_scheme=scheme)
+            presenter.page.emulate_media(color_scheme=scheme)
             for width, height in ((390, 844), (844, 390), (1280, 800), (1920, 1080)):
-                stage.page.set_viewport_size({"width": width, "height": height})
-                found = Axe().run(stage.page)
+                presenter.page.set_viewport_size({"width": width, "height": height})
+                found = Axe().run(presenter.page)
                 assert found.violations_count == 0, found.generate_report()
                 wait_until(
-                    lambda: stage.page.evaluate(MISPLACED) == [],
+                    lambda: presenter.page.evaluate(MISPLACED) == [],
                     f"nothing is cut off at {width} pixels",
-                    explain=lambda: str(stage.page.evaluate(MISPLACED)),
+                    explain=lambda: str(presenter.page.evaluate(MISPLACED)),
                 )

@@ -1,7 +1,7 @@
-"""The nodes of a lesson and their client: what a scene does to them, and what is seen of it.
+"""Controls the lesson's cluster: kills nodes, partitions the network and sends client requests.
 
-SHELL. Nothing that is shown is made up: the tape has what the nodes say in their logs, and what the
-client here asked and heard.
+Nothing is simulated. The recording contains only what the nodes log or report, and the requests
+and responses of the client in this module.
 """
 
 from __future__ import annotations
@@ -16,48 +16,48 @@ import msgspec
 
 from replog.http.local_client import HOST, request, request_bytes
 from replog.http.peer_client import NoAnswerError, PeerClient
-from replog.lesson.recording import BURST_MS, ROWS, Frame, Observation, Picture, Recording
+from replog.lesson.recording import BURST_MS, ROWS_MAX, Frame, Observation, Picture, Recording
 from replog.storage.format import TRAILER_BEGINNING, parse_trailer
 
-LOOK_EVERY_S: Final = 0.04
-SETTLE_EVERY_S: Final = 0.1
-ANSWER_WITHIN_S: Final = 20.0
+POLL_INTERVAL_S: Final = 0.04
+RESET_POLL_INTERVAL_S: Final = 0.1
+REQUEST_TIMEOUT_S: Final = 20.0
 SEGMENT_TAIL_BYTES: Final = 256 * 1024
 """How much of a segment is searched for the epochs of the newest entries."""
-BEFORE: Final = ("salt", "milk", "bread")
-"""What an empty log holds before the first scene."""
+INITIAL_MESSAGES: Final = ("salt", "milk", "bread")
+"""Appended to an empty log before the first scene."""
 
 
 class Processes(Protocol):
-    """The processes of the nodes."""
+    """The supervisor of the node processes."""
 
-    def end(self, url: str) -> None:
-        """Kill a node's process; it stays away."""
+    def kill(self, url: str) -> None:
+        """Kill a node's process, and do not restart it automatically."""
 
-    def bring_back(self, url: str) -> None:
-        """Start it again."""
+    def restart(self, url: str) -> None:
+        """Restart a killed node. Do nothing if it is running."""
 
-    def cut(self, url: str, others: Iterable[str]) -> None:
-        """Tell a node to which others its cables are cut; all others are whole."""
+    def block_peers(self, url: str, others: Iterable[str]) -> None:
+        """Block a node's connections to `others`, and unblock all the rest."""
 
 
-class AppendTerms(TypedDict, total=False):
-    """What an append may ask for."""
+class AppendFields(TypedDict, total=False):
+    """The optional fields of an append request."""
 
     w: int
     timeout: float
     key: str
 
 
-class SeenEntry(msgspec.Struct):
-    """An entry in an answer."""
+class _ResponseEntry(msgspec.Struct):
+    """An entry in a response."""
 
     id: int
     message: str
 
 
-class _Row(msgspec.Struct):
-    """What `GET /cluster` tells of a node; most is known of the asked one alone."""
+class _NodeStatus(msgspec.Struct):
+    """A node in the response of `GET /cluster`."""
 
     node_id: str | None
     role: str | None
@@ -66,11 +66,11 @@ class _Row(msgspec.Struct):
     committed_id: int | None
     voters: int | None
     delay_s: float | None
-    entries: list[SeenEntry] | None
+    entries: list[_ResponseEntry] | None
 
 
-class _View(msgspec.Struct):
-    nodes: list[_Row]
+class _ClusterStatus(msgspec.Struct):
+    nodes: list[_NodeStatus]
 
 
 class _Segment(msgspec.Struct):
@@ -82,214 +82,220 @@ class _SegmentList(msgspec.Struct):
 
 
 class _Appended(msgspec.Struct):
-    log: SeenEntry
+    log: _ResponseEntry
 
 
 class ClusterControl:
-    """The nodes, by their URLs, as a scene handles them.
+    """The operations that scenes perform on the cluster. Nodes are identified by URL.
 
     Attributes:
-        ports: in their order on the stage.
+        ports: the port of each node, in display order.
     """
 
-    def __init__(self, ports: Mapping[str, int], cluster: Processes) -> None:
-        self.ports = dict(sorted(ports.items(), key=lambda one: one[1]))
-        self.tape = Recording(ports)
-        self._cluster = cluster
-        self._asked = 0
+    def __init__(self, ports: Mapping[str, int], processes: Processes) -> None:
+        self.ports = dict(sorted(ports.items(), key=lambda item: item[1]))
+        self.recording = Recording(ports)
+        self._processes = processes
+        self._request_count = 0
         self._tasks: set[asyncio.Task[object]] = set()
 
-    # --- what is seen ---------------------------------------------------------------------------
+    # --- observed state ---------------------------------------------------------------------------
 
     @property
     def master(self) -> str:
-        """The URL of the node that leads, "" while none does."""
-        nodes = self.tape.nodes
+        """The URL of the live master with the highest epoch, or "" if there is none."""
+        nodes = self.recording.nodes
         masters = [url for url, node in nodes.items() if node.is_up and node.role == "master"]
         return max(masters, key=self.epoch, default="")
 
     @property
     def others(self) -> list[str]:
-        """All but the master."""
+        """The URLs of all nodes except the master."""
         return [url for url in self.ports if url != self.master]
 
     def name(self, url: str) -> str:
-        return self.tape.nodes[url].name
+        return self.recording.nodes[url].name
 
     def epoch(self, url: str) -> int:
-        return self.tape.nodes[url].epoch
+        return self.recording.nodes[url].epoch
 
     def last_id(self, url: str) -> int:
-        return max(self.tape.nodes[url].log, default=0)
+        return max(self.recording.nodes[url].log, default=0)
 
     def has(self, url: str, id: int, message: str = "") -> bool:
         """Return whether a node has an entry on disk, with this message if one is given."""
-        log = self.tape.nodes[url].log
+        log = self.recording.nodes[url].log
         return id in log and message in {"", log[id]}
 
-    async def until(self, is_so: Callable[[], bool], within_s: float = 30) -> None:
-        """Return once that is so. Raises: TimeoutError."""
-        async with asyncio.timeout(within_s):
+    async def wait_until(self, condition: Callable[[], bool], timeout_s: float = 30) -> None:
+        """Poll until `condition` is true, or raise `TimeoutError`."""
+        async with asyncio.timeout(timeout_s):
             while True:
-                if is_so():
+                if condition():
                     return
-                await asyncio.sleep(LOOK_EVERY_S)
+                await asyncio.sleep(POLL_INTERVAL_S)
 
-    # --- what is done to the nodes --------------------------------------------------------------
+    # --- fault injection --------------------------------------------------------------------------
 
-    def begin(self) -> Picture:
-        """Begin a scene: return the picture from which it goes on."""
-        return self.tape.begin(_now_ms())
+    def start_scene(self) -> Picture:
+        """Start recording a scene, and return its first picture."""
+        return self.recording.start_scene(_now_ms())
 
-    def moments(self) -> Iterator[Frame]:
-        """Yield what has happened and is complete."""
-        return self.tape.moments(_now_ms())
+    def take_frames(self) -> Iterator[Frame]:
+        """Yield the frames that were completed since the previous call."""
+        return self.recording.take_frames(_now_ms())
 
-    def _tell(self, kind: str, url: str, *, other: str = "", id: int = 0, text: str = "") -> None:
-        self.tape.hear(Observation(_now_ms(), kind, url, other, id, text))
+    def _record(self, kind: str, url: str, *, other: str = "", id: int = 0, text: str = "") -> None:
+        self.recording.record(Observation(_now_ms(), kind, url, other, id, text))
 
-    def _act(self) -> None:
-        self.tape.acts.append(_now_ms())
+    def _record_action(self) -> None:
+        self.recording.action_times_ms.append(_now_ms())
 
-    def end(self, *urls: str) -> None:
-        """Kill the processes of nodes."""
-        self._act()
+    def kill(self, *urls: str) -> None:
+        self._record_action()
         for url in urls:
-            self._tell("dead", url)
-            self._cluster.end(url)
+            self._record("dead", url)
+            self._processes.kill(url)
 
-    def bring_back(self, *urls: str) -> None:
-        self._act()
+    def restart(self, *urls: str) -> None:
+        self._record_action()
         for url in urls:
-            self._cluster.bring_back(url)
+            self._processes.restart(url)
 
     def isolate(self, *urls: str) -> None:
         """Partition these nodes from the rest. Without arguments, heal the partition."""
-        self._act()
-        isolated = self.tape.isolated = set(urls)
+        self._record_action()
+        isolated = self.recording.isolated = set(urls)
         for url in self.ports:
-            self._cluster.cut(url, set(self.ports) - isolated if url in isolated else isolated)
-        self._tell("cut" if urls else "joined", next(iter(self.ports)))
+            self._processes.block_peers(
+                url, set(self.ports) - isolated if url in isolated else isolated
+            )
+        self._record("cut" if urls else "joined", next(iter(self.ports)))
 
     async def delay(self, url: str, seconds: int) -> None:
-        """Let a node store everything so late."""
+        """Set the replication delay of a secondary."""
         await request(self.ports[url], "PUT", "/delay", {"seconds": seconds})
-        self._act()
-        self._tell("late", url, id=seconds)
+        self._record_action()
+        self._record("late", url, id=seconds)
 
-    # --- the client -----------------------------------------------------------------------------
+    # --- client requests --------------------------------------------------------------------------
 
     async def append(
-        self, text: str, at: str, *, label: str = "", **terms: Unpack[AppendTerms]
+        self, text: str, at: str, *, label: str = "", **fields: Unpack[AppendFields]
     ) -> int:
-        """Append as a client does; return the entry's id, 0 where it is not known to be stored."""
-        question, began = self._ask(at, f"append {label or text}", text), time.monotonic()
-        body = {"message": text, **terms}
-        status, told = await request(
-            self.ports[at], "POST", "/logs", body, within_s=ANSWER_WITHIN_S
+        """Append through the node `at`. Return the entry's id, or 0 if it was not acknowledged."""
+        request_id, started_at = (
+            self._record_request(at, f"append {label or text}", text),
+            time.monotonic(),
         )
-        entry_id = msgspec.convert(told, _Appended).log.id if status == 200 else 0
+        body = {"message": text, **fields}
+        status, response = await request(
+            self.ports[at], "POST", "/logs", body, within_s=REQUEST_TIMEOUT_S
+        )
+        entry_id = msgspec.convert(response, _Appended).log.id if status == 200 else 0
         if entry_id:
-            self.tape.texts[entry_id] = text
-            self.tape.epochs[entry_id] = max(map(self.epoch, self.ports))
-            self._tell("told", at, id=question, text=f"✓ {_since(began)}")
+            self.recording.texts[entry_id] = text
+            self.recording.epochs[entry_id] = max(map(self.epoch, self.ports))
+            self._record("told", at, id=request_id, text=f"✓ {_elapsed(started_at)}")
         elif status == 503:
-            self._tell("refused", at, id=question, text="rejected", other="no")
-        else:  # it may be stored, or not: the node cannot know
-            self._tell("refused", at, id=question, text="outcome unknown", other="?")
-        await asyncio.sleep(2 * BURST_MS / 1000)  # the next one is another story
+            self._record("refused", at, id=request_id, text="rejected", other="no")
+        else:  # the entry may still be committed
+            self._record("refused", at, id=request_id, text="outcome unknown", other="?")
+        await asyncio.sleep(2 * BURST_MS / 1000)  # keep the next action out of this burst
         return entry_id
 
-    async def append_and_miss_the_answer(
-        self, text: str, at: str, *, label: str, **terms: Unpack[AppendTerms]
+    async def append_and_drop_response(
+        self, text: str, at: str, *, label: str, **fields: Unpack[AppendFields]
     ) -> None:
-        """Append, and lose the connection before the answer is read."""
-        question, after = self._ask(at, f"append {label}", text), self.last_id(at)
+        """Append, wait for the commit, and drop the connection without reading the response."""
+        request_id, after = self._record_request(at, f"append {label}", text), self.last_id(at)
         _, writer = await asyncio.open_connection(HOST, self.ports[at])
         try:
-            writer.write(request_bytes("POST", "/logs", {"message": text, **terms}))
-            await self.until(lambda: self.tape.nodes[at].committed > after)
+            writer.write(request_bytes("POST", "/logs", {"message": text, **fields}))
+            await self.wait_until(lambda: self.recording.nodes[at].committed > after)
         finally:
             writer.transport.abort()
-        self._tell("lost", at, id=question, text="no response")
+        self._record("lost", at, id=request_id, text="no response")
 
     async def read(self, at: str, path: str, label: str) -> None:
-        """Read one entry as a client does."""
-        question, began = self._ask(at, label), time.monotonic()
-        _, told = await request(self.ports[at], "GET", path, within_s=ANSWER_WITHIN_S)
-        entry = msgspec.convert(told[-1] if isinstance(told, list) else told, SeenEntry)
-        text = f"{entry.message}, {_since(began)}"
-        self._tell("told", at, id=question, text=text, other=entry.message)
+        """Read from the node `at`, and record the last entry of the response."""
+        request_id, started_at = self._record_request(at, label), time.monotonic()
+        _, response = await request(self.ports[at], "GET", path, within_s=REQUEST_TIMEOUT_S)
+        entry = msgspec.convert(
+            response[-1] if isinstance(response, list) else response, _ResponseEntry
+        )
+        text = f"{entry.message}, {_elapsed(started_at)}"
+        self._record("told", at, id=request_id, text=text, other=entry.message)
 
-    def _ask(self, at: str, label: str, text: str = "") -> int:
-        self._asked += 1
-        self._act()
-        self._tell("ask", at, id=self._asked, text=label, other=text)
-        return self._asked
+    def _record_request(self, at: str, label: str, text: str = "") -> int:
+        self._request_count += 1
+        self._record_action()
+        self._record("ask", at, id=self._request_count, text=label, other=text)
+        return self._request_count
 
-    def beside(self, work: Coroutine[object, object, object]) -> None:
-        """Let something go on while the scene does."""
-        task = begin(work)
+    def in_background(self, work: Coroutine[object, object, object]) -> None:
+        """Run `work` concurrently with the scene. `reset` cancels it."""
+        task = start_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    # --- between two scenes ---------------------------------------------------------------------
+    # --- reset between scenes ---------------------------------------------------------------------
 
-    async def _look(self) -> list[_Row]:
-        """Ask each node for itself, and let the tape know it so."""
-        path = f"/cluster?self=1&last={ROWS}&cut=12"
-        answers = await asyncio.gather(
+    async def _refresh(self) -> list[_NodeStatus]:
+        """Fetch each node's state into the recording, and return the states of the live nodes."""
+        path = f"/cluster?self=1&last={ROWS_MAX}&cut=12"
+        responses = await asyncio.gather(
             *(request(port, "GET", path, within_s=2) for port in self.ports.values())
         )
         rows = []
-        for url, (status, told) in zip(self.ports, answers, strict=True):
-            node = self.tape.nodes[url]
+        for url, (status, response) in zip(self.ports, responses, strict=True):
+            node = self.recording.nodes[url]
             node.is_up = status == 200
             if node.is_up:
-                row = msgspec.convert(told, _View).nodes[0]
-                self.tape.by_id[row.node_id or ""] = url
+                row = msgspec.convert(response, _ClusterStatus).nodes[0]
+                self.recording.urls_by_id[row.node_id or ""] = url
                 node.role, node.committed = row.role or "", row.committed_id or 0
-                node.log = {one.id: one.message for one in row.entries or ()}
-                node.coming, node.late_s = {}, round(row.delay_s or 0)
+                node.log = {item.id: item.message for item in row.entries or ()}
+                node.received, node.late_s = {}, round(row.delay_s or 0)
                 node.epoch, node.epochs = row.epoch or 0, {}
-                node.told = max(node.log, default=0)
+                node.acked_id = max(node.log, default=0)
                 rows.append(row)
         return rows
 
-    async def is_settled(self) -> bool:
-        """Return whether all nodes are up and equal, as each scene finds them."""
-        rows = await self._look()
+    async def is_reset(self) -> bool:
+        """Return whether there is one master, no injected fault, and the same log on all nodes."""
+        rows = await self._refresh()
         masters = [row for row in rows if row.role == "master"]
         is_equal = len(rows) == len(self.ports) and len({row.head for row in rows}) == 1
-        is_quick = not self.tape.isolated and not any(row.delay_s for row in rows)
-        return is_equal and is_quick and len(masters) == 1 and masters[0].voters is not None
+        has_no_faults = not self.recording.isolated and not any(row.delay_s for row in rows)
+        return is_equal and has_no_faults and len(masters) == 1 and masters[0].voters is not None
 
-    async def settle(self) -> None:
-        """Undo what was done to the nodes, and wait until their logs are the same."""
+    async def reset(self) -> None:
+        """Undo all injected faults, and wait until the logs are identical."""
         for task in self._tasks:
             task.cancel()
-        if self.tape.isolated:
+        if self.recording.isolated:
             self.isolate()
-        for url, node in self.tape.nodes.items():
-            self._cluster.bring_back(url)
+        for url, node in self.recording.nodes.items():
+            self._processes.restart(url)
             if node.late_s:
                 await self.delay(url, 0)
-        await self._wait_settled()
-        master = self.master  # what the nodes say of their start may come later still
-        for text in BEFORE[self.last_id(master) :]:
+        await self._wait_until_reset()
+        master = self.master  # read it now: a late startup log record would reset the role
+        for text in INITIAL_MESSAGES[self.last_id(master) :]:
             body = {"message": text, "w": "all"}
-            await request(self.ports[master], "POST", "/logs", body, within_s=ANSWER_WITHIN_S)
-        await self._wait_settled()
+            await request(self.ports[master], "POST", "/logs", body, within_s=REQUEST_TIMEOUT_S)
+        await self._wait_until_reset()
         await self._load_epochs(master)
 
     async def _load_epochs(self, url: str) -> None:
         """Read the epochs of the newest entries, which only the batch trailers record."""
-        _, body = await request(self.ports[url], "GET", "/segments", within_s=ANSWER_WITHIN_S)
+        _, body = await request(self.ports[url], "GET", "/segments", within_s=REQUEST_TIMEOUT_S)
         tail = [(b"range", b"bytes=-%d" % SEGMENT_TAIL_BYTES)]
         with closing(PeerClient()) as client:
             for segment in msgspec.convert(body, _SegmentList).segments[-2:]:
                 try:
-                    async with asyncio.timeout(ANSWER_WITHIN_S):
+                    async with asyncio.timeout(REQUEST_TIMEOUT_S):
                         reply = await client(url, "GET", f"/segments/{segment.first}", headers=tail)
                 except NoAnswerError as error:
                     raise TimeoutError from error
@@ -297,29 +303,29 @@ class ClusterControl:
                     if line.startswith(TRAILER_BEGINNING):
                         batch = parse_trailer(line)
                         ids = range(batch.first_id, batch.last_id + 1)
-                        self.tape.epochs |= dict.fromkeys(ids, batch.epoch)
+                        self.recording.epochs |= dict.fromkeys(ids, batch.epoch)
 
-    async def _wait_settled(self) -> None:
+    async def _wait_until_reset(self) -> None:
         while True:
-            if await self.is_settled():
+            if await self.is_reset():
                 return
-            await asyncio.sleep(SETTLE_EVERY_S)
+            await asyncio.sleep(RESET_POLL_INTERVAL_S)
 
 
-def begin(work: Coroutine[object, object, object]) -> asyncio.Task[object]:
-    """Return a task of whose defects the loop tells at once."""
+def start_task(work: Coroutine[object, object, object]) -> asyncio.Task[object]:
+    """Start a task whose exception is logged as soon as it fails."""
     task = asyncio.create_task(work)
     task.add_done_callback(lambda task: task.cancelled() or task.result())
     return task
 
 
 def _now_ms() -> float:
-    """Return the time by the clock that the nodes' logs have, too."""
+    """Return the wall-clock time, which is comparable with the times in the nodes' logs."""
     return time.time() * 1000
 
 
-def _since(began: float) -> str:
-    return format_duration(time.monotonic() - began)
+def _elapsed(started_at: float) -> str:
+    return format_duration(time.monotonic() - started_at)
 
 
 def format_duration(seconds: float) -> str:

@@ -14,8 +14,8 @@ from typing import Final
 
 import msgspec
 
-from replog.lesson.cluster_control import LOOK_EVERY_S, ClusterControl, begin
-from replog.lesson.recording import Frame, Picture, fact_in
+from replog.lesson.cluster_control import POLL_INTERVAL_S, ClusterControl, start_task
+from replog.lesson.recording import Frame, Picture, parse_log_line
 from replog.lesson.scenes import SCENES, Scene, UnexpectedOutcomeError
 
 KEEPALIVE_INTERVAL_S: Final = 15.0
@@ -35,7 +35,7 @@ class Step:
 
     says: str
     only: frozenset[str] = frozenset()
-    moments: list[Frame] = field(default_factory=list)
+    frames: list[Frame] = field(default_factory=list)
 
 
 class PlayerState(msgspec.Struct, frozen=True):
@@ -78,7 +78,7 @@ class Lesson:
         self._step_index = 0
         self._playback_id = 0
         self._is_paused = self._is_slow = False
-        self._first_picture = cluster.tape.picture()
+        self._first_picture = cluster.recording.picture()
         self._pending_frames: list[Frame] = []
         """Recorded frames that belong to a later caption."""
         self._next_pressed: asyncio.Event | None = None
@@ -90,15 +90,15 @@ class Lesson:
 
     def handle_log_line(self, line: str) -> None:
         """Record a line of a node's JSON log, if it describes something that the lesson shows."""
-        if (observation := fact_in(line)) is not None:
-            self._cluster.tape.hear(observation)
+        if (observation := parse_log_line(line)) is not None:
+            self._cluster.recording.record(observation)
 
     async def run(self) -> None:
         """Start the first scene, and collect frames until cancelled."""
         self._start_scene(0)
         while True:
-            await asyncio.sleep(LOOK_EVERY_S)
-            self._pending_frames += self._cluster.moments()
+            await asyncio.sleep(POLL_INTERVAL_S)
+            self._pending_frames += self._cluster.take_frames()
             self._assign_frames()
 
     # --- playing a scene -----------------------------------------------------------------------
@@ -124,18 +124,18 @@ class Lesson:
             return  # the scene has no caption yet
         step, count = self._steps[-1], len(self._pending_frames)
         while self._pending_frames and (not step.only or self._pending_frames[0].kind in step.only):
-            step.moments.append(self._pending_frames.pop(0))
+            step.frames.append(self._pending_frames.pop(0))
         if len(self._pending_frames) < count:
             self._notify_pages()
 
     def _start_scene(self, scene: int) -> None:
         if self._scene_task is not None:
             self._scene_task.cancel()
-        self._scene_task = begin(self._play_scene(scene))
+        self._scene_task = start_task(self._play_scene(scene))
 
     async def _play_scene(self, scene: int) -> None:
         self._scene_index, self._is_scene_over, self._next_pressed = scene, False, None
-        if not await self._cluster.is_settled():  # otherwise the scene starts immediately
+        if not await self._cluster.is_reset():  # otherwise the scene starts immediately
             self._steps = [Step(RESETTING_CAPTION)]
             self._show_step(0)
         try:
@@ -149,8 +149,8 @@ class Lesson:
 
     async def _try_scene(self, scene: int) -> bool:
         """Play a scene; return False if its setup had the wrong outcome and must be repeated."""
-        await self._cluster.settle()
-        self._first_picture = self._cluster.begin()
+        await self._cluster.reset()
+        self._first_picture = self._cluster.start_scene()
         self._pending_frames, self._steps = [], []
         try:
             await self.scenes[scene].play(self.narrate, self._cluster)
@@ -207,7 +207,7 @@ class Lesson:
             begins = None
             if before is None or now.run != before.run:
                 begins, sent = self._initial_picture(), 0
-            moments = self._steps[self._step_index].moments[sent:] if self._steps else []
+            moments = self._steps[self._step_index].frames[sent:] if self._steps else []
             if begins is not None or moments or now != before:
                 before, sent = now, sent + len(moments)
                 yield PageUpdate(now, begins, moments)
@@ -235,7 +235,7 @@ class Lesson:
     def _initial_picture(self) -> Picture:
         """Return the picture from which the current step starts."""
         before = (
-            step.moments[-1] for step in reversed(self._steps[: self._step_index]) if step.moments
+            step.frames[-1] for step in reversed(self._steps[: self._step_index]) if step.frames
         )
         last = next(before, None)
         return (

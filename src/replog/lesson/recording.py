@@ -1,8 +1,8 @@
-"""What happened on the nodes of a lesson, as a row of pictures.
+"""Turns the nodes' log records and the client's actions into the frames of an animation.
 
-PURE. The nodes' own logs say each step of an entry and of an election, to the millisecond. What
-happened within a few of them is put into the order of cause and effect, and drawn one after the
-other: an election takes 5 ms, and a person needs a second for each of its steps.
+PURE: this module does no I/O. An election or an append takes a few milliseconds, and different
+nodes log its steps in no reliable order. Observations that are close in time form a burst. Each
+burst is sorted by cause and effect and yields one frame per step.
 """
 
 from __future__ import annotations
@@ -17,18 +17,18 @@ import msgspec
 
 from replog.core.effects import LogEvent
 
-ORDER: Final = (
+CAUSAL_ORDER: Final = (
     "cut", "joined", "dead", "up", "late", "ask", "down", "tries", "stands", "vote", "elected",
     "follows", "gone", "appended", "received", "stored", "acked", "committed", "told", "refused",
     "lost", "shown",
 )  # fmt: skip
-"""Of what happens together, the cause before its effect."""
+"""The kinds of observations, with each cause before its effects."""
 
 BURST_MS: Final = 120
-"""What is further apart than this is no cause and effect of each other, as a rule."""
+"""Observations that are further apart than this keep their order in time."""
 
-ROWS: Final = 8
-QUESTIONS: Final = 3
+ROWS_MAX: Final = 8
+REQUESTS_MAX: Final = 3
 CLIENT: Final = "client"
 NAMES: Final = "ABCDEFG"
 
@@ -47,14 +47,14 @@ _STEPS: Final = frozenset({"appended", "received", "stored", "committed", "shown
 
 @dataclass(frozen=True, slots=True)
 class Observation:
-    """One thing that happened to a node, or to the client.
+    """An event on a node or on the client.
 
     Attributes:
-        at_ms: since 1970.
-        kind: one of `ORDER`, or `no`, which is a vote, too.
-        node: its URL.
-        other: the URL or the node_id of another node that it is about; of a client, the message.
-        id: of the entry, or of the client's question.
+        at_ms: Unix time.
+        kind: one of `CAUSAL_ORDER`, or `no` for a rejected vote.
+        node: the URL of the node on which it happened, or to which the client sent its request.
+        other: the URL or node id of the peer involved. For a client event, the message.
+        id: the entry id, the id of the client's request, or the seconds of a delay.
     """
 
     at_ms: float
@@ -81,7 +81,7 @@ class _LogRecord(msgspec.Struct):
     sender: str = ""
 
 
-def fact_in(line: str) -> Observation | None:
+def parse_log_line(line: str) -> Observation | None:
     """Parse a line of a node's JSON log; return None if the lesson does not show it."""
     try:
         record = msgspec.json.decode(line, type=_LogRecord)
@@ -98,11 +98,11 @@ def fact_in(line: str) -> Observation | None:
     return Observation(at_ms, kind, record.url, other, record.last_id, epoch=record.epoch)
 
 
-# --- what a browser gets --------------------------------------------------------------------------
+# --- data sent to the page ------------------------------------------------------------------------
 
 
 class Flight(msgspec.Struct, frozen=True, rename={"start": "from"}):
-    """A message on its way from one node, or from the client, to another."""
+    """An animated message between two nodes, or between a node and the client."""
 
     start: str
     to: str
@@ -111,7 +111,7 @@ class Flight(msgspec.Struct, frozen=True, rename={"start": "from"}):
 
 
 class Row(msgspec.Struct, frozen=True, array_like=True):
-    """An entry: on its way (0), on disk here (1), or held by a majority (2)."""
+    """An entry on one node. `state` is 0 if received, 1 if on disk and 2 if committed."""
 
     id: int
     message: str
@@ -120,7 +120,7 @@ class Row(msgspec.Struct, frozen=True, array_like=True):
 
 
 class NodePicture(msgspec.Struct, frozen=True):
-    """A node as it is drawn."""
+    """The state of a node in one frame."""
 
     name: str
     port: int
@@ -132,7 +132,7 @@ class NodePicture(msgspec.Struct, frozen=True):
 
 
 class ClientRequest(msgspec.Struct):
-    """What the client asked at a node, and what it was told; `state` is `waits` until then."""
+    """A request and its response. `state` is `waits` until the request has an outcome."""
 
     id: int
     text: str
@@ -143,7 +143,7 @@ class ClientRequest(msgspec.Struct):
 
 
 class Picture(msgspec.Struct, frozen=True):
-    """All that is seen at one moment, and what flies before it is so."""
+    """The state of the cluster and the client, and the messages that lead to that state."""
 
     nodes: tuple[NodePicture, ...]
     isolated: tuple[str, ...]
@@ -152,7 +152,7 @@ class Picture(msgspec.Struct, frozen=True):
 
 
 class Frame(msgspec.Struct, frozen=True):
-    """A picture of the tape.
+    """One step of the animation.
 
     Attributes:
         elapsed_ms: real time since the latest action of the scene, such as a crash or a request.
@@ -164,12 +164,12 @@ class Frame(msgspec.Struct, frozen=True):
     picture: Picture
 
 
-# --- the tape -------------------------------------------------------------------------------------
+# --- recording ------------------------------------------------------------------------------------
 
 
 @dataclass(slots=True)
-class Shown:
-    """What is known of a node."""
+class NodeState:
+    """The state of a node, reconstructed from the observations."""
 
     name: str
     port: int
@@ -179,23 +179,23 @@ class Shown:
     epochs: dict[int, int] = field(default_factory=dict)
     """The epoch in which each entry was appended, by entry id."""
     log: dict[int, str] = field(default_factory=dict)
-    coming: dict[int, str] = field(default_factory=dict)
+    received: dict[int, str] = field(default_factory=dict)
     """Entries that were received and are not on disk."""
     committed: int = 0
-    told: int = 0
-    """The last entry of which the node said that it has it."""
+    acked_id: int = 0
+    """The highest id that the node has acknowledged."""
     late_s: int = 0
 
-    def drawn(self, texts: Mapping[int, str], epochs: Mapping[int, int]) -> NodePicture:
-        rows = sorted({**self.coming, **self.log}.items())[-ROWS:]
+    def picture(self, texts: Mapping[int, str], epochs: Mapping[int, int]) -> NodePicture:
+        rows = sorted({**self.received, **self.log}.items())[-ROWS_MAX:]
         log = (
             Row(
-                one,
-                text or texts.get(one, ""),
-                (one in self.log) + (one <= self.committed),
-                self.epochs.get(one) or epochs.get(one, 0),
+                item,
+                text or texts.get(item, ""),
+                (item in self.log) + (item <= self.committed),
+                self.epochs.get(item) or epochs.get(item, 0),
             )
-            for one, text in rows
+            for item, text in rows
         )
         return NodePicture(
             self.name, self.port, self.is_up, self.role, self.epoch, tuple(log), self.late_s
@@ -203,185 +203,208 @@ class Shown:
 
 
 class Recording:
-    """Takes facts, and gives moments."""
+    """Collects observations and turns them into frames."""
 
     def __init__(self, ports: Mapping[str, int]) -> None:
-        """Args: ports: of the nodes, by their URLs."""
-        in_order = sorted(ports.items(), key=lambda one: one[1])
+        """Start an empty recording. `ports` maps each node's URL to its port."""
+        in_order = sorted(ports.items(), key=lambda item: item[1])
         self.nodes = {
-            url: Shown(name, port) for name, (url, port) in zip(NAMES, in_order, strict=False)
+            url: NodeState(name, port) for name, (url, port) in zip(NAMES, in_order, strict=False)
         }
-        self.by_id: dict[str, str] = {}
+        self.urls_by_id: dict[str, str] = {}
         """URLs by node_id."""
         self.isolated: set[str] = set()
         """The URLs of the nodes that a network partition separates from the rest."""
-        self.asked: list[ClientRequest] = []
-        self.acts: list[float] = []
-        """When something was done to the nodes."""
+        self.requests: list[ClientRequest] = []
+        self.action_times_ms: list[float] = []
+        """The times of the scenes' actions, such as crashes and requests."""
         self.votes: dict[str, set[str]] = {}
-        """Who voted for a node in this scene, by its URL."""
-        self.refused: set[tuple[str, str]] = set()
-        """Who refused whom his vote in this scene."""
-        self.seen: dict[str, float] = {}
-        """When each kind of thing happened last in this scene."""
+        """The voters for each candidate in this scene, all by URL."""
+        self.rejected_votes: set[tuple[str, str]] = set()
+        """The (voter, candidate) pairs of the votes that were rejected in this scene."""
+        self.frame_times_ms: dict[str, float] = {}
+        """The latest time of each kind of frame in this scene, in order of first appearance."""
         self.texts: dict[int, str] = {}
-        """Of entries that a client knows to be stored; a killed node may not have told of them."""
+        """Acknowledged messages by id. A node may be killed before it logs an entry."""
         self.epochs: dict[int, int] = {}
         """The epochs of committed entries, by id."""
-        self._writes = ""
+        self._appending = ""
         """The text that is being appended."""
-        self._began_ms = 0.0
-        self._facts: list[Observation] = []
-        self._last = self.picture()
+        self._scene_start_ms = 0.0
+        self._pending: list[Observation] = []
+        self._last_picture = self.picture()
 
-    def hear(self, fact: Observation) -> None:
-        """Take a fact, in any order of time; what was before this scene is known already."""
-        if fact.at_ms < self._began_ms:
+    def record(self, observation: Observation) -> None:
+        """Add an observation, in any order. One from before the current scene is ignored."""
+        if observation.at_ms < self._scene_start_ms:
             return
-        self._facts.append(fact)
+        self._pending.append(observation)
 
-    def moments(self, now_ms: float) -> Iterator[Frame]:
-        """Yield what is complete: nothing followed for a while."""
-        if not self._facts or now_ms - max(fact.at_ms for fact in self._facts) < BURST_MS:
+    def take_frames(self, now_ms: float) -> Iterator[Frame]:
+        """Yield the frames of all pending observations, once the newest is `BURST_MS` old."""
+        if (
+            not self._pending
+            or now_ms - max(observation.at_ms for observation in self._pending) < BURST_MS
+        ):
             return
-        facts, self._facts = sorted(self._facts, key=lambda fact: fact.at_ms), []
+        observations, self._pending = (
+            sorted(self._pending, key=lambda observation: observation.at_ms),
+            [],
+        )
         burst: list[Observation] = []
-        for fact in facts:
-            if burst and fact.at_ms - burst[-1].at_ms > BURST_MS:
-                yield from self._told(burst)
+        for observation in observations:
+            if burst and observation.at_ms - burst[-1].at_ms > BURST_MS:
+                yield from self._burst_frames(burst)
                 burst = []
-            burst.append(fact)
-        yield from self._told(burst)
+            burst.append(observation)
+        yield from self._burst_frames(burst)
 
-    def _told(self, burst: Sequence[Observation]) -> Iterator[Frame]:
+    def _burst_frames(self, burst: Sequence[Observation]) -> Iterator[Frame]:
         # A pre-candidate logs nothing, so its request is inferred from the rejection.
-        candidates = {fact.node for fact in burst if fact.kind == "stands"}
+        candidates = {observation.node for observation in burst if observation.kind == "stands"}
         pre_votes = [
-            Observation(fact.at_ms, "tries", self.by_id[fact.other], fact.node)
-            for fact in burst
-            if fact.kind == "no" and self.by_id[fact.other] not in candidates
+            Observation(
+                observation.at_ms, "tries", self.urls_by_id[observation.other], observation.node
+            )
+            for observation in burst
+            if observation.kind == "no" and self.urls_by_id[observation.other] not in candidates
         ]
         if pre_votes and candidates:  # a fast election followed: show the failed pre-vote first
-            rejected = {one.node for one in pre_votes}
+            rejected = {item.node for item in pre_votes}
             earlier = [
-                fact
-                for fact in burst
-                if _rank(fact.kind) < _rank("tries")
-                or (fact.kind == "no" and self.by_id[fact.other] in rejected)
+                observation
+                for observation in burst
+                if _rank(observation.kind) < _rank("tries")
+                or (observation.kind == "no" and self.urls_by_id[observation.other] in rejected)
             ]
-            yield from self._told(earlier)
-            yield from self._told([fact for fact in burst if fact not in earlier])
+            yield from self._burst_frames(earlier)
+            yield from self._burst_frames(
+                [observation for observation in burst if observation not in earlier]
+            )
             return
-        ranked = sorted([*burst, *pre_votes], key=lambda fact: _rank(fact.kind))
-        for rank, together in groupby(ranked, key=lambda fact: _rank(fact.kind)):
-            facts = list(together)
-            # Several entries that go the same way fly together.
-            flights = {(one.start, one.to, one.kind): one for f in facts for one in self._take(f)}
-            picture, at_ms = self.picture(), facts[0].at_ms
-            if flights or picture != self._last:
-                self.seen[ORDER[rank]] = at_ms
+        ranked = sorted([*burst, *pre_votes], key=lambda observation: _rank(observation.kind))
+        for rank, group in groupby(ranked, key=lambda observation: _rank(observation.kind)):
+            observations = list(group)
+            # Entries with the same sender and receiver are animated as one message.
+            flights = {
+                (item.start, item.to, item.kind): item
+                for f in observations
+                for item in self._apply(f)
+            }
+            picture, at_ms = self.picture(), observations[0].at_ms
+            if flights or picture != self._last_picture:
+                self.frame_times_ms[CAUSAL_ORDER[rank]] = at_ms
                 shown = msgspec.structs.replace(picture, flights=tuple(flights.values()))
-                acted_ms = max((one for one in self.acts if one <= at_ms), default=at_ms)
-                yield Frame(ORDER[rank], at_ms, at_ms - acted_ms, shown)
-            self._last = picture
+                action_ms = max(
+                    (item for item in self.action_times_ms if item <= at_ms), default=at_ms
+                )
+                yield Frame(CAUSAL_ORDER[rank], at_ms, at_ms - action_ms, shown)
+            self._last_picture = picture
 
-    def begin(self, now_ms: float) -> Picture:
-        """Forget what is not told yet; return the picture from which it goes on."""
-        self._began_ms = now_ms
-        self._facts, self.votes, self.refused, self.asked, self.seen = [], {}, set(), [], {}
-        self._last = self.picture()
-        return self._last
+    def start_scene(self, now_ms: float) -> Picture:
+        """Discard pending observations, and return the first picture of a new scene."""
+        self._scene_start_ms = now_ms
+        self._pending, self.votes, self.rejected_votes, self.requests, self.frame_times_ms = (
+            [],
+            {},
+            set(),
+            [],
+            {},
+        )
+        self._last_picture = self.picture()
+        return self._last_picture
 
     def picture(self) -> Picture:
-        """Return the picture as it is now."""
         return Picture(
-            tuple(node.drawn(self.texts, self.epochs) for node in self.nodes.values()),
+            tuple(node.picture(self.texts, self.epochs) for node in self.nodes.values()),
             tuple(sorted(self.nodes[url].name for url in self.isolated)),
-            tuple(msgspec.structs.replace(one) for one in self.asked[-QUESTIONS:]),
+            tuple(msgspec.structs.replace(item) for item in self.requests[-REQUESTS_MAX:]),
         )
 
-    def _take(self, fact: Observation) -> Iterator[Flight]:
-        """Change the picture; yield what flies."""
-        node = self.nodes[fact.node]
-        node.epoch = max(node.epoch, fact.epoch)
-        if fact.kind in {"ask", "told", "refused", "lost"}:
-            yield self._client(fact)
-        elif fact.kind in {"stands", "tries", "vote", "no", "elected", "follows", "down"}:
-            yield from self._elect(fact)
+    def _apply(self, observation: Observation) -> Iterator[Flight]:
+        """Update the state, and yield the messages to animate."""
+        node = self.nodes[observation.node]
+        node.epoch = max(node.epoch, observation.epoch)
+        if observation.kind in {"ask", "told", "refused", "lost"}:
+            yield self._apply_client(observation)
+        elif observation.kind in {"stands", "tries", "vote", "no", "elected", "follows", "down"}:
+            yield from self._apply_election(observation)
         else:
-            yield from self._copy(fact)
+            yield from self._apply_replication(observation)
 
-    def _copy(self, fact: Observation) -> Iterator[Flight]:
-        node, entry_id = self.nodes[fact.node], fact.id
-        other = self.nodes.get(fact.other)
-        match fact.kind:
+    def _apply_replication(self, observation: Observation) -> Iterator[Flight]:
+        node, entry_id = self.nodes[observation.node], observation.id
+        other = self.nodes.get(observation.other)
+        match observation.kind:
             case "appended":
-                node.log[entry_id], node.epochs[entry_id] = self._writes, node.epoch
+                node.log[entry_id], node.epochs[entry_id] = self._appending, node.epoch
             case "received" if other is not None and entry_id not in node.log:
-                node.coming[entry_id] = other.log.get(entry_id, "")
+                node.received[entry_id] = other.log.get(entry_id, "")
                 node.epochs[entry_id] = other.epochs.get(entry_id, 0)
                 yield Flight(other.name, node.name, "entry", str(entry_id))
             case "stored" if entry_id not in node.log:
-                node.log[entry_id] = node.coming.pop(entry_id, "")
-            case "acked" if other is not None and entry_id > other.told:
-                other.told = entry_id
-                # What took the place of other entries is not told as stored a second time.
+                node.log[entry_id] = node.received.pop(entry_id, "")
+            case "acked" if other is not None and entry_id > other.acked_id:
+                other.acked_id = entry_id
+                # A node does not log "stored" again for an id that it has overwritten.
                 other.log |= {
-                    one: other.coming.pop(one) for one in list(other.coming) if one <= entry_id
+                    item: other.received.pop(item)
+                    for item in list(other.received)
+                    if item <= entry_id
                 }
                 yield Flight(other.name, node.name, "yes", "")
             case "committed" | "shown":
                 node.committed = max(node.committed, entry_id)
             case "gone":
-                node.log = {one: text for one, text in node.log.items() if one <= entry_id}
-                node.told = min(node.told, entry_id)
+                node.log = {item: text for item, text in node.log.items() if item <= entry_id}
+                node.acked_id = min(node.acked_id, entry_id)
             case "dead":
-                node.is_up, node.coming = False, {}
+                node.is_up, node.received = False, {}
             case "up":
-                self.by_id[fact.other] = fact.node
+                self.urls_by_id[observation.other] = observation.node
                 node.is_up, node.role = True, "secondary"
             case "late":
                 node.late_s = entry_id
             case _:
                 pass
 
-    def _elect(self, fact: Observation) -> Iterator[Flight]:
-        node = self.nodes[fact.node]
-        if fact.kind == "tries":
+    def _apply_election(self, observation: Observation) -> Iterator[Flight]:
+        node = self.nodes[observation.node]
+        if observation.kind == "tries":
             if node.role == "secondary":
                 node.role = "candidate"
-                yield Flight(node.name, self.nodes[fact.other].name, "ask", "vote?")
+                yield Flight(node.name, self.nodes[observation.other].name, "ask", "vote?")
             return
-        if fact.kind in {"vote", "no"}:
-            url = self.by_id[fact.other]
-            if fact.kind == "vote":
-                self.votes.setdefault(url, set()).add(fact.node)
-            elif (fact.node, url) in self.refused:
-                return  # it asks again and again
+        if observation.kind in {"vote", "no"}:
+            url = self.urls_by_id[observation.other]
+            if observation.kind == "vote":
+                self.votes.setdefault(url, set()).add(observation.node)
+            elif (observation.node, url) in self.rejected_votes:
+                return  # the candidate retries; show only the first rejection
             else:
-                self.refused.add((fact.node, url))
-            answer = "yes" if fact.kind == "vote" else "no"
+                self.rejected_votes.add((observation.node, url))
+            answer = "yes" if observation.kind == "vote" else "no"
             yield Flight(node.name, self.nodes[url].name, answer, answer)
             return
-        node.role = {"stands": "candidate", "elected": "master"}.get(fact.kind, "secondary")
-        if fact.kind == "stands":
+        node.role = {"stands": "candidate", "elected": "master"}.get(observation.kind, "secondary")
+        if observation.kind == "stands":
             for url, other in self.nodes.items():
-                is_reachable = (url in self.isolated) == (fact.node in self.isolated)
+                is_reachable = (url in self.isolated) == (observation.node in self.isolated)
                 if other is not node and other.is_up and is_reachable:
                     yield Flight(node.name, other.name, "ask", "vote?")
 
-    def _client(self, fact: Observation) -> Flight:
-        name = self.nodes[fact.node].name
-        if fact.kind == "ask":
-            self._writes = fact.other or self._writes
-            label, _, options = fact.text.partition(", ")
-            self.asked.append(ClientRequest(fact.id, label, name, options))
-            return Flight(CLIENT, name, "entry", fact.other or "?")
-        question = next(one for one in self.asked if one.id == fact.id)
-        question.answer, question.state = fact.text, fact.kind
-        kind = {"told": "yes", "refused": "no"}.get(fact.kind, "lost")
-        return Flight(name, CLIENT, kind, fact.other)
+    def _apply_client(self, observation: Observation) -> Flight:
+        name = self.nodes[observation.node].name
+        if observation.kind == "ask":
+            self._appending = observation.other or self._appending
+            label, _, options = observation.text.partition(", ")
+            self.requests.append(ClientRequest(observation.id, label, name, options))
+            return Flight(CLIENT, name, "entry", observation.other or "?")
+        request = next(item for item in self.requests if item.id == observation.id)
+        request.answer, request.state = observation.text, observation.kind
+        kind = {"told": "yes", "refused": "no"}.get(observation.kind, "lost")
+        return Flight(name, CLIENT, kind, observation.other)
 
 
 def _rank(kind: str) -> int:
-    return ORDER.index("vote" if kind == "no" else kind)
+    return CAUSAL_ORDER.index("vote" if kind == "no" else kind)

@@ -1,7 +1,7 @@
-"""The scenes of the lesson: what is said, and what is done to the nodes meanwhile.
+"""The scenes of the lesson: the captions, and the actions on the cluster between them.
 
-SHELL. Each sentence waits for a person. The words behind it are the kinds of moments that it shows;
-what else has happened by then belongs to the next one.
+Each call of `narrate` waits for the presenter. Its second argument lists the kinds of frames to
+play under that caption; other frames wait for a later caption.
 """
 
 from __future__ import annotations
@@ -11,134 +11,141 @@ from typing import Final, NamedTuple, Protocol
 
 from replog.lesson.cluster_control import ClusterControl, format_duration
 
-VOTES: Final = "stands vote elected follows"
-COPIES: Final = "ask appended received stored acked committed told shown"
-LATE_S: Final = 3
+ELECTION_FRAMES: Final = "stands vote elected follows"
+APPEND_FRAMES: Final = "ask appended received stored acked committed told shown"
+DELAY_S: Final = 3
 
 
 class Narrator(Protocol):
-    """Says a sentence once a person wants it: see `Lesson.say`."""
+    """Shows a caption when the presenter presses Next. See `Lesson.narrate`."""
 
     async def __call__(self, text: str, only: str = "") -> None: ...
 
 
 class UnexpectedOutcomeError(Exception):
-    """Something else happened than what a scene is about: it is played anew.
+    """The setup of a scene had the wrong outcome, so the player must repeat it.
 
-    Only before the first sentence: nobody has seen it.
+    Raise it only before the first caption, while the audience has seen nothing.
     """
 
 
 class Scene(NamedTuple):
-    """A title, and what plays it; every node is up and has the same log when it begins."""
+    """A title and a script. When the script starts, all nodes are up and have the same log."""
 
     title: str
     play: Callable[[Narrator, ClusterControl], Awaitable[None]]
 
 
-async def log_replication(narrate: Narrator, stage: ClusterControl) -> None:
-    master, n = stage.master, len(stage.ports)
+async def log_replication(narrate: Narrator, cluster: ClusterControl) -> None:
+    master, n = cluster.master, len(cluster.ports)
     await narrate(
-        f"{_number(n).capitalize()} nodes keep the same log. {stage.name(master)} is the master "
-        "(leader), and the others are secondaries (followers)."
+        f"{_number_word(n).capitalize()} nodes keep the same log. "
+        f"{cluster.name(master)} is the master (leader); the others are secondaries (followers)."
     )
     await narrate(
         "A client sends an entry to the master. "
-        f"The master appends it with the current epoch (term), {stage.epoch(master)}.",
+        f"The master appends it with the current epoch (term), {cluster.epoch(master)}.",
         "ask appended",
     )
-    stage.beside(stage.append("coffee", master))
+    cluster.in_background(cluster.append("coffee", master))
     await narrate("The master replicates the entry to the secondaries.", "received stored")
     await narrate("Each secondary writes it to disk and acknowledges it.", "acked")
     await narrate(
-        f"A quorum, {_most(n)} nodes, has the entry. "
+        f"A quorum, {_quorum_text(n)} nodes, has the entry. "
         "Now it is committed, and the client gets its response."
     )
 
 
-async def write_concern(narrate: Narrator, stage: ClusterControl) -> None:
-    master, others, n = stage.master, stage.others, len(stage.ports)
+async def write_concern(narrate: Narrator, cluster: ClusterControl) -> None:
+    master, others, n = cluster.master, cluster.others, len(cluster.ports)
     slow, quorum = others[-1], n // 2 + 1
-    name = stage.name(slow)
-    await narrate(f"{name} is slow: it stores every entry {LATE_S} seconds late.")
-    await stage.delay(slow, LATE_S)
+    name = cluster.name(slow)
+    await narrate(f"{name} is slow: it stores every entry {DELAY_S} seconds late.")
+    await cluster.delay(slow, DELAY_S)
     await narrate(
-        f"With write concern w={quorum}, an append waits for {_number(quorum)} nodes. "
+        f"With write concern w={quorum}, an append waits for {_number_word(quorum)} nodes. "
         f"{name} does not delay it."
     )
-    await stage.append("tea", master, label=f"tea, w={quorum}", w=quorum)
-    await narrate(f"With w={n}, an append waits for all {_number(n)} nodes, including {name}.")
-    await stage.append("cake", master, label=f"cake, w={n}", w=n)
-    await narrate(f"Now every secondary is slow. Even w=1 waits {LATE_S} seconds. Why?")
+    await cluster.append("tea", master, label=f"tea, w={quorum}", w=quorum)
+    await narrate(f"With w={n}, an append waits for all {_number_word(n)} nodes, including {name}.")
+    await cluster.append("cake", master, label=f"cake, w={n}", w=n)
+    await narrate(f"Now every secondary is slow. Even w=1 waits {DELAY_S} seconds. Why?")
     for url in others:
-        await stage.delay(url, LATE_S)
-    await stage.append("soup", master, label="soup, w=1", w=1)
+        await cluster.delay(url, DELAY_S)
+    await cluster.append("soup", master, label="soup, w=1", w=1)
     await narrate(
         "An entry on only one node can be lost in a failover. "
         "The master responds only after a quorum has it."
     )
 
 
-async def secondary_failure(narrate: Narrator, stage: ClusterControl) -> None:
-    master, failed, n = stage.master, stage.others[-1], len(stage.ports)
-    name = stage.name(failed)
+async def secondary_failure(narrate: Narrator, cluster: ClusterControl) -> None:
+    master, failed, n = cluster.master, cluster.others[-1], len(cluster.ports)
+    name = cluster.name(failed)
     await narrate(f"{name} is a secondary. What happens if it crashes?")
     await narrate(f"{name} crashes.")
-    stage.end(failed)
-    await narrate(f"Appends are still committed, because {_most(n)} nodes are a quorum.")
+    cluster.kill(failed)
+    await narrate(f"Appends are still committed, because {_quorum_text(n)} nodes are a quorum.")
     for text in ("toast", "juice"):
-        await stage.append(text, master)
+        await cluster.append(text, master)
     await narrate(f"{name} restarts. The master sends it the entries that it missed.")
-    stage.bring_back(failed)
-    await stage.until(lambda: stage.has(failed, stage.last_id(master)))
+    cluster.restart(failed)
+    await cluster.wait_until(lambda: cluster.has(failed, cluster.last_id(master)))
 
 
-async def leader_election(narrate: Narrator, stage: ClusterControl) -> None:
-    failed, others = stage.master, stage.others
-    old = stage.name(failed)
+async def leader_election(narrate: Narrator, cluster: ClusterControl) -> None:
+    failed, others = cluster.master, cluster.others
+    old = cluster.name(failed)
     await narrate(f"{old} is the master and sends heartbeats. What happens if it crashes?")
     await narrate(f"{old} crashes, and its heartbeats stop.", "dead")
-    stage.end(failed)
-    stage.beside(stage.append("pizza", others[0]))
+    cluster.kill(failed)
+    cluster.in_background(cluster.append("pizza", others[0]))
     await narrate("There is no master, so an append has to wait.", "ask")
-    await stage.until(lambda: stage.master not in {"", failed})
-    new, epoch = stage.name(stage.master), stage.epoch(stage.master)
-    timeout = format_duration((stage.tape.seen["stands"] - stage.tape.seen["dead"]) / 1000)
+    await cluster.wait_until(lambda: cluster.master not in {"", failed})
+    new, epoch = cluster.name(cluster.master), cluster.epoch(cluster.master)
+    timeout = format_duration(
+        (cluster.recording.frame_times_ms["stands"] - cluster.recording.frame_times_ms["dead"])
+        / 1000
+    )
     await narrate(
         f"{new} is disconnected, so its election timeout expires early, after {timeout}. "
         f"It becomes a candidate, starts epoch {epoch} and requests votes.",
         "stands",
     )
-    voters = sorted(map(stage.name, stage.tape.votes[stage.master]))
+    voters = sorted(map(cluster.name, cluster.recording.votes[cluster.master]))
     await narrate(
         "A node votes once per epoch, and only for a log that is at least as up to date as its "
-        f"own. {_all(voters)} {'votes' if len(voters) == 1 else 'vote'} for {new}.",
+        f"own. {_join_names(voters)} {'votes' if len(voters) == 1 else 'vote'} for {new}.",
         "stands vote",
     )
     await narrate(
-        f"With its own vote, {new} has a quorum. It is the master of epoch {epoch}.", VOTES
+        f"With its own vote, {new} has a quorum. It is the master of epoch {epoch}.",
+        ELECTION_FRAMES,
     )
     await narrate(f"The waiting append is committed in epoch {epoch}.")
     await narrate(f"{old} restarts. It sees the higher epoch, follows {new} and catches up.")
-    stage.bring_back(failed)
-    await stage.until(lambda: stage.has(failed, stage.last_id(stage.master)))
+    cluster.restart(failed)
+    await cluster.wait_until(lambda: cluster.has(failed, cluster.last_id(cluster.master)))
 
 
-async def network_partition(narrate: Narrator, stage: ClusterControl) -> None:
-    isolated, others = stage.master, stage.others
-    old, rest = stage.name(isolated), _all(map(stage.name, others))
+async def network_partition(narrate: Narrator, cluster: ClusterControl) -> None:
+    isolated, others = cluster.master, cluster.others
+    old, rest = cluster.name(isolated), _join_names(map(cluster.name, others))
     await narrate(f"A network partition isolates {old}, the master.", "cut")
-    stage.isolate(isolated)
-    stage.beside(stage.append("apple", isolated))
+    cluster.isolate(isolated)
+    cluster.in_background(cluster.append("apple", isolated))
     await narrate(
-        f"{old} has not noticed yet. It appends an entry in epoch {stage.epoch(isolated)}.",
+        f"{old} has not noticed yet. It appends an entry in epoch {cluster.epoch(isolated)}.",
         "ask appended",
     )
-    await stage.until(
-        lambda: stage.master not in {"", isolated} and {"refused", "down"} <= set(stage.tape.seen)
+    await cluster.wait_until(
+        lambda: (
+            cluster.master not in {"", isolated}
+            and {"refused", "down"} <= set(cluster.recording.frame_times_ms)
+        )
     )
-    master, shown = stage.master, list(stage.tape.seen)
-    new, epoch = stage.name(master), stage.epoch(master)
+    master, shown = cluster.master, list(cluster.recording.frame_times_ms)
+    new, epoch = cluster.name(master), cluster.epoch(master)
     step_down = f"Without a quorum {old} cannot commit, so it steps down."
     election = (
         f"{rest} get no heartbeats, and an election timeout expires. "
@@ -146,12 +153,12 @@ async def network_partition(narrate: Narrator, stage: ClusterControl) -> None:
     )
     if shown.index("down") < shown.index("stands"):  # frame order can differ from time order
         await narrate(step_down, "refused down")
-        await narrate(election, f"refused {VOTES}")
+        await narrate(election, f"refused {ELECTION_FRAMES}")
     else:
-        await narrate(election, VOTES)
-        await narrate(step_down, f"refused down {VOTES}")
+        await narrate(election, ELECTION_FRAMES)
+        await narrate(step_down, f"refused down {ELECTION_FRAMES}")
     await narrate(f"{rest} are a quorum, so they can commit an entry.")
-    last_id = await stage.append("peach", master)
+    last_id = await cluster.append("peach", master)
     await narrate(
         f"Two entries have id {last_id}. "
         "The log whose last entry has the higher epoch is more up to date."
@@ -160,117 +167,124 @@ async def network_partition(narrate: Narrator, stage: ClusterControl) -> None:
         f"The partition heals. {old} follows {new}, "
         f"and its uncommitted entry {last_id} is overwritten."
     )
-    stage.isolate()
-    await stage.until(lambda: stage.has(isolated, last_id, "peach"))
+    cluster.isolate()
+    await cluster.wait_until(lambda: cluster.has(isolated, last_id, "peach"))
     await narrate("The apple was never acknowledged. A committed entry is never overwritten.")
 
 
-async def election_restriction(narrate: Narrator, stage: ClusterControl) -> None:
-    behind, n = stage.others[-1], len(stage.ports)
-    others = [url for url in stage.ports if url != behind]
+async def election_restriction(narrate: Narrator, cluster: ClusterControl) -> None:
+    behind, n = cluster.others[-1], len(cluster.ports)
+    others = [url for url in cluster.ports if url != behind]
     restarted = others[: n // 2]
-    stage.isolate(behind)
-    await stage.append("plum", stage.master, w=n - 1)
-    await stage.until(lambda: "told" in stage.tape.seen)
-    stage.end(*others)
-    stage.isolate()
-    stage.bring_back(*restarted)
-    await stage.until(lambda: stage.master not in {"", others[-1]} and stage.tape.votes != {})
-    refusing = [url for url in restarted if (url, behind) in stage.tape.refused]
+    cluster.isolate(behind)
+    await cluster.append("plum", cluster.master, w=n - 1)
+    await cluster.wait_until(lambda: "told" in cluster.recording.frame_times_ms)
+    cluster.kill(*others)
+    cluster.isolate()
+    cluster.restart(*restarted)
+    await cluster.wait_until(
+        lambda: cluster.master not in {"", others[-1]} and cluster.recording.votes != {}
+    )
+    refusing = [url for url in restarted if (url, behind) in cluster.recording.rejected_votes]
     if not refusing:
         raise UnexpectedOutcomeError  # another node won before the outdated one requested votes
-    name, new = stage.name(behind), stage.name(stage.master)
+    name, new = cluster.name(behind), cluster.name(cluster.master)
     restart = "restarts" if len(restarted) == 1 else "restart"
     refuse = "refuses" if len(refusing) == 1 else "refuse"
     await narrate(
-        f"A partition isolates {name}. The others commit an entry without it.", f"cut {COPIES}"
+        f"A partition isolates {name}. The others commit an entry without it.",
+        f"cut {APPEND_FRAMES}",
     )
     await narrate("Then all other nodes crash, and the partition heals.", "dead joined down")
     await narrate(
-        f"{_all(map(stage.name, restarted))} {restart}. {name} requests votes (a pre-vote).",
+        f"{_join_names(map(cluster.name, restarted))} {restart}. "
+        f"{name} requests votes (a pre-vote).",
         "up tries",
     )
     await narrate(
-        f"{_all(map(stage.name, refusing))} {refuse}: {name}'s log is missing a committed entry. "
+        f"{_join_names(map(cluster.name, refusing))} {refuse}: "
+        f"{name}'s log is missing a committed entry. "
         "Voters compare the last epoch first, then the last id.",
         "vote",
     )
     await narrate(f"{new}'s log is up to date, so {new} is elected. {name} gets the missing entry.")
-    stage.bring_back(*others)
-    await stage.until(lambda: stage.has(behind, stage.last_id(stage.master)))
+    cluster.restart(*others)
+    await cluster.wait_until(lambda: cluster.has(behind, cluster.last_id(cluster.master)))
 
 
-async def quorum_loss(narrate: Narrator, stage: ClusterControl) -> None:
-    urls, n = list(stage.ports), len(stage.ports)
+async def quorum_loss(narrate: Narrator, cluster: ClusterControl) -> None:
+    urls, n = list(cluster.ports), len(cluster.ports)
     half = n // 2
     if n % 2:
-        lost = stage.others[-half - 1 :]
+        lost = cluster.others[-half - 1 :]
         left = [url for url in urls if url not in lost]
-        await narrate(f"{_number(len(lost)).capitalize()} of {_number(n)} nodes crash.")
-        stage.end(*lost)
-        no_quorum = f"{_all(map(stage.name, left))} {'is' if half == 1 else 'are'} not a quorum"
+        await narrate(f"{_number_word(len(lost)).capitalize()} of {_number_word(n)} nodes crash.")
+        cluster.kill(*lost)
+        no_quorum = (
+            f"{_join_names(map(cluster.name, left))} {'is' if half == 1 else 'are'} not a quorum"
+        )
     else:
         left, lost = urls[:half], urls[half:]
         await narrate("A network partition splits the cluster in half.")
-        stage.isolate(*lost)
+        cluster.isolate(*lost)
         no_quorum = "Neither side is a quorum"
-    await stage.until(lambda: not stage.master)
+    await cluster.wait_until(lambda: not cluster.master)
     await narrate(f"{no_quorum}, so there is no master and appends are rejected.")
-    await stage.append("salad", left[0], timeout=0.5)
+    await cluster.append("salad", left[0], timeout=0.5)
     await narrate("Why so strict? A node cannot tell a crash from a network partition.")
     await narrate(
         "If both sides accepted appends, their logs would diverge. Only one side can have a quorum."
     )
     if n % 2:
         await narrate(
-            f"{stage.name(lost[0])} restarts. A quorum elects a master, and appends resume."
+            f"{cluster.name(lost[0])} restarts. A quorum elects a master, and appends resume."
         )
-        stage.bring_back(lost[0])
+        cluster.restart(lost[0])
     else:
         await narrate("The partition heals. The nodes elect a master, and appends resume.")
-        stage.isolate()
-    await stage.until(lambda: bool(stage.master))
-    await stage.append("salad", stage.master)
+        cluster.isolate()
+    await cluster.wait_until(lambda: bool(cluster.master))
+    await cluster.append("salad", cluster.master)
 
 
-async def stale_reads(narrate: Narrator, stage: ClusterControl) -> None:
-    master, slow = stage.master, stage.others[-1]
-    name = stage.name(slow)
-    await narrate(f"{name} lags by {LATE_S} seconds, so a read from {name} can be stale.")
-    await stage.delay(slow, LATE_S)
+async def stale_reads(narrate: Narrator, cluster: ClusterControl) -> None:
+    master, slow = cluster.master, cluster.others[-1]
+    name = cluster.name(slow)
+    await narrate(f"{name} lags by {DELAY_S} seconds, so a read from {name} can be stale.")
+    await cluster.delay(slow, DELAY_S)
     await narrate(
-        f"A client appends to {stage.name(master)}, then reads from {name}. "
+        f"A client appends to {cluster.name(master)}, then reads from {name}. "
         "Its own entry is missing."
     )
-    await stage.append("honey", master)
-    await stage.read(slow, "/logs?last=1", "read last")
+    await cluster.append("honey", master)
+    await cluster.read(slow, "/logs?last=1", "read last")
     await narrate(f"With min_id, the client names the entry that it must see. {name} waits for it.")
-    last_id = await stage.append("sugar", master)
+    last_id = await cluster.append("sugar", master)
     path = f"/logs/{last_id}?min_id={last_id}&timeout=9"
-    await stage.read(slow, path, f"read, min_id={last_id}")
+    await cluster.read(slow, path, f"read, min_id={last_id}")
 
 
-async def idempotent_retries(narrate: Narrator, stage: ClusterControl) -> None:
-    master = stage.master
-    name, key = stage.name(master), f"K{stage.last_id(master)}"
+async def idempotent_retries(narrate: Narrator, cluster: ClusterControl) -> None:
+    master = cluster.master
+    name, key = cluster.name(master), f"K{cluster.last_id(master)}"
     label = f"pasta, {key}"
-    await narrate(f"A client appends an entry with the idempotency key {key}.", COPIES)
-    stage.beside(stage.append_and_miss_the_answer("pasta", master, label=label, key=key))
+    await narrate(f"A client appends an entry with the idempotency key {key}.", APPEND_FRAMES)
+    cluster.in_background(cluster.append_and_drop_response("pasta", master, label=label, key=key))
     await narrate("The entry is committed, but the response is lost.")
     await narrate("The client cannot know the outcome. It retries with the same key.", "ask")
-    stage.beside(stage.append("pasta", master, label=label, key=key))
+    cluster.in_background(cluster.append("pasta", master, label=label, key=key))
     await narrate(f"{name} recognizes the key. It appends nothing and repeats its response.")
 
 
-def _most(n: int) -> str:
-    return f"{_number(n // 2 + 1)} of {_number(n)}"
+def _quorum_text(n: int) -> str:
+    return f"{_number_word(n // 2 + 1)} of {_number_word(n)}"
 
 
-def _number(n: int) -> str:
+def _number_word(n: int) -> str:
     return ("no", "one", "two", "three", "four", "five", "six", "seven")[n]
 
 
-def _all(names: Iterable[str]) -> str:
+def _join_names(names: Iterable[str]) -> str:
     *others, last = names
     return f"{', '.join(others)} and {last}" if others else last
 

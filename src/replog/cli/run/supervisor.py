@@ -415,9 +415,12 @@ class Supervisor:
                 self._pages = []
             self._greet(ready.result(), time.monotonic() - self._started)
             if self._lesson is not None and self._pages:
-                from replog.lesson.cluster_control import begin
+                from replog.lesson.cluster_control import start_task
 
-                teaching = {begin(self._lesson.run()), *(begin(page.run()) for page in self._pages)}
+                teaching = {
+                    start_task(self._lesson.run()),
+                    *(start_task(page.run()) for page in self._pages),
+                }
             await asyncio.wait(ends)
         finally:
             for task in (*ends, *teaching):
@@ -477,25 +480,25 @@ class Supervisor:
         is_known = bool(self._missing) and record.event in PEER_EVENTS
         return levels[record.level] >= levels[node.log_level.upper()] and not is_known
 
-    # --- what the lesson does to them: see `Processes` in `replog.cli.stage` ----------------------
+    # --- fault injection: see `Processes` in `replog.lesson.cluster_control` ----------------------
 
     def _named(self, url: str) -> str:
         return next(node.name for node in self._nodes if node.url == url)
 
-    def end(self, url: str) -> None:
-        """Kill a node's process; it stays away until `bring_back`."""
+    def kill(self, url: str) -> None:
+        """Kill a node's process; it stays down until `restart`."""
         name = self._named(url)
         if name not in self._returns and self._processes[name].returncode is None:
             self._returns[name] = asyncio.Event()
             tell(self._processes[name], signal.SIGKILL)
 
-    def bring_back(self, url: str) -> None:
-        """Start a node again that `end` ended."""
+    def restart(self, url: str) -> None:
+        """Restart a node that `kill` stopped."""
         if (away := self._returns.get(self._named(url))) is not None:
             away.set()
 
-    def cut(self, url: str, others: Iterable[str]) -> None:
-        """Tell a node to which others its cables are cut; it hears that on its stdin."""
+    def block_peers(self, url: str, others: Iterable[str]) -> None:
+        """Tell a node, through its stdin, which peers it is partitioned from."""
         name = self._named(url)
         process = self._processes[name]
         if process.stdin is not None and process.returncode is None and name not in self._returns:
