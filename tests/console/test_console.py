@@ -43,7 +43,7 @@ from tests.support.waiting import wait_until
 pytestmark = needs("chromium")
 
 AWAY = re.compile("ERR_(CONNECTION_REFUSED|CONNECTION_RESET|EMPTY_RESPONSE)")
-"""What the browser says of a node that was killed, also in the middle of an answer."""
+"""Browser errors that a killed node causes, possibly in the middle of a response."""
 
 HIDEABLE = """
 Object.defineProperty(document, 'hidden', {get: () => window.isHidden ?? false});
@@ -51,7 +51,7 @@ Object.defineProperty(document, 'hidden', {get: () => window.isHidden ?? false})
 
 
 class Console:
-    """A page at /console, and what it asked and complained of."""
+    """A page at /console, with its requests and its logged errors."""
 
     def __init__(
         self,
@@ -61,7 +61,7 @@ class Console:
         told: Callable[[], ClusterView] | None = None,
         **options: object,
     ) -> None:
-        """Args: told: what `GET /cluster` answers in place of the node's own view."""
+        """Open the console. If `told` is given, it supplies the responses to `GET /cluster`."""
         context = browser.new_context(**{"viewport": {"width": 1440, "height": 900}, **options})
         self.page: Page = context.new_page()
         self.requests: list[str] = []
@@ -77,7 +77,7 @@ class Console:
         self.page.goto(f"{url}/console")
 
     def says(self, selector: str, pattern: str) -> str:
-        """Return the text there once it matches `pattern`."""
+        """Wait until the text of `selector` matches `pattern`, and return it."""
 
         def shown() -> str:
             return " ".join(self.page.locator(selector).all_inner_texts())
@@ -90,7 +90,7 @@ class Console:
         return shown()
 
     def close(self) -> None:
-        """Close the page, which may have complained of nothing but nodes that were away."""
+        """Close the page, and assert that it logged no errors except for killed nodes."""
         self.page.context.close()
         assert [text for text in self.complaints if AWAY.search(text) is None] == []
 
@@ -115,7 +115,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProcessCluster
 
 @pytest.fixture
 def own_cluster(tmp_path: Path) -> Iterator[ProcessCluster]:
-    """For a test that fills the log: the others expect few entries."""
+    """A separate cluster for tests that append many entries."""
     with ProcessCluster(tmp_path) as started:
         started.start_all()
         stories.wait_linked(started)
@@ -123,21 +123,21 @@ def own_cluster(tmp_path: Path) -> Iterator[ProcessCluster]:
 
 
 def place(cluster: ProcessCluster, node: str) -> int:
-    """Return which column is the node's: they stand in the order of their ports."""
+    """Return the number of a node's column. Columns are sorted by port."""
     ports = sorted(one.port for one in cluster.node.values())
     return ports.index(cluster.node[node].port) + 1
 
 
 def name(cluster: ProcessCluster, node: str) -> str:
-    """Return how the page calls a node: all have the same host."""
+    """Return the letter by which the page names a node."""
     return "ABC"[place(cluster, node) - 1]
 
 
 @pytest.mark.slow
-def test_a_slow_copy_is_named_and_an_append_that_needs_it_waits(
+def test_delayed_secondary_is_reported_and_an_append_that_needs_it_waits(
     cluster: ProcessCluster, browser: Browser
 ) -> None:
-    console = Console(browser, cluster.url(S1))  # which passes on what is for others
+    console = Console(browser, cluster.url(S1))  # a secondary, which forwards requests
     page, slow = console.page, name(cluster, S2)
     console.says("#verdict", "The cluster is healthy")
     slider = page.get_by_label(f"Delay of {slow}")
@@ -174,7 +174,7 @@ def test_a_slow_copy_is_named_and_an_append_that_needs_it_waits(
     console.close()
 
 
-def test_a_slider_that_is_moved_on_before_the_answer_ends_where_it_was_left(
+def test_delay_slider_keeps_its_last_position_if_moved_during_a_request(
     cluster: ProcessCluster, browser: Browser
 ) -> None:
     console, asked = Console(browser, cluster.url(MASTER)), []
@@ -187,14 +187,14 @@ def test_a_slider_that_is_moved_on_before_the_answer_ends_where_it_was_left(
     slider.press("ArrowRight")
     with page.expect_request("**/delay?*") as last:
         asked[0].fulfill(body="{}")
-    page.wait_for_timeout(1000)  # looks that tell the old delay
+    page.wait_for_timeout(1000)  # polls meanwhile still report the old delay
     assert last.value.post_data_json["seconds"] == 0.25
     assert slider.input_value() == "3"
     console.close()
 
 
 @pytest.mark.slow
-def test_a_killed_node_is_down_and_then_catches_up_and_its_page_goes_on_elsewhere(
+def test_killed_node_is_shown_as_down_and_its_console_switches_to_another_node(
     cluster: ProcessCluster, browser: Browser
 ) -> None:
     stories.append(cluster, "on every disk", w="all")
@@ -208,7 +208,7 @@ def test_a_killed_node_is_down_and_then_catches_up_and_its_page_goes_on_elsewher
     own.says("#verdict", rf"^{lost} is unreachable. The page was last updated at \d\d:\d\d:\d\d")
     link = own.page.get_by_role("link", name="the console of ")
     assert link.get_attribute("href") in {f"{cluster.url(one)}/console" for one in (MASTER, S1)}
-    own.page.keyboard.press("Shift+Tab")  # whoever writes is left in peace
+    own.page.keyboard.press("Shift+Tab")  # the page stays while an input has the focus
     own.page.wait_for_url(lambda url: not url.startswith(cluster.url(S2)))
     own.says("#verdict", f"^{lost} is down. w=3 waits until it is back, w=2 does not")
     console.says("#concern", r"all 3\s+waits")
@@ -227,7 +227,7 @@ def test_a_killed_node_is_down_and_then_catches_up_and_its_page_goes_on_elsewher
         page.close()
 
 
-def test_a_message_is_text_wherever_it_is_shown(cluster: ProcessCluster, browser: Browser) -> None:
+def test_html_in_a_message_is_shown_as_text(cluster: ProcessCluster, browser: Browser) -> None:
     message = "<img src=x onerror=alert(1)><script>alert(2)</script> & <b>bold</b>"
     number = append_to(cluster, message[:100], message)
     console = Console(browser, cluster.url(S1))
@@ -266,7 +266,7 @@ def lines(page: Page) -> list[str]:
     )
 
 
-def test_one_topic_is_shown_alone_and_followed_by_keyboard(
+def test_topic_filter_follows_new_entries_and_works_by_keyboard(
     cluster: ProcessCluster, browser: Browser
 ) -> None:
     append_to(cluster, "order-17", *["ordered"] * 30, "paid")
@@ -302,7 +302,7 @@ def test_one_topic_is_shown_alone_and_followed_by_keyboard(
     console.close()
 
 
-def test_consumers_show_how_far_they_are_and_what_failed(
+def test_consumers_show_their_lag_and_failed_entries(
     cluster: ProcessCluster, browser: Browser
 ) -> None:
     last = append_to(cluster, "mail", "welcome", "bounces", "last")
@@ -384,7 +384,7 @@ def test_a_topic_is_followed_on_after_its_entries_were_trimmed(
         console.close()
 
 
-def test_the_log_is_held_still_and_read_by_keyboard(
+def test_log_can_be_paused_and_navigated_by_keyboard(
     cluster: ProcessCluster, browser: Browser
 ) -> None:
     for number in range(40):
@@ -408,7 +408,7 @@ def test_the_log_is_held_still_and_read_by_keyboard(
     console.close()
 
 
-def test_where_the_page_scrolls_the_log_takes_wheel_and_finger_only_while_it_is_held(
+def test_log_on_a_scrolling_page_takes_wheel_and_touch_only_while_paused(
     cluster: ProcessCluster, browser: Browser
 ) -> None:
     for number in range(40):
@@ -452,7 +452,9 @@ def test_where_the_page_scrolls_the_log_takes_wheel_and_finger_only_while_it_is_
 
 @pytest.mark.slow
 @needs("curl")
-def test_each_line_to_copy_does_the_same_append(cluster: ProcessCluster, browser: Browser) -> None:
+def test_each_equivalent_command_performs_the_same_append(
+    cluster: ProcessCluster, browser: Browser
+) -> None:
     message, topic = """it's "5 %" of $HOME \\n in Łódź""", """it's "one" $topic"""
     console = Console(browser, cluster.url(S1))
     page = console.page
@@ -477,7 +479,7 @@ def test_each_line_to_copy_does_the_same_append(cluster: ProcessCluster, browser
 
 
 @pytest.mark.slow
-def test_the_page_is_calm_under_load_and_asks_nothing_while_it_is_hidden(
+def test_page_uses_little_cpu_under_load_and_sends_no_requests_while_hidden(
     own_cluster: ProcessCluster, browser: Browser
 ) -> None:
     url = own_cluster.url(MASTER)
@@ -485,7 +487,9 @@ def test_the_page_is_calm_under_load_and_asks_nothing_while_it_is_hidden(
     page = console.page
     console.says("#verdict", "The cluster is healthy")
     session = page.context.new_cdp_session(page)
-    session.send("Performance.enable", {"timeDomain": "threadTicks"})  # not the time of others
+    session.send(
+        "Performance.enable", {"timeDomain": "threadTicks"}
+    )  # CPU time of this thread only
 
     def busy_s() -> float:
         """Count all tasks: the page draws behind an `await`, which ScriptDuration leaves out."""
@@ -514,7 +518,7 @@ def test_the_page_is_calm_under_load_and_asks_nothing_while_it_is_hidden(
 
 
 def is_quiet(console: Console) -> bool:
-    """Return whether the page asks nothing for as long as it takes to ask twice."""
+    """Return whether the page sends no request for two poll intervals."""
     console.page.evaluate("1")
     before = len(console.requests)
     console.page.wait_for_timeout(700)
@@ -531,7 +535,7 @@ def test_the_page_fits_every_width_and_is_accessible_in_light_and_in_dark(
     topics = [f"{number} {'long' * 40}" for number in range(12)]
     listed = json.dumps([{"topic": topic, "count": 300, "last_id": 300} for topic in topics])
     page.route("**/topics?*", lambda route: route.fulfill(body=listed))
-    page.reload()  # after a slow look at the topics it would not look again for long
+    page.reload()  # a slow topics request would postpone the next one
     last = append_to(cluster, topics[7], *["x"] * 300)
     mailer = f"{cluster.url(MASTER)}/consumers/{'mailer' * 10}"
     run = call("POST", mailer, body=json.dumps({"holder": "h1"})).json()
@@ -572,7 +576,7 @@ def assert_accessible(page: Page, scheme: str) -> None:
 
 
 def view_of(url: str, last_id: int, **changed: object) -> NodeView:
-    """Return the view of a secondary that is well, but for what is `changed`."""
+    """Return the view of a healthy secondary, with `changed` applied."""
     newest = range(max(1, last_id - 50), last_id + 1)
     view = NodeView(
         url,
@@ -594,12 +598,12 @@ def view_of(url: str, last_id: int, **changed: object) -> NodeView:
 
 
 def view_with(*nodes: NodeView) -> ClusterView:
-    """Return the view of somebody who may do everything."""
+    """Return a cluster view for a user with all roles."""
     return ClusterView(nodes, rights=tuple(Right))
 
 
 @pytest.mark.slow
-def test_any_number_of_nodes_and_entries_fits_whatever_the_nodes_are_called(
+def test_layout_fits_many_nodes_large_ids_and_long_names(
     cluster: ProcessCluster, browser: Browser
 ) -> None:
     domain = "replicated-log.of-a-department-with-a-long-name.example.org:8443/behind/a/prefix"
@@ -629,7 +633,7 @@ def test_any_number_of_nodes_and_entries_fits_whatever_the_nodes_are_called(
 
 
 @pytest.mark.slow
-def test_a_node_that_returns_is_catching_up_and_one_with_a_full_disk_is_named(
+def test_header_reports_a_node_that_is_catching_up_or_has_a_full_disk(
     cluster: ProcessCluster, browser: Browser
 ) -> None:
     master, copy = (f"http://127.0.0.1:{port}" for port in (8000, 8001))
@@ -657,7 +661,7 @@ def test_a_node_that_returns_is_catching_up_and_one_with_a_full_disk_is_named(
     console.close()
 
 
-def test_where_masters_are_elected_every_append_costs_a_majority(
+def test_latency_estimates_assume_a_quorum_with_failover(
     cluster: ProcessCluster, browser: Browser
 ) -> None:
     first, *others = (f"http://127.0.0.1:{port}" for port in (8000, 8001, 8002))
@@ -684,7 +688,7 @@ def column(cluster: ProcessCluster, node: str) -> str:
     return f".node:nth-child({place(cluster, node)})"
 
 
-def test_after_a_take_over_another_column_is_the_masters(tmp_path: Path, browser: Browser) -> None:
+def test_master_column_moves_after_a_take_over(tmp_path: Path, browser: Browser) -> None:
     with ProcessCluster(tmp_path) as cluster:
         cluster.start_all()
         stories.wait_linked(cluster)
@@ -731,7 +735,7 @@ def test_when_the_master_dies_the_election_and_the_new_master_are_shown(
         console.close()
 
 
-def test_the_page_asks_for_a_token_and_leaves_out_what_that_may_not_do(
+def test_page_asks_for_a_token_and_disables_what_its_roles_forbid(
     tmp_path: Path, browser: Browser
 ) -> None:
     file = str(tmp_path / "tokens")
@@ -769,7 +773,7 @@ def test_the_page_asks_for_a_token_and_leaves_out_what_that_may_not_do(
         console.close()
 
 
-def test_five_nodes_are_in_sight_on_a_small_screen_and_rows_tell_topic_and_time(
+def test_five_nodes_fit_a_small_screen_and_rows_show_topic_and_time(
     cluster: ProcessCluster, browser: Browser
 ) -> None:
     first, *others = (f"http://127.0.0.1:{port}" for port in range(8000, 8005))
@@ -790,9 +794,7 @@ def test_five_nodes_are_in_sight_on_a_small_screen_and_rows_tell_topic_and_time(
     console.close()
 
 
-def test_a_search_goes_on_to_the_first_hit_and_can_be_stopped(
-    tmp_path: Path, browser: Browser
-) -> None:
+def test_search_finds_an_old_match_and_can_be_stopped(tmp_path: Path, browser: Browser) -> None:
     with ProcessCluster(tmp_path, secondaries=0) as cluster:
         cluster.start_all()
         append_to(cluster, "first", "the needle")

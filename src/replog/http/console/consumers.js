@@ -1,24 +1,24 @@
-// The consumers, above the log: how far each is, and what it has set aside. Their places are marked in the log.
+// The list of consumers with their lag and failed entries. The log marks their offsets.
 
 import { announce, cluster, count, find, make, may, newest, read, write } from './cluster.js'
 
-const PAUSE_MS = 2000
+const POLL_INTERVAL_MS = 2000
 const LISTED = 10
 
 const strip = find('#consumers'), errors = find('p', strip)
-const buttons = new Map()   // by the name of the consumer
-let isBusy = false, askAt = 0, known = [], places = new Map(), chosen = null
+const buttons = new Map()   // by consumer name
+let isBusy = false, askAt = 0, known = [], namesByOffset = new Map(), chosen = null
 
-/** Return the names of the consumers that have handled everything up to this entry, and no more. */
-export const placesAt = id => places.get(id)?.join(', ') ?? ''
+/** Return the names of the consumers whose offset is this id. */
+export const consumersAt = id => namesByOffset.get(id)?.join(', ') ?? ''
 
 const lag = consumer => Math.max(0, newest() - consumer.handled_id)
 
 export function drawConsumers() {
-  look()
+  poll()
   const listed = known.toSorted((a, b) => lag(b) - lag(a)).slice(0, LISTED)
   for (const [name, button] of buttons) {
-    if (listed.some(({ consumer }) => consumer === name) || strip.matches(':hover, :focus-within')) continue   // nothing moves under a hand
+    if (listed.some(({ consumer }) => consumer === name) || strip.matches(':hover, :focus-within')) continue   // do not move buttons while the user points at them
     button.remove()
     buttons.delete(name)
   }
@@ -37,8 +37,8 @@ export function drawConsumers() {
   }
   strip.hidden = !buttons.size
   const failures = Object.entries(known.find(({ consumer }) => consumer === chosen)?.failed ?? {})
-  const told = failures.map(([id, error]) => `Entry ${id}: ${error}`).join('\n') || `No entry has failed for ${chosen}.`
-  write(errors, chosen ? told : '')
+  const text = failures.map(([id, error]) => `Entry ${id}: ${error}`).join('\n') || `No entry has failed for ${chosen}.`
+  write(errors, chosen ? text : '')
 }
 
 function choose(name) {
@@ -47,12 +47,12 @@ function choose(name) {
   if (name) announce(errors.textContent)
 }
 
-async function look() {
+async function poll() {
   if (isBusy || document.hidden || !may('read') || performance.now() < askAt) return
   isBusy = true
   known = await read('consumers') ?? known
-  places = Map.groupBy(known, one => one.handled_id)
-  for (const [id, here] of places) places.set(id, here.map(({ consumer }) => consumer))
-  askAt = performance.now() + PAUSE_MS
+  namesByOffset = Map.groupBy(known, one => one.handled_id)
+  for (const [id, here] of namesByOffset) namesByOffset.set(id, here.map(({ consumer }) => consumer))
+  askAt = performance.now() + POLL_INTERVAL_MS
   isBusy = false
 }

@@ -1,19 +1,19 @@
-// The lesson: shows what `replog up --lab` tells, one picture after the other, slowly enough for a room.
+// The lesson's page: animates the frames that `replog up --lab` streams.
 
 const find = selector => document.querySelector(selector)
 const picture = find('#picture')
 const isStill = matchMedia('(prefers-reduced-motion: reduce)')
 const FLIGHT_MS = 1000, REST_MS = 450, SLOWER = 3
 const CLIENT_COLUMNS = 1.1   // width of the client, in node columns
-const CAUSES = new Set(['ask', 'stands'])   // who asks is seen before the question flies
+const CAUSES = new Set(['ask', 'stands'])   // these frames are drawn before their messages are animated
 
 /**
- * hello: the titles of the scenes, whether this page plays, and where others can watch.
- * now: what is said, and the buttons.
- * moments: those of the step that is shown; `news` is called when there are more.
- * shown: the picture that is drawn; `bottom` is the first entry for which it has room.
+ * hello: the scene titles, whether this page is the presenter's, and the URL for viewers.
+ * now: the caption and the state of the controls.
+ * moments: the frames of the current step. `onFrames` is called when more arrive.
+ * shown: the current picture. `bottom` is the lowest entry id that it displays.
  */
-let hello = { scenes: [] }, now = {}, moments = [], shown = null, bottom = null, news = () => {}, playing = null
+let hello = { scenes: [] }, now = {}, moments = [], shown = null, bottom = null, onFrames = () => {}, playing = null
 
 const source = new EventSource('watch')
 source.addEventListener('hello', ({ data }) => {
@@ -24,25 +24,25 @@ source.addEventListener('hello', ({ data }) => {
 })
 source.onmessage = ({ data }) => {
   const told = JSON.parse(data)
-  if (told.begins) {   // a step, perhaps one that is played again
+  if (told.begins) {   // a step starts or is replayed
     if (told.now.scene !== now.scene || !told.now.step) bottom = null
     moments = []
   }
   now = told.now
   moments.push(...told.moments ?? [])
-  drawWords()
+  drawControls()
   if (told.begins) play(told.begins)
-  news()
+  onFrames()
 }
 source.onerror = () => { say('replog up has stopped. This page reconnects when it runs again.') }
 
 // ---- playing --------------------------------------------------------------------------------
 
 async function play(first) {
-  const run = playing = {}   // another object for each playing: who finds another one stops
+  const run = playing = {}   // a unique token: an earlier playback stops when it sees a different one
   draw(first)
   for (let next = 0; ; next++) {
-    while (run === playing && next >= moments.length) await new Promise(done => { news = done })
+    while (run === playing && next >= moments.length) await new Promise(done => { onFrames = done })
     if (run !== playing) return
     const { kind, picture } = moments[next]
     if (CAUSES.has(kind)) draw(picture)
@@ -53,7 +53,7 @@ async function play(first) {
   }
 }
 
-/** Let time pass as the viewers see it: it stands while the lesson is paused. `at` gets the part that is over. */
+/** Wait for `ms` of playback time, which respects pause and slow motion. `at` receives the progress from 0 to 1. */
 async function wait(ms, run, at = () => {}) {
   let gone = 0, before = performance.now()
   at(0)
@@ -116,7 +116,7 @@ function place(name) {
   return index < 0 ? column * CLIENT_COLUMNS / 2 : column * (CLIENT_COLUMNS + index + 0.5)
 }
 
-/** Return the way from one head to another; all begin and end on top of them. */
+/** Return the SVG path of an arc between the tops of two nodes. */
 function arc(from, to) {
   const { head, radius, width } = measure(), a = place(from), b = place(to), y = head - radius - 4
   const rise = Math.min(y * 1.15, 40 + y * 1.3 * Math.abs(a - b) / width * 1.6)
@@ -128,7 +128,7 @@ function draw(told) {
   const { column, text, radius, head, row, rows, fit } = measure()
   picture.style.setProperty('--pen', `${Math.max(1.2, text * 0.085)}px`)
   const tops = told.nodes.map(node => node.log.at(-1)?.[0] ?? 0), top = Math.max(...tops)
-  bottom ??= Math.max(1, top - Math.max(1, fit - 3) + 1)   // room for what this scene writes: nothing moves
+  bottom ??= Math.max(1, top - Math.max(1, fit - 3) + 1)   // leave room for the scene's entries, so that rows do not shift
   bottom = Math.max(bottom, top - fit + 1)
   const parts = arcs(told)
   for (const node of told.nodes) {
@@ -193,15 +193,15 @@ function wall(names) {
 
 new ResizeObserver(() => shown && draw(shown)).observe(picture)
 
-// ---- words and keys -------------------------------------------------------------------------
+// ---- captions and controls ------------------------------------------------------------------
 
-/** Each sentence stays on one line where it fits there. */
+/** Show a caption, keeping each sentence on one line if it fits. */
 function say(text) {
   const sentences = text.split(/(?<=[.?!]) /).map(sentence => Object.assign(document.createElement('span'), { textContent: sentence }))
   find('#says').replaceChildren(...sentences.flatMap(sentence => [sentence, ' ']).slice(0, -1))
 }
 
-function drawWords() {
+function drawControls() {
   if (find('#says').textContent !== now.says) say(now.says)
   const { scenes, plays } = hello
   if (find('#scenes').children.length !== scenes.length)

@@ -1,8 +1,8 @@
-// Which nodes hold an entry, and since when.
+// Fetches and draws the acknowledgements of an entry.
 
 import { absence, ask, cluster, count, duration, find, make, write } from './cluster.js'
 
-/** Return the receipt of an entry, with `after`: for each node that holds it the ms since the master had it. */
+/** Return an entry's receipt. `after` maps each node that has the entry to its delay after the master, in ms. */
 export async function receiptOf(id, signal) {
   const reply = await ask(`logs/${id}/acks`, { signal })
   if (!reply.ok) return null
@@ -17,8 +17,8 @@ export async function receiptOf(id, signal) {
 }
 
 /**
- * Draw a line for each node: how long after the master it held the entry.
- * answered: ms until the answer came, an upright line; now: ms until now, the end of what is still open.
+ * Draw a bar per node that shows how long after the master it stored the entry.
+ * answered: ms until the response, drawn as a vertical line. now: elapsed ms, the length of pending bars.
  */
 export function drawLanes(element, after, { answered, now } = {}) {
   const { nodes, master } = cluster
