@@ -44,7 +44,7 @@ def cluster(port: int, data_dir: str, *options: str) -> Iterator[str]:
 
 
 def take_orders(url: str, seconds: float) -> None:
-    """Append about six entries a second, as a company with some shops would."""
+    """Append about four entries a second, as a company with some shops would."""
     end = time.monotonic() + seconds
     with Client(url) as client:
         while time.monotonic() < end:
@@ -53,7 +53,7 @@ def take_orders(url: str, seconds: float) -> None:
                 ("berlin", "berlin", "lisbon", "online", "online", "online", "oslo")
             )
             client.append(f"order {random.randint(4380, 4410)} {what}", w=1, topic=shop)
-            time.sleep(0.15)
+            time.sleep(0.22)
 
 
 def picture(page: Page, name: str) -> None:
@@ -85,8 +85,8 @@ def main(port: int) -> None:
             expect(page.locator("#verdict")).to_contain_text("The cluster is healthy")
             picture(page, "console")
             page.locator("input[type=range]").last.fill("7")  # the step of 3 s
-            take_orders(url, 10)
             page.locator("#concern label").last.click()
+            take_orders(url, 10)
             page.press("#message", "Enter")
             take_orders(url, 1.5)
             picture(page, "console-slow-copy")

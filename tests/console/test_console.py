@@ -45,6 +45,9 @@ pytestmark = needs("chromium")
 AWAY = re.compile("ERR_(CONNECTION_REFUSED|CONNECTION_RESET|EMPTY_RESPONSE)")
 """Browser errors that a killed node causes, possibly in the middle of a response."""
 
+TALL_VIEWPORT = {"width": 1440, "height": 1100}
+"""Leaves enough rows for the log when other tests' topics wrap onto several lines."""
+
 HIDEABLE = """
 Object.defineProperty(document, 'hidden', {get: () => window.isHidden ?? false});
 """
@@ -271,7 +274,7 @@ def test_topic_filter_follows_new_entries_and_works_by_keyboard(
 ) -> None:
     append_to(cluster, "order-17", *["ordered"] * 30, "paid")
     append_to(cluster, "order-18", *["cancelled"] * 30)
-    console = Console(browser, cluster.url(S1))
+    console = Console(browser, cluster.url(S1), viewport=TALL_VIEWPORT)
     page = console.page
 
     def shows(*newest: str) -> None:
@@ -389,7 +392,7 @@ def test_log_can_be_paused_and_navigated_by_keyboard(
 ) -> None:
     for number in range(40):
         last = stories.append(cluster, f"line {number}", w=1)
-    console = Console(browser, cluster.url(MASTER))
+    console = Console(browser, cluster.url(MASTER), viewport=TALL_VIEWPORT)
     page = console.page
     console.says("#log", "line 39")
     page.focus("#log")
