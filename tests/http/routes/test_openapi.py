@@ -326,7 +326,7 @@ def test_docs_page_groups_routes_collapses_responses_and_shows_how_to_send_a_tok
     page = master.request("GET", "/docs").body.decode()
     consumers = page.partition("<h2>Consumers</h2>")[2].partition("<h2")[0]
     paths = re.findall(r"<h3.*?<code>([^<]+)</code>", consumers)
-    assert set(paths) == {"/consumers", "/consumers/{name}"}
+    assert set(paths) == {path for path in PATHS if path.startswith("/consumers")}
     assert page.count("<details><summary>Responses</summary>") == len(OPERATIONS)
     assert page.count("<details>") == page.count("</details>")
     assert f'curl -H "Authorization: Bearer $TOKEN" {URLS[0]}/logs' in page
