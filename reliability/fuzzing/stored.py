@@ -46,11 +46,11 @@ from replog.storage.format import (
     header_line,
     parse_header,
     parse_trailer,
-    plain_terms,
+    plain_keys_and_topics,
     topics_in,
 )
 from replog.storage.node_state import MARKS_BYTES, Marks, NodeState, _encode, load_node_state
-from replog.storage.scan import SegmentFile, glance, scan
+from replog.storage.scan import SegmentFile, quick_check, scan
 from replog.transport.codec import Codec
 from tests.support import format1
 from tests.support.receiver import scan_run, verify_run
@@ -193,7 +193,7 @@ def decode_segment(data: bytes) -> bool:
 def _decode_segment(data: bytes) -> bool:
     file = file_of(data)
     found = SegmentFile(segment_name(EntryId(1)), EntryId(1), _HEADS[-1].last_id + 1, len(data))  # type: ignore[arg-type]  # ids
-    seen = glance(file, found, BEGINNING, log_id=LOG)
+    seen = quick_check(file, found, BEGINNING, log_id=LOG)
     try:
         scanned = scan(file, found, BEGINNING, log_id=LOG)
     except FormatError:
@@ -212,7 +212,7 @@ def _decode_segment(data: bytes) -> bool:
     if seen is not None and scanned.runs and not scanned.bad:
         last = scanned.runs[-1].stop
         if (seen.stop.offset, seen.stop.head) != (last.offset, last.head):
-            raise Wrong(f"at a glance it ends at {seen.stop}, read whole at {last}")
+            raise Wrong(f"after a quick check it ends at {seen.stop}, read whole at {last}")
     return bool(scanned.runs)
 
 
@@ -227,7 +227,7 @@ def decode_trailer(data: bytes) -> bool:
     if trailer is None or plain is None:
         return trailer is not None
     first, last, epoch, commit = (int(plain[group]) for group in range(1, 5))
-    terms = plain_terms(plain[6], first=first, last=last)
+    terms = plain_keys_and_topics(plain[6], first=first, last=last)
     said = (trailer.first_id, trailer.last_id, trailer.epoch, trailer.committed_id)
     if said != (first, last, epoch, commit):
         raise Wrong(f"{trailer} is quickly read as {plain.groups()}")
@@ -293,9 +293,9 @@ def _marks() -> tuple[bytes, ...]:
         % HEAD.hash.hex().encode(),
         b'{"commit":{"sequence":41,"id":9',
     )
-    from replog.storage.node_state import _complete  # noqa: PLC0415 - what a writer writes
+    from replog.storage.node_state import _finish_line  # noqa: PLC0415 - what a writer writes
 
-    durable, commit = (_complete(line) for line in lines)
+    durable, commit = (_finish_line(line) for line in lines)
     return (durable + durable + commit + commit, durable[:4096] + b"x" * 4096 + commit * 2)
 
 

@@ -435,7 +435,7 @@ def test_damage_that_two_readers_find_is_named_once():
     segment = log._contents.holding(SECOND.span.first_id)
     assert segment is not None
     disk.flip_bit(SECOND.path, SECOND.span.entries_start, 3)
-    texts = {str(log._contents.found_bad(segment)) for _ in range(2)}
+    texts = {str(log._contents.record_damage(segment)) for _ in range(2)}
     assert len(texts) == 1
     assert [damage.before for damage in log.damage] == [SECOND.before]
 
@@ -469,7 +469,7 @@ def find_damage_in_the_first_batch(disk, log):
         read(log, last=1)
 
 
-@pytest.mark.parametrize("step", ["end_of", "copy_away"])
+@pytest.mark.parametrize("step", ["end_of", "copy_to_quarantine"])
 def test_damage_that_is_found_while_a_cut_is_planned_or_made_stops_it(step, monkeypatch):
     disk, log = opened(ORIGINAL.files)
     take = getattr(repair, step)

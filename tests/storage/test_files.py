@@ -12,8 +12,8 @@ from replog.storage.files import (
     PosixFile,
     PosixFilesystem,
     is_full,
-    make_names,
-    read_what_can_be_read,
+    make_directory_durably,
+    read_skipping_bad_blocks,
     refused_by_disk,
     replace_file,
     sync_file,
@@ -266,20 +266,20 @@ def test_a_sync_that_failed_ends_the_node_whatever_was_to_be_synced(unreadable):
     with pytest.raises(SyncFailedError, match="fsync of /data"):
         sync_names(Disk(NO_SPACE), "/data")
     with pytest.raises(SyncFailedError, match="fsync above /data"):
-        make_names(Disk(BROKEN), "/data")
+        make_directory_durably(Disk(BROKEN), "/data")
     with pytest.raises(OSError, match="No space"):
-        make_names(Disk(NO_SPACE), "/data")
+        make_directory_durably(Disk(NO_SPACE), "/data")
 
 
 def test_blocks_that_the_disk_does_not_give_are_zeros_and_other_errors_no_rot(unreadable):
     block, size = module._BLOCK_BYTES, module._READ_BYTES + 10
     unreadable.bad = range(block + 5, block + 6)
-    data = read_what_can_be_read(unreadable, 0, size)
+    data = read_skipping_bad_blocks(unreadable, 0, size)
     assert data.count(b"\0") == block
     assert data[block : 2 * block] == bytes(block)
     assert len(data) == size
-    assert len(read_what_can_be_read(unreadable, 0, size + 100)) == size, "the file ends there"
+    assert len(read_skipping_bad_blocks(unreadable, 0, size + 100)) == size, "the file ends there"
     for unreadable.error in (BROKEN, FORBIDDEN):
         unreadable.bad, unreadable.error_of_block = range(1), FORBIDDEN
         with pytest.raises(PermissionError):
-            read_what_can_be_read(unreadable, 0, 100_000)
+            read_skipping_bad_blocks(unreadable, 0, 100_000)

@@ -203,13 +203,13 @@ def test_a_file_is_closed_with_its_log_or_segment_and_not_while_somebody_reads_f
     ends_of_batches(log, 1)
     [segment], files = log._contents.segments, log._contents.open_files
     taken, another = files.take(segment), files.take(segment)
-    files.give_back(segment, taken)
-    files.give_back(segment, another)
+    files.release(segment, taken)
+    files.release(segment, another)
     assert [is_open(taken), is_open(another)] == [True, False], "one is enough"
     assert files.take(segment) is taken
     log.cut(GENESIS)
     assert is_open(taken)
-    files.give_back(segment, taken)
+    files.release(segment, taken)
     assert not is_open(taken)
     ends_of_batches(log, 1)
     assert at_hand(log, 1) is not None

@@ -130,7 +130,7 @@ def test_the_quarantine_takes_what_there_is_of_a_file_that_became_shorter():
     disk = disk_with(ORIGINAL.files)
     size, name = len(ORIGINAL.files[FIRST]), FIRST.rpartition("/")[2]
     part = FileRange(name, 100, size + 5000)
-    (moved,) = DataFiles(disk, DIRECTORY).copy_away([part], reason="torn-tail")
+    (moved,) = DataFiles(disk, DIRECTORY).copy_to_quarantine([part], reason="torn-tail")
     assert moved.size == size - 100
     assert everything(disk)[moved.path] == ORIGINAL.files[FIRST][100:]
 

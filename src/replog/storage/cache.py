@@ -1,7 +1,4 @@
-"""A least-recently-used cache that is bounded by the size of its values.
-
-SHELL. Any thread may use it.
-"""
+"""A thread-safe least-recently-used cache that is bounded by the size of its values."""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
-"""Entries with what the log says of them: topic, time, author, and salt.
+"""Add the metadata in a batch trailer to entry lines: topic, time, author and salt.
 
-PURE. docs/internals/storage-format.md has the form of a leaf, which never changes.
+PURE. With the fields in `LEAF`, a line is a Merkle tree leaf, whose format must never change. See
+docs/internals/storage-format.md.
 """
 
 from __future__ import annotations
@@ -19,10 +20,10 @@ _SALT = b',"salt":"'
 
 
 class MetadataFields(msgspec.Struct, frozen=True, gc=False):
-    """Which members entries are shown with; of those that an entry lacks it has none.
+    """Selects the metadata fields to return. A field is omitted if an entry has no value for it.
 
     Attributes:
-        json: a message that is an array or an object is shown as one, not as its text.
+        json: return a message that contains a JSON array or object as that value, not as a string.
     """
 
     topic: bool = False
@@ -42,7 +43,7 @@ TOPICS = MetadataFields(topic=True)
 
 
 def detailed(payload: bytes, batch: BatchSpan, wanted: MetadataFields) -> list[bytes]:
-    """Return the entries of a batch in `payload`, a line each without its newline."""
+    """Return the entries of `batch` with the `wanted` metadata, as lines without newlines."""
     lines = payload[batch.entries_start : batch.entries_stop].split(ENTRY_END)
     del lines[-1]
     if wanted.json:
@@ -101,7 +102,10 @@ def _by(name: str | None) -> bytes:
 
 
 def with_json(line: bytes) -> bytes:
-    """Return an entry line, without its end, whose message is an array or an object as one."""
+    """Replace the message string by its value if it contains a JSON array or object.
+
+    `line` is an entry line without its closing brace.
+    """
     before, mark, message = line.partition(b'"message":')
     if message[1:2] not in (b"{", b"["):
         return line

@@ -1,7 +1,7 @@
-"""The lines of format 1: entry, segment header, batch trailer.
+"""Encode and parse the three kinds of line in a segment file: entry, header and batch trailer.
 
-PURE. docs/internals/storage-format.md is the reference; what is called canonical there is what the
-functions here write, and byte for byte what the patterns here accept.
+PURE. docs/internals/storage-format.md specifies the format. The encoders write its canonical form,
+and the patterns accept exactly that form.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from replog.core.types import NO_ENTRY, Authors, EntryId, Epoch, Head, LogId
 
 
 TIME_OF_DAY = rb"T(?:[01][0-9]|2[0-3]):[0-5][0-9]:[0-5][0-9]\.[0-9]{3}Z"
-"""The pattern of what stands behind the day."""
+"""Pattern for the part of a timestamp that follows the date."""
 
 _TIME = re.compile(rb"[0-9]{4}-[0-9]{2}-[0-9]{2}" + TIME_OF_DAY)
 _UNIX_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
@@ -40,17 +40,17 @@ def _second(second: int) -> bytes:
 
 
 def format_time(time_ms: int) -> bytes:
-    """Return milliseconds since 1970 as RFC 3339 in UTC, 24 bytes ending in `.123Z`."""
+    """Format milliseconds since 1970 as a 24-byte RFC 3339 timestamp in UTC."""
     second, milliseconds = divmod(time_ms, 1000)
     return b"%b%03dZ" % (_second(second), milliseconds)
 
 
 @lru_cache(maxsize=8)
 def parse_time(time: bytes) -> int:
-    """Return the milliseconds since 1970 of a time as `format_time` writes it.
+    """Convert a timestamp written by `format_time` to milliseconds since 1970.
 
     Raises:
-        ValueError: there is no such day or time of day, or the form is another.
+        ValueError: the timestamp has another format, or the date does not exist.
     """
     if not _TIME.fullmatch(time):
         raise ValueError(f"not of the form 2026-11-22T22:10:00.123Z: {time!r}")
@@ -60,7 +60,7 @@ def parse_time(time: bytes) -> int:
 
 @lru_cache(maxsize=64)
 def is_day(date: bytes) -> bool:
-    """Say whether `date` (2026-11-22) is a day of the calendar."""
+    """Return whether `date`, such as 2026-11-22, exists in the calendar."""
     try:
         parse_time(date + b"T00:00:00.000Z")
     except ValueError:
@@ -69,7 +69,7 @@ def is_day(date: bytes) -> bool:
 
 
 def is_time(time: bytes) -> bool:
-    """Say whether `time` has the one form that format 1 knows. Such times sort as bytes."""
+    """Return whether `time` is a canonical timestamp. Such timestamps sort correctly as bytes."""
     return _TIME.fullmatch(time) is not None and is_day(time[:10])
 
 
@@ -82,15 +82,15 @@ KEY_BYTES_MAX = 255
 """Longest idempotency key, in bytes of UTF-8."""
 
 TOPIC_BYTES_MAX = 255
-"""Longest name of a topic, in bytes of UTF-8."""
+"""Longest topic name, in bytes of UTF-8."""
 
 BATCH_BYTES_MAX = 32 * 1024 * 1024
-"""Longest batch, from the end of the trailer before it to the end of its own."""
+"""Maximum size of a batch, including its trailer and the segment header, if it has one."""
 
 SALT_BYTES = 16
 
 NUMBER_MAX = 2**53 - 1
-"""Highest id and epoch: what every JSON reader reads exactly (RFC 7493, section 2.2)."""
+"""Highest id or epoch. Every JSON parser reads it exactly (RFC 7493, section 2.2)."""
 
 HEADER_BEGINNING = b'{"segment":{'
 ENTRY_BEGINNING = b'{"id":'
@@ -103,10 +103,10 @@ ENTRY_END = b"}\n"
 
 LINE_END = b'"}}\n'
 HASH_AND_END_BYTES = 64 + len(LINE_END)
-"""What stands after the hashed bytes of a batch: the hash's digits and the line's end."""
+"""Length of the part of a batch that is not hashed: the hash itself and the end of the line."""
 
 TIME_BYTES = 24
-"""A time as `timestamps.format_time` writes it."""
+"""Length of a timestamp written by `format_time`."""
 
 TRAILER_BYTES_MIN = (
     len('{"batch":{"first":1,"last":1,"epoch":1,"commit":0,"time":"')
@@ -115,7 +115,7 @@ TRAILER_BYTES_MIN = (
     + 64
     + HASH_AND_END_BYTES
 )
-"""No trailer line is shorter, its newline counted."""
+"""Length of the shortest possible trailer line, including its newline."""
 
 _NUMBER = rb"(0|[1-9][0-9]{0,15})"
 _HASH = rb"([0-9a-f]{64})"
@@ -131,10 +131,10 @@ PLAIN_TRAILER = re.compile(
     + rb'(?:,("(?:keys|topics)":\{.+\}))?(,"seal":true)?'
     + rb',"prev":"(.{64})","hash":"(.{64})"\}\}\n'
 )  # fmt: skip
-"""A trailer that carries nothing special but salt, authors, keys and topics: nearly all.
+"""Fast path for the usual trailer, whose optional fields are salt, authors, keys, topics and seal.
 
-The day and both hashes are still to be compared: with dots for them it costs a fifth of the
-exact pattern. Keys and topics are `plain_terms`'s to read.
+The date and the hashes are matched with `.`, which is five times faster than an exact pattern, so
+the caller must still check them. `plain_keys_and_topics` parses the group with keys and topics.
 """
 
 _TRAILER_START = re.compile(
@@ -152,38 +152,39 @@ _TOPICS = b',"topics":'
 _TOPICS_FROM = b',"topics_from":%d'
 _SEAL = b',"seal":true'
 _MEMBERS = b',"must":{"members":'
-_LIST = _MEMBERS + b'{"number":'
-"""Begins each list of nodes, and stands nowhere else: a quotation mark in a text is escaped."""
+_MEMBERSHIP_BEGINNING = _MEMBERS + b'{"number":'
+"""Marks the start of a membership. It cannot occur in a message, where quotes are escaped."""
 
 _LOG_ID = re.compile(r"[0-9A-Za-z._:-]{1,64}")
 _TRAILER_FIXED = frozenset(("first", "last", "epoch", "commit", "time", "prev", "hash"))
 _HEADER_FIXED = frozenset(("format", "log_id", "first", "prev"))
 
 TRAILER_GROUPS_HASH: Final = 9
-"""The group of `PLAIN_TRAILER` that is the batch's own hash."""
+"""Number of the group in `PLAIN_TRAILER` that captures the batch's own hash."""
 
 NO_KEYS: Mapping[EntryId, str] = MappingProxyType({})
-"""What nearly all batches have, shared."""
+"""Shared empty mapping for batches without idempotency keys."""
 
 _encode_json = msgspec.json.Encoder().encode
-_encode_topics = msgspec.json.Encoder(order="deterministic").encode  # as their UTF-8 sorts
+# Sorts the names by their UTF-8.
+_encode_topics = msgspec.json.Encoder(order="deterministic").encode
 _decode_plain_keys = msgspec.json.Decoder(dict[EntryId, str]).decode
 _skip_json = msgspec.json.Decoder(msgspec.Raw).decode
 _decode_topics = msgspec.json.Decoder(dict[str, tuple[EntryId, ...]]).decode
 
 
-class _When(msgspec.Struct, frozen=True, gc=False):
+class _Timestamp(msgspec.Struct, frozen=True, gc=False):
     first: EntryId = NO_ENTRY
     time: str = ""
 
 
-class Origin(_When, frozen=True, gc=False):
-    """What a trailer says of where its entries, from `first` on, come from.
+class Origin(_Timestamp, frozen=True, gc=False):
+    """The time, authors and salt that a trailer records for its entries.
 
     Attributes:
-        by: who appended all of them; else as `Authors`.
-        salt: 32 hex digits, "" in logs of before. Whoever lacks them cannot guess an entry and
-            prove the guess by a hash of it.
+        by: the name of the only author, or `Authors` if the batch has several.
+        salt: 32 hex digits, or "" in batches of older versions. It prevents anyone who sees only an
+            entry's hash from confirming a guess of its content.
     """
 
     by: str | Authors = ()
@@ -195,26 +196,29 @@ class Origin(_When, frozen=True, gc=False):
 
 
 _decode_origin = msgspec.json.Decoder(dict[str, Origin]).decode
-_decode_when = msgspec.json.Decoder(dict[str, _When]).decode
+_decode_timestamp = msgspec.json.Decoder(dict[str, _Timestamp]).decode
 
-# msgspec looks at a type when it meets it first, and crashes where two threads do so at once. An
-# import runs in one thread.
+# msgspec inspects a type on first use, and crashes if two threads do that at once. Inspect it here,
+# because an import runs in one thread.
 msgspec.json.Decoder(Members)
 
 
 class LimitError(ReplogError):
-    """A key or a batch is longer than format 1 allows; nothing was stored."""
+    """An idempotency key or a batch exceeds the size limit of the format. Nothing was stored."""
 
 
 class LineError(ReplogError):
-    """A line that is not what format 1 says; its text is the reason."""
+    """A line violates the storage format. The message gives the reason."""
 
 
 class Header(msgspec.Struct, frozen=True, gc=False):
-    """What a segment's first line says. `prev` is the hash of the log before it, in hex.
+    """The parsed first line of a segment.
 
-    `members` is the newest list of nodes before it, `topics_from` the first entry with a topic; 0
-    where none is known.
+    Attributes:
+        prev: the hash of the last batch before the segment, in hex.
+        unknown_musts: fields under "must" that this version does not understand.
+        members: the latest membership before the segment.
+        topics_from: the id of the log's first entry with a topic, or 0 if none is known.
     """
 
     format: int
@@ -227,7 +231,7 @@ class Header(msgspec.Struct, frozen=True, gc=False):
 
 
 class Trailer(msgspec.Struct, frozen=True, gc=False):
-    """What a batch's last line says. `prev` and `hash` are hex digits, `time` is RFC 3339."""
+    """The parsed last line of a batch. `prev` and `hash` are in hex, and `time` is RFC 3339."""
 
     first_id: EntryId
     last_id: EntryId
@@ -244,7 +248,9 @@ class Trailer(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def topics(self) -> Topics:
-        """The topics of its entries, read anew each time: who only verifies does not need them."""
+        """The topics of the entries. Parsed on each access, because verification does not need
+        them.
+        """
         return topics_in(self.topics_written, self.first_id, self.last_id)
 
 
@@ -252,21 +258,21 @@ class Trailer(msgspec.Struct, frozen=True, gc=False):
 
 
 def encode_message(text: str) -> bytes:
-    """Return `text` as a compact JSON string in canonical form, quotes included.
+    """Encode `text` as a canonical JSON string, including the quotes.
 
     Raises:
-        ValueError: `text` holds a lone surrogate, which UTF-8 cannot write.
+        ValueError: `text` contains a lone surrogate, which UTF-8 cannot encode.
     """
     return _encode_json(text)
 
 
 def encode_messages(texts: Iterable[str]) -> tuple[bytes, ...]:
-    """Return each of `texts` as `encode_message` does. Raises: ValueError."""
+    """Apply `encode_message` to each text. Raises: ValueError."""
     return tuple(map(_encode_json, texts))
 
 
 def entry_line(id: EntryId, message: bytes) -> bytes:
-    """Return the line of one entry; `message` is a JSON string as `encode_message` makes."""
+    """Return the line of one entry. `message` must come from `encode_message`."""
     return b'{"id":%d,"message":%b}\n' % (id, message)
 
 
@@ -285,14 +291,14 @@ def header_line(
     topics_from: EntryId = NO_ENTRY,
     consumers: bytes = b"",
 ) -> bytes:
-    """Return a segment's first line.
+    """Encode the first line of a segment.
 
     Args:
-        prev: the hash of the batch before it, 32 bytes.
-        members: the newest list of nodes before it.
-        restored_from: the log whose entries this one begins with.
-        topics_from: the first entry with a topic, all of them being before this segment.
-        consumers: the member that tells of them, with the comma before it.
+        prev: the 32-byte hash of the last batch before the segment.
+        members: the latest membership before the segment.
+        restored_from: the id of the log that this log was restored from.
+        topics_from: the first entry with a topic, if there is one before this segment.
+        consumers: the encoded JSON field with consumer state, including its leading comma.
     """
     assert _LOG_ID.fullmatch(log_id), log_id
     return b'{"segment":{"format":%d,"log_id":"%b","first":%d%b%b%b%b,"prev":"%b"}}\n' % (
@@ -322,13 +328,13 @@ def trailer_until_hash(
     salt: bytes = b"",
     consumers: bytes = b"",
 ) -> bytes:
-    """Return a trailer up to where the digits of its hash begin.
+    """Encode the hashed part of a trailer, which is everything before the digits of its hash.
 
     Args:
-        consumers: the member that tells of them, with the comma before it.
+        consumers: the encoded JSON field with consumer changes, including its leading comma.
 
     Raises:
-        LimitError: a key is too long.
+        LimitError: an idempotency key is too long.
     """
     return (
         b'{"batch":{"first":%d,"last":%d,"epoch":%d,"commit":%d,"time":"%b"%b%b%b%b%b%b%b'
@@ -374,28 +380,26 @@ def _encode_keys(keys: Mapping[EntryId, str]) -> bytes:
 
 
 def id_of_last(lines: bytes) -> EntryId:
-    """Return the id of the last of at least one whole entry line."""
+    """Return the id of the last entry in `lines`, which must be one or more complete entry lines."""
     start = lines.rfind(b"\n", 0, -1) + 1 + len(ENTRY_BEGINNING)
     return EntryId(int(lines[start : lines.index(b",", start)]))
 
 
-def lines_with_lists(lines: bytes) -> Iterator[Header | Trailer]:
-    """Yield each of some whole lines that carries a list of nodes. Raises: LineError."""
-    at = lines.find(_LIST)
+def lines_with_membership(lines: bytes) -> Iterator[Header | Trailer]:
+    """Yield the headers and trailers in `lines` that contain a membership. Raises: LineError."""
+    at = lines.find(_MEMBERSHIP_BEGINNING)
     while at != -1:
         start, stop = lines.rfind(b"\n", 0, at) + 1, lines.find(b"\n", at) + 1
         line = lines[start:stop]
         yield parse_header(line) if line.startswith(HEADER_BEGINNING) else parse_trailer(line)
-        at = lines.find(_LIST, stop)
+        at = lines.find(_MEMBERSHIP_BEGINNING, stop)
 
 
 def parse_trailer(line: bytes) -> Trailer:
-    """Return what a trailer line says, whatever it carries; `line` ends in its newline.
-
-    See `PLAIN_TRAILER` for the quick way.
+    """Parse any trailer line, including its newline. `PLAIN_TRAILER` is faster for the usual ones.
 
     Raises:
-        LineError: it is no trailer of format 1.
+        LineError: the line is not a valid trailer.
     """
     start = _TRAILER_START.match(line)
     stop = _TRAILER_STOP.fullmatch(line, max(0, len(line) - _TRAILER_STOP_BYTES))
@@ -404,7 +408,7 @@ def parse_trailer(line: bytes) -> Trailer:
     first, last, epoch, commit, time = start.groups()
     prev, hash_ = stop.groups()
     rest = line[start.end() : stop.start()]
-    extra = _members(rest, _TRAILER_FIXED)
+    extra = _optional_fields(rest, _TRAILER_FIXED)
     seal = extra.get("seal", False)
     if "seal" in extra and seal is not True:
         raise LineError('the trailer\'s "seal" is not true')
@@ -423,19 +427,19 @@ def parse_trailer(line: bytes) -> Trailer:
     )
 
 
-def plain_terms(
+def plain_keys_and_topics(
     written: bytes | None, *, first: int, last: int
 ) -> tuple[Mapping[EntryId, str], bytes] | None:
-    """Return the keys that the group of `PLAIN_TRAILER` for both holds, and the topics as they are.
+    """Split a group captured by `PLAIN_TRAILER` into parsed keys and still encoded topics.
 
-    None leaves it to `parse_trailer`: they are not plain ASCII, written in another way than a
-    writer writes them, or wrong.
+    Returns None if the group is invalid, not canonical or not plain ASCII. The caller must then use
+    `parse_trailer`.
     """
     if written is None:
         return NO_KEYS, b""
     if b"\\" in written or not written.isascii():
         return None
-    at = written.find(_TOPICS[1:])  # no key holds a quotation mark: it would be escaped
+    at = written.find(_TOPICS[1:])  # cannot match in a key: nothing here is escaped
     topics = b"" if at == -1 else written[at + len(_TOPICS) - 1 :]
     if topics and not _is_json(topics):
         return None
@@ -455,10 +459,10 @@ def _is_json(written: bytes) -> bool:
 
 
 def topics_in(written: bytes, first: int, last: int) -> Topics:
-    """Return the topics of a trailer, of which each entry has one at the most.
+    """Parse the "topics" field of a trailer. Each entry has at most one topic.
 
-    None at all where they are something else: they came to the format later, and a reader that
-    does not know them keeps and ignores anything.
+    An invalid value counts as no topics and is not an error. The field was added to the format
+    later, and older versions accept any value in it.
     """
     if not written:
         return NO_TOPICS
@@ -480,17 +484,21 @@ def topics_in(written: bytes, first: int, last: int) -> Topics:
         )
         and first <= min(ids) <= max(ids) <= last
         and len(set(ids)) == len(ids)
-        and not [its for its in topics.values() if len(its) > 1 and list(its) != sorted(its)]
+        and not [
+            topic_ids
+            for topic_ids in topics.values()
+            if len(topic_ids) > 1 and list(topic_ids) != sorted(topic_ids)
+        ]
     )
     return topics if are_topics else NO_TOPICS
 
 
 def origin_in(line: bytes) -> Origin:
-    """Return what a trailer line says of it; no author and no salt where one has another form."""
+    """Parse the `Origin` of a trailer line. If the author or the salt is invalid, omit both."""
     try:
         return _decode_origin(line)["batch"]
     except msgspec.ValidationError:
-        when = _decode_when(line)["batch"]
+        when = _decode_timestamp(line)["batch"]
         return Origin(when.first, when.time)
 
 
@@ -500,27 +508,27 @@ def _plain_keys(written: bytes, *, first: int, last: int) -> Mapping[EntryId, st
     except msgspec.DecodeError:
         return None
     is_plain = (
-        _encode_json(keys) == written  # no space, no 0 before a number, no name twice
+        _encode_json(keys) == written  # rules out spaces, leading zeros and duplicate names
         and first <= min(keys) <= max(keys) <= last
-        and max(map(len, keys.values())) <= KEY_BYTES_MAX  # a character is a byte
+        and max(map(len, keys.values())) <= KEY_BYTES_MAX  # ASCII: one byte per character
     )
     return keys if is_plain else None
 
 
 def parse_header(line: bytes) -> Header:
-    """Return what a segment's first line says; `line` ends in its newline.
+    """Parse the first line of a segment, including its newline.
 
-    A format other than 1 is no error here: whether the line is to be believed is known
-    only when the hash of its batch has been compared.
+    An unknown format version is not an error here, because it may be the result of corruption. The
+    caller checks the batch's hash first, and then calls `refuse_unknown`.
 
     Raises:
-        LineError: it is no header line.
+        LineError: the line is not a valid header.
     """
     match = _ANY_HEADER.fullmatch(line)
     if match is None:
         raise LineError("the segment's header line has not the form of format 1")
     version, log_id, first, rest, prev = match.groups(b"")
-    extra = _members(rest, _HEADER_FIXED)
+    extra = _optional_fields(rest, _HEADER_FIXED)
     since = extra.get("topics_from")
     is_given = type(since) is int and 0 < since < int(first)
     return Header(
@@ -533,11 +541,11 @@ def parse_header(line: bytes) -> Header:
     )
 
 
-def list_behind(line: Header | Trailer, known: Members | None) -> Members | None:
-    """Return the newest list of nodes behind a line; `known` is the newest known one before it.
+def membership_after(line: Header | Trailer, known: Members | None) -> Members | None:
+    """Return the membership in effect after `line`, given the one `known` before it.
 
     Raises:
-        LineError: it is not the one that may stand there.
+        LineError: the membership in the line cannot follow `known`.
     """
     if isinstance(line, Header):
         if known not in (None, line.members):
@@ -556,10 +564,10 @@ def list_behind(line: Header | Trailer, known: Members | None) -> Members | None
 
 
 def refuse_unknown(line: Header | Trailer) -> None:
-    """Stop a reader that does not understand what it must (only after the hash agreed).
+    """Reject a line that requires a newer version. Call this only after checking the batch's hash.
 
     Raises:
-        FormatError: the line asks for something that this version does not know.
+        FormatError: the line has an unknown format version or an unknown field under "must".
     """
     if isinstance(line, Header) and line.format != FORMAT:
         raise FormatError(
@@ -573,8 +581,8 @@ def refuse_unknown(line: Header | Trailer) -> None:
         )
 
 
-def _members(rest: bytes, fixed: frozenset[str]) -> dict[str, object]:
-    """Return the members between a line's fixed ones; any JSON, no name twice."""
+def _optional_fields(rest: bytes, fixed: frozenset[str]) -> dict[str, object]:
+    """Parse the optional JSON fields between the fixed fields of a line, rejecting duplicates."""
     if not rest:
         return {}
     if not rest.startswith(b","):
@@ -604,7 +612,7 @@ def _without_duplicates(pairs: list[tuple[str, object]]) -> dict[str, object]:
 
 
 def _number(digits: str) -> float:
-    """Return a number: `int` refuses some of thousands of digits, JSON does not."""
+    """Parse a JSON integer. Very long ones become floats, because `int` limits the digits."""
     return int(digits) if len(digits) <= len(str(NUMBER_MAX)) else float(digits)
 
 
@@ -646,9 +654,9 @@ def _is_number(name: str) -> bool:
 
 
 def _musts(extra: Mapping[str, object], rest: bytes) -> tuple[tuple[str, ...], Members | None]:
-    """Return the names under "must" that this version does not know, and the list of nodes.
+    """Return the unknown field names under "must", and the membership if there is one.
 
-    One that a writer of this version would write in another way is unknown, too.
+    A membership that is not in canonical form counts as an unknown field.
     """
     if "must" not in extra:
         return (), None

@@ -1,6 +1,6 @@
-"""Finding idempotency keys in the trailers of the log (P6).
+"""Look up idempotency keys in batch trailers. Any thread may call this module.
 
-DISK. For any thread. What is found stands in verified bytes; no index of keys is on disk.
+There is no key index on disk. All results come from verified segment data.
 """
 
 from __future__ import annotations
@@ -15,45 +15,46 @@ from replog.core.topics import Topics
 from replog.core.types import NO_ENTRY, EntryId
 from replog.storage.batches import BatchSpan
 from replog.storage.format import LineError, entry_line, parse_trailer
-from replog.storage.lookup import OpenSegment, again, batch_of, missing
+from replog.storage.lookup import OpenSegment, batch_of, missing, retry_if_replaced
 from replog.storage.reader import EntryReader
 from replog.storage.segment_set import SegmentSet
 from replog.storage.segments import Segment
 
 _WINDOW_BYTES = 1024 * 1024
 _KEYS = b',"keys":{'
-"""Never stands inside an entry line: a quotation mark in a message is escaped there."""
+"""Occurs only in trailers, because a quotation mark in a message is escaped."""
 _PLAIN_KEYS = re.compile(rb'\{(?:"[1-9][0-9]{0,17}":"[ !#-\[\]-~]+",?)+\}')
-"""Keys in printable ASCII, which are read without the rest of their trailer. A new master reads up
-to 100,000 trailers before it takes an append with a key: that takes an eighth of the time so.
+"""Matches printable ASCII keys, so that they can be decoded without parsing the whole trailer.
+
+This is eight times faster, which matters because a new leader reads up to 100,000 trailers before
+it accepts an append with a key.
 """
 _decode_keys = msgspec.json.Decoder(dict[EntryId, str]).decode
 
 BatchKeys = Callable[[EntryId], Mapping[EntryId, str]]
-"""The keys of the batch that holds an entry."""
+"""A function that returns the keys of the batch that contains a given entry."""
 
 
 class StoredKeys:
-    """The keys that stand in one log."""
+    """Reads the idempotency keys stored in one log."""
 
     def __init__(self, contents: SegmentSet) -> None:
         self._contents = contents
 
     def between(self, first_id: EntryId, last_id: EntryId) -> tuple[tuple[EntryId, str], ...]:
-        """Return the entries from `first_id` to `last_id` with a key, ascending, with that.
+        """Return the id and key of each keyed entry from `first_id` to `last_id`, in id order.
 
-        Reads all bytes in between, a window at a time. What is missing before the first entry
-        has none.
+        This reads the whole range from disk, and skips any part before the log start.
 
         Raises:
-            DamagedLogError: they do not verify.
+            DamagedLogError: the range fails verification.
         """
         contents = self._contents
 
-        def look() -> tuple[tuple[EntryId, str], ...]:
+        def attempt() -> tuple[tuple[EntryId, str], ...]:
             return _keys_between(contents, max(first_id, contents.first_id), last_id)
 
-        return again(look)
+        return retry_if_replaced(attempt)
 
     def confirm(
         self,
@@ -63,12 +64,12 @@ class StoredKeys:
         candidates: Sequence[Sequence[EntryId]],
         topics: Sequence[str | None] = (),
     ) -> tuple[tuple[EntryId, ...], bool]:
-        """Return where an append's keys are stored, and whether it is what they stand for.
+        """Return the ids at which an append's keys are stored, and whether the append is a retry.
 
-        The meaning of both is that of `replog.core.events.KeysConfirmed`.
+        See `replog.core.events.KeysConfirmed` for the meaning of both values.
 
         Raises:
-            DamagedLogError: the bytes that would tell do not verify.
+            DamagedLogError: the data needed to decide fails verification.
         """
 
         first_id = self._contents.first_id
@@ -76,25 +77,25 @@ class StoredKeys:
         read: dict[EntryId, BatchSpan] = {}
 
         def batch(entry_id: EntryId) -> BatchSpan:
-            """Read each batch once: it may hold thousands of keys, and a retry asks for each."""
+            """Cache each batch, because a retried append may look up thousands of its keys."""
             if entry_id not in read:
                 found = batch_of(self._contents, entry_id)
                 read.update(dict.fromkeys((*found.keys, entry_id), found))
             return read[entry_id]
 
         def is_stored(first_id: EntryId) -> bool:
-            its_topics = _topics_in(batch(first_id).topics, first_id, len(messages))
-            is_same = its_topics == (list(topics) or [None] * len(messages))
+            stored_topics = _topics_in(batch(first_id).topics, first_id, len(messages))
+            is_same = stored_topics == (list(topics) or [None] * len(messages))
             return is_same and _holds(self._contents, first_id, messages)
 
         try:
             return compare(keys, candidates, lambda id_: batch(id_).keys, is_stored)
-        except TrimmedError:  # just now: what was deleted has no keys
+        except TrimmedError:  # a concurrent trim deleted a candidate, so retry without it
             return self.confirm(keys=keys, messages=messages, candidates=candidates, topics=topics)
 
 
 def _holds(contents: SegmentSet, first_id: EntryId, messages: Sequence[bytes]) -> bool:
-    """Say whether `messages` are the entries from `first_id` on, byte for byte."""
+    """Return whether the entries from `first_id` on equal `messages` byte for byte."""
     last_id = EntryId(first_id + len(messages) - 1)
     if last_id > contents.head.last_id:
         if contents.damage:
@@ -106,14 +107,14 @@ def _holds(contents: SegmentSet, first_id: EntryId, messages: Sequence[bytes]) -
     finally:
         reader.close()
     return lines == b"".join(
-        entry_line(EntryId(first_id + place), message) for place, message in enumerate(messages)
+        entry_line(EntryId(first_id + index), message) for index, message in enumerate(messages)
     )
 
 
 def _topics_in(topics: Topics, first_id: EntryId, count: int) -> list[str | None]:
-    """Return the topic of each of some entries of one batch."""
+    """Return the topic, or None, of each of `count` entries from `first_id` on."""
     by_id = {entry_id: name for name, ids in topics.items() for entry_id in ids}
-    return [by_id.get(EntryId(first_id + place)) for place in range(count)]
+    return [by_id.get(EntryId(first_id + index)) for index in range(count)]
 
 
 def _keys_between(
@@ -135,7 +136,7 @@ def _keys_between(
 def _keys_of_segment(
     opened: OpenSegment, segment: Segment, first_id: EntryId
 ) -> Iterator[Mapping[EntryId, str]]:
-    """Yield the keys of each batch that has some, from the one of `first_id` on or earlier."""
+    """Yield the keys of each batch that has any, starting at or before the batch of `first_id`."""
     offset = opened.point_before(first_id).offset
     size = _WINDOW_BYTES
     while offset < segment.stop.offset:
@@ -143,7 +144,7 @@ def _keys_of_segment(
         whole = window.rfind(b"\n") + 1
         if not whole:
             if offset + size >= segment.stop.offset:
-                raise opened.rotten()  # the last line ended there
+                raise opened.corruption_error()  # the segment's last line has lost its newline
             size *= 2
             continue
         at = window.find(_KEYS, 0, whole)
@@ -156,7 +157,7 @@ def _keys_of_segment(
                 try:
                     yield parse_trailer(window[start:stop]).keys
                 except LineError as error:
-                    raise opened.rotten() from error
+                    raise opened.corruption_error() from error
             at = window.find(_KEYS, at + 1, whole)
         offset += whole
         size = _WINDOW_BYTES
@@ -168,60 +169,64 @@ def compare(
     batch_keys: BatchKeys,
     is_stored: Callable[[EntryId], bool],
 ) -> tuple[tuple[EntryId, ...], bool]:
-    """Decide for `StoredKeys.confirm`, whatever holds the log.
+    """Implement `StoredKeys.confirm` independently of how the log is stored.
 
     Args:
-        is_stored: whether the append's messages are the entries from an id on.
+        is_stored: returns whether the append's messages are stored from the given id on.
     """
-    places = _Places(batch_keys)
-    found = tuple(_place_of(keys, place, candidates[place], places) for place in range(len(keys)))
-    place, known = next(((at, one) for at, one in enumerate(found) if one), (0, NO_ENTRY))
-    first_id = EntryId(known - place)
+    key_lookup = _KeyLookup(batch_keys)
+    found = tuple(
+        _stored_id_of(keys, index, candidates[index], key_lookup) for index in range(len(keys))
+    )
+    index, known = next(((at, one) for at, one in enumerate(found) if one), (0, NO_ENTRY))
+    first_id = EntryId(known - index)
     if not known or first_id < 1:
         return found, False
     last_id = EntryId(first_id + len(keys) - 1)
     in_order = all(not one or one == first_id + at for at, one in enumerate(found))
-    own = set(keys)
-    is_whole = all(
-        first_id <= entry_id <= last_id for entry_id, key in batch_keys(known).items() if key in own
+    append_keys = set(keys)
+    is_complete = all(
+        first_id <= entry_id <= last_id
+        for entry_id, key in batch_keys(known).items()
+        if key in append_keys
     )
-    is_same = in_order and is_whole and is_stored(first_id)
+    is_same = in_order and is_complete and is_stored(first_id)
     named = ((EntryId(first_id + at), key) for at, key in enumerate(keys) if key is not None)
-    # The message alone may be another client's, which happens to stand beside the known one.
+    # Check the keys too: an equal message next to the known entry may be another client's.
     return found, is_same and all(batch_keys(id_).get(id_) == key for id_, key in named)
 
 
-class _Places:
-    """Where each key stands in the batches that were looked at, turned around once a batch."""
+class _KeyLookup:
+    """Maps a key to its entry ids. Each batch's id-to-key mapping is inverted only once."""
 
     def __init__(self, batch_keys: BatchKeys) -> None:
         self._batch_keys = batch_keys
-        self._turned: dict[int, tuple[Mapping[EntryId, str], dict[str, list[EntryId]]]] = {}
+        self._inverted: dict[int, tuple[Mapping[EntryId, str], dict[str, list[EntryId]]]] = {}
 
     def of(self, key: str, candidate: EntryId) -> list[EntryId]:
-        """Return the ids of `key` in the batch of `candidate`, ascending."""
+        """Return the ids that have `key` in the batch that contains `candidate`, ascending."""
         keys = self._batch_keys(candidate)
-        if id(keys) not in self._turned:
+        if id(keys) not in self._inverted:
             ids: dict[str, list[EntryId]] = {}
             for entry_id in sorted(keys):
                 ids.setdefault(keys[entry_id], []).append(entry_id)
-            self._turned[id(keys)] = keys, ids
-        return self._turned[id(keys)][1].get(key, [])
+            self._inverted[id(keys)] = keys, ids
+        return self._inverted[id(keys)][1].get(key, [])
 
 
-def _place_of(
-    keys: Sequence[str | None], place: int, candidates: Sequence[EntryId], places: _Places
+def _stored_id_of(
+    keys: Sequence[str | None], index: int, candidates: Sequence[EntryId], key_lookup: _KeyLookup
 ) -> EntryId:
-    """Return the id at which the key of one message is stored; 0 where it is not.
+    """Return the id at which the key `keys[index]` is stored, or 0 if it is not stored.
 
-    The key of several entries together stands at the first and at the last of them.
+    A key that covers several entries is stored with the first and the last of them.
     """
-    key = keys[place]
+    key = keys[index]
     if key is None:
         return NO_ENTRY
-    is_end_of_run = place > 0 and place == len(keys) - 1 and keys[0] == key
+    is_end_of_run = index > 0 and index == len(keys) - 1 and keys[0] == key
     for candidate in reversed(candidates):
-        ids = places.of(key, candidate)
+        ids = key_lookup.of(key, candidate)
         if ids and not is_end_of_run:
             return ids[0]
         if len(ids) > 1:

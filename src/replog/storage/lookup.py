@@ -1,8 +1,8 @@
-"""Finding things in verified bytes: batch ends, whole batches, trailers, times.
+"""Look up batches and batch boundaries by id, head or time. Any thread may call this module.
 
-DISK. For any thread. A segment's index says where to look; from there on batches are read and
-verified once more. So bytes that rotted since this process first read them are found out, and
-nobody gives anything up because of a rotten answer (R3).
+A lookup starts at a point of the sparse index and verifies the batches from there again. Otherwise,
+corruption since the first read could produce a wrong answer, and a follower could truncate
+committed entries because of it.
 """
 
 from __future__ import annotations
@@ -34,33 +34,33 @@ from replog.storage.segment_set import SegmentSet
 from replog.storage.segments import SPACING_BYTES, Segment, read_stretch
 
 TIME_MS_MAX = 253_402_300_799_999
-"""The last millisecond that the form of the format can write: the year 9999 ends."""
+"""The last millisecond of the year 9999, which is the latest time that the format can store."""
 
 _READ_BYTES = 16 * 1024
-"""Batches are verified so many bytes at a time: what is looked for stands within 64 KiB."""
+"""Read size for lookups. The target is usually within 64 KiB of an index point."""
 
 _WINDOW_BYTES = 256 * 1024
 _LINE_BEGINNING_BYTES = 32
-"""At least what `{"id":N,` and the newline before it have."""
+"""Overlap between search windows. It must cover a newline followed by `{"id":N,`."""
 
 _Found = TypeVar("_Found")
 
 
 class SegmentReplaced(Exception):
-    """The segment was cut or replaced meanwhile: look it up again."""
+    """The segment was truncated or replaced during the read, and must be looked up again."""
 
 
-def again(look: Callable[[], _Found]) -> _Found:
-    """Call `look` until no cut or repair comes in between: each one is another attempt."""
+def retry_if_replaced(attempt: Callable[[], _Found]) -> _Found:
+    """Call `attempt`, and repeat it whenever a truncation or repair retires its segment."""
     while True:
         try:
-            return look()
+            return attempt()
         except SegmentReplaced:
             continue
 
 
 def missing(contents: SegmentSet, id: EntryId) -> DamagedLogError:
-    """Return what to raise where `id` is asked for, and the good part does not have it."""
+    """Return the error to raise for an `id` outside the intact part of the log."""
     if id < contents.first_id:
         return TrimmedError(contents.first_id)
     if contents.damage:
@@ -78,11 +78,13 @@ def parsing(contents: SegmentSet, id: EntryId) -> Iterator[None]:
         yield
     except (BadBatch, LineError, Unfinished, ValueError) as error:
         segment = contents.holding(id)
-        raise missing(contents, id) if segment is None else contents.found_bad(segment) from error
+        raise (
+            missing(contents, id) if segment is None else contents.record_damage(segment)
+        ) from error
 
 
 class OpenSegment:
-    """A segment's file open for reading; what cannot be found in it is damage, or a cut."""
+    """Reads verified data from one segment, and reports anything unexpected as damage."""
 
     def __init__(self, contents: SegmentSet, segment: Segment) -> None:
         self.contents = contents
@@ -98,12 +100,12 @@ class OpenSegment:
             self._file.close()
 
     def read(self, start: int, stop: int) -> bytes:
-        """Return verified bytes of `[start, stop)`, short only at the segment's end.
+        """Return the verified bytes `[start, stop)`, or fewer at the end of the segment.
 
         Raises:
-            DamagedLogError: they do not verify.
-            Retired: the segment is another one meanwhile.
-            StorageError: they cannot be read for a reason that is not theirs.
+            DamagedLogError: the bytes fail verification.
+            SegmentReplaced: the segment was retired during the read.
+            StorageError: the read failed for a reason other than corruption.
         """
         segment = self.segment
         stop = min(stop, segment.stop.offset)
@@ -112,16 +114,16 @@ class OpenSegment:
             data = self.file().read_at(start, stop - start)
         except OSError as error:
             if error.errno != errno.EIO:
-                raise self._unread(error) from error
-            raise self.rotten() from error
+                raise self._read_error(error) from error
+            raise self.corruption_error() from error
         if segment.is_retired:
             raise SegmentReplaced
         if len(data) != stop - start:
-            raise self.rotten()
+            raise self.corruption_error()
         return data
 
     def verify(self, stop: int) -> None:
-        """Verify what stands below the offset `stop` and is not yet. Raises: as `read`."""
+        """Verify any unverified bytes below offset `stop`. Raises the same errors as `read`."""
         segment, log_id = self.segment, self.contents.log_id
         assert log_id is not None, segment.name
         stop = min(stop, segment.stop.offset)
@@ -129,21 +131,21 @@ class OpenSegment:
             try:
                 stretch = segment.verify_next(self.file(), log_id=log_id, before=stop)
             except OSError as error:
-                raise self._unread(error) from error
+                raise self._read_error(error) from error
             if segment.is_retired:
                 raise SegmentReplaced
             if stretch is not None and stretch.bad is not None:
-                raise self.contents.found_bad(segment)
+                raise self.contents.record_damage(segment)
 
     def point_before(self, id: EntryId) -> BatchBoundary:
-        """Return a batch end below `id`, or the segment's start; all up to `id` is verified."""
+        """Verify the segment up to entry `id`, and return the last index point before it."""
         assert id <= self.segment.stop.head.last_id, (id, self.segment.name)
         while self.segment.verified.head.last_id < id:
             self.verify(self.segment.verified.offset + 1)
         return self.segment.index.before(id)
 
     def known_end(self, stop: int) -> BatchBoundary:
-        """Return the last batch end that is known and not beyond the offset `stop`."""
+        """Return the last index point, or the segment's end, at or before offset `stop`."""
         self.verify(stop)
         end = self.segment.stop
         return end if end.offset <= stop else self.segment.index.within(stop)
@@ -154,13 +156,13 @@ class OpenSegment:
         index = self.segment.index
         end = index.within(start.offset + size)
         if end.offset <= start.offset:
-            end = index.behind(start.offset) or self.segment.stop
+            end = index.next_segment(start.offset) or self.segment.stop
         return end
 
     def batches(self, after: BatchBoundary) -> Iterator[tuple[BatchSpan, BatchBoundary]]:
-        """Yield the batches behind a batch end, and where each ends, verified now.
+        """Verify and yield each batch after `after`, with the boundary at its end.
 
-        Raises: as `read`.
+        Raises the same errors as `read`.
         """
         segment, stop_offset = self.segment, self.segment.stop.offset
         while after.offset < stop_offset:
@@ -173,13 +175,13 @@ class OpenSegment:
                     size=_READ_BYTES,
                 )
             except OSError as error:
-                raise self._unread(error) from error
+                raise self._read_error(error) from error
             if segment.is_retired:
                 raise SegmentReplaced
             for batch in run.batches:
                 yield batch, BatchBoundary(after.offset + batch.stop, batch.head, batch.time)
             if run.bad is not None:
-                raise self.rotten()
+                raise self.corruption_error()
             after = run.stop
 
     def batch_of(self, id: EntryId) -> BatchSpan:
@@ -187,7 +189,7 @@ class OpenSegment:
         for batch, _ in self.batches(self.point_before(id)):
             if batch.last_id >= id:
                 return batch
-        raise self.rotten()
+        raise self.corruption_error()
 
     def offset_of_line(self, id: EntryId) -> int:
         """Return where the line of `id` begins, in constant memory."""
@@ -201,7 +203,7 @@ class OpenSegment:
             if at != -1:
                 return offset + at + 1
             if offset + len(window) >= self.segment.stop.offset:
-                raise self.rotten()
+                raise self.corruption_error()
             offset += len(window) - _LINE_BEGINNING_BYTES
 
     def file(self) -> File:
@@ -209,36 +211,36 @@ class OpenSegment:
             try:
                 self._file = self.contents.open(self.segment)
             except FileNotFoundError as error:
-                raise self.rotten() from error
+                raise self.corruption_error() from error
             except OSError as error:
                 raise StorageError(f"cannot open {self.segment.name}: {error}") from error
         return self._file
 
-    def rotten(self) -> Exception:
-        """Return what to raise for bytes that are not what they were when verified."""
+    def corruption_error(self) -> Exception:
+        """Record that previously verified bytes have changed, and return the error to raise."""
         if self.segment.is_retired:
             return SegmentReplaced()
-        return self.contents.found_bad(self.segment)
+        return self.contents.record_damage(self.segment)
 
-    def _unread(self, error: OSError) -> StorageError:
+    def _read_error(self, error: OSError) -> StorageError:
         return StorageError(f"cannot read {self.segment.name}: {error}")
 
 
 def batch_of(contents: SegmentSet, id: EntryId) -> BatchSpan:
-    """Return the batch that holds `id`: its range, its time, its keys and its hash.
+    """Return the batch that contains entry `id`.
 
     Raises:
-        DamagedLogError: the bytes that would tell do not verify, or `id` is not in the log.
+        DamagedLogError: verification failed, or `id` is not in the log.
     """
 
-    def look() -> BatchSpan:
+    def attempt() -> BatchSpan:
         segment = contents.holding(id)
         if segment is None:
             raise missing(contents, id)
         with OpenSegment(contents, segment) as opened:
             return opened.batch_of(id)
 
-    return again(look)
+    return retry_if_replaced(attempt)
 
 
 def batches_at(contents: SegmentSet, id: EntryId, size: int) -> tuple[bytes, BatchBoundary]:
@@ -248,7 +250,7 @@ def batches_at(contents: SegmentSet, id: EntryId, size: int) -> tuple[bytes, Bat
         DamagedLogError: the bytes fail verification, or `id` is not in the log.
     """
 
-    def look() -> tuple[bytes, BatchBoundary]:
+    def attempt() -> tuple[bytes, BatchBoundary]:
         segment = contents.holding(id)
         if segment is None:
             raise missing(contents, id)
@@ -261,22 +263,21 @@ def batches_at(contents: SegmentSet, id: EntryId, size: int) -> tuple[bytes, Bat
             payload = payload[payload.find(b"\n", previous_trailer + 1) + 1 :]
         return payload, end
 
-    return again(look)
+    return retry_if_replaced(attempt)
 
 
 def first_since(contents: SegmentSet, time_ms: int) -> EntryId:
-    """Return the first id whose batch was made at or after `time_ms`.
+    """Return the first id appended at or after `time_ms`, or the next id if there is none.
 
-    Where there is none it is the id that follows on the head. Of all segments one is read,
-    from its beginning to that batch, where that was not verified before.
+    This reads at most one segment.
 
     Raises:
-        DamagedLogError: the bytes that would tell do not verify.
+        DamagedLogError: verification failed.
     """
     time_ms = min(max(time_ms, 0), TIME_MS_MAX)
-    time = format_time(time_ms)  # such times sort as bytes, and never decrease along the log
+    time = format_time(time_ms)  # timestamps sort as bytes and never decrease along the log
 
-    def look() -> EntryId:
+    def attempt() -> EntryId:
         head, segments = contents.head, contents.segments
         at = bisect_left(segments, time, key=lambda segment: segment.stop.time)
         if at == len(segments):
@@ -288,59 +289,59 @@ def first_since(contents: SegmentSet, time_ms: int) -> EntryId:
             for batch, _ in opened.batches(segment.index.before_time(time_ms)):
                 if batch.time >= time:
                     return batch.first_id
-            raise opened.rotten()
+            raise opened.corruption_error()
 
-    return again(look)
+    return retry_if_replaced(attempt)
 
 
 def end_of(contents: SegmentSet, head: Head) -> tuple[Segment, BatchBoundary] | None:
-    """Return the segment and place of the batch that follows on `head`, if it is a batch end.
+    """Return the segment and boundary of `head`, or None if it is not a batch boundary of the log.
 
-    For an end between two segments it is the beginning of the later one; at the end of
-    the log it is the end of the last one. Raises: DamagedLogError.
+    A boundary between two segments is returned as the start of the later one. Raises:
+    DamagedLogError.
     """
-    return again(lambda: _end_of(contents, head))
+    return retry_if_replaced(lambda: _end_of(contents, head))
 
 
 def _end_of(contents: SegmentSet, head: Head) -> tuple[Segment, BatchBoundary] | None:
-    behind = contents.beginning_behind(head.last_id)
-    if behind is not None and behind.start.head == head:
-        return behind, behind.start
+    next_segment = contents.starting_after(head.last_id)
+    if next_segment is not None and next_segment.start.head == head:
+        return next_segment, next_segment.start
     last = contents.segments[-1] if contents.segments else None
     if last is not None and last.stop.head == head:
         return last, last.stop
-    for segment, place in _ends_from(contents, head.last_id):
-        if place.head == head:
-            return segment, place
-        if place.head.last_id > head.last_id:
+    for segment, boundary in _boundaries_from(contents, head.last_id):
+        if boundary.head == head:
+            return segment, boundary
+        if boundary.head.last_id > head.last_id:
             return None
     return None
 
 
-def _ends_from(contents: SegmentSet, id: EntryId) -> Iterator[tuple[Segment, BatchBoundary]]:
-    """Yield batch ends in order, from one at or before the first that has `id` as its last on.
+def _boundaries_from(contents: SegmentSet, id: EntryId) -> Iterator[tuple[Segment, BatchBoundary]]:
+    """Yield batch boundaries in order, including all those whose last id is `id`.
 
-    Batches without entries share the last id of the batch before them, and may stand on both
-    sides of a segment's beginning.
+    There can be several, even in two segments, because a batch without entries has the same last id
+    as its predecessor.
     """
-    behind = contents.beginning_behind(id)
-    for segment in (contents.holding(id), behind):
+    next_segment = contents.starting_after(id)
+    for segment in (contents.holding(id), next_segment):
         if segment is None:
             continue
         with OpenSegment(contents, segment) as opened:
-            start = segment.start if segment is behind else opened.point_before(id)
+            start = segment.start if segment is next_segment else opened.point_before(id)
             yield segment, start
-            for batch, place in opened.batches(start):
-                yield segment, place
+            for batch, boundary in opened.batches(start):
+                yield segment, boundary
                 if batch.last_id > id:
                     return
 
 
 def contains(contents: SegmentSet, head: Head) -> bool:
-    """Say whether `head` is a batch end of the good part of the log; `GENESIS` always is.
+    """Return whether `head` is `GENESIS` or a batch boundary in the intact part of the log.
 
     Raises:
-        DamagedLogError: the bytes that would tell do not verify (any more).
+        DamagedLogError: verification failed.
     """
     if head.last_id > contents.head.last_id:
         return False
@@ -354,7 +355,7 @@ def contains_each(contents: SegmentSet, heads: Sequence[Head]) -> tuple[bool, ..
     """
 
     def ends_at(id: EntryId) -> set[Head]:
-        return {place.head for _, place in _ends_from(contents, id)}
+        return {boundary.head for _, boundary in _boundaries_from(contents, id)}
 
     counts = Counter(head.last_id for head in heads if head != GENESIS)
     ends = {
@@ -369,33 +370,33 @@ def contains_each(contents: SegmentSet, heads: Sequence[Head]) -> tuple[bool, ..
 
 
 def level_with(contents: SegmentSet, head: Head) -> tuple[Head, ...]:
-    """Return the batch ends before `head` that share its last id, in order.
+    """Return the heads before `head` that have the same last id, in order.
 
-    Batches without entries have the id of the entry before them. Raises: as `contains`.
+    Such heads exist because batches without entries use no id. Raises: DamagedLogError.
     """
 
-    def look() -> tuple[Head, ...]:
+    def attempt() -> tuple[Head, ...]:
         found: list[Head] = []
-        for _, place in _ends_from(contents, head.last_id):
-            if place.head == head or place.head.last_id > head.last_id:
+        for _, boundary in _boundaries_from(contents, head.last_id):
+            if boundary.head == head or boundary.head.last_id > head.last_id:
                 break
-            if place.head.last_id == head.last_id and place.offset:
-                found.append(place.head)
+            if boundary.head.last_id == head.last_id and boundary.offset:
+                found.append(boundary.head)
         return tuple(dict.fromkeys(found))
 
-    return again(look)
+    return retry_if_replaced(attempt)
 
 
 def around(contents: SegmentSet, id: EntryId) -> tuple[Head, Head | None]:
-    """Return the batch ends around `id`: `below.last_id <= id < above.last_id`.
+    """Return the adjacent heads `below` and `above` with `below.last_id <= id < above.last_id`.
 
-    `above` is None, and `below` the head, where `id` is at or beyond it. Where the log begins
-    behind `id`, it is the first two ends that are known.
+    If `id` is at or after the end of the log, this returns the head and None. If it is before the
+    log start, this returns the heads around the first entry.
 
-    Raises: DamagedLogError; as `contains`.
+    Raises: DamagedLogError.
     """
 
-    def look() -> tuple[Head, Head | None]:
+    def attempt() -> tuple[Head, Head | None]:
         head = contents.head
         next_id = EntryId(max(id, contents.beginning.last_id) + 1)
         segment = contents.holding(next_id)
@@ -408,24 +409,26 @@ def around(contents: SegmentSet, id: EntryId) -> tuple[Head, Head | None]:
                 if batch.last_id >= next_id:
                     return below, batch.head
                 below = batch.head
-            raise opened.rotten()
+            raise opened.corruption_error()
 
-    return again(look)
+    return retry_if_replaced(attempt)
 
 
 def read_batches(
     contents: SegmentSet, after: Head, *, through: EntryId, size_max: int
 ) -> tuple[Head, bytes] | None:
-    """Return whole verified batches of one segment that follow on `after`, and their end.
+    """Return verified batches of one segment that follow `after`, and the last one's head.
 
-    Those behind `GENESIS` are the first that are here, wherever the log begins.
-    At least one, however long; of more, as many as fit into `size_max` bytes; none beyond
-    `through`. None where there is none, or where `after` is no batch end of the log.
+    `GENESIS` means the log start, even in a trimmed log. The result has no id above `through`, and
+    fits in `size_max` bytes unless the first batch alone is larger. Returns None if there is no
+    such batch, or if `after` is not a batch boundary of this log.
 
     Raises:
-        DamagedLogError: the bytes do not verify.
+        DamagedLogError: verification failed.
     """
-    return again(lambda: _read_batches(contents, after, through=through, size_max=size_max))
+    return retry_if_replaced(
+        lambda: _read_batches(contents, after, through=through, size_max=size_max)
+    )
 
 
 def _read_batches(
@@ -443,12 +446,12 @@ def _read_batches(
     with OpenSegment(contents, segment) as opened:
         opened.verify(start.offset + size_max)
         stop, is_known = segment.index.within(start.offset + size_max), True
-        if stop.offset <= start.offset:  # the next batch is long, or the segment's end near
-            stop, is_known = segment.index.behind(start.offset) or segment.stop, False
+        if stop.offset <= start.offset:  # no other index point lies within `size_max`
+            stop, is_known = segment.index.next_segment(start.offset) or segment.stop, False
         payload = opened.read(start.offset, stop.offset)
         if is_known and stop.head.last_id <= through:
             if not payload.endswith(hexlify(stop.head.hash) + LINE_END):
-                raise opened.rotten()
+                raise opened.corruption_error()
             return stop.head, payload
         return _batches_in(opened, payload, start, through=through, size_max=size_max)
 
@@ -456,12 +459,12 @@ def _read_batches(
 def _batches_in(
     opened: OpenSegment, payload: bytes, start: BatchBoundary, *, through: EntryId, size_max: int
 ) -> tuple[Head, bytes] | None:
-    """Return what `_read_batches` is to return of bytes that may hold more than that."""
+    """Verify `payload` and return its longest prefix within the limits of `read_batches`."""
     is_first = start.offset == 0
     walk = BatchWalker(payload, start, log_id=opened.contents.log_id, starts_segment=is_first)
     run = walk.to_the_end()
     if run.bad is not None:
-        raise opened.rotten()
+        raise opened.corruption_error()
     taken = [batch for batch in run.batches if batch.last_id <= through]
     fitting = [batch for batch in taken if batch.stop <= size_max]
     if not taken:
@@ -471,7 +474,7 @@ def _batches_in(
 
 
 class CommittedSegment(msgspec.Struct, frozen=True, gc=False):
-    """The committed batches of one segment: its file up to `end`; all of it where it is sealed."""
+    """The committed prefix of a segment, up to `end`. `is_sealed` means that it is the whole file."""
 
     first_id: EntryId
     end: BatchBoundary
@@ -479,58 +482,58 @@ class CommittedSegment(msgspec.Struct, frozen=True, gc=False):
 
 
 def committed_segments(contents: SegmentSet, committed_id: EntryId) -> tuple[CommittedSegment, ...]:
-    """Return the segments that hold committed entries, in order.
+    """Return the segments that contain committed entries, in order.
 
-    Batches without entries behind the last of these are left out: another master may still put
-    others in their place.
+    Empty batches after the last committed entry are excluded, because a new leader may still
+    replace them.
 
     Raises:
-        DamagedLogError: the bytes that would tell where they end do not verify.
+        DamagedLogError: verification failed.
     """
 
-    def look() -> tuple[CommittedSegment, ...]:
+    def attempt() -> tuple[CommittedSegment, ...]:
         found: list[CommittedSegment] = []
         for segment in contents.segments:
             if segment.first_id > committed_id:
                 break
-            is_sealed = segment.is_sealed  # before `stop`: the writer moves that one first
+            is_sealed = segment.is_sealed  # read before `stop`, which the writer updates first
             end: BatchBoundary | None = segment.stop
             if not is_sealed or segment.stop.head.last_id >= committed_id:
                 end = _end_of_entries(contents, segment, committed_id)
-                is_sealed &= end == segment.stop  # else what sealed it has no entries
+                is_sealed &= end == segment.stop  # an empty sealing batch is excluded
             if end is not None:
                 found.append(CommittedSegment(segment.first_id, end, is_sealed))
         return tuple(found)
 
-    return again(look)
+    return retry_if_replaced(attempt)
 
 
 def _end_of_entries(
     contents: SegmentSet, segment: Segment, last_id: EntryId
 ) -> BatchBoundary | None:
-    """Return the end of the last batch with entries up to `last_id` alone."""
+    """Return the end of the last non-empty batch whose ids are all at most `last_id`."""
     last_id = min(last_id, segment.stop.head.last_id)
     if last_id < segment.first_id:
         return None
     with OpenSegment(contents, segment) as opened:
         point = opened.point_before(last_id)
         end = point if point.offset else None
-        for batch, place in opened.batches(point):
+        for batch, boundary in opened.batches(point):
             if batch.last_id <= last_id and batch.first_id <= batch.last_id:
-                end = place
+                end = boundary
             if batch.last_id >= last_id:
                 break
         return end
 
 
 def read_segment(contents: SegmentSet, first_id: EntryId, start: int, stop: int) -> bytes:
-    """Return the bytes `[start, stop)` of the segment that begins with `first_id`, all committed.
+    """Return the committed bytes `[start, stop)` of the segment that begins with `first_id`.
 
     Raises:
-        DamagedLogError: they do not verify, or are not here any more.
+        DamagedLogError: the bytes fail verification, or are no longer stored.
     """
 
-    def look() -> bytes:
+    def attempt() -> bytes:
         segment = contents.holding(first_id)
         if segment is None or segment.first_id != first_id:
             raise missing(contents, first_id)
@@ -539,13 +542,13 @@ def read_segment(contents: SegmentSet, first_id: EntryId, start: int, stop: int)
         with OpenSegment(contents, segment) as opened:
             return opened.read(start, stop)
 
-    return again(look)
+    return retry_if_replaced(attempt)
 
 
 def _indexed_end(contents: SegmentSet, head: Head) -> tuple[Segment, BatchBoundary] | None:
-    """Return where `head` is a batch end if the index knows: without a look at the file."""
+    """Return the segment and boundary of `head` if it is an index point. This does no I/O."""
     segment = contents.holding(EntryId(head.last_id + 1))
     if segment is None:
         return None
-    place = segment.index.before(EntryId(head.last_id + 1))
-    return (segment, place) if place.head == head else None
+    boundary = segment.index.before(EntryId(head.last_id + 1))
+    return (segment, boundary) if boundary.head == head else None

@@ -1,6 +1,6 @@
 """Read entries by id, together with the metadata in their batch trailers.
 
-DISK. Any thread may use it.
+Any thread may use it.
 
 The cost of a read follows the number of entries that it returns, and not the size of their
 batches. A block is the run of batches between two points of a segment's sparse index. A small
@@ -29,7 +29,7 @@ from replog.storage.format import (
     entry_beginning,
     origin_in,
 )
-from replog.storage.lookup import OpenSegment, again, missing, parsing
+from replog.storage.lookup import OpenSegment, missing, parsing, retry_if_replaced
 from replog.storage.reader import CHUNK_BYTES
 from replog.storage.segment_set import SegmentSet
 from replog.storage.segments import SPACING_BYTES, Bounds
@@ -150,7 +150,7 @@ class MetadataReader:
             TopicsNotReadyError: a trailer says that an entry does not match the filter `topic`.
             DamagedLogError: the entries are trimmed or fail verification.
         """
-        return again(lambda: self._lines_of_segment(topic, ids, wanted))
+        return retry_if_replaced(lambda: self._lines_of_segment(topic, ids, wanted))
 
     def _lines_of_segment(
         self, topic: str, ids: Sequence[EntryId], wanted: MetadataFields

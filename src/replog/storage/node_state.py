@@ -1,12 +1,11 @@
-"""What a node must remember beside its log: node.json and marks.
+"""The state that a node persists besides its log: the files `node.json` and `marks`.
 
-DISK. node.json says who this node is, and the highest epoch that it has promised to (R8). It is
-written rarely and replaced whole: after a crash at any moment it holds what it held before or what
-it was to hold. Its `check` is SHA-256 over the other members, as compact JSON in their order: an
-epoch that rotted to a lower one would let two masters reign.
+`node.json` holds the node's identity, its epoch and its vote (Raft: currentTerm and votedFor). It
+changes rarely and is replaced atomically. Its `check` field is the SHA-256 of the other fields as
+compact JSON. Without it, corruption could lower the epoch and allow two leaders in one epoch.
 
-marks says how far the log was durable, and committed. Four lines of one fixed size, overwritten in
-place:
+`marks` records how far the log is durable and how far it is committed. It has four lines of a fixed
+size, which are overwritten in place:
 
     block 0   {"durable":{"sequence":8,"id":…,"epoch":…,"hash":"…","segment":…,"offset":…,
                "commit":…,"check":"…"}}  spaces … 0x0A
@@ -14,11 +13,10 @@ place:
     block 2   {"commit":{"sequence":41,"id":…,"check":"…"}}  spaces … 0x0A
     block 3   the same, sequence 42
 
-Of each pair the line with the lower sequence number is overwritten, so a torn write leaves
-the other one. Each line fills a block of `BLOCK_BYTES` of its own, so that writing a commit
-note back to the disk, at whatever moment the kernel chooses, never rewrites the bytes of a
-durable mark. `check` is the first 16 hex digits of SHA-256 over the line before it.
-The file never changes its size: no write in place needs the file's metadata.
+Each mark has two slots. An update overwrites the one with the lower sequence number, so a torn
+write leaves the other intact. Each line fills its own block, so the kernel's writeback of a commit
+mark never touches a durable mark. `check` is the first 16 hex digits of the SHA-256 of the line up
+to that field. The file's size never changes, so an update needs no metadata write.
 """
 
 from __future__ import annotations
@@ -49,7 +47,7 @@ Decision = Literal["take-over", "accept-loss"]
 
 
 class TrimPoint(msgspec.Struct, frozen=True):
-    """The end of the last batch that a trim deleted; all before it may be deleted, too."""
+    """The head of the last trimmed batch. All data up to it may be deleted."""
 
     last_id: EntryId
     epoch: Epoch
@@ -58,24 +56,25 @@ class TrimPoint(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeState:
-    """What a data directory knows about its node, besides the log.
+    """The contents of `node.json`.
 
     Attributes:
-        log_id: the log it holds; None until it has one.
-        node_id: made with the directory, so a wiped disk is a new node.
-        role: what it last served as; None before its first start.
-        epoch: the highest it has stored; it refuses lower ones (R8).
-        epoch_owner: the node_id of that epoch's master; None while `epoch` is 0.
-        members: URLs of all nodes, the master's first: what a restore asks for (R9).
-        is_loss_unsettled: a master learnt that this log may lack entries, and not every secondary
-            has been heard since: what was lost may be there (R8).
-        accepted: where a master's log ended when it was last settled that it goes on as it is, and
-            in which epoch: who knew better before is not believed (R8). None where it never was.
-        spent: an operator's decisions under which this node opened an epoch as master, as far as
-            their flags were given at each start since: they decide nothing more (R8).
-        has_failover: the log's nodes elect their master, or will once all of them are there.
-        list_number: that of the newest list in its log; it may have lost that one with its end.
-        beginning: what the log follows on since it was trimmed last; None where it never was.
+        log_id: the id of the log in this directory, or None until it has one.
+        node_id: generated when the directory is created, so a wiped disk is a new node.
+        role: the node's last role, or None before its first start.
+        epoch: the highest epoch stored. The node rejects leaders of lower epochs.
+        epoch_owner: the node accepted as that epoch's leader, or None while `epoch` is 0.
+        members: the URLs of all nodes, leader first. A restore contacts these nodes.
+        is_loss_unsettled: this leader may have lost entries, and has not yet heard from every
+            follower that might still have them.
+        accepted: the position at which this leader's log was last declared authoritative, or None.
+            Evidence of lost entries from before that decision is ignored.
+        spent: operator flags that have already started an epoch. They have no further effect while
+            they stay on the command line.
+        has_failover: the cluster elects its leader, or will once all nodes have joined.
+        list_number: the number of the latest membership written to the log. It reveals a membership
+            that was lost with the log's tail.
+        beginning: the log start after the last trim, or None if the log was never trimmed.
     """
 
     format: int = FORMAT
@@ -94,11 +93,11 @@ class NodeState:
 
 
 def load_node_state(filesystem: Filesystem, path: str) -> NodeState | None:
-    """Return what `path` says; None where there is no such file.
+    """Read `node.json`, or return None if it does not exist.
 
     Raises:
-        FormatError: it was written in a format that this version does not know.
-        StorageError: it is damaged; the text names it and says what to do.
+        FormatError: the file has an unknown format version.
+        StorageError: the file is corrupt.
     """
     if not filesystem.exists(path):
         return None
@@ -110,7 +109,8 @@ def load_node_state(filesystem: Filesystem, path: str) -> NodeState | None:
     try:
         members = msgspec.json.decode(data)
         version = members.get("format") if isinstance(members, dict) else None
-        if isinstance(version, int) and version != FORMAT:  # it may have other members
+        # Before `convert`: another version may have other fields.
+        if isinstance(version, int) and version != FORMAT:
             raise FormatError(
                 f"{path} says format {version}, this version knows format {FORMAT}; use a newer "
                 "version for this data directory"
@@ -118,18 +118,18 @@ def load_node_state(filesystem: Filesystem, path: str) -> NodeState | None:
         state = msgspec.convert(members, NodeState)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
         raise _damaged(path, str(error)) from error
-    # The whole file is compared, not the check alone: spaces and names are covered too.
+    # Compare the whole file and not only `check`, so that whitespace and names are covered too.
     if data != _encode(state):
         raise _damaged(path, "its check does not agree with its content")
     return state
 
 
 def store_node_state(filesystem: Filesystem, path: str, state: NodeState) -> None:
-    """Replace `path` by what `state` says; durable on return.
+    """Atomically replace `node.json`. The new state is durable when this returns.
 
     Raises:
-        DiskFullError, StorageError: it holds the old content.
-        SyncFailedError: which content it holds is not known; the node must end.
+        DiskFullError, StorageError: the file is unchanged.
+        SyncFailedError: the file may hold either state, and the node must exit.
     """
     try:
         replace_file(filesystem, path, _encode(state))
@@ -190,11 +190,11 @@ _COMMIT = re.compile(
 
 
 class DurableMark(msgspec.Struct, frozen=True):
-    """A head below which this node knows that its log was durable, and where it ends.
+    """A head up to which this node's log is known to have been durable, and its position on disk.
 
     Attributes:
-        segment_first_id: first id of the segment that holds the head's batch; 0 for none.
-        end_offset: where that batch ends in the segment's file.
+        segment_first_id: the first id of the segment that holds the head, or 0 for an empty log.
+        end_offset: the offset at which the head's batch ends in that segment.
     """
 
     head: Head
@@ -203,16 +203,16 @@ class DurableMark(msgspec.Struct, frozen=True):
 
     @property
     def order(self) -> tuple[Position, str, int]:
-        """What grows along a log: the offset, where batches cover no id."""
+        """Sort key in log order. The file position orders batches that have no entries."""
         return self.head.position, segment_name(self.segment_first_id), self.end_offset
 
     def may_precede(self, later: DurableMark) -> bool:
-        """Say whether `later` can be an end of the same log behind this one, by all it says."""
-        head, its_head = self.head, later.head
+        """Return whether `later` could be a later batch boundary of the same log."""
+        head, later_head = self.head, later.head
         next_end = self.segment_first_id, self.end_offset + TRAILER_BYTES_MIN
         return (
-            head.epoch <= its_head.epoch
-            and head.last_id <= its_head.last_id
+            head.epoch <= later_head.epoch
+            and head.last_id <= later_head.last_id
             and next_end <= (later.segment_first_id, later.end_offset)
         )
 
@@ -222,22 +222,23 @@ NO_MARK = DurableMark(GENESIS, EntryId(0), 0)
 
 
 def mark_at(segments: Sequence[Segment], end: BatchBoundary) -> DurableMark:
-    """Return the durable mark that says: everything up to `end`, in the last one, is durable."""
+    """Return the durable mark for `end`, which must lie in the last of `segments`."""
     return DurableMark(end.head, segments[-1].first_id, end.offset) if segments else NO_MARK
 
 
 class Marks:
-    """The open file. For the one writer thread, but for `note_commit`: the event loop calls that.
+    """The open `marks` file.
 
-    Each has its own lines and its own count, so that they need no lock; a cut, which calls
-    both, is ordered only while nothing is shown. `commit_note` may be read from any thread.
+    The event loop calls `note_commit`, and the writer thread calls the other methods. No lock is
+    needed, because the two marks have separate slots and sequence numbers. A truncation updates
+    both, but never runs while entries are being made visible.
 
     Attributes:
-        durable: the mark that was noted last. None where neither line of the file checks:
-            nothing is known then about what was durable, so nothing may be cut as if it
-            had not been.
-        commit_note: the highest id that was noted as committed; 0 for none. A loss of power
-            may lower it, as it is not synced on its own. A log that ends below it is damaged.
+        durable: the latest durable mark, or None if both slots are corrupt. In that case any data
+            may have been durable.
+        commit_note: the commit mark, which is the highest id recorded as committed, or 0. It is not
+            synced by itself, so a power loss may lower it. A log that ends before it is damaged.
+            Any thread may read it.
     """
 
     def __init__(
@@ -257,7 +258,7 @@ class Marks:
 
     @classmethod
     def create(cls, filesystem: Filesystem, path: str) -> Self:
-        """Make the file of an empty log, durably: it says that nothing was durable yet."""
+        """Durably create the marks file of an empty log."""
         durable = [_durable_line(NO_MARK, sequence, EntryId(0)) for sequence in (0, 1)]
         commit = [_commit_line(EntryId(0), sequence) for sequence in (0, 1)]
         replace_file(filesystem, path, b"".join(durable + commit))
@@ -265,10 +266,10 @@ class Marks:
 
     @classmethod
     def open(cls, filesystem: Filesystem, path: str) -> Self:
-        """Read the file; whatever stands in it is no error, see `durable`.
+        """Open and read the file. Corrupt content is not an error; see `durable`.
 
         Raises:
-            OSError: there is no such file, or it cannot be read.
+            OSError: the file is missing or unreadable.
         """
         file = filesystem.open(path, writable=True)
         data = file.read_at(0, MARKS_BYTES)
@@ -290,13 +291,13 @@ class Marks:
         )
 
     def write_again(self) -> None:
-        """Make the durable mark that was read durable, without a change to a byte of it.
+        """Rewrite the current durable mark unchanged, and sync it.
 
-        That it can be read proves nothing (rule 3 of Opening): the process that wrote it may
-        have ended because its sync failed, and the line be in the page cache alone.
+        The previous process may have exited because this sync failed, in which case the mark exists
+        only in the page cache.
 
         Raises:
-            OSError: as in `File.sync`: never retried.
+            OSError: see `File.sync`. The call must not be retried.
         """
         if self.durable is not None:
             offset = _DURABLE_BLOCKS[self._durable_sequence % 2] * BLOCK_BYTES
@@ -304,13 +305,12 @@ class Marks:
             self._file.sync()
 
     def note_durable(self, mark: DurableMark) -> None:
-        """Write `mark` over the older of the two and sync it, commit notes included.
+        """Write `mark` to the older slot and sync the file.
 
-        The mark carries the commit note as it is now: should a loss of power tear both
-        commit lines, this one remains.
+        The line includes a copy of the commit mark, in case a power loss tears both commit slots.
 
         Raises:
-            OSError: as in `File.sync`: never retried.
+            OSError: see `File.sync`. The call must not be retried.
         """
         sequence = self._durable_sequence + 1
         line = _durable_line(mark, sequence, self.commit_note)
@@ -318,34 +318,34 @@ class Marks:
         try:
             self._file.sync()
         except OSError:
-            self._keep_commit_note()
+            self._rewrite_commit_mark()
             raise
-        # Only now: after a failure that is passed over the next one goes to the same block,
-        # and the other line stays good.
+        # Advance only after success. If the caller tolerates a failure, the next write reuses the
+        # same slot, and the other slot stays intact.
         self._durable_sequence = sequence
         self.durable = mark
 
     def note_commit(self, committed_id: EntryId) -> None:
-        """Write the commit note over the older of the two, unsynced.
+        """Write the commit mark to the older slot without syncing it.
 
-        It survives the end of this process, not a loss of power.
+        The mark survives a process crash, but not necessarily a power loss.
         """
         sequence = self._commit_sequence + 1
         line = _commit_line(committed_id, sequence)
         self._file.write_at(_COMMIT_BLOCKS[sequence % 2] * BLOCK_BYTES, line)
-        # In this order: see `_keep_commit_note`, which may come in between in another thread.
+        # Set the id before the sequence: `_rewrite_commit_mark` may read both from another thread.
         self.commit_note = committed_id
         self._commit_sequence = sequence
 
-    def _keep_commit_note(self) -> None:
-        """Write the note again, unsynced: it is to outlive this process, which ends now (R7).
+    def _rewrite_commit_mark(self) -> None:
+        """Write the commit mark again after a failed sync, so that it survives the process exit.
 
-        A failed sync leaves pages clean that it has not written, and the kernel may forget
-        those before the next start reads them.
+        A failed sync marks unwritten pages clean, and the kernel may then evict them. After the
+        restart, the node would hide entries that it had already served.
         """
         sequence = self._commit_sequence
         line = _commit_line(self.commit_note, sequence)
-        with contextlib.suppress(OSError):  # the failure of the sync is what is told
+        with contextlib.suppress(OSError):  # the caller reports the failed sync instead
             self._file.write_at(_COMMIT_BLOCKS[sequence % 2] * BLOCK_BYTES, line)
 
     def close(self) -> None:
@@ -360,17 +360,17 @@ def _check(line: bytes) -> bytes:
     return sha256(line).hexdigest()[:16].encode()
 
 
-def _complete(line: bytes) -> bytes:
+def _finish_line(line: bytes) -> bytes:
     line = b'%b,"check":"%b"}}' % (line, _check(line))
     return line.ljust(BLOCK_BYTES - 1) + b"\n"
 
 
-def _is_whole(block: bytes, check: bytes) -> bool:
+def _has_valid_check(block: bytes, check: bytes) -> bool:
     return _check(block[: block.index(b',"check":"')]) == check
 
 
 def _durable_line(mark: DurableMark, sequence: int, committed_id: EntryId) -> bytes:
-    return _complete(
+    return _finish_line(
         b'{"durable":{"sequence":%d,"id":%d,"epoch":%d,"hash":"%b","segment":%d,"offset":%d'
         b',"commit":%d'
         % (
@@ -386,12 +386,12 @@ def _durable_line(mark: DurableMark, sequence: int, committed_id: EntryId) -> by
 
 
 def _commit_line(committed_id: EntryId, sequence: int) -> bytes:
-    return _complete(b'{"commit":{"sequence":%d,"id":%d' % (sequence, committed_id))
+    return _finish_line(b'{"commit":{"sequence":%d,"id":%d' % (sequence, committed_id))
 
 
 def _parse_durable(block: bytes) -> tuple[int, DurableMark, EntryId] | None:
     match = _DURABLE.fullmatch(block)
-    if match is None or not _is_whole(block, match[8]):
+    if match is None or not _has_valid_check(block, match[8]):
         return None
     head = Head(Epoch(int(match[3])), EntryId(int(match[2])), bytes.fromhex(match[4].decode()))
     mark = DurableMark(head, EntryId(int(match[5])), int(match[6]))
@@ -400,6 +400,6 @@ def _parse_durable(block: bytes) -> tuple[int, DurableMark, EntryId] | None:
 
 def _parse_commit(block: bytes) -> tuple[int, EntryId] | None:
     match = _COMMIT.fullmatch(block)
-    if match is None or not _is_whole(block, match[3]):
+    if match is None or not _has_valid_check(block, match[3]):
         return None
     return int(match[1]), EntryId(int(match[2]))

@@ -1,8 +1,7 @@
-"""Reading entries: lines exactly as GET /logs serves them.
+"""Read entries as the lines that `GET /logs` serves. Any thread may call this module.
 
-DISK. For any thread. `EntryReader` streams them, a bounded chunk at a time, and keeps nothing but
-its place and one open file. Small pages at hand are read at once, on the event loop too: nothing is
-verified for them, and nothing looked for again.
+`EntryReader` streams a range in bounded chunks. `page_at_hand` is a fast path for small pages that
+never verifies or retries, so it may run on the event loop.
 """
 
 from __future__ import annotations
@@ -25,23 +24,23 @@ from replog.storage.lookup import OpenSegment, SegmentReplaced, missing
 from replog.storage.segment_set import SegmentSet
 from replog.storage.segments import Bounds
 
-# --- small pages at hand ----------------------------------------------------------------
+# --- fast path for small pages ------------------------------------------------------------
 
 
 PAGE_READ_BYTES = 256 * 1024
-"""What one read may take: 0.05 ms where it stands in the page cache."""
+"""Largest read of the fast path. It takes 0.05 ms from the page cache."""
 
 MARGINS = (2048, 16 * 1024, PAGE_READ_BYTES)
-"""So far around the place where entries should be they are looked for, one after the other."""
+"""Bytes to read on each side of the estimated position of a page, for each successive attempt."""
 
 _TAIL_BYTES = 1024
 
 
 class Page(msgspec.Struct, frozen=True, gc=False):
-    """Whole entry lines, each with its newline.
+    """Complete entry lines, including their newlines.
 
     Attributes:
-        hash: that of the log at the end of the batch that holds the last one.
+        hash: the chain hash of the batch that contains the last entry.
     """
 
     lines: bytes
@@ -49,10 +48,10 @@ class Page(msgspec.Struct, frozen=True, gc=False):
 
 
 def page_at_hand(contents: SegmentSet, first: EntryId, last: EntryId) -> Page | None:
-    """Return the entries `first` to `last`, at least one, where small reads give them.
+    """Return the non-empty range `first` to `last` if a few small reads are enough, or else None.
 
-    None where it would take more than that: a segment's border, bytes that are not verified
-    yet, long entries, a cut meanwhile, damage.
+    The caller must fall back to `EntryReader` if the range crosses a segment boundary, is not yet
+    verified, is large, is damaged, or was truncated during the read.
     """
     segment = contents.holding(first)
     if segment is None:
@@ -72,21 +71,21 @@ def page_at_hand(contents: SegmentSet, first: EntryId, last: EntryId) -> Page | 
     except OSError:
         page = None
     finally:
-        files.give_back(segment, file)
+        files.release(segment, file)
     return None if segment.is_retired else page
 
 
 def _page_in(file: File, bounds: Bounds, first: EntryId, last: EntryId) -> Page | None:
-    """Look for the lines near where they should be, then farther around."""
+    """Search for the lines around their estimated offset, widening the window on each attempt."""
     for margin in MARGINS:
         start = max(bounds.offset_of(first) - margin, bounds.start)
         stop = min(bounds.offset_of(last + 1) + margin, bounds.stop)
         if stop - start > PAGE_READ_BYTES:
             return None
         window = file.read_at(start, stop - start)
-        lines, end = _lines_in(window, first, last, is_at_end=start == bounds.start)
+        lines, end = _lines_in(window, first, last, starts_at_boundary=start == bounds.start)
         if lines:
-            digits = _hash_behind(window, end, last) or _hash_at_end(file, bounds, last)
+            digits = _hash_in_window(window, end, last) or _hash_at_end(file, bounds, last)
             if digits is not None:
                 return _page(lines, digits)
         if start == bounds.start and stop == bounds.stop:
@@ -97,19 +96,19 @@ def _page_in(file: File, bounds: Bounds, first: EntryId, last: EntryId) -> Page 
 def _page(lines: bytes, digits: bytes) -> Page | None:
     try:
         return Page(lines, unhexlify(digits))
-    except ValueError:  # a plain trailer's digits are not looked at: see `PLAIN_TRAILER`
+    except ValueError:  # `PLAIN_TRAILER` does not check that the hash is hexadecimal
         return None
 
 
 def _lines_in(
-    window: bytes, first: EntryId, last: EntryId, *, is_at_end: bool
+    window: bytes, first: EntryId, last: EntryId, *, starts_at_boundary: bool
 ) -> tuple[bytes, int]:
-    """Return the lines of `first` to `last` and where they end; none where one is not there.
+    """Return the lines `first` to `last` and their end offset, or no lines if any is missing.
 
     Args:
-        is_at_end: the window begins at a batch end, not somewhere in a line.
+        starts_at_boundary: whether the window starts at a batch boundary, not inside a line.
     """
-    is_first = is_at_end and window.startswith(b'{"id":%d,' % first)
+    is_first = starts_at_boundary and window.startswith(b'{"id":%d,' % first)
     start = 0 if is_first else window.find(b'\n{"id":%d,' % first) + 1 or None
     end = start if first == last else window.rfind(b'\n{"id":%d,' % last) + 1 or None
     if start is None or end is None:
@@ -121,24 +120,24 @@ def _lines_in(
     return (lines, stop) if lines.count(b"\n") == last - first + 1 else (b"", 0)
 
 
-def _hash_behind(window: bytes, stop: int, last: EntryId) -> bytes | None:
-    """Return the hash that the batch of `last` ends in, if that is in the window.
+def _hash_in_window(window: bytes, stop: int, last: EntryId) -> bytes | None:
+    """Return the hash of the batch that contains `last`, if its trailer is in the window.
 
     Args:
-        stop: where the line of `last` ends: the next trailer is that of its batch.
+        stop: the offset at which the line of `last` ends.
     """
-    return _digits_in(window, window.find(NEXT_TRAILER, stop - 1) + 1, last)
+    return _hash_of_trailer(window, window.find(NEXT_TRAILER, stop - 1) + 1, last)
 
 
 def _hash_at_end(file: File, bounds: Bounds, last: EntryId) -> bytes | None:
-    """Return the hash that the batch of `last` ends in, if it is the one at the end."""
+    """Return the hash of the final batch in `bounds`, if that batch contains `last`."""
     size = min(_TAIL_BYTES, bounds.stop - bounds.start)
     tail = file.read_at(bounds.stop - size, size)
-    return _digits_in(tail, tail.rfind(NEXT_TRAILER) + 1, last)
+    return _hash_of_trailer(tail, tail.rfind(NEXT_TRAILER) + 1, last)
 
 
-def _digits_in(window: bytes, start: int, last: EntryId) -> bytes | None:
-    """Return the hash of the trailer at `start`, 0 is none, if its batch holds `last`."""
+def _hash_of_trailer(window: bytes, start: int, last: EntryId) -> bytes | None:
+    """Return the hash in the trailer at `start` if its batch contains `last`; 0 means not found."""
     if start == 0:
         return None
     plain = PLAIN_TRAILER.match(window, start)
@@ -154,33 +153,33 @@ def _digits_in(window: bytes, start: int, last: EntryId) -> bytes | None:
 
 
 def without_trailers(data: bytes) -> bytes:
-    """Return whole lines without the trailer lines among them.
+    """Remove the trailer lines from `data`, which must consist of complete lines.
 
-    A pattern that is a literal at its beginning is found by a search for bytes: 2.2 GB/s in
-    long batches, 2 GB/s where each holds one entry.
+    The pattern starts with a literal, so the search runs at about 2 GB/s for any batch size.
     """
     return b"".join(TRAILER_LINE.split(data))
 
 
-# --- streams of entries -----------------------------------------------------------------
+# --- streaming reads ----------------------------------------------------------------------
 
 
 CHUNK_BYTES = 256 * 1024
-"""Large enough that a chunk costs little beside its bytes; small enough for slow readers."""
+"""Target chunk size. It amortises per-chunk costs while bounding the memory for a slow client."""
 
 WINDOW_BYTES_MAX = 1024 * 1024
-"""Of the file, for one chunk: of batches of one short entry two thirds are trailers."""
+"""Largest file read per chunk. It exceeds `CHUNK_BYTES` because trailers can be most of a file."""
 
 
 _LINE_END = b"}\n"
-"""Of an entry line, and of any other. Python as distributions build it counts two bytes at
-2.5 GB/s and one at 0.7; as compiled without profiles, at 0.8 and 1.7."""
+"""The end of every line. In optimised CPython builds, counting these two bytes is three times
+faster than counting the newline alone.
+"""
 
 
 class EntryReader:
-    """Streams the entries `first` to `last`, in order, without a gap.
+    """Streams the entries `first` to `last` in order and without gaps.
 
-    `last` must be committed: what is cut or repaired while it runs does not concern it.
+    `last` must be committed, so that a concurrent truncation or repair cannot change the result.
     """
 
     def __init__(self, contents: SegmentSet, *, first: EntryId, last: EntryId) -> None:
@@ -193,10 +192,10 @@ class EntryReader:
         self._window_bytes = CHUNK_BYTES
 
     def next_chunk(self) -> bytes | None:
-        """Return some more entry lines, each whole with its newline; None at the end.
+        """Return the next complete entry lines, or None at the end of the range.
 
         Raises:
-            DamagedLogError: the next entries do not verify, or are behind damage.
+            DamagedLogError: the next entries are damaged, or come after damage.
         """
         while self._next_id <= self._last_id:
             try:
@@ -210,11 +209,11 @@ class EntryReader:
         return None
 
     def page_at_hand(self) -> Page | None:
-        """Return all of it where one small read gives it: see `page_at_hand`."""
+        """Return the whole range at once if it is small; see the function `page_at_hand`."""
         return page_at_hand(self._contents, self._next_id, self._last_id)
 
     def close(self) -> None:
-        """Give the file back. A second call does nothing."""
+        """Close the open segment file. This is idempotent."""
         if self._opened is not None:
             self._opened.__exit__()
             self._opened = None
@@ -227,13 +226,13 @@ class EntryReader:
             return b""
         data = self._read_whole_lines(opened)
         self._offset += len(data)
-        lines = _without_other_lines(data)
+        lines = _entry_lines_only(data)
         window_bytes = CHUNK_BYTES * len(data) // max(len(lines), 1)
         self._window_bytes = min(window_bytes, WINDOW_BYTES_MAX)
         return self._checked(opened, lines)
 
     def _open(self) -> OpenSegment:
-        """Find the segment of the next entry, and where in it to begin."""
+        """Open the segment of the next entry and seek to its line."""
         segment = self._contents.holding(self._next_id)
         if segment is None:
             raise missing(self._contents, self._next_id)
@@ -252,44 +251,41 @@ class EntryReader:
     def _read_whole_lines(self, opened: OpenSegment) -> bytes:
         start, size = self._offset, self._window_bytes
         while True:
-            # What is read up to a batch end holds whole lines, and need not be copied to be cut.
+            # Prefer to stop at a batch boundary, which avoids a copy to drop a partial line.
             end = opened.known_end(start + size).offset
             data = opened.read(start, end if end - start > size // 2 else start + size)
             stop = data.rfind(b"\n") + 1
             if stop:
                 return data[:stop]
             if start + size >= opened.segment.stop.offset:
-                raise opened.rotten()  # the last line ends there, or did
+                raise opened.corruption_error()  # the segment's last line has lost its newline
             size *= 2
 
     def _checked(self, opened: OpenSegment, lines: bytes) -> bytes:
-        """Check by its first id and the number of lines that a chunk is what should follow.
+        """Check a chunk's first id and line count, and drop any entries after the requested range.
 
-        Where it ends at a known batch end, none may be missing: a disk that lost a write gives
-        zeros for it, once the page cache has forgotten what was written.
+        If the chunk ends at a known boundary, the count must match exactly. This detects a lost
+        write, which reads as zeros once the data has left the page cache.
         """
         count = lines.count(_LINE_END)
         end = opened.known_end(self._offset)
         if end.offset == self._offset and self._next_id + count - 1 != end.head.last_id:
-            raise opened.rotten()
+            raise opened.corruption_error()
         if not lines:
             return lines
         if not lines.startswith(b'{"id":%d,' % self._next_id):
-            raise opened.rotten()
+            raise opened.corruption_error()
         if self._next_id + count > self._last_id + 1:
             beyond = lines.find(b'\n{"id":%d,' % (self._last_id + 1))
             if beyond == -1:
-                raise opened.rotten()
+                raise opened.corruption_error()
             lines, count = lines[: beyond + 1], self._last_id + 1 - self._next_id
         self._next_id = EntryId(self._next_id + count)
         return lines
 
 
-def _without_other_lines(data: bytes) -> bytes:
-    """Return whole lines without header and trailer lines.
-
-    A header can only be the first.
-    """
+def _entry_lines_only(data: bytes) -> bytes:
+    """Remove the segment header and the trailers from `data`, leaving only entry lines."""
     if data.startswith(HEADER_BEGINNING):
         data = data[data.find(b"\n") + 1 :]
     return without_trailers(data)

@@ -1,8 +1,6 @@
-"""Opening a data directory: what stands in its segments, and what a start makes of it.
+"""Recovery, step 1: find the valid and the invalid byte ranges of one segment file.
 
-DISK. `survey` reads and decides nothing; `recover` applies the Opening rules: what is cut, what is
-damage, what is written again. After them the log counts up to `Recovered.end`, and every byte
-below it is durable.
+This module only reads. `survey` combines its results, and `recovery` acts on them.
 """
 
 from __future__ import annotations
@@ -18,12 +16,12 @@ from replog.storage.batches import (
     NEXT_TRAILER,
     BadRange,
     BatchBoundary,
-    follows_on,
+    boundary_before,
     hash_after,
 )
 from replog.storage.files import (
     File,
-    read_what_can_be_read,
+    read_skipping_bad_blocks,
 )
 from replog.storage.format import (
     BATCH_BYTES_MAX,
@@ -38,21 +36,18 @@ from replog.storage.format import (
 )
 from replog.storage.segments import STRETCH_BYTES, Segment, read_stretch
 
-# --- what stands in one file ------------------------------------------------------------
-
-
 _HEADER_READ_BYTES = 2048
-"""Twice what a header line has that names five nodes."""
+"""Twice the size of a segment header with five members."""
 
 _FIRST_ID = re.compile(rb'\{"(?:id|batch":\{"first)":([1-9][0-9]{0,15}),')
 _TAIL_READ_BYTES = 1024
 _SEARCH_BYTES_MAX = 128 * 1024 * 1024
-"""Good batches behind a bad one are looked for in files up to this size."""
+"""In larger files, recovery does not search for valid batches after an invalid one."""
 
 
 @dataclass(frozen=True, slots=True)
 class SegmentFile:
-    """A file in segments/; ids of its entries are in `[first_id, stop_id)`."""
+    """A file in segments/. According to the file names, it holds the ids `[first_id, stop_id)`."""
 
     name: str
     first_id: EntryId
@@ -62,12 +57,13 @@ class SegmentFile:
 
 @dataclass(frozen=True, slots=True)
 class GoodRun:
-    """Batches of one file that follow on one another.
+    """Consecutive valid batches in one file.
 
     Attributes:
-        start: what they follow on; where that is not known from the file before, the
-            hash is what the first of them says, and the epoch is 0.
-        segment: where every batch was read: what was learned; None after a glance.
+        start: the boundary before the run. If the preceding data is unknown, its hash comes from
+            the run's first batch and its epoch is 0.
+        segment: the verified and indexed segment, if the run was read from the start of the file.
+            It is None after a `quick_check`.
     """
 
     file: SegmentFile
@@ -79,20 +75,19 @@ class GoodRun:
 
 @dataclass(frozen=True, slots=True)
 class FileScan:
-    """The good runs of a file, in order, and each place where bytes are not good."""
+    """The valid runs of a file in order, and the position of each fault."""
 
     runs: tuple[GoodRun, ...]
     bad: tuple[BadRange, ...]
 
 
-def glance(
+def quick_check(
     file: File, found: SegmentFile, before: BatchBoundary, *, log_id: LogId
 ) -> GoodRun | None:
-    """Look at the header and the last batch of a sealed segment: two small reads.
+    """Check only the header and the last batch of a sealed segment.
 
-    Returns None where they are not what should follow on `before`: then it takes a scan
-    to say what is wrong. The hash of the last batch is compared, for all that is known of
-    the segment until somebody reads it is what its trailer says.
+    Returns None if they do not fit after `before`; a full `scan` then finds the fault. The last
+    batch's hash is verified, because its trailer is trusted until the segment is first read.
     """
     try:
         header = read_header(file)
@@ -120,17 +115,14 @@ def glance(
 
 
 def begins_after(file: File, found: SegmentFile, *, log_id: LogId) -> BatchBoundary | None:
-    """Return what the first segment of a log follows on, by its header and its first batch.
-
-    None where they do not agree, or one does not verify.
-    """
+    """Return the boundary before the log's first segment, or None if its first batch is invalid."""
     try:
         header = read_header(file)
     except (OSError, LineError):
         return None
     if (header.log_id, header.first_id) != (log_id, found.first_id):
         return None
-    start = follows_on(header)
+    start = boundary_before(header)
     first = read_stretch(
         file, start, stop_offset=found.size, log_id=log_id, size=_HEADER_READ_BYTES
     )
@@ -138,34 +130,34 @@ def begins_after(file: File, found: SegmentFile, *, log_id: LogId) -> BatchBound
 
 
 def read_header(file: File) -> Header:
-    """Return what the first line of a segment file says. Raises: LineError, OSError."""
+    """Read and parse the header of a segment file. Raises: LineError, OSError."""
     return parse_header(read_header_line(file))
 
 
 def read_header_line(file: File) -> bytes:
-    """Return the first line of a segment file, unread. Raises: OSError."""
+    """Return the unparsed first line of a segment file. Raises: OSError."""
     beginning, stop = _read_beginning(file)
     return beginning[:stop]
 
 
 def _read_beginning(file: File) -> tuple[bytes, int]:
-    """Return the header line and some bytes behind it, and where it ends; 0 if it has no end."""
+    """Read the header line and some more bytes. Also return the line's length, or 0 if it is torn."""
     size = _HEADER_READ_BYTES
     while True:
         beginning = file.read_at(0, size)
         stop = beginning.find(b"\n") + 1
-        is_all = len(beginning) < size or size > BATCH_BYTES_MAX
-        if is_all or 0 < stop <= size // 2 or not beginning.startswith(HEADER_BEGINNING):
+        is_exhausted = len(beginning) < size or size > BATCH_BYTES_MAX
+        if is_exhausted or 0 < stop <= size // 2 or not beginning.startswith(HEADER_BEGINNING):
             return beginning, stop
         size *= 4
 
 
 def read_last_trailer(file: File, size: int) -> Trailer | None:
-    """Return the trailer whose line ends at the offset `size`; None where none does.
+    """Return the trailer that ends at byte offset `size`, or None if there is none.
 
     Raises:
-        LineError: what ends there is no trailer of format 1.
-        OSError: it cannot be read.
+        LineError: the trailer is invalid.
+        OSError: the file cannot be read.
     """
     wanted = _TAIL_READ_BYTES
     while True:
@@ -179,7 +171,7 @@ def read_last_trailer(file: File, size: int) -> Trailer | None:
 
 
 def _read_last_batch(file: File, found: SegmentFile) -> Trailer | None:
-    """Return the trailer of a file's last batch if its hash is right."""
+    """Return the trailer of a file's last batch, or None if that batch fails its hash check."""
     trailer = read_last_trailer(file, found.size)
     if trailer is None:
         return None
@@ -187,11 +179,11 @@ def _read_last_batch(file: File, found: SegmentFile) -> Trailer | None:
     while True:
         tail = file.read_at(max(0, found.size - size), min(found.size, size))
         start = tail.rfind(b'{"id":%d,' % trailer.first_id)
-        if trailer.last_id < trailer.first_id:  # it seals the segment for its age
+        if trailer.last_id < trailer.first_id:  # an empty batch that seals an aged segment
             start = tail.rfind(NEXT_TRAILER) + 1
-        is_only = start != -1 and tail.find(NEXT_TRAILER, 0, start) == -1
-        if trailer.first_id == found.first_id and is_only:
-            start = 0 if size >= found.size else -1  # the header line is its
+        is_first_batch = start != -1 and tail.find(NEXT_TRAILER, 0, start) == -1
+        if trailer.first_id == found.first_id and is_first_batch:
+            start = 0 if size >= found.size else -1  # the first batch includes the header
         if start != -1:
             stop = len(tail) - HASH_AND_END_BYTES
             digest = hash_after(unhexlify(trailer.prev), tail, start, stop)
@@ -202,44 +194,44 @@ def _read_last_batch(file: File, found: SegmentFile) -> Trailer | None:
 
 
 def scan(file: File, found: SegmentFile, before: BatchBoundary, *, log_id: LogId) -> FileScan:
-    """Read the whole file: every good run in it, and every place that is not good.
+    """Read a whole file and return all its valid runs and faults.
 
-    The first run follows on `before` where the file's header says so, else on what the
-    header says itself: whether the runs meet is for the caller to see.
+    If the header does not match `before`, the first run starts from the hash in the header. The
+    caller must check whether the runs are connected.
     """
-    start = _start(file, found, before)
+    start = _start_boundary(file, found, before)
     if start is None:
         reason = "it is not the segment that its name says"
         return FileScan((), (BadRange(0, reason, is_unfinished=False),))
     runs: list[GoodRun] = []
     bad: list[BadRange] = []
     while True:
-        run, stopped = _walk(file, found, start, log_id=log_id)
+        run, stopped = _verify_run(file, found, start, log_id=log_id)
         if run.stop.offset > start.offset:
             runs.append(run)
         if stopped is None:
             return FileScan(tuple(runs), tuple(bad))
         bad.append(stopped)
-        # A batch that is good by itself may still not be one of this log: go on behind it.
-        again = _next_good(file, found, max(run.stop.offset, start.offset + 1))
+        # Always advance, because a batch with a correct hash may still be rejected here.
+        resume_at = _next_good(file, found, max(run.stop.offset, start.offset + 1))
         end = run.stop.offset, run.stop.head.hash
-        if again is not None and (again.offset, again.head.hash) == end:
-            # The bad batch itself: what is wrong (its epoch, its time) does not show alone.
-            again = _next_good(file, found, run.stop.offset + 1)
-        if again is None:
+        if resume_at is not None and (resume_at.offset, resume_at.head.hash) == end:
+            # This is the rejected batch again: its hash is right, but its epoch or time is not.
+            resume_at = _next_good(file, found, run.stop.offset + 1)
+        if resume_at is None:
             return FileScan(tuple(runs), tuple(bad))
-        start = again
+        start = resume_at
 
 
-def _start(file: File, found: SegmentFile, before: BatchBoundary) -> BatchBoundary | None:
-    """Return what a file follows on; None where it stands under a wrong name.
+def _start_boundary(file: File, found: SegmentFile, before: BatchBoundary) -> BatchBoundary | None:
+    """Return the boundary before a file, or None if the file has the wrong name.
 
-    Then its header and the line behind it say so: rot changes one of the two. Good batches in
-    such a file are good somewhere else.
+    The name counts as wrong only if both the header and the next line contradict it. If just one
+    does, that line is corrupt. Batches in a misnamed file must not be used at this position.
     """
-    own, before_own = found.first_id, EntryId(found.first_id - 1)
-    follows = before.head.last_id == before_own
-    start = BatchBoundary(0, Head(Epoch(0), before_own, before.head.hash), b"")
+    named_id, previous_id = found.first_id, EntryId(found.first_id - 1)
+    follows = before.head.last_id == previous_id
+    start = BatchBoundary(0, Head(Epoch(0), previous_id, before.head.hash), b"")
     if follows:
         start = replace(before, offset=0)
     try:
@@ -248,17 +240,17 @@ def _start(file: File, found: SegmentFile, before: BatchBoundary) -> BatchBounda
     except (OSError, LineError):
         return start
     first = _FIRST_ID.match(beginning, stop)
-    if header.first_id != own and first is not None and int(first[1]) != own:
+    if header.first_id != named_id and first is not None and int(first[1]) != named_id:
         return None
     if follows and header.prev == before.head.hash.hex().encode():
         return start
-    return BatchBoundary(0, Head(Epoch(0), before_own, unhexlify(header.prev)), b"")
+    return BatchBoundary(0, Head(Epoch(0), previous_id, unhexlify(header.prev)), b"")
 
 
-def _walk(
+def _verify_run(
     file: File, found: SegmentFile, start: BatchBoundary, *, log_id: LogId
 ) -> tuple[GoodRun, BadRange | None]:
-    """Walk from a known place to the end of the file or the first bad batch."""
+    """Verify from `start` to the end of the file or to the first invalid batch."""
     segment = Segment(replace(start, offset=0), start, is_sealed=False)
     segment.verified = start
     seals, bad = False, None
@@ -279,15 +271,14 @@ def _walk(
 
 
 def _next_good(file: File, found: SegmentFile, offset: int) -> BatchBoundary | None:
-    """Return where, behind a bad batch, a batch stands that is good by itself.
+    """Return the boundary before the first batch after `offset` whose own hash is correct.
 
-    Its trailer names its first id and the hash that it follows on; `{"id":N,` stands
-    nowhere but at the beginning of an entry line, for inside a message its quotes are
-    escaped. So the batch is found even where the end of the one before it is gone.
+    A trailer gives its batch's first id and previous hash, and `{"id":N,` occurs only at the start
+    of an entry line. A batch can therefore be found even if the previous trailer is destroyed.
     """
     if found.size > _SEARCH_BYTES_MAX:
         return None
-    payload = read_what_can_be_read(file, offset, found.size)
+    payload = read_skipping_bad_blocks(file, offset, found.size)
     at = 0
     while (at := payload.find(TRAILER_BEGINNING, at)) != -1:
         stop = payload.find(b"\n", at) + 1
@@ -299,7 +290,7 @@ def _next_good(file: File, found: SegmentFile, offset: int) -> BatchBoundary | N
             at += 1
             continue
         start = _batch_start(payload, trailer, at)
-        if start is not None and _is_in(found, trailer):
+        if start is not None and _is_in_id_range(found, trailer):
             prev = unhexlify(trailer.prev)
             digest = hash_after(prev, payload, start, stop - HASH_AND_END_BYTES)
             if digest == unhexlify(trailer.hash):
@@ -310,15 +301,17 @@ def _next_good(file: File, found: SegmentFile, offset: int) -> BatchBoundary | N
 
 
 def _batch_start(payload: bytes, trailer: Trailer, at: int) -> int | None:
-    """Return where the batch of the trailer at `at` begins; a header line is never found,
-    for a file's first batch has been tried before."""
+    """Return the start offset of the batch whose trailer is at `at`, or None if it is not found.
+
+    This ignores the segment header, because the caller has already tried the file's first batch.
+    """
     if trailer.last_id < trailer.first_id:
         return at
     start = payload.rfind(b'{"id":%d,' % trailer.first_id, 0, at)
     return None if start == -1 else start
 
 
-def _is_in(found: SegmentFile, trailer: Trailer) -> bool:
+def _is_in_id_range(found: SegmentFile, trailer: Trailer) -> bool:
     return found.first_id <= trailer.first_id and (
         found.stop_id is None or trailer.last_id < found.stop_id
     )

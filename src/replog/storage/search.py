@@ -1,6 +1,6 @@
 """Scan the log for entries by author or by a substring of the message.
 
-DISK. Any thread may use it. There is no index: a scan searches the stored bytes, and decodes only
+Any thread may use it. There is no index: a scan searches the stored bytes, and decodes only
 the lines that can match.
 """
 

@@ -1,6 +1,6 @@
-"""What of the log may be served: its good segments, its head, its damage.
+"""The segments that can be served, the head of the log, and the known damage.
 
-DISK. Shared by who writes, one thread at a time, and any number of readers.
+One writer thread and any number of reader threads share this state.
 """
 
 from __future__ import annotations
@@ -16,20 +16,20 @@ from replog.core.messages import Damage
 from replog.core.types import EntryId, Head, LogId
 from replog.storage.batches import BEGINNING, BatchBoundary
 from replog.storage.files import DataFiles, File
-from replog.storage.segments import Segment, place_at
+from replog.storage.segments import Segment, boundary_at
 from replog.storage.survey import SegmentSurvey, missing, survey_segment
 
-# --- files that stay open ---------------------------------------------------------------
+# --- cache of open files ------------------------------------------------------------------
 
 
 OPEN_FILES_MAX: Final = 64
-"""A GiB of log, and few beside the connections of a node."""
+"""Covers 1 GiB of log, and leaves most file descriptors for network connections."""
 
 
 class OpenFiles:
-    """The files that small reads used last.
+    """A least-recently-used cache of open segment files, for small reads.
 
-    Invariant: none is of a retired segment, whose file may have been cut, replaced or removed.
+    Invariant: it holds no file of a retired segment, which may be truncated, replaced or deleted.
     """
 
     def __init__(self, open_: Callable[[Segment], File]) -> None:
@@ -42,17 +42,13 @@ class OpenFiles:
         return len(self._idle)
 
     def take(self, segment: Segment) -> File:
-        """Return the file of a segment, open for reading, until it is given back or closed.
-
-        Raises:
-            OSError: it cannot be opened.
-        """
+        """Borrow a segment's file, which the caller must `release` or close. Raises: OSError."""
         with self._lock:
             file = self._idle.pop(segment, None)
         return self._open(segment) if file is None else file
 
-    def give_back(self, segment: Segment, file: File) -> None:
-        """Keep a file for the next read; the one that was used longest ago makes room."""
+    def release(self, segment: Segment, file: File) -> None:
+        """Return a borrowed file to the cache, evicting the least recently used one if it is full."""
         with self._lock:
             if not (segment.is_retired or self._is_closed or segment in self._idle):
                 self._idle[segment] = file
@@ -62,7 +58,7 @@ class OpenFiles:
         file.close()
 
     def retired(self, segment: Segment) -> None:
-        """Close the file of a segment that is retired now; one that is taken is not kept."""
+        """Close the cached file of a retired segment. `release` closes a borrowed one."""
         assert segment.is_retired, segment.name
         with self._lock:
             file = self._idle.pop(segment, None)
@@ -70,7 +66,7 @@ class OpenFiles:
             file.close()
 
     def close(self) -> None:
-        """Close all files, and keep none any more."""
+        """Close all cached files and stop caching."""
         with self._lock:
             self._is_closed = True
             files, self._idle = self._idle, {}
@@ -78,20 +74,20 @@ class OpenFiles:
             file.close()
 
 
-# --- the good part of the log -----------------------------------------------------------
+# --- the intact part of the log -----------------------------------------------------------
 
 
 INDEXES_MAX = 256
-"""Segments that keep their index and what is verified of them: 4 GiB of log, 7 MiB of memory."""
+"""Number of segments that keep their sparse index. This covers 4 GiB of log with 7 MiB of memory.
+"""
 
 
 class SegmentSet:
-    """The good part of the log, from its beginning to `head`.
+    """The intact part of the log, from the log start to `head`. It ends before any damage.
 
-    The lists are replaced, never changed, so that a reader works on what it took. What is
-    behind damage is not in them.
+    `segments` and `damage` are replaced and never mutated, so a reader can use them without a lock.
 
-    Invariant: segments meet: each one's `stop.head` is the next one's `start.head`.
+    Invariant: each segment's `stop.head` equals the next segment's `start.head`.
     """
 
     def __init__(self, disk: DataFiles, log_id: LogId | None) -> None:
@@ -106,13 +102,13 @@ class SegmentSet:
 
     @property
     def beginning(self) -> Head:
-        """What the first entry here follows on: GENESIS, unless older segments are missing."""
+        """The head before the first stored entry. It is GENESIS unless older segments are gone."""
         segments = self.segments
         return segments[0].start.head if segments else self.head
 
     @property
     def first_id(self) -> EntryId:
-        """The first entry that is here, or the next one of an empty log."""
+        """The id of the first stored entry, or the next id if the log is empty."""
         return EntryId(self.beginning.last_id + 1)
 
     def replace(
@@ -123,11 +119,12 @@ class SegmentSet:
         *,
         known: tuple[Damage, ...],
     ) -> bool:
-        """Take another good part; segments that are not in it any more are retired.
+        """Replace the segments, head and damage, and retire the segments that are dropped.
 
         Args:
-            known: the damage that the other part was made from. Where a reader has found more
-                meanwhile, nothing is changed, and False is returned: it would be forgotten.
+            known: the damage that was known when the caller computed the new state. If a reader has
+                found more since, this returns False and changes nothing, so that the finding is not
+                lost.
         """
         with self._lock:
             if self.damage != known:
@@ -141,67 +138,65 @@ class SegmentSet:
             return True
 
     def extend(self, segment: Segment, ends: Sequence[BatchBoundary], *, is_sealed: bool) -> None:
-        """Show what was written behind the head: in the last segment or in a new one.
+        """Make newly written batches readable, in the last segment or in a new one.
 
         See `Segment.wrote` for `ends`.
         """
         with self._lock:
             segment.wrote(ends, is_sealed=is_sealed)
             if self.damage:
-                return  # found by a reader just now: this comes back with the repair
+                return  # a reader just found damage; these batches reappear after the repair
             before = self.segments[-1] if self.segments else None
             if before is not segment:
                 self.segments = (*self.segments, segment)
             self.head = ends[-1].head
         if before is not None and before is not segment:
-            # Its index was made while it was written; nobody may ever read from it (P10).
+            # Register the index built during writing, or it is never evicted unless it is read.
             self.used(before)
 
     def put_before(self, segment: Segment) -> None:
-        """Show a segment that was missing before the first one."""
+        """Prepend a restored segment that ends where the log currently starts."""
         with self._lock:
             assert segment.stop.head == self.beginning, segment.name
             self.segments = (segment, *self.segments)
 
     def open(self, segment: Segment) -> File:
-        """Open the file of a segment for reading.
-
-        Raises:
-            OSError: it is not there (any more).
-        """
+        """Open a segment's file for reading. Raises: OSError, also if it was deleted."""
         return self.disk.open(segment.name)
 
-    def place_in(self, segment: Segment, offset: int) -> BatchBoundary | None:
-        """Return the batch end at `offset` as the bytes say now; None where they do not verify.
+    def boundary_in(self, segment: Segment, offset: int) -> BatchBoundary | None:
+        """Verify the file up to `offset` again, and return the boundary there.
+
+        Returns None if verification fails or the file is gone.
 
         Raises:
-            OSError: they cannot be read.
+            OSError: the file cannot be read.
         """
         try:
             file = self.open(segment)
         except FileNotFoundError:
             return None
         try:
-            return place_at(file, segment.start, offset, log_id=self.log_id)
+            return boundary_at(file, segment.start, offset, log_id=self.log_id)
         finally:
             file.close()
 
     def holding(self, id: EntryId) -> Segment | None:
-        """Return the segment in which `id` stands, if the good part has it."""
+        """Return the segment that contains entry `id`, or None if it is outside the intact part."""
         segments = self.segments
         at = bisect_right(segments, id, key=_first_id) - 1
         if at < 0 or id > segments[at].stop.head.last_id:
             return None
         return segments[at]
 
-    def beginning_behind(self, id: EntryId) -> Segment | None:
-        """Return the segment that begins with the entry behind `id`, if there is one."""
+    def starting_after(self, id: EntryId) -> Segment | None:
+        """Return the segment that starts with entry `id + 1`, if there is one."""
         segments = self.segments
         at = bisect_left(segments, id + 1, key=_first_id)
         return segments[at] if at < len(segments) and segments[at].first_id == id + 1 else None
 
     def used(self, segment: Segment) -> None:
-        """Keep the index of `segment` for now, and free that of the least used one."""
+        """Mark a segment as recently used, and free the least recently used index if needed."""
         with self._lock:
             self._indexed[segment] = None
             self._indexed.move_to_end(segment)
@@ -211,12 +206,12 @@ class SegmentSet:
         if oldest.is_sealed:
             oldest.forget()
 
-    def found_bad(self, segment: Segment) -> StorageError:
-        """Say what is damaged in a segment and serve it no more; return what to raise (R13).
+    def record_damage(self, segment: Segment) -> StorageError:
+        """Locate and record the damage in a segment, and return the error that the caller raises.
 
-        Everything from the first bad batch on is out of the good part; what follows on
-        the range comes back when it is repaired. Where the oldest files were removed, nothing
-        behind them needs them: the log begins later.
+        Safety: nothing from the first invalid batch on is served until it is repaired, so a client
+        never receives corrupt entries or a log with a gap. If the cause is that the oldest files
+        were deleted, that is not damage: the log start moves forward.
         """
         self.notice_removed()
         if segment.first_id < self.first_id:
@@ -236,16 +231,16 @@ class SegmentSet:
         return DamagedLogError(damage_text(found.damage[0]))
 
     def notice_removed(self) -> None:
-        """Let the log begin at its oldest file that is there: somebody may remove some."""
+        """Move the log start to the oldest existing file, in case an operator deleted older ones."""
         segments = self.segments
-        is_there = (self.disk.filesystem.exists(self.disk.path(each.name)) for each in segments)
-        at = next((at for at, is_left in enumerate(is_there) if is_left), 0)
+        exists_flags = (self.disk.filesystem.exists(self.disk.path(each.name)) for each in segments)
+        at = next((at for at, is_present in enumerate(exists_flags) if is_present), 0)
         with self._lock:
             if at and self.segments[: at + 1] == segments[: at + 1]:
                 self._drop_first(at)
 
     def begin_at(self, start: Head) -> None:
-        """Show nothing before `start`, with which a segment begins: it is about to be deleted."""
+        """Stop serving the segments before `start`, which are about to be deleted."""
         with self._lock:
             self._drop_first(sum(each.first_id <= start.last_id for each in self.segments))
 
@@ -276,7 +271,7 @@ def _first_id(segment: Segment) -> EntryId:
 
 
 def damage_text(damage: Damage) -> str:
-    """Say where the log is damaged, for people."""
+    """Describe a damaged range for an error message."""
     upto = f" to {damage.last_id}" if damage.last_id and damage.has_entries else ""
     return (
         f"the log is damaged from id {damage.first_id}{upto}, at byte {damage.offset} of "

@@ -1,8 +1,6 @@
-"""Opening a data directory: what stands in its segments, and what a start makes of it.
+"""Recovery, step 2: link the scanned segment files into one log and find the gaps.
 
-DISK. `survey` reads and decides nothing; `recover` applies the Opening rules: what is cut, what is
-damage, what is written again. After them the log counts up to `Recovered.end`, and every byte
-below it is durable.
+This module only reads. `recovery` and `repair` act on the result.
 """
 
 from __future__ import annotations
@@ -32,20 +30,20 @@ from replog.storage.scan import (
     GoodRun,
     SegmentFile,
     begins_after,
-    glance,
+    quick_check,
     scan,
 )
 from replog.storage.segments import Segment
 
-# --- linking good runs into the log -----------------------------------------------------
+# --- linking valid runs -------------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)
 class Gap:
-    """A damaged range, and where good bytes go on behind it.
+    """A damaged range and the valid data that follows it.
 
     Attributes:
-        stop: the run behind it; None where nothing good follows.
+        stop: the next valid run, or None if the damage reaches the end of the log.
     """
 
     damage: Damage
@@ -54,10 +52,10 @@ class Gap:
 
 @dataclass(frozen=True, slots=True)
 class Tail:
-    """Bytes of the last file behind its last good batch, or an empty last file.
+    """The bytes after the last valid batch in the last file, or an empty last file.
 
     Attributes:
-        follows: they stand where the last good run ends; nothing is missing between.
+        follows: whether the tail starts exactly where the last valid run ends.
     """
 
     file: SegmentFile
@@ -72,17 +70,17 @@ class Tail:
 
 @dataclass(frozen=True, slots=True)
 class Survey:
-    """What was found.
+    """The valid data, gaps and tail found in the segment files.
 
     Attributes:
-        beginning: what the log follows on, see `Log.missing`.
-        runs: all good runs, in order.
-        segments: the good part of the log from its beginning, up to the first gap.
-        end: where that part ends.
-        gaps: the ranges between good runs, in order of their ids.
-        end_of_last: the end of the last good run; the same as `end` without gaps.
-        tail: what is behind it in the last file, if anything is.
-        next_name, next_offset: where the batch behind `end_of_last` should stand.
+        beginning: the boundary at the log start; see `Log.missing`.
+        runs: all valid runs, in order.
+        segments: the intact part of the log, from the log start to the first gap.
+        end: the end of the intact part.
+        gaps: the damaged ranges between valid runs, in id order.
+        end_of_last: the end of the last valid run. It equals `end` if there are no gaps.
+        tail: any bytes after `end_of_last` in the last file.
+        next_name, next_offset: the file and offset where the batch after `end_of_last` belongs.
     """
 
     files: tuple[SegmentFile, ...]
@@ -98,7 +96,7 @@ class Survey:
 
     @property
     def last_good(self) -> DurableMark:
-        """`end_of_last`, with its file."""
+        """`end_of_last` as a mark, which also identifies its segment."""
         if not self.runs:
             return NO_MARK
         end = self.end_of_last
@@ -106,7 +104,7 @@ class Survey:
 
     @property
     def members(self) -> Members | None:
-        """The newest list of nodes, also one that stands behind a gap."""
+        """The latest valid membership, even if it comes after a gap."""
         for run in reversed(self.runs):
             if run.stop.members is not None or run.start.offset == 0:
                 return run.stop.members
@@ -114,7 +112,7 @@ class Survey:
 
 
 def damaged(before: Head, last_id: EntryId, name: str, offset: int, reason: str) -> Damage:
-    """Return a damaged range behind which good batches follow."""
+    """Return a damaged range whose last id is known."""
     return Damage(before, last_id, name, offset, reason, claimed_id=last_id)
 
 
@@ -124,13 +122,13 @@ def _link(
     beginning: BatchBoundary,
     mark: DurableMark | None,
 ) -> Survey:
-    """Say what the good runs of all files make of the log."""
+    """Link the valid runs of all files into one log, recording the gaps between them."""
     bad = {
         (found.name, bad.offset): bad
         for found, scan in zip(files, scans, strict=True)
         for bad in scan.bad
     }
-    runs = _of_one_log([run for scan in scans for run in scan.runs], beginning, mark)
+    runs = _consistent_runs([run for scan in scans for run in scan.runs], beginning, mark)
     gaps: list[Gap] = []
     segments: list[Segment] = []
     end, before = beginning, None
@@ -142,7 +140,7 @@ def _link(
             end = run.stop
         before = run
     end_of_last = before.stop if before else beginning
-    name, offset = _place_behind(before, beginning)
+    name, offset = _position_after(before, beginning)
     return Survey(
         files=tuple(files),
         beginning=beginning,
@@ -157,30 +155,30 @@ def _link(
     )
 
 
-def _of_one_log(
+def _consistent_runs(
     runs: Sequence[GoodRun], beginning: BatchBoundary, mark: DurableMark | None
 ) -> list[GoodRun]:
-    """Return the runs that can be of one log, in order.
+    """Return the runs that are consistent with each other, in order.
 
-    Some may contradict others: files of another log or history, a copy of old batches. A hash
-    covers all before it, so the run that holds the durable mark is believed, or else the last one.
+    Runs can conflict, for example if a file of a diverged log was copied in. A hash covers all
+    earlier data, so the run that contains the durable mark is trusted, or else the last run.
     """
     holding = (at for at, run in enumerate(runs) if mark is not None and _may_hold(run, mark))
-    certain = max(holding, default=len(runs) - 1)
-    while certain > 0 and _follows(runs[certain - 1], beginning, runs[certain]):
-        certain -= 1
+    trusted = max(holding, default=len(runs) - 1)
+    while trusted > 0 and _follows(runs[trusted - 1], beginning, runs[trusted]):
+        trusted -= 1
     found: list[GoodRun] = []
     for at, run in enumerate(runs):
-        contradicts = at < certain and not _may_follow(run, beginning, runs[certain])
+        contradicts = at < trusted and not _may_follow(run, beginning, runs[trusted])
         if not contradicts and _may_follow(found[-1] if found else None, beginning, run):
             found.append(run)
     return found
 
 
 def _follows(before: GoodRun | None, beginning: BatchBoundary, run: GoodRun) -> bool:
-    """Say whether nothing is between two runs: in one file there are bad bytes, always.
+    """Return whether `run` directly continues `before`, or the log start if `before` is None.
 
-    `before` is None for the beginning of the log.
+    Two runs in the same file never do, because only invalid bytes split a file into runs.
     """
     end = before.stop if before else beginning
     is_at_end = before is None or before.stop.offset == before.file.size
@@ -190,9 +188,9 @@ def _follows(before: GoodRun | None, beginning: BatchBoundary, run: GoodRun) -> 
 
 
 def _may_follow(before: GoodRun | None, beginning: BatchBoundary, run: GoodRun) -> bool:
-    """Say whether a run follows on another, or may behind what is missing between.
+    """Return whether `run` could come after `before`, directly or after a gap.
 
-    That is ids, or batches that cover none.
+    A gap consists of missing entries, or of missing batches that have no entries.
     """
     if _follows(before, beginning, run):
         return True
@@ -212,7 +210,7 @@ def _gap_between(
     if before is not None and before.file == run.file:
         name, offset = before.file.name, before.stop.offset
     else:
-        name, offset = _place_behind(before, beginning)
+        name, offset = _position_after(before, beginning)
     if (name, offset) in bad:
         reason = bad[name, offset].reason
     elif offset == 0:
@@ -223,8 +221,8 @@ def _gap_between(
     return Gap(damaged(end.head, run.start.head.last_id, name, offset, reason), run)
 
 
-def _place_behind(last: GoodRun | None, beginning: BatchBoundary) -> tuple[str, int]:
-    """Return the file and offset at which the bytes behind the last run should stand."""
+def _position_after(last: GoodRun | None, beginning: BatchBoundary) -> tuple[str, int]:
+    """Return the file name and offset where the batch after the run `last` belongs."""
     if last is not None and (last.stop.offset < last.file.size or not last.seals):
         return last.file.name, last.stop.offset
     end = last.stop if last else beginning
@@ -237,7 +235,7 @@ def _tail(
     end: BatchBoundary,
     bad: Mapping[tuple[str, int], BadRange],
 ) -> Tail | None:
-    """Return what stands behind the last run in the last file."""
+    """Return the bytes after the last valid run in the last file, or None if there are none."""
     has_run = last is not None and last.file == file
     offset = end.offset if has_run else 0
     if has_run and offset == file.size:
@@ -251,7 +249,7 @@ def _tail(
 
 
 def _may_hold(run: GoodRun, mark: DurableMark) -> bool:
-    """Say whether the mark is in a run, or where it begins: what follows on it holds it too."""
+    """Return whether the durable mark lies within `run` or at its start."""
     if run.file.first_id != mark.segment_first_id:
         return False
     if run.start.offset == mark.end_offset:
@@ -259,7 +257,7 @@ def _may_hold(run: GoodRun, mark: DurableMark) -> bool:
     return run.start.offset < mark.end_offset <= run.stop.offset
 
 
-# --- what stands in the directory -------------------------------------------------------
+# --- surveying the directory --------------------------------------------------------------
 
 
 def survey(
@@ -269,10 +267,10 @@ def survey(
     mark: DurableMark | None,
     suspects: AbstractSet[str] = frozenset(),
 ) -> Survey:
-    """Read both ends of each segment, and every byte of the last one and of `suspects`.
+    """Scan the last segment and the `suspects` in full, and quick-check all other segments.
 
-    Files whose ends do not meet those of their neighbours are read whole as well, and the last
-    one that is good at its beginning: the newest list of nodes is in it.
+    A segment that fails its quick check is also scanned in full. So is the last segment with a
+    valid start, because it holds the latest membership.
     """
     files = list_segments(disk)
     beginning = end = _beginning(disk, files, log_id)
@@ -282,7 +280,7 @@ def survey(
         try:
             run = None
             if found.stop_id is not None and found.name not in suspects:
-                run = glance(file, found, end, log_id=log_id)
+                run = quick_check(file, found, end, log_id=log_id)
             scans.append(FileScan((run,), ()) if run else scan(file, found, end, log_id=log_id))
         finally:
             file.close()
@@ -297,9 +295,9 @@ def survey(
 
 
 def _beginning(disk: DataFiles, files: Sequence[SegmentFile], log_id: LogId) -> BatchBoundary:
-    """Return what the log follows on: the first header anchors the chain.
+    """Return the boundary at the log start.
 
-    Where older segments were removed, everything from there on is proven without them.
+    If older segments were deleted, the header of the first remaining one anchors the hash chain.
     """
     if not files or files[0].first_id == 1:
         return BEGINNING
@@ -311,7 +309,7 @@ def _beginning(disk: DataFiles, files: Sequence[SegmentFile], log_id: LogId) -> 
 
 
 def list_segments(disk: DataFiles) -> list[SegmentFile]:
-    """Return the segment files in order of their ids; other names are none of ours."""
+    """Return the segment files in id order, ignoring files with other names."""
     names = [name for name in disk.filesystem.list(disk.segments) if first_id_of(name) is not None]
     ids = [first_id_of(name) or EntryId(0) for name in names]
     return [
@@ -322,14 +320,14 @@ def list_segments(disk: DataFiles) -> list[SegmentFile]:
 
 @dataclass(frozen=True, slots=True)
 class SegmentSurvey:
-    """What is wrong in one segment: what is good at its beginning, and what is damaged."""
+    """The valid prefix and the damaged ranges of one segment."""
 
     good: Segment | None
     damage: tuple[Damage, ...]
 
 
 def survey_segment(file: File, segment: Segment, *, log_id: LogId) -> SegmentSurvey:
-    """Read a whole segment of which both ends are known, to say exactly what is damaged."""
+    """Scan a whole segment whose boundaries are known, to locate its damage exactly."""
     stop = segment.stop
     end = stop.head
     stop_id = EntryId(end.last_id + 1)
@@ -349,5 +347,5 @@ def survey_segment(file: File, segment: Segment, *, log_id: LogId) -> SegmentSur
 
 
 def missing(segment: Segment, reason: str) -> Damage:
-    """Return the damage of a segment of which nothing is left."""
+    """Return a damaged range that covers the whole segment."""
     return damaged(segment.start.head, segment.stop.head.last_id, segment.name, 0, reason)
