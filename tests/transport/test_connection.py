@@ -158,7 +158,7 @@ def test_a_frame_overtakes_none_that_the_kernel_took_in_part(new_loop):
         peer, _ = listener.accept()
         with peer:
             peer.recv(65536)
-            peer.sendall(connection_module._ANSWER)
+            peer.sendall(connection_module._UPGRADE_RESPONSE)
             may_read.wait(DEADLINE_S)
             while data := peer.recv(1 << 20):
                 received.extend(data)
@@ -291,7 +291,7 @@ async def test_a_connection_that_broke_off_has_no_reason():
 
 async def test_a_cut_cable_loses_the_rest_of_a_batch_and_tells_nobody():
     async with linked() as (master, secondary):
-        partitions.lay(master, "there")
+        partitions.register(master, "there")
         sending = asyncio.ensure_future(master.send(b"o" + bytes(5 * AT_ONCE_BYTES), rest_s=0.01))
         await until(lambda: secondary.received_bytes > PART_BYTES, "a part of it is there")
         partitions.cut(["there"])

@@ -1,4 +1,4 @@
-"""What clients asked to be stored: an append, or one and its retries under one key.
+"""Group each append in a history with its retries, which share its idempotency key.
 
 PURE.
 """
@@ -17,15 +17,14 @@ from replog.history.records import Append
 
 
 class LogicalAppend(msgspec.Struct, eq=False, gc=False):
-    """Messages that are to be stored together and once, however often they were sent.
+    """Messages that must be stored together and only once, however often they were sent.
 
     Attributes:
         first: the first attempt in the history.
-        invoked: before this moment nobody asked; attempts that were refused do not count,
-            unless all were.
-        answered: from this moment on it is known to be stored; infinite if it is not.
-        retries: the other attempts under its key.
-        place: the id of the first message in the log, once that is known; 0 is nowhere.
+        invoked: when the earliest attempt started. Refused attempts count only if all were refused.
+        answered: when an attempt was first acknowledged, or infinity if none was.
+        retries: the other attempts with the same key.
+        log_position: the id of the first message in the reference log, or 0 if it is not there.
     """
 
     messages: list[str]
@@ -34,7 +33,7 @@ class LogicalAppend(msgspec.Struct, eq=False, gc=False):
     answered: float
     is_refused: bool
     retries: tuple[Append, ...] = ()
-    place: int = 0
+    log_position: int = 0
 
     @property
     def attempts(self) -> tuple[Append, ...]:
@@ -42,7 +41,7 @@ class LogicalAppend(msgspec.Struct, eq=False, gc=False):
 
     @property
     def last(self) -> int:
-        return self.place + len(self.messages) - 1
+        return self.log_position + len(self.messages) - 1
 
     def retry(self, append: Append) -> None:
         is_refused = append.outcome == "refused"
@@ -55,11 +54,11 @@ class LogicalAppend(msgspec.Struct, eq=False, gc=False):
 
 
 class Answer(msgspec.Struct, frozen=True, eq=False, gc=False):
-    """One "ok" or "pending" to an append of which the place in the log is known.
+    """An "ok" or "pending" response to an append that was found in the log.
 
     Attributes:
         last: the id of the last message.
-        copies: how many nodes hold it, the master one of them, as the answer says.
+        copies: the number of nodes, including the master, that the response says have stored it.
     """
 
     returned: float
@@ -70,33 +69,33 @@ class Answer(msgspec.Struct, frozen=True, eq=False, gc=False):
 
 
 def answered_at(append: Append) -> float:
-    """Return from when on an append was known to be stored; infinite if it was not."""
+    """Return when an append was acknowledged as stored, or infinity if it never was."""
     if append.returned is not None and append.outcome in {"ok", "pending"}:
         return append.returned
     return inf
 
 
 class AppendIndex:
-    """Everything that was asked in one history, by append and by message."""
+    """All logical appends of a history: `each` lists them, and `of` finds one by message."""
 
     def __init__(self, history: History) -> None:
-        """Raises: HistoryError: two appends that are no retries share a message."""
+        """Raises HistoryError if two appends share a message and are not retries of each other."""
         self.each: list[LogicalAppend] = []
         self.of: dict[str, LogicalAppend] = {}
         of, by_key = self.of, dict[tuple[str, tuple[str, ...]], LogicalAppend]()
         for append in history.appends:
             messages = append.messages
-            asked = LogicalAppend(
+            logical = LogicalAppend(
                 messages, append, append.invoked, answered_at(append), append.outcome == "refused"
             )
             if append.key is not None:
-                before = by_key.setdefault((append.key, tuple(messages)), asked)
-                if before is not asked:
+                before = by_key.setdefault((append.key, tuple(messages)), logical)
+                if before is not logical:
                     before.retry(append)
                     continue
-            self.each.append(asked)
+            self.each.append(logical)
             for message in messages:
-                if of.setdefault(message, asked) is not asked:
+                if of.setdefault(message, logical) is not logical:
                     raise HistoryError(
                         f"line {history.number(append)}: {quoted(message)} was appended on line "
                         f"{history.number(of[message].first)} too; only retries of one key share "
@@ -104,31 +103,33 @@ class AppendIndex:
                     )
 
     def find(self, places: dict[str, int]) -> None:
-        """Note where in the log each append stands, which begins where any of it stands."""
+        """Set each append's `log_position` from the first of its messages that is in the log."""
         get = places.get
-        for asked in self.each:
-            messages = asked.messages
-            place = get(messages[0], 0)
-            if not place and len(messages) > 1:
-                place = next((got - n for n, one in enumerate(messages) if (got := get(one, 0))), 0)
-                place = max(place, 0)
-            asked.place = place
+        for logical in self.each:
+            messages = logical.messages
+            log_position = get(messages[0], 0)
+            if not log_position and len(messages) > 1:
+                log_position = next(
+                    (got - n for n, one in enumerate(messages) if (got := get(one, 0))), 0
+                )
+                log_position = max(log_position, 0)
+            logical.log_position = log_position
 
     @cached_property
     def answers(self) -> list[Answer]:
-        """Every answer that says "stored" of what has a place in the log, earliest first."""
+        """The acknowledgements of all appends that are in the log, earliest first."""
         found = [
             Answer(
                 append.returned,
                 append.invoked,
-                asked.place + len(asked.messages) - 1,
+                logical.log_position + len(logical.messages) - 1,
                 append.w if append.outcome == "ok" else 1,
                 append,
             )
-            for asked in self.each
-            if asked.place and asked.answered != inf
-            for append in ((asked.first,) if not asked.retries else asked.attempts)
+            for logical in self.each
+            if logical.log_position and logical.answered != inf
+            for append in ((logical.first,) if not logical.retries else logical.attempts)
             if append.returned is not None and append.outcome in {"ok", "pending"}
-            if append.first_id == asked.place  # else it is lost and stored anew, or a finding
+            if append.first_id == logical.log_position  # otherwise it was lost, or is an anomaly
         ]
         return sorted(found, key=attrgetter("returned"))

@@ -1,4 +1,4 @@
-"""What was answered to appends, held against the log: is all there, once, whole, in order?
+"""Check that acknowledged appends are stored exactly once, atomically and in real-time order.
 
 PURE.
 """
@@ -16,102 +16,112 @@ from replog.history.reference_log import ReferenceLog
 
 
 def judge_appends(
-    history: History, log: ReferenceLog, asked: AppendIndex, losses: Losses
+    history: History, log: ReferenceLog, appends: AppendIndex, losses: Losses
 ) -> Iterator[Finding]:
-    """Yield what is wrong between answers and log. Places have been found."""
+    """Yield the anomalies between append responses and the log. Call `AppendIndex.find` first."""
     number = history.number
-    yield from _doubles(log, asked, number)
-    yield from _strangers(log, asked, number)
-    for one in asked.each:
-        if len(one.messages) > 1 and one.place and not _is_whole(one, log):
-            text = f"{_named(one)} was to be stored whole, and part of it stands at {one.place}"
-            yield Finding(Kind.TORN, number(one.first), text)
-        elif one.retries or one.first.first_id not in {one.place, None}:
-            yield from _misplaced(one, log, history, losses)
-    yield from _out_of_order(asked, number, losses.wiped_at(history.nodes[0]))
+    yield from _duplicates(log, appends, number)
+    yield from _phantoms(log, appends, number)
+    for logical in appends.each:
+        if len(logical.messages) > 1 and logical.log_position and not _is_contiguous(logical, log):
+            text = f"{_describe(logical)} was to be stored whole, and part of it stands at {logical.log_position}"
+            yield Finding(Kind.TORN, number(logical.first), text)
+        elif logical.retries or logical.first.first_id not in {logical.log_position, None}:
+            yield from _misplaced(logical, log, history, losses)
+    yield from _out_of_order(appends, number, losses.wiped_at(history.nodes[0]))
 
 
-def _named(one: LogicalAppend) -> str:
-    more = f" and {len(one.messages) - 1} more" if len(one.messages) > 1 else ""
-    return f"{quoted(one.messages[0])}{more}"
+def _describe(logical: LogicalAppend) -> str:
+    more = f" and {len(logical.messages) - 1} more" if len(logical.messages) > 1 else ""
+    return f"{quoted(logical.messages[0])}{more}"
 
 
-def _is_whole(one: LogicalAppend, log: ReferenceLog) -> bool:
-    """Return whether nothing else stands among its messages; what nobody saw is held for them."""
-    differs_at = log.differs_at(one.place, one.messages)
+def _is_contiguous(logical: LogicalAppend, log: ReferenceLog) -> bool:
+    """Return whether an append's messages are contiguous. Unobserved ids are assumed to match."""
+    differs_at = log.differs_at(logical.log_position, logical.messages)
     return differs_at is None or (differs_at > len(log) and not log.is_final)
 
 
-def _doubles(
-    log: ReferenceLog, asked: AppendIndex, number: Callable[[Append], int]
+def _duplicates(
+    log: ReferenceLog, appends: AppendIndex, number: Callable[[Append], int]
 ) -> Iterator[Finding]:
-    for message, place in log.doubles():
-        one = asked.of.get(message)
-        line = number(one.attempts[-1]) if one is not None else 0
-        text = f"{quoted(message)} stands at id {log.places[message]}, and at id {place} again"
+    for message, entry_id in log.doubles():
+        logical = appends.of.get(message)
+        line = number(logical.attempts[-1]) if logical is not None else 0
+        text = f"{quoted(message)} stands at id {log.places[message]}, and at id {entry_id} again"
         yield Finding(Kind.DUPLICATE, line, text)
     by_key: dict[str, LogicalAppend] = {}
-    for one in asked.each:
-        key = one.first.key
-        if key is not None and one.place:
-            other = by_key.setdefault(key, one)
-            if other is not one:
-                text = f"key {key!r} is stored with {_named(other)}, and with {_named(one)} too"
-                yield Finding(Kind.DUPLICATE, number(one.attempts[-1]), text)
+    for logical in appends.each:
+        key = logical.first.key
+        if key is not None and logical.log_position:
+            other = by_key.setdefault(key, logical)
+            if other is not logical:
+                text = f"key {key!r} is stored with {_describe(other)}, and with {_describe(logical)} too"
+                yield Finding(Kind.DUPLICATE, number(logical.attempts[-1]), text)
 
 
-def _strangers(
-    log: ReferenceLog, asked: AppendIndex, number: Callable[[Append], int]
+def _phantoms(
+    log: ReferenceLog, appends: AppendIndex, number: Callable[[Append], int]
 ) -> Iterator[Finding]:
-    of = asked.of
-    for message, place in log.places.items():
-        one = of.get(message)
-        if one is None:
-            text = f"{quoted(message)} stands at id {place}, and nobody asked for it"
+    of = appends.of
+    for message, entry_id in log.places.items():
+        logical = of.get(message)
+        if logical is None:
+            text = f"{quoted(message)} stands at id {entry_id}, and nobody asked for it"
             yield Finding(Kind.PHANTOM, 0, text)
-        elif one.is_refused:
-            text = f"{quoted(message)} was refused, and stands at id {place}"
-            yield Finding(Kind.PHANTOM, number(one.attempts[-1]), text)
+        elif logical.is_refused:
+            text = f"{quoted(message)} was refused, and stands at id {entry_id}"
+            yield Finding(Kind.PHANTOM, number(logical.attempts[-1]), text)
 
 
 def _misplaced(
-    one: LogicalAppend, log: ReferenceLog, history: History, losses: Losses
+    logical: LogicalAppend, log: ReferenceLog, history: History, losses: Losses
 ) -> Iterator[Finding]:
-    """Yield where an answer named an id at which the append does not stand."""
-    for append in one.attempts:
-        told = append.first_id
-        if told is None or told == one.place or losses.may_have_taken(append):
+    """Yield a finding for each response that gave an id at which the append is not stored."""
+    for append in logical.attempts:
+        reported_id = append.first_id
+        if (
+            reported_id is None
+            or reported_id == logical.log_position
+            or losses.may_have_taken(append)
+        ):
             continue
-        if one.place:
-            text = f"{_named(one)} was answered as id {told}, and stands at id {one.place}"
+        if logical.log_position:
+            text = f"{_describe(logical)} was answered as id {reported_id}, and stands at id {logical.log_position}"
             yield Finding(Kind.INCONSISTENT_ID, history.number(append), text)
         elif append.outcome == "unknown":
-            continue  # it was to stand there, and nobody knows that it does
+            continue  # the id was provisional, so the append may never have been stored
         elif not log.is_final:
-            text = f"{_named(one)} was answered as id {told}, where {quoted(log.at(told))} stands"
+            text = f"{_describe(logical)} was answered as id {reported_id}, where {quoted(log.at(reported_id))} stands"
             yield Finding(Kind.INCONSISTENT_ID, history.number(append), text)
         else:
-            there = f"{quoted(log.at(told))} stands there"
-            where = there if log.at(told) is not None else f"the log ends at {len(log)}"
-            text = f'{_named(one)} was answered "{append.outcome}" as id {told}, and {where}'
+            there = f"{quoted(log.at(reported_id))} stands there"
+            where = there if log.at(reported_id) is not None else f"the log ends at {len(log)}"
+            text = f'{_describe(logical)} was answered "{append.outcome}" as id {reported_id}, and {where}'
             yield Finding(Kind.LOST, history.number(append), text)
 
 
 def _out_of_order(
-    asked: AppendIndex, number: Callable[[Append], int], forgot: float
+    appends: AppendIndex, number: Callable[[Append], int], master_wiped_at: float
 ) -> Iterator[Finding]:
-    """Yield what was asked for when something behind it in the log had been answered already.
+    """Yield appends that precede, in the log, one that was acknowledged before they started.
 
-    What was answered before the master lost its disk, at `forgot`, may have been stored anew.
+    Acknowledgements from before `master_wiped_at` are ignored, because those appends may have been
+    lost and stored again.
     """
-    placed = sorted((one for one in asked.each if one.place), key=lambda one: -one.place)
+    placed = sorted(
+        (logical for logical in appends.each if logical.log_position),
+        key=lambda logical: -logical.log_position,
+    )
     earliest: LogicalAppend | None = None
-    for one in placed:
-        if earliest is not None and earliest.answered < one.invoked:
+    for logical in placed:
+        if earliest is not None and earliest.answered < logical.invoked:
             text = (
-                f"{_named(one)} was asked for when {_named(earliest)} had been answered, "
-                f"and stands before it, at id {one.place}, not behind {earliest.place}"
+                f"{_describe(logical)} was asked for when {_describe(earliest)} had been answered, "
+                f"and stands before it, at id {logical.log_position}, not behind {earliest.log_position}"
             )
-            yield Finding(Kind.OUT_OF_ORDER, number(one.first), text)
-        if one.answered > forgot and (earliest is None or one.answered < earliest.answered):
-            earliest = one
+            yield Finding(Kind.OUT_OF_ORDER, number(logical.first), text)
+        if logical.answered > master_wiped_at and (
+            earliest is None or logical.answered < earliest.answered
+        ):
+            earliest = logical

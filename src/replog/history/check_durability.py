@@ -1,4 +1,4 @@
-"""What disks held, beside what was answered: on as many of them as `w` says, and equal at last?
+"""Check that each append is on at least `w` disks, and that all disks end up identical.
 
 PURE.
 """
@@ -18,13 +18,19 @@ from replog.history.reference_log import END, ReferenceLog
 
 
 def judge_disks(
-    history: History, log: ReferenceLog, asked: AppendIndex, sights: Observations, losses: Losses
+    history: History,
+    log: ReferenceLog,
+    appends: AppendIndex,
+    observations: Observations,
+    losses: Losses,
 ) -> Iterator[Finding]:
-    """Yield what the snapshots lack, and hold too much."""
+    """Yield findings for entries that the disk snapshots lack or should not contain."""
     snapshots = _snapshots(history)
     for name, disks in snapshots.items():
-        yield from _contents(history, log, sights, losses, disks.values(), is_end=name == END)
-    yield from _counted(history, asked, sights, snapshots, losses)
+        yield from _check_contents(
+            history, log, observations, losses, disks.values(), is_end=name == END
+        )
+    yield from _check_copy_counts(history, appends, observations, snapshots, losses)
 
 
 def _snapshots(history: History) -> dict[str, dict[str, Disk]]:
@@ -36,33 +42,32 @@ def _snapshots(history: History) -> dict[str, dict[str, Disk]]:
                 f"line {history.number(disk)}: a second disk of {disk.node} in "
                 f"snapshot {disk.snapshot!r}"
             )
-    return dict(sorted(found.items(), key=lambda each: _moment(each[1])))
+    return dict(sorted(found.items(), key=lambda each: _snapshot_time(each[1])))
 
 
-def _moment(disks: dict[str, Disk]) -> float:
+def _snapshot_time(disks: dict[str, Disk]) -> float:
     return min(disk.at for disk in disks.values())
 
 
-def _contents(
+def _check_contents(
     history: History,
     log: ReferenceLog,
-    sights: Observations,
+    observations: Observations,
     losses: Losses,
     disks: Iterable[Disk],
     *,
     is_end: bool,
 ) -> Iterator[Finding]:
-    """Yield what disks hold that is not the log.
+    """Yield findings for disks whose contents differ from the log.
 
-    Before the end a secondary's disk may hold more: what its master never knew as durable, was
-    answered to nobody, and will be cut (R3). So there only what nobody asked for is wrong.
-    What is rotten then may be anything.
+    Before the final snapshot, a secondary may hold uncommitted entries that will be truncated, so
+    only entries that no client sent are an anomaly there. Corrupted disks are skipped.
     """
     for disk in disks:
         if not is_end and losses.is_rotten(disk.node, disk.at):
             continue
-        finding = sights.judge_disk(disk)
-        if finding is None and (early := sights.too_early(disk)) is not None:
+        finding = observations.judge_disk(disk)
+        if finding is None and (early := observations.too_early(disk)) is not None:
             yield early
         if is_end:
             last, number = last_of(disk), history.number(disk)
@@ -77,22 +82,25 @@ def _contents(
             yield finding
 
 
-def _counted(
+def _check_copy_counts(
     history: History,
-    asked: AppendIndex,
-    sights: Observations,
+    appends: AppendIndex,
+    observations: Observations,
     snapshots: dict[str, dict[str, Disk]],
     losses: Losses,
 ) -> Iterator[Finding]:
-    """Yield for each snapshot and `w` the furthest append that is on too few of its disks."""
-    answers = asked.answers
-    bounds = [_Bounds(None), *(_Bounds(node) for node in history.nodes if losses.has(node))]
+    """Report the highest acknowledged append per snapshot and `w`, if too few disks have it."""
+    answers = appends.answers
+    bounds = [
+        _HighestAcknowledged(None),
+        *(_HighestAcknowledged(node) for node in history.nodes if losses.has(node)),
+    ]
     counted = 0
     for name, disks in snapshots.items():
-        moment = _moment(disks)
+        moment = _snapshot_time(disks)
         while counted < len(answers) and answers[counted].returned <= moment:
             for bound in bounds:
-                bound.note(answers[counted], losses)
+                bound.record(answers[counted], losses)
             counted += 1
         for bound in bounds:
             since = bound.since_at(moment, losses)
@@ -102,14 +110,15 @@ def _counted(
                     for node, disk in disks.items()
                     if losses.since(node, moment) <= since
                 }
-                yield from _short(history, sights, bound, clean, name)
+                yield from _under_replicated(history, observations, bound, clean, name)
 
 
-class _Bounds:
-    """For each number of copies the furthest answer since a node lost its disk last.
+class _HighestAcknowledged:
+    """The highest acknowledged append for each number of copies, since one node last lost data.
 
-    Without a node it is the furthest of all. What was asked for after the last loss of one node is
-    on as many disks of nodes that lost none since; what was before it may have been on that one.
+    With `node=None`, it covers the whole history. An append that started after the loss must be
+    fully present on disks that have lost nothing since. An earlier one may have had a copy on the
+    lost disk.
     """
 
     def __init__(self, node: str | None) -> None:
@@ -120,7 +129,7 @@ class _Bounds:
     def since_at(self, at: float, losses: Losses) -> float:
         return -inf if self._node is None else losses.since(self._node, at)
 
-    def note(self, answer: Answer, losses: Losses) -> None:
+    def record(self, answer: Answer, losses: Losses) -> None:
         since = self.since_at(answer.returned, losses)
         if since != self.since:
             self.since, self.furthest = since, {}
@@ -130,14 +139,18 @@ class _Bounds:
                 self.furthest[answer.copies] = answer
 
 
-def _short(
-    history: History, sights: Observations, bound: _Bounds, clean: dict[str, Disk], snapshot: str
+def _under_replicated(
+    history: History,
+    observations: Observations,
+    bound: _HighestAcknowledged,
+    clean: dict[str, Disk],
+    snapshot: str,
 ) -> Iterator[Finding]:
-    """Yield the appends of `bound` that `clean` disks hold too few times.
+    """Yield findings for the appends in `bound` that are on too few of the `clean` disks.
 
-    Any other node may be one that was counted, be it that its disk is lost, or was not looked at.
+    A node whose disk was lost or not inspected is assumed to have held a copy.
     """
-    held = {node: sights.held(disk) for node, disk in clean.items()}
+    held = {node: observations.held(disk) for node, disk in clean.items()}
     others = len(history.nodes) - sum(last is not None for last in held.values())
     for copies, answer in sorted(bound.furthest.items()):
         holding = [node for node, last in held.items() if last is not None and last >= answer.last]

@@ -1,4 +1,4 @@
-"""Whether appends and reads were answered again when no fault was left.
+"""Check that appends and reads succeed again after all faults have healed.
 
 PURE.
 """
@@ -18,9 +18,9 @@ from replog.history.reference_log import ReferenceLog
 
 
 def judge_liveness(history: History, log: ReferenceLog) -> Iterator[Finding]:
-    """Yield what stayed without an "ok" after each "healed" that says within what time.
+    """Yield findings for each "healed" record whose `within_s` deadline was missed.
 
-    It is judged up to the next fault, or to the next look at disks, for which nodes are ended.
+    Each check covers the time until the next fault or disk snapshot, which stops the nodes.
     """
     ends = sorted(
         [
@@ -44,26 +44,27 @@ def judge_liveness(history: History, log: ReferenceLog) -> Iterator[Finding]:
                 for append in appends[begin:stop]
                 if append.invoked >= fault.at or _ended(append) > fault.at
             ]
-            yield from _judge(history, waiting, fault, fault.within_s, end)
+            yield from _check_appends(history, waiting, fault, fault.within_s, end)
             begin = bisect_left(reads, fault.at + fault.within_s, key=_invoked)
             stop = bisect_left(reads, end, begin, key=_invoked)
-            yield from _judge_reads(history, log, reads[begin:stop], fault, end)
+            yield from _check_reads(history, log, reads[begin:stop], fault, end)
 
 
-def _judge(
+def _check_appends(
     history: History, waiting: Sequence[Append], healed: Fault, within_s: float, end: float
 ) -> Iterator[Finding]:
-    """Yield what was not answered well until `end`, of what waited at "healed" or came later.
+    """Yield findings for appends that were too slow or failed between `healed` and `end`.
 
-    Clients may take their time, and give up soon: until the first "ok" only those seconds count in
-    which somebody waits. An answer of "pending" comes when its client wanted it.
+    Until the first "ok", only time during which some client is waiting counts, because clients may
+    be idle or give up early. A "pending" response is never late, since the client chose its
+    timeout.
 
     Args:
-        waiting: the earliest first.
+        waiting: the appends in flight at `healed` or started later, earliest first.
     """
     number = history.number
     waiting = [append for append in waiting if not _is_excused(append, history)]
-    good = min(
+    first_ok_at = min(
         (
             append.returned
             for append in waiting
@@ -71,9 +72,9 @@ def _judge(
         ),
         default=inf,
     )
-    waited_s = _waited_s(waiting, healed.at, min(good, end))
+    waited_s = _waited_s(waiting, healed.at, min(first_ok_at, end))
     if waited_s > within_s:
-        what = f"the first came after {waited_s:.3f} s" if good < end else "none was"
+        what = f"the first came after {waited_s:.3f} s" if first_ok_at < end else "none was"
         text = f'within {within_s} s an append is to be answered "ok", and {what}'
         yield Finding(Kind.NOT_LIVE, number(healed), text)
     deadline = healed.at + within_s
@@ -92,13 +93,13 @@ def _judge(
 
 
 def _is_excused(append: Append, history: History) -> bool:
-    """Return whether it may be refused for what it asks: its key may be another's."""
+    """Return whether a healthy cluster may refuse it: its key may conflict, or `w` is too high."""
     is_refused_key = append.outcome == "refused" and append.key is not None
     return is_refused_key or append.w > len(history.nodes)
 
 
 def _waited_s(appends: Sequence[Append], since: float, until: float) -> float:
-    """Return for how many seconds between two moments one of `appends` waited, or more did."""
+    """Return the seconds between `since` and `until` during which any of `appends` was waiting."""
     waited_s = 0.0
     for append in appends:
         ended = min(_ended(append), until)
@@ -107,13 +108,13 @@ def _waited_s(appends: Sequence[Append], since: float, until: float) -> float:
     return waited_s
 
 
-def _judge_reads(
+def _check_reads(
     history: History, log: ReferenceLog, reads: Sequence[Read], healed: Fault, end: float
 ) -> Iterator[Finding]:
-    """Yield each node that answered none of `reads`, which came when all had to be well, "ok".
+    """Yield a finding for each node that served none of `reads`, which began after the deadline.
 
-    One that was answered clears its node: the others may have met one of its limits. Those that
-    are conditional, or of what stands nowhere, may have been refused for what they asked.
+    One successful read clears a node, because the others may have hit a limit. Conditional reads
+    and reads beyond the end of the log are ignored, since a healthy node may refuse them.
     """
     cleared = {read.node for read in reads if read.outcome == "ok"}
     failed: dict[str, list[Read]] = {}
@@ -136,7 +137,7 @@ def _invoked(line: Append | Read) -> float:
 
 
 def _has_ended(line: Append | Read, end: float) -> bool:
-    """Return whether it is known to have been answered, or given up, before `end`."""
+    """Return whether the operation is known to have returned or been abandoned before `end`."""
     ended = line.given_up if line.returned is None else line.returned
     return ended is not None and ended < end
 

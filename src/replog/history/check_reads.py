@@ -1,4 +1,4 @@
-"""What readers were shown, held against the log: a prefix of it, never less than before?
+"""Check that reads agree with the log, never go backwards, and are not stale.
 
 PURE.
 """
@@ -18,152 +18,174 @@ from replog.history.reference_log import ReferenceLog
 
 
 class Observations:
-    """How far each read and each disk agrees with the log, and what it shows else.
+    """Compares observations (successful reads and disk snapshots) with the reference log.
 
     Attributes:
-        last: for each read that was answered, by identity, the last id that it showed.
-        held: for each disk, by identity, up to which id it holds the log; None is unknown.
+        reads: the successful reads of the history.
     """
 
     def __init__(
-        self, history: History, log: ReferenceLog, asked: AppendIndex, *, forgot: float
+        self, history: History, log: ReferenceLog, appends: AppendIndex, *, master_wiped_at: float
     ) -> None:
-        """`forgot` is when the master lost its disk last."""
-        self._history, self._log, self._asked, self._forgot = history, log, asked, forgot
+        """`master_wiped_at` is the last time that the master lost its disk."""
+        self._history, self._log, self._appends, self._master_wiped_at = (
+            history,
+            log,
+            appends,
+            master_wiped_at,
+        )
         self.reads = [read for read in history.reads if read.outcome == "ok"]
-        sights: list[Disk | Read] = [*self.reads, *history.disks]
-        hashed = [sight for sight in sights if sight.messages is None]
-        self._digests = log.digests([_stretch(sight) for sight in hashed])
-        for sight in hashed:
-            self._require_known(sight)
-        of = asked.of
-        whens = (
+        observations: list[Disk | Read] = [*self.reads, *history.disks]
+        hashed = [observation for observation in observations if observation.messages is None]
+        self._digests = log.digests([_id_range(observation) for observation in hashed])
+        for observation in hashed:
+            self._require_known(observation)
+        of = appends.of
+        send_times = (
             one.invoked if message is not None and (one := of.get(message)) else -inf
             for message in log.messages
         )
-        self._asked_by = [-inf, *accumulate(whens, max)]
+        self._sent_by = [-inf, *accumulate(send_times, max)]
 
-    def _require_known(self, sight: Disk | Read) -> None:
-        stretch = _stretch(sight)
-        if stretch in self._digests or self._may_be_gone(sight):
+    def _require_known(self, observation: Disk | Read) -> None:
+        id_range = _id_range(observation)
+        if id_range in self._digests or self._may_be_gone(observation):
             return
-        if self._log.is_final and stretch[1] > len(self._log):
+        if self._log.is_final and id_range[1] > len(self._log):
             return
-        ids = range(stretch[0], stretch[1] + 1)
-        unknown = next(place for place in ids if self._log.at(place) is None)
+        ids = range(id_range[0], id_range[1] + 1)
+        unknown = next(entry_id for entry_id in ids if self._log.at(entry_id) is None)
         raise HistoryError(
-            f"line {self._history.number(sight)}: sha256 covers id {unknown}, and no other line "
+            f"line {self._history.number(observation)}: sha256 covers id {unknown}, and no other line "
             "says what stands there; give the messages of a read or of a disk"
         )
 
     def judge_reads(self) -> Iterator[Finding]:
-        """Yield what each read shows that the log does not have there, or not so early."""
+        """Yield a finding for each read that differs from the log or returns an entry too early."""
         for read in self.reads:
-            finding = self._judge(read) or self.too_early(read)
+            finding = self._compare(read) or self.too_early(read)
             if finding is not None:
                 yield finding
 
     def judge_disk(self, disk: Disk) -> Finding | None:
-        """Return what a disk holds that the log does not have there."""
-        return self._judge(disk)
+        """Return a finding if a disk's contents differ from the log."""
+        return self._compare(disk)
 
-    def too_early(self, sight: Disk | Read) -> Finding | None:
-        """Return what a sight that agrees with the log has of what was asked for only later."""
-        last = last_of(sight)
-        moment = sight.at if isinstance(sight, Disk) else sight.returned
-        assert moment is not None, sight
-        if last < first_of(sight) or self._may_be_gone(sight) or self._asked_by[last] <= moment:
+    def too_early(self, observation: Disk | Read) -> Finding | None:
+        """Return a finding if an observation has an entry that no client had sent yet.
+
+        The observation must already be known to agree with the log.
+        """
+        last = last_of(observation)
+        moment = observation.at if isinstance(observation, Disk) else observation.returned
+        assert moment is not None, observation
+        if (
+            last < first_of(observation)
+            or self._may_be_gone(observation)
+            or self._sent_by[last] <= moment
+        ):
             return None
-        text = f"{sight.node} had id {last} or one before it before it was asked for"
-        return Finding(Kind.PHANTOM, self._history.number(sight), text)
+        text = f"{observation.node} had id {last} or one before it before it was asked for"
+        return Finding(Kind.PHANTOM, self._history.number(observation), text)
 
     def held(self, disk: Disk) -> int | None:
-        """Return up to which id a disk holds the log; None where that cannot be told."""
+        """Return the id up to which a disk agrees with the log, or None if that is unknown."""
         if disk.messages is None:
-            return disk.last if self._digests.get(_stretch(disk)) == disk.sha256 else None
+            return disk.last if self._digests.get(_id_range(disk)) == disk.sha256 else None
         differs_at = self._log.differs_at(1, disk.messages)
         if differs_at is None:
             return len(disk.messages)
         return None if self._may_be_gone(disk) else differs_at - 1
 
-    def _judge(self, sight: Disk | Read) -> Finding | None:
-        """Return what a sight shows that the log does not have there.
+    def _compare(self, observation: Disk | Read) -> Finding | None:
+        """Return a finding if an observation differs from the log.
 
-        Of what was seen before the master lost its disk, only what cannot be otherwise is: it may
-        have been taken back (P3).
+        Entries observed before the master lost its disk may legitimately be gone. For those
+        observations, only gaps in the ids and entries that no client sent are reported.
         """
-        ids = sight.ids if isinstance(sight, Read) else None
+        ids = observation.ids if isinstance(observation, Read) else None
         found: tuple[Kind, str] | None = None
-        if ids is not None and ids != list(range(first_of(sight), first_of(sight) + len(ids))):
+        if ids is not None and ids != list(
+            range(first_of(observation), first_of(observation) + len(ids))
+        ):
             found = Kind.NOT_A_PREFIX, f"showed ids that are not dense: {ids}"
-        elif sight.messages is None:
-            if self._digests.get(_stretch(sight)) != sight.sha256 and not self._may_be_gone(sight):
-                text = f"had other entries than the log, or more, in ids {first_of(sight)} to "
-                found = Kind.NOT_A_PREFIX, f"{text}{sight.last}"
+        elif observation.messages is None:
+            if self._digests.get(
+                _id_range(observation)
+            ) != observation.sha256 and not self._may_be_gone(observation):
+                text = (
+                    f"had other entries than the log, or more, in ids {first_of(observation)} to "
+                )
+                found = Kind.NOT_A_PREFIX, f"{text}{observation.last}"
         else:
-            place = self._log.differs_at(first_of(sight), sight.messages)
-            if place is not None:
-                found = self._explain(sight, sight.messages[place - first_of(sight)], place)
+            entry_id = self._log.differs_at(first_of(observation), observation.messages)
+            if entry_id is not None:
+                found = self._explain(
+                    observation, observation.messages[entry_id - first_of(observation)], entry_id
+                )
         if found is None:
             return None
         kind, text = found
-        return Finding(kind, self._history.number(sight), f"{sight.node} {text}")
+        return Finding(kind, self._history.number(observation), f"{observation.node} {text}")
 
-    def _explain(self, sight: Disk | Read, message: str, place: int) -> tuple[Kind, str] | None:
-        there = self._log.at(place)
-        stands = f"{quoted(there)} stands there" if there is not None else "the log ends before it"
-        text = f"had {quoted(message)} as id {place}"
-        if message not in self._asked.of:
+    def _explain(
+        self, observation: Disk | Read, message: str, entry_id: int
+    ) -> tuple[Kind, str] | None:
+        there = self._log.at(entry_id)
+        actual = f"{quoted(there)} stands there" if there is not None else "the log ends before it"
+        text = f"had {quoted(message)} as id {entry_id}"
+        if message not in self._appends.of:
             return Kind.PHANTOM, f"{text}: nobody asked for it"
-        if self._may_be_gone(sight):
+        if self._may_be_gone(observation):
             return None
         if message in self._log.places:
             proper = self._log.places[message]
-            return Kind.NOT_A_PREFIX, f"{text}: it stands at id {proper}, and {stands}"
-        return Kind.TAKEN_BACK, f"{text}: it is gone, and {stands}"
+            return Kind.NOT_A_PREFIX, f"{text}: it stands at id {proper}, and {actual}"
+        return Kind.TAKEN_BACK, f"{text}: it is gone, and {actual}"
 
-    def _may_be_gone(self, sight: Disk | Read) -> bool:
-        moment = sight.at if isinstance(sight, Disk) else sight.invoked
-        return moment <= self._forgot
-
-
-def first_of(sight: Disk | Read) -> int:
-    return sight.first if isinstance(sight, Read) else 1
+    def _may_be_gone(self, observation: Disk | Read) -> bool:
+        moment = observation.at if isinstance(observation, Disk) else observation.invoked
+        return moment <= self._master_wiped_at
 
 
-def last_of(sight: Disk | Read) -> int:
-    """Return the last id of a sight; `first - 1` where it shows nothing."""
-    if sight.messages is None:
-        assert sight.last is not None, sight
-        return sight.last
-    return first_of(sight) - 1 + len(sight.messages)
+def first_of(observation: Disk | Read) -> int:
+    return observation.first if isinstance(observation, Read) else 1
 
 
-def _stretch(sight: Disk | Read) -> tuple[int, int]:
-    return first_of(sight), last_of(sight)
+def last_of(observation: Disk | Read) -> int:
+    """Return the last id of an observation, or `first - 1` if it is empty."""
+    if observation.messages is None:
+        assert observation.last is not None, observation
+        return observation.last
+    return first_of(observation) - 1 + len(observation.messages)
+
+
+def _id_range(observation: Disk | Read) -> tuple[int, int]:
+    return first_of(observation), last_of(observation)
 
 
 def judge_freshness(
-    history: History, asked: AppendIndex, reads: Sequence[Read], shown: Losses, held: Losses
+    history: History, appends: AppendIndex, reads: Sequence[Read], shown: Losses, held: Losses
 ) -> Iterator[Finding]:
-    """Yield each read that shows less than an earlier one at its node, or than an answer.
+    """Yield a finding for each read that lacks entries which its node was required to return.
 
-    At the master it is held against the earlier reads of all nodes.
+    A node must return at least what it returned before. The master must also return everything that
+    was acknowledged, or read from any node.
 
     Args:
-        shown: since when a node can be held to what it showed.
-        held: since when a node can be held to what it stored.
+        shown: the faults that allow a node to return less than before.
+        held: the faults that allow a node to have lost stored entries.
     """
-    answers = asked.answers
+    answers = appends.answers
     ends = sorted(reads, key=lambda read: read.returned or 0.0)
-    floors = {node: _Floors() for node in history.nodes}
+    floors = {node: _ReadMinimums() for node in history.nodes}
     answered = ended = 0
     for read in sorted(reads, key=lambda read: read.invoked):
         while answered < len(answers) and answers[answered].returned < read.invoked:
-            _note_answer(history, floors, held, answers[answered])
+            _record_answer(history, floors, held, answers[answered])
             answered += 1
         while ended < len(ends) and (ends[ended].returned or 0.0) < read.invoked:
-            _note_read(history, floors, shown, ends[ended])
+            _record_read(history, floors, shown, ends[ended])
             ended += 1
         assert read.returned is not None, read
         floor = floors[read.node]
@@ -182,8 +204,8 @@ def judge_freshness(
             yield Finding(Kind.STALE, history.number(read), text)
 
 
-class _Floors:
-    """Up to which id a node has to show, and since when that is counted."""
+class _ReadMinimums:
+    """The ids that a node's reads must reach, and the time of the last fault that reset each."""
 
     __slots__ = ("answered", "answered_since", "shown", "shown_since")
 
@@ -192,10 +214,10 @@ class _Floors:
         self.answered_since = self.shown_since = -inf
 
 
-def _note_answer(
-    history: History, floors: dict[str, _Floors], held: Losses, answer: Answer
+def _record_answer(
+    history: History, floors: dict[str, _ReadMinimums], held: Losses, answer: Answer
 ) -> None:
-    """An answer at all nodes binds each of them to show the entry, any answer the master (P4)."""
+    """Require the master to serve an acknowledged entry, and every node if `w` covered them all."""
     nodes = history.nodes
     for node in nodes if answer.copies >= len(nodes) else nodes[:1]:
         floor, since = floors[node], held.since(node, answer.returned)
@@ -205,8 +227,10 @@ def _note_answer(
             floor.answered = answer.last
 
 
-def _note_read(history: History, floors: dict[str, _Floors], shown: Losses, read: Read) -> None:
-    """A read binds its node, and the master: what any node shows is committed (P3)."""
+def _record_read(
+    history: History, floors: dict[str, _ReadMinimums], shown: Losses, read: Read
+) -> None:
+    """Require the read's node and the master to serve its entries, which must be committed."""
     assert read.returned is not None, read
     floor, since = floors[read.node], shown.since(read.node, read.returned)
     if since != floor.shown_since:

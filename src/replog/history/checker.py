@@ -1,7 +1,7 @@
-"""Judges a history: were the promises kept, as far as clients and disks can tell?
+"""Check a history against the log's guarantees.
 
-PURE. It takes no node's word for anything, and works in about linear time: it sorts, and looks
-at each message that stands in the history a few times.
+PURE. The checker uses only what clients and disk snapshots observed, never a node's own status.
+Apart from sorting, it runs in time linear in the size of the history.
 """
 
 from __future__ import annotations
@@ -20,16 +20,16 @@ from replog.history.parser import History, read_history
 from replog.history.records import Fault
 from replog.history.reference_log import log_of
 
-_ORDER = {kind: place for place, kind in enumerate(Kind)}
+_ORDER = {kind: rank for rank, kind in enumerate(Kind)}
 
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """What came of judging a history.
+    """The result of checking a history.
 
     Attributes:
-        findings: what was broken, by kind, in the order of `Kind`; empty if all was kept.
-        counts: of what was judged: "appends", "reads", "disks", "faults", and "entries" of the log.
+        findings: the violations in the order of `Kind`. It is empty if all guarantees held.
+        counts: the numbers of "appends", "reads", "disks", "faults" and log "entries" checked.
     """
 
     findings: tuple[Finding, ...]
@@ -37,43 +37,45 @@ class Verdict:
 
 
 def judge(source: Iterable[bytes]) -> Verdict:
-    """Judge the lines of a history.
+    """Check the history in the lines of `source`.
 
     Raises:
-        HistoryError: it is none, or it leaves open what has to be known.
+        HistoryError: the history is malformed, or lacks information needed for the check.
     """
     history = read_history(source)
-    asked = AppendIndex(history)
+    appends = AppendIndex(history)
     held = Losses(history.faults, history.nodes)
     log = log_of(history, held)
-    asked.find(log.places)
-    shown = _losses_of_sight(history)
-    sights = Observations(history, log, asked, forgot=held.wiped_at(history.nodes[0]))
+    appends.find(log.places)
+    shown = _visibility_losses(history)
+    observations = Observations(
+        history, log, appends, master_wiped_at=held.wiped_at(history.nodes[0])
+    )
 
     def findings() -> Iterator[Finding]:
-        yield from judge_appends(history, log, asked, held)
-        yield from sights.judge_reads()
-        yield from judge_freshness(history, asked, sights.reads, shown=shown, held=held)
-        yield from judge_disks(history, log, asked, sights, held)
+        yield from judge_appends(history, log, appends, held)
+        yield from observations.judge_reads()
+        yield from judge_freshness(history, appends, observations.reads, shown=shown, held=held)
+        yield from judge_disks(history, log, appends, observations, held)
         yield from judge_liveness(history, log)
 
     found = sorted(findings(), key=lambda finding: (_ORDER[finding.kind], finding.line))
     return Verdict(tuple(found), _counts(history, len(log)))
 
 
-def _losses_of_sight(history: History) -> Losses:
-    """Return since when each node can be held to what it showed.
+def _visibility_losses(history: History) -> Losses:
+    """Return the faults after which a node may serve fewer entries than it did before.
 
-    A master shows all that it holds durably. A secondary learns anew what it may show when its
-    power was lost, and from a master that has another disk.
+    A secondary must relearn the commit index after it loses power, or after the master's disk is
+    wiped. A master serves all its durable entries, so a power loss does not excuse it.
     """
     master, *secondaries = history.nodes
-    anew = [
+    resets = [
         Fault(fault.at, "lost-power")
         for fault in history.faults
         if fault.what == "wiped" and fault.node in {master, None}
     ]
-    return Losses([*history.faults, *anew], history.nodes, powered=secondaries)
+    return Losses([*history.faults, *resets], history.nodes, powered=secondaries)
 
 
 def _counts(history: History, entries: int) -> Mapping[str, int]:

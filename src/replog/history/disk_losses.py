@@ -1,4 +1,4 @@
-"""Since when a node can be held to what it had: what was done to its disk, as a history tells.
+"""Determine from a history's faults when each node may have lost data.
 
 PURE.
 """
@@ -15,12 +15,12 @@ REPAIRED = frozenset({"repaired", "healed"})
 
 
 class Losses:
-    """For each node, since when nothing took away what it held (or showed).
+    """For each node, the times of the faults that may have destroyed its data.
 
     Args:
-        faults: of any node, in any order; those without a node happened to all.
-        nodes: the master first.
-        powered: nodes that lose something with their power as well.
+        faults: all faults, in any order. A fault without a node applies to all nodes.
+        nodes: all nodes, the master first.
+        powered: the nodes for which a power loss also counts as a loss.
     """
 
     def __init__(
@@ -38,7 +38,7 @@ class Losses:
                 elif fault.what in REPAIRED and is_rotten[node]:
                     since, is_rotten[node] = fault.at, False
                 elif fault.what == "wiped":
-                    since, is_rotten[node] = fault.at, False  # the new disk holds no rot
+                    since, is_rotten[node] = fault.at, False  # a new disk has no corruption
                     self._wiped[node] = fault.at
                 elif fault.what == "lost-power" and node in powered and not is_rotten[node]:
                     since = fault.at
@@ -48,25 +48,26 @@ class Losses:
                 self._since[node].append(since)
 
     def has(self, node: str) -> bool:
-        """Whether anything was ever taken away from `node`."""
+        """Return whether `node` ever had a loss."""
         return bool(self._times[node])
 
     def wiped_at(self, node: str) -> float:
-        """Return when `node` lost its disk last; minus infinity if it never did."""
+        """Return when `node`'s disk was last wiped, or minus infinity if it never was."""
         return self._wiped.get(node, -inf)
 
     def may_have_taken(self, append: Append) -> bool:
-        """Whether the master lost its disk since, and so did all others that may have counted (P3).
+        """Return whether faults may have destroyed every acknowledged copy of `append`.
 
-        A disk that was rotten then, or later, may have had the last copy where the rot was.
+        That requires a later wipe of the master's disk, and at least `w` lost disks in total. A
+        disk that was corrupt at or after that wipe counts as lost.
         """
-        forgot = self.wiped_at(self._master)
-        if forgot < append.invoked:
+        master_wiped_at = self.wiped_at(self._master)
+        if master_wiped_at < append.invoked:
             return False
         gone = [
             node
             for node in self._times
-            if self.wiped_at(node) >= append.invoked or self.since(node, inf) >= forgot
+            if self.wiped_at(node) >= append.invoked or self.since(node, inf) >= master_wiped_at
         ]
         return len(gone) >= (append.w if append.outcome == "ok" else 1)
 
@@ -74,9 +75,10 @@ class Losses:
         return self.since(node, at) == inf
 
     def since(self, node: str, at: float) -> float:
-        """Return the moment before which nothing counts any more of `node`, as it is at `at`.
+        """Return the time of `node`'s latest loss as of `at`. Guarantees apply only after that
+        time.
 
-        It is infinite while the node's disk is rotten: nothing counts.
+        The result is infinity while the disk is corrupt, and minus infinity if there was no loss.
         """
         times = self._times[node]
         return self._since[node][bisect_right(times, at)] if times else -inf

@@ -1,4 +1,4 @@
-"""What a judge may find in a history: each kind of broken promise has one name.
+"""The kinds of guarantee violation that the checker reports.
 
 PURE.
 """
@@ -33,7 +33,7 @@ _QUOTED_MAX = 80
 
 
 def quoted(message: str | None) -> str:
-    """Return a message as findings name it, cut where it is long."""
+    """Quote a message for a finding, shortening it if it is long."""
     if message is not None and len(message) > _QUOTED_MAX:
         return f"{message[:_QUOTED_MAX]!r}… ({len(message)} characters)"
     return repr(message)
@@ -41,11 +41,11 @@ def quoted(message: str | None) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """One broken promise, and the line of the history that shows it.
+    """One violation of a guarantee.
 
     Attributes:
-        line: counted from 1; 0 where no single line does.
-        text: what was found, in words, with the ids and messages.
+        line: the 1-based line of the history that shows it, or 0 if no single line does.
+        text: a human-readable description, including the ids and messages.
     """
 
     kind: Kind
@@ -58,7 +58,7 @@ class Finding:
 
 
 def first_of_each(findings: Sequence[Finding], shown: int) -> Iterator[str]:
-    """Yield the first findings of each kind as text, and of how many more it keeps silent."""
+    """Yield the first `shown` findings of each kind as text, then a count of the omitted ones."""
     numbers: Counter[Kind] = Counter()
     for finding in findings:
         numbers[finding.kind] += 1

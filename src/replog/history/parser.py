@@ -1,7 +1,7 @@
-"""Reads the lines of a history, and refuses what is none.
+"""Parse and validate the lines of a history.
 
-PURE. What can be said of a line without knowing the log is checked here, so that the judge
-need not doubt it.
+PURE. Every check that does not need the reference log is made here, so that the checker can rely on
+well-formed records.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ from replog.history.records import FORMAT, Append, Disk, Fault, Line, Nodes, Rea
 
 
 class HistoryError(ReplogError):
-    """A line that is no line of a history; its text says which, and why."""
+    """The history is invalid. The message gives the line number and the reason."""
 
 
 class History:
-    """The lines of one history, told apart.
+    """The records of one history, grouped by type.
 
     Attributes:
         nodes: the URLs of all nodes, the master's first.
@@ -39,7 +39,7 @@ class History:
         self.disks = [line for line in lines if type(line) is Disk]
 
     def number(self, line: Line) -> int:
-        """Return the number of a line in the file, from 1."""
+        """Return the 1-based line number of a record."""
         return self._numbers[id(line)]
 
     @cached_property
@@ -48,10 +48,10 @@ class History:
 
 
 def read_history(source: Iterable[bytes]) -> History:
-    """Return the history in the lines of a file, with or without their line ends.
+    """Parse the lines of a history file. Line endings are optional.
 
     Raises:
-        HistoryError: a line is malformed, or contradicts itself or the first one.
+        HistoryError: a line is malformed, inconsistent, or names an unknown node.
     """
     decode = msgspec.json.Decoder(Line).decode
     lines: list[Line] = []
@@ -66,18 +66,18 @@ def read_history(source: Iterable[bytes]) -> History:
         utf_16 = wide_encoding_of(data)
         if utf_16 is not None:
             reason = f"is {utf_16}, not UTF-8; convert it: iconv -f {utf_16} -t UTF-8 FILE"
-        if any(line.strip() for line in chain((data,), rest)):  # else only empty lines end the file
+        if any(line.strip() for line in chain((data,), rest)):  # trailing blank lines are allowed
             raise HistoryError(f"line {len(lines) + 1}: {reason}") from None
-    fault = _fault_of_first(lines[0]) if lines else "is missing; it names the nodes"
+    fault = _first_line_error(lines[0]) if lines else "is missing; it names the nodes"
     if fault is not None:
         raise HistoryError(f"line 1: {fault}")
     history = History(lines)
-    for line, fault in _faults(history, lines):
+    for line, fault in _record_errors(history, lines):
         raise HistoryError(f"line {history.number(line)}: {fault}")
     return history
 
 
-def _fault_of_first(line: Line) -> str | None:
+def _first_line_error(line: Line) -> str | None:
     if type(line) is not Nodes:
         return 'a history begins with {"op":"nodes","format":1,"nodes":["URL", …]}'
     if line.format != FORMAT:
@@ -87,8 +87,8 @@ def _fault_of_first(line: Line) -> str | None:
     return None
 
 
-def _faults(history: History, lines: Sequence[Line]) -> Iterator[tuple[Line, str]]:
-    """Yield lines that contradict themselves or the first one, and why."""
+def _record_errors(history: History, lines: Sequence[Line]) -> Iterator[tuple[Line, str]]:
+    """Yield each record that is inconsistent or names an unknown node, with the reason."""
     known = frozenset(history.nodes)
     for append in history.appends:
         returned = append.returned
@@ -106,10 +106,10 @@ def _faults(history: History, lines: Sequence[Line]) -> Iterator[tuple[Line, str
             yield read, 'a read with outcome "ok" has returned'
         elif returned is not None and returned < read.invoked:
             yield read, f"it returned at {returned}, and was invoked at {read.invoked}"
-        elif (fault := _fault_of_sight(read, read.first, known)) is not None:
+        elif (fault := _observation_error(read, read.first, known)) is not None:
             yield read, fault
     for disk in history.disks:
-        if (fault := _fault_of_sight(disk, 1, known)) is not None:
+        if (fault := _observation_error(disk, 1, known)) is not None:
             yield disk, fault
     for one in history.faults:
         if one.node is not None and one.node not in known:
@@ -119,16 +119,16 @@ def _faults(history: History, lines: Sequence[Line]) -> Iterator[tuple[Line, str
             yield line, "only the first line names the nodes"
 
 
-def _fault_of_sight(sight: Disk | Read, first: int, known: frozenset[str]) -> str | None:
-    last, messages = sight.last, sight.messages
-    if sight.node not in known:
-        return f"node {sight.node} is not in the first line"
+def _observation_error(observation: Disk | Read, first: int, known: frozenset[str]) -> str | None:
+    last, messages = observation.last, observation.messages
+    if observation.node not in known:
+        return f"node {observation.node} is not in the first line"
     if messages is None:
-        is_needed = isinstance(sight, Disk) or sight.outcome == "ok"
-        if is_needed and (sight.sha256 is None or last is None):
+        is_needed = isinstance(observation, Disk) or observation.outcome == "ok"
+        if is_needed and (observation.sha256 is None or last is None):
             return "it has messages, or sha256 and last"
         if last is not None and last < first - 1:
             return f"last is {first - 1} or more, got {last}"
-    elif sight.sha256 is not None or last not in {None, first - 1 + len(messages)}:
+    elif observation.sha256 is not None or last not in {None, first - 1 + len(messages)}:
         return "it has messages, or sha256 and last, not both"
     return None

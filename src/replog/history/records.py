@@ -1,8 +1,8 @@
-"""The lines of a history: what clients asked, what they were told, what was done to the nodes.
+"""The record types of a history: client operations, injected faults and disk snapshots.
 
-PURE. A history is a text file of one JSON object a line, written by whoever drives a log, in
-whatever language; `replog check` judges it. Times are seconds of one monotonic clock that all
-lines share, from any zero. An operation is one line, written once it ended or was given up.
+PURE. A history is a text file with one JSON object per line. A test driver in any language can
+write it, and `replog check` checks it. All times are in seconds on one shared monotonic clock.
+Each operation is one line, written after the operation has returned or been abandoned.
 
     {"op":"nodes","format":1,"nodes":["http://127.0.0.1:8000","http://127.0.0.1:8001"]}
     {"op":"append","client":1,"invoked":0.1,"returned":0.2,"outcome":"ok","messages":["a"],"w":2,"first_id":1}
@@ -31,16 +31,16 @@ class Nodes(msgspec.Struct, tag_field="op", tag="nodes", forbid_unknown_fields=T
 
 
 class Append(msgspec.Struct, tag_field="op", tag="append", forbid_unknown_fields=True, gc=False):
-    """One append of one message or more. No two appends share a message, but retries of a key.
+    """One attempt to append one or more messages. Only retries may repeat a message.
 
     Attributes:
-        outcome: "ok" (answered at `w`), "pending" (stored, not yet at `w`), "refused" (proved
-            not stored) or "unknown" (no answer came, or the client gave up).
-        w: how many nodes, the master counted, must hold it before it is answered "ok".
-        key: the idempotency key; who retries uses it, and the messages, again.
-        first_id: the id of the first message, where an answer told it.
-        returned: None where no answer came.
-        given_up: when the client stopped waiting, where no answer came.
+        outcome: "ok" (acknowledged by `w` nodes), "pending" (stored, but not yet by `w` nodes),
+            "refused" (definitely not stored) or "unknown" (no response).
+        w: the write concern, as a number of nodes including the master.
+        key: the idempotency key. A retry has the same key and messages.
+        first_id: the id of the first message, if the response gave it.
+        returned: when the response arrived, or None if there was none.
+        given_up: when the client stopped waiting, if there was no response.
     """
 
     client: int
@@ -55,18 +55,18 @@ class Append(msgspec.Struct, tag_field="op", tag="append", forbid_unknown_fields
 
 
 class Read(msgspec.Struct, tag_field="op", tag="read", forbid_unknown_fields=True, gc=False):
-    """One read of a stretch of the log at one node, up to all that the node showed.
+    """One read from one node, from id `first` to the end of that node's visible log.
 
     Attributes:
-        first: the id that was asked for first.
-        messages: what came, or None where `sha256` stands for it.
-        last, sha256: the last id that came (`first - 1` for none), and SHA-256, in hex, over
-            the entry lines that came, each with its line end.
-        ids: what ids came, where they are not `first`, `first + 1`, and so on.
-        has_master: False where the answer said that the node has no master now.
-        is_whole: False where a limit ended the read: more may have been there.
-        is_conditional: the node may refuse it, or keep it waiting, though all is well.
-        given_up: when the client stopped waiting, where no answer came.
+        first: the first id requested.
+        messages: the messages returned, or None if `sha256` is given instead.
+        last, sha256: the last id returned (`first - 1` if none), and the hex SHA-256 of the
+            returned entry lines, including their newlines.
+        ids: the ids returned, if they were not consecutive from `first`.
+        has_master: False if the response said that the node currently has no master.
+        is_whole: False if a limit ended the read, so that more entries may have been visible.
+        is_conditional: even a healthy node may refuse or delay this read.
+        given_up: when the client stopped waiting, if there was no response.
     """
 
     client: int
@@ -86,13 +86,15 @@ class Read(msgspec.Struct, tag_field="op", tag="read", forbid_unknown_fields=Tru
 
 
 class Fault(msgspec.Struct, tag_field="op", tag="fault", forbid_unknown_fields=True):
-    """What was done to the nodes, at the moment when it had been done.
+    """An injected fault or a recovery, timestamped when it took effect.
 
-    `what` is any word. These mean something to the judge: "lost-power" (of `node`, or of all: a
-    node may show less afterwards than before), "wiped" (its disk is new: it counts no more for
-    what was answered before), "rotted" (its disk may hold anything, and it may show less, until it
-    is "repaired"), "healed" (no fault is left, nothing is rotten any more; with `within_s`: within
-    so many seconds appends and reads are answered "ok" again).
+    `what` can be any word, but the checker interprets only these:
+
+        lost-power: the node may serve fewer entries afterwards than before.
+        wiped: the node has a new disk, which need not hold earlier acknowledged entries.
+        rotted: the node's disk is corrupt, and may hold anything until "repaired".
+        healed: no fault or corruption remains. With `within_s`, appends and reads must succeed
+            again within that many seconds.
     """
 
     at: float
@@ -102,10 +104,10 @@ class Fault(msgspec.Struct, tag_field="op", tag="fault", forbid_unknown_fields=T
 
 
 class Disk(msgspec.Struct, tag_field="op", tag="disk", forbid_unknown_fields=True):
-    """What one node's disk holds, read from its files while no process used them.
+    """The contents of one node's disk, read while the node was stopped.
 
-    Disks of one `snapshot` were all taken at once: after every answer above them, and before
-    any below. The snapshot "end" is the last, when all nodes had come right again.
+    All disks with the same `snapshot` name were captured at one point in the history, with no
+    response in between. The snapshot "end" is the last one, taken after all nodes have recovered.
     """
 
     at: float

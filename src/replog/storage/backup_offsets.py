@@ -1,6 +1,6 @@
 """`consumers.json` in a backup: the consumer offsets at the time of the last backup run.
 
-DISK. A backup's segments end with the last entry, but a consumer that has caught up commits its
+A backup's segments end with the last entry, but a consumer that has caught up commits its
 offset after that. Without this file it would process those entries again after a restore.
 """
 

@@ -16,7 +16,7 @@ import msgspec
 from replog.core.consumers import NO_CONSUMERS, Changes, Consumer, Consumers, Failed, FailedAction
 from replog.core.errors import StorageError
 from replog.core.types import EntryId
-from replog.storage.lookup import OpenSegment, again
+from replog.storage.lookup import OpenSegment, retry_if_replaced
 from replog.storage.scan import read_header_line
 from replog.storage.segment_set import SegmentSet
 from replog.storage.segments import Segment
@@ -152,7 +152,7 @@ class StoredConsumers:
 
     def _load(self) -> Consumers | None:
         if not self._is_cached:
-            self._cached, self._is_cached = again(self._scan), True
+            self._cached, self._is_cached = retry_if_replaced(self._scan), True
         return self._cached
 
     def _scan(self) -> Consumers | None:

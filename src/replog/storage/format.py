@@ -380,7 +380,7 @@ def _encode_keys(keys: Mapping[EntryId, str]) -> bytes:
 
 
 def id_of_last(lines: bytes) -> EntryId:
-    """Return the id of the last entry in `lines`, which must be one or more complete entry lines."""
+    """Return the id of the last entry in `lines`, which must be complete entry lines."""
     start = lines.rfind(b"\n", 0, -1) + 1 + len(ENTRY_BEGINNING)
     return EntryId(int(lines[start : lines.index(b",", start)]))
 

@@ -156,7 +156,7 @@ class OpenSegment:
         index = self.segment.index
         end = index.within(start.offset + size)
         if end.offset <= start.offset:
-            end = index.next_segment(start.offset) or self.segment.stop
+            end = index.after(start.offset) or self.segment.stop
         return end
 
     def batches(self, after: BatchBoundary) -> Iterator[tuple[BatchSpan, BatchBoundary]]:
@@ -351,7 +351,7 @@ def contains(contents: SegmentSet, head: Head) -> bool:
 def contains_each(contents: SegmentSet, heads: Sequence[Head]) -> tuple[bool, ...]:
     """Return `contains` for each head, reading the batches that share an id only once.
 
-    Raises: as `contains`.
+    Raises: DamagedLogError.
     """
 
     def ends_at(id: EntryId) -> set[Head]:
@@ -359,7 +359,7 @@ def contains_each(contents: SegmentSet, heads: Sequence[Head]) -> tuple[bool, ..
 
     counts = Counter(head.last_id for head in heads if head != GENESIS)
     ends = {
-        last_id: again(partial(ends_at, last_id)) | {GENESIS}
+        last_id: retry_if_replaced(partial(ends_at, last_id)) | {GENESIS}
         for last_id, count in counts.items()
         if count > 1 and last_id <= contents.head.last_id
     }
@@ -447,7 +447,7 @@ def _read_batches(
         opened.verify(start.offset + size_max)
         stop, is_known = segment.index.within(start.offset + size_max), True
         if stop.offset <= start.offset:  # no other index point lies within `size_max`
-            stop, is_known = segment.index.next_segment(start.offset) or segment.stop, False
+            stop, is_known = segment.index.after(start.offset) or segment.stop, False
         payload = opened.read(start.offset, stop.offset)
         if is_known and stop.head.last_id <= through:
             if not payload.endswith(hexlify(stop.head.hash) + LINE_END):
@@ -474,7 +474,7 @@ def _batches_in(
 
 
 class CommittedSegment(msgspec.Struct, frozen=True, gc=False):
-    """The committed prefix of a segment, up to `end`. `is_sealed` means that it is the whole file."""
+    """The committed prefix of a segment, up to `end`. If `is_sealed`, it is the whole file."""
 
     first_id: EntryId
     end: BatchBoundary

@@ -141,7 +141,7 @@ def read_header_line(file: File) -> bytes:
 
 
 def _read_beginning(file: File) -> tuple[bytes, int]:
-    """Read the header line and some more bytes. Also return the line's length, or 0 if it is torn."""
+    """Return the first bytes of a file and the length of its header line, or 0 if that is torn."""
     size = _HEADER_READ_BYTES
     while True:
         beginning = file.read_at(0, size)

@@ -48,7 +48,7 @@ class OpenFiles:
         return self._open(segment) if file is None else file
 
     def release(self, segment: Segment, file: File) -> None:
-        """Return a borrowed file to the cache, evicting the least recently used one if it is full."""
+        """Return a borrowed file to the cache, evicting the oldest one if it is full."""
         with self._lock:
             if not (segment.is_retired or self._is_closed or segment in self._idle):
                 self._idle[segment] = file
@@ -231,7 +231,7 @@ class SegmentSet:
         return DamagedLogError(damage_text(found.damage[0]))
 
     def notice_removed(self) -> None:
-        """Move the log start to the oldest existing file, in case an operator deleted older ones."""
+        """Move the log start to the oldest existing file, in case an operator deleted some."""
         segments = self.segments
         exists_flags = (self.disk.filesystem.exists(self.disk.path(each.name)) for each in segments)
         at = next((at for at, is_present in enumerate(exists_flags) if is_present), 0)

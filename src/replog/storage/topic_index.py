@@ -1,12 +1,14 @@
-"""Which entries have which topic: an index of the batch trailers.
+"""An index from topics to entry ids, derived from the batch trailers. It is thread-safe.
 
-DISK. For any thread. The index is derived. `topics.db` has what committed segments say, as one row
-for each topic and piece of the log; what is newer is in memory. Where the file is missing, broken
-or another log's, it is made anew. An entry is shown under a topic only if its trailer says so.
+The index covers committed entries and is divided into pieces, each of which covers one segment or
+part of one. Older pieces are in the SQLite file `topics.db`, and the newest is in memory. If the
+file is missing, corrupt or from another log, it is rebuilt. Readers check each result against the
+entry's trailer.
 
 A topic filter is the name of a topic, or a prefix followed by `*`. No name contains a `*`.
 
-SQLite writes that file by itself, past `files`: nothing that was acknowledged rests on it.
+SQLite bypasses the `Filesystem` interface. That is safe, because no acknowledged data depends on
+this file.
 """
 
 from __future__ import annotations
@@ -43,21 +45,20 @@ from replog.storage.format import (
     Trailer,
     parse_header,
 )
-from replog.storage.lookup import OpenSegment, again, batches_at, contains, parsing
+from replog.storage.lookup import OpenSegment, batches_at, contains, parsing, retry_if_replaced
 from replog.storage.segment_set import SegmentSet
 from replog.storage.segments import SPACING_BYTES, Segment
 
 NAME: Final = "topics.db"
 
 STEP_BYTES: Final = 4 * 1024 * 1024
-"""Of the log, read for the index in one go: 10 ms."""
+"""Bytes of the log to index in one step, which takes about 10 ms."""
 
-TAKEN_AT_ONCE: Final = 1000
-"""Topics, in a millisecond; then other threads may have the interpreter. To offer it more often
-costs processor time."""
+TOPICS_PER_GIL_SLICE: Final = 1000
+"""Topics to index (about 1 ms of work) before yielding the GIL. Yielding more often wastes CPU."""
 
 PIECE_TOPICS_MAX: Final = 100_000
-"""In memory before they are written: 25 MB, and up to 15 for all entries of a segment."""
+"""Topics held in memory before they are written. They use 25 MB, plus up to 15 MB for ids."""
 
 LISTED_FROM_MEMORY_MAX: Final = 1000
 
@@ -77,25 +78,26 @@ CREATE TABLE topics (name TEXT PRIMARY KEY, count INTEGER, last_id INTEGER, piec
 CREATE TABLE pieces (first INTEGER, topic TEXT, before INTEGER, entries BLOB,
     PRIMARY KEY (first, topic)) WITHOUT ROWID;
 """
-"""`place` says which part of the log is in here. A piece has the entries of one segment, or of a
-part of it, which begins with `first`; `before` is the piece with the topic's entries before those.
-So the table grows at its end, however many topics there are."""
+"""`place` records which part of the log is indexed. A row of `pieces` has one topic's ids in the
+piece that starts at id `first`, and `before` links to that topic's previous piece. With this key,
+rows are always inserted at the end of the table, however many topics there are.
+"""
 
-_BROKEN: Final = {sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR}
+_CORRUPTION_CODES: Final = {sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR}
 
 _Found = TypeVar("_Found")
 
 
 SQLITE_MIN: Final = (3, 24, 0)
-"""The first one with `ON CONFLICT … DO UPDATE`."""
+"""The first SQLite version that supports `ON CONFLICT … DO UPDATE`."""
 
 
 class TopicsNotReadyError(StorageError):
-    """The index does not say what is asked for: not yet, or not any more."""
+    """The index cannot answer the query, because it is incomplete, inconsistent or closed."""
 
 
 class BehindError(TopicsNotReadyError):
-    """It was made anew since it was brought up to date: do that again."""
+    """The index does not cover the requested ids. Call `advance` and retry."""
 
 
 class Topic(msgspec.Struct, frozen=True, gc=False):
@@ -111,19 +113,19 @@ def prefix_of(topic_filter: str) -> str | None:
     return topic_filter[:-1] if topic_filter.endswith("*") else None
 
 
-# --- batches with topics ----------------------------------------------------------------------
+# --- reading topics from batches ----------------------------------------------------------
 
 
 def batches_from(
     opened: OpenSegment, start: BatchBoundary, size: int
 ) -> tuple[bytes, BatchBoundary]:
-    """Return verified batches behind `start`, about `size` bytes, and where they end."""
+    """Return about `size` bytes of verified batches after `start`, and their end."""
     end = opened.end_of_batches(start, size)
     return opened.read(start.offset, end.offset), end
 
 
 def _with_topics(payload: bytes) -> Iterator[tuple[Trailer, Topics]]:
-    """Yield the trailers of verified batches that have topics, and these."""
+    """Yield each trailer in the verified `payload` that has topics, with its parsed topics."""
     at = payload.find(TOPICS_BEGINNING)
     while at != -1:
         start = payload.rfind(b"\n", 0, at) + 1
@@ -134,12 +136,12 @@ def _with_topics(payload: bytes) -> Iterator[tuple[Trailer, Topics]]:
 
 
 def first_with_topic(contents: SegmentSet) -> EntryId:
-    """Return the first entry with a topic, as the last segment tells; 0 where it tells of none.
+    """Return the first id with a topic according to the last segment, or 0 if there is none.
 
     Raises: DamagedLogError.
     """
 
-    def look(segment: Segment) -> EntryId:
+    def search(segment: Segment) -> EntryId:
         with OpenSegment(contents, segment) as opened:
             place = segment.start
             while place.offset < segment.stop.offset:
@@ -153,7 +155,9 @@ def first_with_topic(contents: SegmentSet) -> EntryId:
                 place = end
         return NO_ENTRY
 
-    return again(lambda: look(contents.segments[-1]) if contents.segments else NO_ENTRY)
+    return retry_if_replaced(
+        lambda: search(contents.segments[-1]) if contents.segments else NO_ENTRY
+    )
 
 
 # --- the index --------------------------------------------------------------------------------
@@ -214,10 +218,11 @@ class _MemoryPiece:
 
 
 class TopicIndex:
-    """The topics of one log.
+    """The topic index of one log.
 
     Attributes:
-        is_wanted: it is to be kept up to date: the log has topics, or somebody has asked.
+        is_wanted: whether to maintain the index, because the log has topics or a client has queried
+            it.
     """
 
     def __init__(self, contents: SegmentSet) -> None:
@@ -225,32 +230,32 @@ class TopicIndex:
         self._path = join(contents.disk.directory, NAME)
         self._lock = Lock()
         self._database: sqlite3.Connection | None = None
-        self._looked_at = NO_ENTRY
-        """The first entry of the segment that was looked at last."""
+        self._checked_segment_id = NO_ENTRY
+        """The first id of the segment that `look` last checked."""
         self._log_from = self._first_id = self._next_id = NO_ENTRY
-        """The first entry that the log had, from where on all topics are known, and up to where."""
+        """The log start as last seen, and the range of indexed ids (`_next_id` is exclusive)."""
         self._known = GENESIS
-        """A batch end up to which they are known: `_next_id` may be further, between two others."""
-        self._newer = _MemoryPiece()
+        """The last indexed batch whose hash is known. `_next_id` may be further ahead."""
+        self._memory_piece = _MemoryPiece()
         self._piece = NO_ENTRY
-        """What is not in the file yet, and the first entry that it may have."""
+        """The piece that is still in memory, and the id at which it starts."""
         self._cache = SizedCache[tuple[str, EntryId | None], Sequence[EntryId]](
             ID_CACHE_BYTES_MAX, lambda ids: sys.getsizeof(ids) + _CACHE_KEY_BYTES
         )
-        """The ids of a filter in one piece, and under None its pieces. A write clears it."""
+        """Maps (filter, piece) to ids, and (filter, None) to pieces. Each write clears it."""
         self._is_closed = self._is_cut = False
         self.is_wanted = os.path.exists(self._path)
 
     def look(self) -> bool:
-        """Return `is_wanted`; the beginning of a new segment may tell that there are topics."""
+        """Return `is_wanted`, after checking a new last segment for evidence of topics."""
         segments = self._contents.segments
-        if not self.is_wanted and segments and segments[-1].first_id != self._looked_at:
-            self._looked_at = segments[-1].first_id
+        if not self.is_wanted and segments and segments[-1].first_id != self._checked_segment_id:
+            self._checked_segment_id = segments[-1].first_id
             self.is_wanted = first_with_topic(self._contents) > NO_ENTRY
         return self.is_wanted
 
     def advance(self, last_id: EntryId) -> bool:
-        """Take in some of what is committed up to `last_id`; return whether that was all.
+        """Index one step towards the committed id `last_id`, and return whether it was reached.
 
         Raises: StorageError.
         """
@@ -270,15 +275,16 @@ class TopicIndex:
         return found, min(last, end.head.last_id)
 
     def last_of(self, name: str, last_id: EntryId) -> EntryId:
-        """Return the last entry of a topic up to `last_id`, which need not be committed; 0 is none.
+        """Return a topic's last id up to `last_id`, which need not be committed, or 0 if it has
+        none.
 
-        It may be a later one that is committed. Raises: as `advance`.
+        The result exceeds `last_id` if a later entry is already indexed. Raises: StorageError.
         """
 
-        def look(database: sqlite3.Connection) -> tuple[EntryId, EntryId]:
+        def query(database: sqlite3.Connection) -> tuple[EntryId, EntryId]:
             return self._topic(database, name).last_id, self._next_id
 
-        found, next_id = self._locked(look)
+        found, next_id = self._locked(query)
         while next_id <= last_id:
             payload, end = batches_at(self._contents, next_id, STEP_BYTES)
             with parsing(self._contents, next_id):
@@ -291,10 +297,10 @@ class TopicIndex:
     def ids(self, topic: str, first: EntryId, last: EntryId, *, count: int) -> list[EntryId]:
         """Return the first `count` ids from `first` to `last` that match the filter `topic`.
 
-        Raises: BehindError; as `advance`.
+        Raises: BehindError, StorageError.
         """
 
-        def look(database: sqlite3.Connection) -> list[EntryId]:
+        def query(database: sqlite3.Connection) -> list[EntryId]:
             found: list[EntryId] = []
             for piece in self._pieces_between(database, topic, first, last):
                 ids = self._ids_in(database, topic, piece)
@@ -304,16 +310,16 @@ class TopicIndex:
                     break
             return found
 
-        return self._locked(look, last)
+        return self._locked(query, last)
 
     def first_of_last(self, topic: str, count: int, last: EntryId) -> EntryId:
         """Return the first of the last `count` matching ids up to `last`, or 0 if none matches.
 
-        Raises: as `ids`.
+        Raises the same errors as `ids`.
         """
         assert count > 0, count
 
-        def look(database: sqlite3.Connection) -> EntryId:
+        def query(database: sqlite3.Connection) -> EntryId:
             first, left = NO_ENTRY, count
             for piece in reversed(self._pieces_between(database, topic, NO_ENTRY, last)):
                 ids = self._ids_in(database, topic, piece)
@@ -323,56 +329,56 @@ class TopicIndex:
                 first, left = (ids[0] if stop else first), left - stop
             return first
 
-        return self._locked(look, last)
+        return self._locked(query, last)
 
     def names(self, prefix: str, last: EntryId, *, after: str, count: int) -> list[Topic]:
-        """Return the first topics behind `after` that begin with `prefix`, as their UTF-8 sorts.
+        """Return up to `count` topics with `prefix` whose names sort after `after` in UTF-8 order.
 
-        All entries up to `last` count. Raises: as `ids`.
+        The result covers at least the entries up to `last`. Raises the same errors as `ids`.
         """
 
-        def look(database: sqlite3.Connection) -> list[Topic]:
-            asked = "SELECT name FROM topics WHERE name > ? AND name >= ? ORDER BY name LIMIT ?"
-            found = {name for (name,) in database.execute(asked, (after, prefix, count))}
-            found.update(self._newer.by_name)
+        def query(database: sqlite3.Connection) -> list[Topic]:
+            sql = "SELECT name FROM topics WHERE name > ? AND name >= ? ORDER BY name LIMIT ?"
+            found = {name for (name,) in database.execute(sql, (after, prefix, count))}
+            found.update(self._memory_piece.by_name)
             names = sorted(name for name in found if name > after and name.startswith(prefix))
             return [self._topic(database, name) for name in names[:count]]
 
-        return self._locked(look, last)
+        return self._locked(query, last)
 
     def busiest(self, prefix: str, last: EntryId, *, count: int) -> list[Topic]:
-        """Return the topics that begin with `prefix` and have the most entries, these first.
+        """Return the `count` topics with `prefix` that have the most entries, largest first.
 
-        All entries up to `last` count. Raises: as `ids`.
+        The result covers at least the entries up to `last`. Raises the same errors as `ids`.
         """
 
-        def look(database: sqlite3.Connection) -> list[Topic]:
-            if len(self._newer.by_name) > LISTED_FROM_MEMORY_MAX:
+        def query(database: sqlite3.Connection) -> list[Topic]:
+            if len(self._memory_piece.by_name) > LISTED_FROM_MEMORY_MAX:
                 self._write(database)
-            asked = (
+            sql = (
                 "SELECT name FROM topics WHERE substr(name, 1, ?) = ? "
                 "ORDER BY count DESC, name LIMIT ?"
             )
-            given = len(prefix), prefix, count + len(self._newer.by_name)
-            found = {name for (name,) in database.execute(asked, given)}
-            found.update(name for name in self._newer.by_name if name.startswith(prefix))
+            parameters = len(prefix), prefix, count + len(self._memory_piece.by_name)
+            found = {name for (name,) in database.execute(sql, parameters)}
+            found.update(name for name in self._memory_piece.by_name if name.startswith(prefix))
             topics = [self._topic(database, name) for name in found]
             return sorted(topics, key=lambda one: (-one.count, one.topic))[:count]
 
-        return self._locked(look, last)
+        return self._locked(query, last)
 
     def cut(self) -> None:
-        """The log was cut back; who asks next looks whether the file is still this log's."""
-        self._is_cut = True  # without the lock: the log waits for no reader
+        """Record that the log was truncated, so that the next query revalidates the index file."""
+        self._is_cut = True  # no lock, so that the writer never waits for a query
 
     def close(self) -> None:
-        """Give the file back; nothing is told any more."""
+        """Close the database. Later queries raise `TopicsNotReadyError`."""
         with self._lock:
             self._is_closed = True
             self._close()
 
     def discard(self) -> None:
-        """Make the index anew: it says what the log does not."""
+        """Delete the index because it disagrees with the log. It is rebuilt on demand."""
         with self._lock:
             self._remove()
 
@@ -395,49 +401,49 @@ class TopicIndex:
         self, database: sqlite3.Connection, topic: str, piece: EntryId
     ) -> Sequence[EntryId]:
         if piece == self._piece:
-            return self._newer.ids(topic)
+            return self._memory_piece.ids(topic)
         ids = self._cache.get((topic, piece))
         if ids is None:
             ids = _stored_ids(database, topic, piece)
             self._cache.put((topic, piece), ids)
         return ids
 
-    # --- the file -------------------------------------------------------------------------
+    # --- the database ---------------------------------------------------------------------
 
     def _locked(
-        self, look: Callable[[sqlite3.Connection], _Found], last_id: EntryId = NO_ENTRY
+        self, query: Callable[[sqlite3.Connection], _Found], last_id: EntryId = NO_ENTRY
     ) -> _Found:
-        """Return what `look` finds, where everything up to `last_id` is known."""
+        """Run `query` under the lock, or raise `BehindError` if `last_id` is not indexed yet."""
         with self._lock:
             if self._is_closed:
                 raise TopicsNotReadyError("the log is closed")
             try:
-                has_older = self._contents.first_id < self._log_from  # they came back
+                has_older = self._contents.first_id < self._log_from  # old segments were restored
                 if self._database is None or has_older or self._is_cut:
                     self._is_cut = False
                     self._close()
                     self._database = self._open()
                 if self._next_id <= last_id:
                     raise BehindError(f"the index of topics ends before entry {self._next_id}")
-                return look(self._database)
+                return query(self._database)
             except sqlite3.Error as error:
-                # Without a code it is Python that could not take what the file gave.
+                # An error without a code means that Python could not decode a stored value.
                 code = getattr(error, "sqlite_errorcode", sqlite3.SQLITE_CORRUPT)
-                if code & 0xFF in _BROKEN:
+                if code & 0xFF in _CORRUPTION_CODES:
                     self._remove()
                 self._close()
                 text = f"the index of topics in {self._path} cannot be used: {error}"
                 raise TopicsNotReadyError(text) from error
 
     def _open(self) -> sqlite3.Connection:
-        """Go on with the file if it is this log's, else begin anew."""
+        """Open the existing database if it matches this log, or else create an empty one."""
         contents = self._contents
         log_from, last = contents.first_id, contents.segments[-1:]
         since = first_with_topic(contents) or (last[0].first_id if last else log_from)
         first_id = max(since, log_from)
         with ExitStack() as stack:
             database = _connect(self._path, stack)
-            place = _place(database)
+            place = _indexed_range(database)
             is_known = (
                 place is not None
                 and place.log_id == contents.log_id
@@ -450,7 +456,7 @@ class TopicIndex:
                 database = _connect(self._path, stack)
                 database.executescript(_SCHEMA)
                 end = Head(Epoch(0), EntryId(first_id - 1), GENESIS.hash)
-                place = _Place(contents.log_id, first_id, end)
+                place = _IndexedRange(contents.log_id, first_id, end)
             stack.pop_all()
         self._first_id, known = place.first_id, place.end
         self._log_from, self._known = NO_ENTRY, known
@@ -468,33 +474,35 @@ class TopicIndex:
         try:
             payload, end = batches_at(contents, self._next_id, STEP_BYTES)
         except TrimmedError:
-            return False  # just now: the next call goes on behind that
+            return False  # a concurrent trim; the next call continues at the new log start
         with parsing(contents, self._next_id):
-            self._take(database, payload, last_id)
+            self._index_batches(database, payload, last_id)
         if end.head.last_id <= last_id:
             self._known = end.head
         self._next_id = EntryId(min(end.head.last_id, last_id) + 1)
         return self._next_id > last_id
 
-    def _take(self, database: sqlite3.Connection, payload: bytes, last_id: EntryId) -> None:
-        """Take in the topics of some batches of one segment, up to `last_id`."""
-        taken = 0
+    def _index_batches(
+        self, database: sqlite3.Connection, payload: bytes, last_id: EntryId
+    ) -> None:
+        """Index the topics of batches from one segment, up to `last_id`."""
+        indexed_count = 0
         for trailer, topics in _with_topics(payload):
             if trailer.last_id > last_id:
                 break
             if trailer.last_id < self._next_id:
                 continue
-            self._newer.add(topics)
-            taken += len(topics)
-            if taken >= TAKEN_AT_ONCE:
-                taken = 0
-                sleep(0)  # else the event loop, and with it appends, wait up to 5 ms for a thread
+            self._memory_piece.add(topics)
+            indexed_count += len(topics)
+            if indexed_count >= TOPICS_PER_GIL_SLICE:
+                indexed_count = 0
+                sleep(0)  # yield the GIL, or the event loop waits up to 5 ms for it
             self._known = Head(trailer.epoch, trailer.last_id, unhexlify(trailer.hash))
-            if len(self._newer.by_name) >= PIECE_TOPICS_MAX:
+            if len(self._memory_piece.by_name) >= PIECE_TOPICS_MAX:
                 self._write(database)
 
     def _maybe_write(self, database: sqlite3.Connection) -> None:
-        """Write what is newer where it ends with a segment: no piece has entries of two."""
+        """Write the in-memory piece when its segment is sealed, so that it never spans two."""
         last_id = EntryId(self._next_id - 1)
         segment = self._contents.holding(last_id) if self._piece <= last_id else None
         if segment is not None and segment.is_sealed and segment.stop.head.last_id == last_id:
@@ -503,20 +511,22 @@ class TopicIndex:
             self._write(database)
 
     def _write(self, database: sqlite3.Connection) -> None:
-        """Write what is newer as one piece."""
+        """Write the in-memory piece to the database and start a new one."""
         first, known = self._piece, self._known
-        newer = [(name, self._newer.by_name[name]) for name in sorted(self._newer.by_name)]
+        newer = [
+            (name, self._memory_piece.by_name[name]) for name in sorted(self._memory_piece.by_name)
+        ]
         with database:
             for start in range(0, len(newer), _ROWS):
                 _write_rows(database, first, newer[start : start + _ROWS])
             place = self._contents.log_id, self._first_id, known.last_id, known.hash
             database.execute("DELETE FROM place")
             database.execute("INSERT INTO place VALUES (?, ?, ?, ?)", place)
-        self._newer, self._piece = _MemoryPiece(), EntryId(known.last_id + 1)
+        self._memory_piece, self._piece = _MemoryPiece(), EntryId(known.last_id + 1)
         self._cache.clear()
 
     def _forget_before(self, database: sqlite3.Connection, beginning: Head) -> None:
-        """The log begins with a segment, and so does a piece."""
+        """Drop the pieces before the log start, which is always at a piece boundary."""
         first_id = EntryId(beginning.last_id + 1)
         with database:
             database.execute(
@@ -527,22 +537,22 @@ class TopicIndex:
             )
             database.execute("DELETE FROM pieces WHERE first < ?", (first_id,))
             database.execute("DELETE FROM topics WHERE count = 0")
-            # Older segments may come back: then all is to be read anew.
+            # Record the new start, so that the index is rebuilt if older segments are restored.
             database.execute("UPDATE place SET first_id = max(first_id, ?)", (first_id,))
         self._first_id = max(self._first_id, first_id)
         self._cache.clear()
-        if first_id > self._piece:  # what is newer is gone too, or this copy was away for long
-            self._newer, self._known = _MemoryPiece(), beginning
+        if first_id > self._piece:  # the trim also covers the in-memory piece
+            self._memory_piece, self._known = _MemoryPiece(), beginning
             self._piece = self._next_id = first_id
 
     def _topic(self, database: sqlite3.Connection, name: str) -> Topic:
-        newer = self._newer.by_name.get(name, [])
-        asked = "SELECT count, last_id FROM topics WHERE name = ?"
-        count, last_id = database.execute(asked, (name,)).fetchone() or (0, NO_ENTRY)
+        newer = self._memory_piece.by_name.get(name, [])
+        sql = "SELECT count, last_id FROM topics WHERE name = ?"
+        count, last_id = database.execute(sql, (name,)).fetchone() or (0, NO_ENTRY)
         return Topic(name, count + len(newer), newer[-1] if newer else EntryId(last_id))
 
     def _close(self) -> None:
-        self._newer = _MemoryPiece()
+        self._memory_piece = _MemoryPiece()
         self._cache.clear()
         if self._database is not None:
             self._database.close()
@@ -557,12 +567,12 @@ class TopicIndex:
 
 _IDS: Final = "q"
 _ID_BYTES: Final = array(_IDS).itemsize
-"""How the ids of a piece stand in the file: others would be smaller, and take longer to make."""
+"""Size of a stored id. A more compact encoding would be slower to write."""
 
 _CACHE_KEY_BYTES: Final = 500
 
 _ROWS: Final = 300
-"""Written by one statement."""
+"""Rows per INSERT statement."""
 
 
 def _connect(path: str, stack: ExitStack) -> sqlite3.Connection:
@@ -577,8 +587,8 @@ def _connect(path: str, stack: ExitStack) -> sqlite3.Connection:
     return database
 
 
-class _Place(NamedTuple):
-    """What the table `place` says."""
+class _IndexedRange(NamedTuple):
+    """The row of the `place` table: which range of which log is indexed."""
 
     log_id: LogId | None
     first_id: EntryId
@@ -588,7 +598,7 @@ class _Place(NamedTuple):
 def _write_rows(
     database: sqlite3.Connection, first: EntryId, newer: Sequence[tuple[str, list[EntryId]]]
 ) -> None:
-    """Write the entries of some topics in the piece `first`; each on its own takes longer."""
+    """Insert the ids of several topics into the piece `first`, in bulk for speed."""
     rows = ",".join(["(?, ?, ?)"] * len(newer))
     values = [value for name, ids in newer for value in (name, ids[-1], array(_IDS, ids).tobytes())]
     database.execute(f"INSERT INTO new VALUES {rows}", values)  # noqa: S608 - question marks
@@ -606,13 +616,13 @@ def _write_rows(
     database.execute("DELETE FROM new")
 
 
-def _place(database: sqlite3.Connection) -> _Place | None:
-    """Return what the file knows; None where it is new, or was not made whole."""
-    asked = "SELECT 1 FROM sqlite_master WHERE name = 'pieces'"
-    if database.execute(asked).fetchone() is None:
+def _indexed_range(database: sqlite3.Connection) -> _IndexedRange | None:
+    """Return the indexed range, or None if the database is new or only partly initialised."""
+    sql = "SELECT 1 FROM sqlite_master WHERE name = 'pieces'"
+    if database.execute(sql).fetchone() is None:
         return None
     row = database.execute("SELECT log_id, first_id, last_id, hash FROM place").fetchone()
-    return None if row is None else _Place(row[0], row[1], Head(Epoch(0), row[2], row[3]))
+    return None if row is None else _IndexedRange(row[0], row[1], Head(Epoch(0), row[2], row[3]))
 
 
 def _name_range(topic: str) -> tuple[bytes, bytes]:
@@ -641,8 +651,8 @@ def _stored_pieces(database: sqlite3.Connection, topic: str) -> Iterator[EntryId
     row = database.execute("SELECT piece FROM topics WHERE name = ?", (topic,)).fetchone()
     while row is not None and row[0] is not None:
         piece = row[0]
-        asked = "SELECT before FROM pieces WHERE first = ? AND topic = ?"
-        row = database.execute(asked, (piece, topic)).fetchone()
+        sql = "SELECT before FROM pieces WHERE first = ? AND topic = ?"
+        row = database.execute(sql, (piece, topic)).fetchone()
         if row is not None:  # Otherwise the piece was trimmed.
             yield EntryId(piece)
 

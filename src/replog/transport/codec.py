@@ -1,23 +1,22 @@
-"""Translates between the messages of a link and their frames.
+"""Encode link messages as frames, and decode them.
 
 PURE.
 
-A frame is one byte for its kind, a message in JSON, and a check:
+A frame consists of one byte for its kind, the message as JSON, and a checksum:
 
     o{"type":"probe","id":7} 5b1c09d4
 
-Behind the line of `Batches` stand the bytes of the segment file as they are, to the end:
+A `Batches` frame continues with the raw bytes from the segment file:
 
     o{"type":"batches","epoch":1,"after":{…},"head":{…},"committed_id":5} 07d1a3ff\\n<payload>
 
-Frames of the kind IN_ORDER arrive as they were sent. A PASSING one may overtake them, so that a
-sign of life or an acknowledgement does not wait behind a long batch.
+IN_ORDER frames arrive in the order sent. A PASSING frame may overtake them, so that a heartbeat or
+an acknowledgement does not wait behind a large batch.
 
-The 8 hex digits are the check: CRC-32 over the kind and the JSON, and IN_ORDER also over those of
-every such frame before it that went the same way on the same link. TCP's own sum lets one bad
-packet in 65,536 through; a wrong epoch that is believed is stored, and refuses its master for ever.
-As the check covers what came before, a frame that was lost or doubled is found with the next one.
-A payload needs none: its hashes are compared before it is stored.
+The checksum is the CRC-32 of the kind and the JSON. It is needed because TCP's checksum misses one
+corrupt packet in 65,536, and a node that stored a corrupt, higher epoch would reject its leader.
+For IN_ORDER frames, the CRC continues from the previous such frame, which also detects lost and
+duplicated frames. The payload is not covered, because its hash chain is verified before storing.
 """
 
 from __future__ import annotations
@@ -40,10 +39,10 @@ from replog.core.messages import (
 )
 
 FRAME_BYTES_MAX: Final = 40 * 1024 * 1024
-"""A link takes frames up to here: a batch of 32 MiB (the format's limit) and its lines."""
+"""Largest frame that a link accepts. It leaves room above the 32 MiB limit for a batch."""
 
 _HEADER_BYTES_MAX: Final = 4096
-"""The JSON line before a payload is shorter than this; it is not searched for beyond."""
+"""Limit for the JSON line before a payload. The decoder looks no further for its newline."""
 
 _CHECK_BYTES: Final = 9
 """A space and 8 hex digits."""
@@ -51,7 +50,7 @@ _CHECK_BYTES: Final = 9
 IN_ORDER: Final = b"o"
 PASSING: Final = b"p"
 PASSING_MESSAGES: Final = (Heartbeat, Acknowledgement, LeaderCheck, LeaderCheckAck)
-"""Signs of life, and what somebody waits for: no long batch holds them up."""
+"""Latency-sensitive messages, which must not wait behind a large batch."""
 
 _encode: Final = msgspec.json.Encoder().encode
 _decode: Final[Callable[[bytes], Message]] = msgspec.json.Decoder(Message).decode
@@ -62,8 +61,8 @@ _last_line: tuple[Batches | None, bytes] = (None, b"")
 
 
 def _line_of(batches: Batches) -> bytes:
-    """Return the line before a payload; what goes to several nodes is encoded once."""
-    global _last_line  # noqa: PLW0603 - what it holds follows from its argument alone
+    """Encode the line before a payload, reusing the result when it goes to several peers."""
+    global _last_line  # noqa: PLW0603 - a cache that depends only on the argument
     last, line = _last_line
     if last is not batches:
         line = IN_ORDER + _encode(structs.replace(batches, payload=b""))
@@ -72,7 +71,7 @@ def _line_of(batches: Batches) -> bytes:
 
 
 class Codec:
-    """One end of one link: all that it sends and receives passes here once, in order."""
+    """The checksum state of one end of a link. Every frame must pass through once, in order."""
 
     __slots__ = ("_received", "_sent")
 
@@ -94,26 +93,24 @@ class Codec:
         return b"%b %08x" % (line, self._sent)
 
     def decode(self, frame: bytes) -> Message:
-        """Return the message in `frame`.
-
-        The payload of `Batches` is cut off the frame and not looked into.
+        """Return the message in `frame`. The payload of `Batches` is not verified here.
 
         Raises:
-            WireError: these bytes are not what was sent next; close the link (R5).
+            WireError: the frame is corrupt or out of sequence. The caller must close the link.
         """
         before = self._received
         try:
             end = frame.find(b"\n", 0, _HEADER_BYTES_MAX)
             if end < 0:
-                return _decode(self._opened(frame))
-            batches = _decode_batches(self._opened(frame[:end]))
+                return _decode(self._checked_json(frame))
+            batches = _decode_batches(self._checked_json(frame[:end]))
             return structs.replace(batches, payload=frame[end + 1 :])
         except (msgspec.DecodeError, UnicodeError, ValueError, RecursionError) as error:
             self._received = before
             raise WireError(f"a frame of {len(frame)} bytes is no message: {error}") from error
 
-    def _opened(self, frame: bytes) -> bytes:
-        """Return the JSON between the kind and the check, which must be right."""
+    def _checked_json(self, frame: bytes) -> bytes:
+        """Verify the checksum, and return the JSON between the kind byte and the checksum."""
         line = frame[:-_CHECK_BYTES]
         is_passing = line.startswith(PASSING)
         check = crc32(line, 0 if is_passing else self._received)

@@ -1,6 +1,6 @@
-"""The master's side of the links: dials one secondary, again and again, without limit (R1).
+"""Keep an outgoing link to a peer open, reconnecting with exponential backoff.
 
-NETWORK. One task per configured secondary runs `Dialler.run`.
+One task per peer runs `Dialler.run`. It never gives up, so a peer that returns always catches up.
 """
 
 from __future__ import annotations
@@ -26,19 +26,18 @@ from replog.transport.link import Link, LinkOwner
 _PORTS: Final = {"http": 80, "https": 443}
 
 CONNECT_WITHIN_S: Final = 2.0
-"""A host that is off answers nothing: longer than a lost SYN's first repeat, no longer than
-the longest pause between two dials."""
+"""Connect timeout. It allows one SYN retransmission, and does not exceed the longest backoff."""
 
 BACK_OFF_FIRST_S: Final = 0.1
 BACK_OFF_LONGEST_S: Final = 2.0
 _STEADY_S: Final = 1.0
-"""A link that stood this long was good: the next dial is a first one again."""
+"""A link that stays open this long resets the backoff."""
 
 
 def back_off(generator: random.Random) -> Iterator[float]:
-    """Yield the pauses between dials: doubling, with jitter, without end (R1).
+    """Yield an endless sequence of retry delays that double up to a limit.
 
-    The jitter keeps the masters of many clusters from dialling a returned host in step.
+    Jitter keeps many nodes from reconnecting to a restarted host at the same moment.
     """
     pause = BACK_OFF_FIRST_S
     while True:
@@ -49,15 +48,15 @@ def back_off(generator: random.Random) -> Iterator[float]:
 async def dial(
     url: str, names: NameLookup | None = None, *, token: str | None = None
 ) -> Connection:
-    """Open a link to the node at `url`, at its HTTP port.
+    """Connect to the HTTP port of the node at `url`, and upgrade the connection to a link.
 
     Args:
-        names: what looks its host up, where that is dialled again and again.
-        token: what it wants to see of another node, if anything.
+        names: a resolver to reuse across attempts for the same host.
+        token: the access token to send, if any.
 
     Raises:
-        ConnectionLostError: it cannot be reached, or gives no link; the text says why.
-        ConfigurationError: `url` is no URL of a node.
+        ConnectionLostError: the node is unreachable or refuses the upgrade.
+        ConfigurationError: `url` is not a valid node URL.
     """
     parts = urlsplit(url)
     host = parts.hostname
@@ -85,11 +84,11 @@ async def dial(
 
 
 NodeToken = Callable[[], str | None]
-"""Returns what this node shows to the others, if anything."""
+"""A function that returns this node's current access token for its peers, if it has one."""
 
 
 class Dialler:
-    """Keeps one secondary linked: dials, runs the link, pauses, dials again."""
+    """Maintains the link to one peer, and reconnects whenever it closes."""
 
     def __init__(
         self,
@@ -116,7 +115,7 @@ class Dialler:
             await asyncio.sleep(next(pauses))
 
     async def _link_once(self) -> bool:
-        """Dial, and run the link to its end; return whether there was one."""
+        """Connect and run the link until it closes. Return False if connecting failed."""
         if partitions.is_cut(self._url):
             self._owner.dial_failed(self._secondary, "the cable is cut")
             return False
@@ -125,7 +124,7 @@ class Dialler:
         except ConnectionLostError as error:
             self._owner.dial_failed(self._secondary, str(error))
             return False
-        partitions.lay(connection, self._url)
+        partitions.register(connection, self._url)
         link = Link(self._owner.new_link_id(), connection, name=self._url)
         await link.run(self._owner, self._secondary)
         return True
@@ -145,36 +144,34 @@ def _why_unreachable(error: Exception) -> str:
     return f"{type(error).__name__}: {error}"
 
 
-# --- names: a name server that hangs holds up nobody else -----------------------------------------
-#
-# The event loop's own look-ups share a few threads, and go on when a dial has given them up: those
-# of one lost host would keep all others from being dialled.
+# The event loop's resolver uses a small shared thread pool, and a lookup keeps its thread even
+# after a timeout. Hanging lookups for one host would then block connections to all others.
 
 
 class NameLookup:
-    """The addresses of one host, looked up in a thread of its own, and once at a time."""
+    """Resolves one host name in a dedicated thread, with at most one lookup in flight."""
 
     def __init__(self) -> None:
         self._running: asyncio.Future[list[str]] | None = None
 
     async def addresses(self, host: str) -> list[str]:
-        """Return the addresses of `host`, the likeliest first.
+        """Return the addresses of `host` in order of preference.
 
-        Whoever does not wait for the answer leaves it to the next call.
+        If the caller is cancelled, the lookup continues and the next call uses its result.
 
         Raises:
-            OSError, UnicodeError: there is none.
+            OSError, UnicodeError: the name cannot be resolved.
         """
         with contextlib.suppress(ValueError):
             return [str(ip_address(host))]
         if self._running is None:
             self._running = asyncio.get_running_loop().create_future()
             Thread(target=_look_up, args=(host, self._running), daemon=True).start()
-        looking = self._running
+        lookup = self._running
         try:
-            return await asyncio.shield(looking)
+            return await asyncio.shield(lookup)
         finally:
-            if looking.done():
+            if lookup.done():
                 self._running = None
 
 
@@ -187,12 +184,12 @@ def _look_up(host: str, found: asyncio.Future[list[str]]) -> None:
     except (OSError, UnicodeError) as error:
         problem = error
 
-    def tell() -> None:
+    def deliver() -> None:
         if problem is not None:
             found.set_exception(problem)
-            found.exception()  # perhaps nobody waits for it any more
+            found.exception()  # mark it as retrieved, in case no caller is waiting
         else:
             found.set_result(addresses)
 
-    with contextlib.suppress(RuntimeError):  # the loop is closed: nobody asks any more
-        found.get_loop().call_soon_threadsafe(tell)
+    with contextlib.suppress(RuntimeError):  # raised if the event loop has been closed
+        found.get_loop().call_soon_threadsafe(deliver)

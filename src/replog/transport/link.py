@@ -1,6 +1,6 @@
-"""One connection between two nodes: messages out in order, messages in in order, one end.
+"""An ordered, bidirectional stream of messages between two nodes, with send throttling.
 
-NETWORK. Both ends of a link run the same code over a `Connection`.
+Both ends of a link run this code on top of a `Connection`.
 """
 
 from __future__ import annotations
@@ -20,102 +20,102 @@ from replog.transport import codec
 from replog.transport.connection import Connection, ConnectionLostError
 
 TIMED_MAX: Final = 1024
-"""Batches on their way to one peer that are timed; of more, the last ones are."""
+"""Number of unacknowledged sends per peer that are tracked to measure replication latency."""
 
 READS_MAX: Final = 64
-"""About what a window takes: reads of a few segments, which are verified again if need be."""
+"""Number of recent disk reads to remember per link. It roughly covers one send window."""
 
 OUTGOING_BYTES_MAX: Final = 192 * 1024 * 1024
-"""More than this waiting for one peer ends the link (P10). The window of the stream and one
-batch of the format's limit stay below, so only a peer that asks and never reads gets here."""
+"""A link is closed if its send queue exceeds this. The send window plus a maximum-size batch stay
+below it, so only a peer that sends requests without reading the responses can reach it.
+"""
 
 LONG_FRAME_BYTES: Final = 256 * 1024
-"""What is as long takes the node a while: it is not passed on in the call that brings it."""
+"""A frame of this size is slow to process, so it is left to the receive task."""
 
 CLOSE_WITHIN_S: Final = 0.2
-"""How long the last frames and the closing handshake may take before the socket is dropped."""
+"""Time allowed for sending the last frames and closing, before the socket is aborted."""
 
 
 class LinkOwner(Protocol):
-    """The node, as its links see it. Every call is made on the event loop."""
+    """The callbacks through which a link reports to its node. All run on the event loop."""
 
     def new_link_id(self) -> LinkId:
-        """Return an id that no link of this process had before (R2)."""
+        """Return an id that is unique in this process, so that stale events can be recognised."""
 
     def link_opened(self, link: Link, secondary: PeerIndex | None) -> None:
-        """A connection stands; messages may be sent on it from now on."""
+        """Register a new link, which is ready to send."""
 
     def received_now(self, link: Link, message: Message) -> bool:
-        """A message came: take it, or return False where that needs waiting (`received`)."""
+        """Handle a message without waiting, or return False to get it through `received`."""
 
     async def received(self, link: Link, message: Message) -> None:
-        """A message came. The next one is not read before this returns: the way to slow
-        down a peer that sends faster than this node stores."""
+        """Handle a message. The next one is not read until this returns, giving backpressure."""
 
     def received_bad(self, link: Link, reason: str) -> None:
-        """A frame came that is no message (R5)."""
+        """Handle a frame that could not be decoded."""
 
     def link_closed(self, link: Link, reason: str) -> None:
-        """The connection is gone. Called once for each `link_opened`, and nothing after it."""
+        """Handle the end of a link. This is the last call for each link that was opened."""
 
     def dial_failed(self, secondary: PeerIndex, reason: str) -> None:
-        """A secondary could not be reached (R1)."""
+        """Handle a failed attempt to connect to a peer."""
 
 
 class _Outgoing(NamedTuple):
-    """A frame that waits to be sent."""
+    """A frame in the send queue."""
 
     frame: bytes
     rest_s: float
-    is_word: bool
-    """Whether it is anything but `Batches`."""
+    is_control: bool
+    """True for every message except `Batches`."""
 
 
 class Link:
-    """One end of one connection.
+    """One end of a connection between two nodes.
 
-    `send` and `close` never wait: a frame goes out at once where the connection takes it, else
-    it is queued, and one task per link sends what is. Likewise what comes in is passed on at
-    once where the node takes it and nothing is before it; else one task receives it.
+    `send` and `close` never block. A frame is written immediately if possible, and is otherwise
+    queued for the link's send task. Likewise, an incoming message is delivered immediately if
+    possible, and otherwise by the receive task.
 
-    Messages arrive in order, but for `wire.PASSING_MESSAGES`: these may overtake `Batches`.
+    Messages arrive in order, except that `codec.PASSING_MESSAGES` may overtake `Batches`.
     """
 
     def __init__(self, link_id: LinkId, connection: Connection, *, name: str) -> None:
         self.id = link_id
         self.name = name
-        """For people: the URL that was dialled, or the address from where the other end did."""
+        """The peer's URL or address, for log messages."""
         self.close_reason: str | None = None
-        """Set as soon as either end wants the end; what arrives after that is dropped."""
+        """Set once either end starts closing. Messages that arrive later are dropped."""
         self.read_for: deque[EntryId] = deque(maxlen=READS_MAX)
-        """Where what was read from the disk for this link last begins, for who doubts it."""
+        """The first ids of recent disk reads, to verify again if the peer rejects the data."""
         self.on_way: deque[tuple[EntryId, float]] = deque(maxlen=TIMED_MAX)
-        """Where batches end that the other end does not hold yet, and when they were sent."""
+        """The last id and the send time of each `Batches` that is not yet acknowledged."""
         self.told_bytes = 0
-        """How many of `received_bytes` the core has heard of."""
+        """The value of `received_bytes` that was last reported to the core."""
         self.delivered_bytes = 0
         """The value of `received_bytes` when the core was last given a complete message."""
         self.questions = 0
-        """Of the other end that are not answered yet."""
+        """The number of requests from the peer that have no response yet."""
         self.heard_keeps: str | None = None
-        """Of the other end's last heartbeat: its limits, and how far its clock is ahead."""
+        """The retention limits in the peer's last heartbeat."""
         self.clock_ahead_ms = 0
         self.pace = SendThrottle()
         self._connection = connection
         self._codec = codec.Codec()
         self._decoded: Message | None = None
-        """What the frame says that is to be received next, where that is known already."""
+        """The next frame's message, if it was decoded but `received_now` declined it."""
         self._outgoing: deque[_Outgoing] = deque()
         self._outgoing_bytes = 0
-        self._words = 0
-        """How many of those, and of the one that is being sent, are no `Batches`."""
-        self._news: CommitUpdate | None = None
-        """Sent at the next turn of the loop, after the answers to clients."""
+        self._control_frames = 0
+        """The number of control frames that are queued or being sent."""
+        self._commit_update: CommitUpdate | None = None
+        """Deferred to the next loop iteration, so that responses to clients go first."""
         self._is_sending = False
         self._owner: LinkOwner | None = None
-        self._defect: Exception | None = None
+        self._internal_error: Exception | None = None
         self._is_waiting = False
-        """For the next frame, every one before it being passed on."""
+        """True while the receive task is idle, having delivered all earlier frames."""
         self._changed = asyncio.Event()
         self._closing = asyncio.Event()
 
@@ -125,72 +125,69 @@ class Link:
 
     @property
     def waiting_bytes(self) -> int:
-        """What the other end has not taken yet."""
+        """The number of bytes in the send queue."""
         return self._outgoing_bytes
 
     def send(self, message: Message, *, rest_s: float = 0.0) -> int:
-        """Send or queue `message`; return the bytes of its frame, 0 where the link is closed.
+        """Send or queue `message`. Return the size of its frame, or 0 if the link is closed.
 
-        Commit news wait for the next turn of the loop, and return 0 as well.
+        A `CommitUpdate` is deferred to the next loop iteration, and also returns 0.
 
         Args:
-            rest_s: how long to rest before each part of a long frame.
+            rest_s: the delay before each fragment of a long frame.
         """
         if isinstance(message, CommitUpdate):
-            if self._news is None:
-                asyncio.get_running_loop().call_soon(self._send_news)
-            self._news = message
+            if self._commit_update is None:
+                asyncio.get_running_loop().call_soon(self._send_commit_update)
+            self._commit_update = message
             return 0
-        if self._news is not None:
-            self._send_news()
+        if self._commit_update is not None:
+            self._send_commit_update()
         return self._send(message, rest_s)
 
     def stream(self, batches: Batches, *, rest_s: float | None = None) -> int:
-        """Send what the other end is to acknowledge, which is timed; see `send`.
+        """Send batches like `send`, and record the time to measure their replication latency.
 
         Args:
-            rest_s: None where it was written just now, and the other end has all before it.
+            rest_s: the throttling delay, or None if the peer is caught up.
         """
         if rest_s is None:
             self.pace.least = 0
         self.on_way.append((batches.head.last_id, time.monotonic()))
         return self.send(batches, rest_s=rest_s or 0.0)
 
-    def _send_news(self) -> None:
-        news, self._news = self._news, None
-        if news is not None:
-            self._send(news)
+    def _send_commit_update(self) -> None:
+        update, self._commit_update = self._commit_update, None
+        if update is not None:
+            self._send(update)
 
     def _send(self, message: Message, rest_s: float = 0.0) -> int:
         if self.close_reason is not None:
             return 0
         frame = self._codec.encode(message)
         is_first = not self._outgoing and not self._is_sending
-        may_pass = frame.startswith(codec.PASSING) and not self._words
+        may_pass = frame.startswith(codec.PASSING) and not self._control_frames
         if (is_first or may_pass) and self._connection.try_send(frame):
             return len(frame)
-        is_word = not isinstance(message, Batches)
-        self._outgoing.append(_Outgoing(frame, rest_s, is_word))
+        is_control = not isinstance(message, Batches)
+        self._outgoing.append(_Outgoing(frame, rest_s, is_control))
         self._outgoing_bytes += len(frame)
-        self._words += is_word
+        self._control_frames += is_control
         self._changed.set()
         if self._outgoing_bytes > OUTGOING_BYTES_MAX:
             self.close(f"{self._outgoing_bytes} bytes wait for a peer that does not take them")
         return len(frame)
 
     def close(self, reason: str) -> None:
-        """End the link after what is queued; nothing that arrives from now on is passed on."""
+        """Close the link after sending what is queued, and stop delivering incoming messages."""
         if self.close_reason is None:
-            self._send_news()
+            self._send_commit_update()
             self.close_reason = reason
             self._changed.set()
             self._closing.set()
 
     async def run(self, owner: LinkOwner, secondary: PeerIndex | None = None) -> None:
-        """Carry messages from the opening of the link to its end.
-
-        Cancelling drops the connection at once.
-        """
+        """Send and receive messages until the link closes. Cancelling aborts the connection."""
         owner.link_opened(self, secondary)
         receiving = asyncio.ensure_future(self._receive(owner))
         sending = asyncio.ensure_future(self._send_queued())
@@ -208,19 +205,19 @@ class Link:
             owner.link_closed(self, self.close_reason or "")
         for task in (receiving, sending):
             if task.done() and not task.cancelled():
-                task.result()  # a defect of ours must not die with its task
-        if self._defect is not None:
-            raise self._defect
+                task.result()  # propagate an unexpected exception
+        if self._internal_error is not None:
+            raise self._internal_error
 
     async def _finish(self, receiving: asyncio.Task[None], sending: asyncio.Task[None]) -> None:
-        """Let what was queued before the close (a `Refusal`) reach the peer, for a moment."""
+        """Briefly try to deliver the queued frames, such as a `Refusal`, before closing."""
         with contextlib.suppress(TimeoutError, ConnectionLostError):
             async with asyncio.timeout(CLOSE_WITHIN_S):
                 if not receiving.done():
                     await asyncio.wait((sending,))
                 await self._connection.close(self.close_reason or "")
 
-    def _take(self, frame: bytes) -> bool:
+    def _try_deliver(self, frame: bytes) -> bool:
         is_next = self._is_waiting and self.close_reason is None
         if not is_next or len(frame) >= LONG_FRAME_BYTES:
             return False
@@ -229,16 +226,18 @@ class Link:
             message = self._decode(frame)
             is_taken = self._owner.received_now(self, message)
         except WireError:
-            return False  # whoever receives it tells
-        except Exception as error:  # noqa: BLE001 - raised by `run`, as one met while receiving
-            self._defect = error
+            return False  # the receive task reports it
+        except Exception as error:  # noqa: BLE001 - `run` raises it again
+            self._internal_error = error
             self.close("a defect in the program")
             return True
         self._decoded = None if is_taken else message
         return is_taken
 
     def _decode(self, frame: bytes) -> Message:
-        """Decode a frame, each once: its check covers those before it. Raises: WireError."""
+        """Decode a frame, exactly once because checksums are chained. Raises:
+        WireError.
+        """
         message = self._codec.decode(frame)
         if isinstance(message, Welcome):
             self._connection.expect_batches()
@@ -246,14 +245,14 @@ class Link:
 
     async def _receive(self, owner: LinkOwner) -> None:
         self._owner = owner
-        self._connection.offer_to(self._take)
+        self._connection.offer_to(self._try_deliver)
         try:
             while True:
                 self._is_waiting = True
                 frame = await self._connection.receive()
                 self._is_waiting = False
                 if self.close_reason is not None:
-                    return  # R2: bytes of a link that has ended are nobody's news
+                    return  # a message from a closed link could be mistaken for a current one
                 try:
                     message = self._decoded or self._decode(frame)
                     self._decoded = None
@@ -265,15 +264,15 @@ class Link:
             self.close(str(error))
 
     async def _send_queued(self) -> None:
-        """Send what is queued, until the link is closed and the queue empty."""
+        """Send queued frames until the link is closed and the queue is empty."""
         try:
             while True:
                 self._is_sending = True
                 while self._outgoing:
-                    frame, rest_s, is_word = self._outgoing.popleft()
+                    frame, rest_s, is_control = self._outgoing.popleft()
                     await self._connection.send(frame, rest_s=rest_s)
                     self._outgoing_bytes -= len(frame)
-                    self._words -= is_word
+                    self._control_frames -= is_control
                 self._is_sending = False
                 if self.close_reason is not None:
                     return
@@ -283,24 +282,20 @@ class Link:
             self.close(str(error))
 
 
-# --- how a stream that catches up makes way for appends -------------------------------------------
-#
-# Sending what a secondary missed takes processor time and the network from those who append
-# meanwhile; each part of it rests a moment then, for as long as the secondary gains all the same.
+# --- throttling of catch-up traffic -------------------------------------------------------
 
 REST_S: Final = 0.004
-"""Before each fragment of a frame: some 30 MB/s are left to who catches up."""
+"""Delay before each fragment of a throttled frame. It limits catch-up to about 30 MB/s."""
 
 APPENDS_COME_S: Final = 0.1
-"""So long after an append was answered more of them are expected."""
+"""Appends count as active for this long after the last one was acknowledged."""
 
 
 class SendThrottle:
-    """Of one link.
+    """Slows the catch-up traffic on one link, to leave CPU and bandwidth for appends.
 
-    Invariant: `least` is the least that the other end has been behind, at first as much as can
-    be. A frame rests only where it brings that down: who appends faster than frames with rests can
-    follow has none of them, and whoever kept up once is never held back again.
+    `least` is the smallest lag seen so far. A frame is delayed only if it reduces that minimum.
+    Throttling therefore never stops a follower from catching up, and no longer applies once it has.
     """
 
     __slots__ = ("_waiting", "least")
@@ -310,12 +305,13 @@ class SendThrottle:
         self._waiting: RequestId | None = None
 
     def rest_s(self, *, behind: int, appends_come: bool, waiting: RequestId | None) -> float:
-        """Return how long to rest before each fragment of a frame.
+        """Return the delay before each fragment of the next frame.
 
         Args:
-            behind: entries that are left to be sent after it.
-            waiting: who has waited longest for an append. If it did so at the frame before, it
-                may well be this secondary that it waits for.
+            behind: the number of entries left to send after this frame.
+            appends_come: whether clients are currently appending.
+            waiting: the oldest append that awaits acknowledgements. If it is the same as for the
+                previous frame, it may be waiting for this follower, so there is no delay.
         """
         is_awaited = waiting is not None and waiting == self._waiting
         self._waiting = waiting

@@ -1,7 +1,7 @@
-"""The cables from this node to the others, which the lesson of `replog up --lab` can cut.
+"""Simulated network partitions, for the lesson of `replog up --lab`.
 
-NETWORK. A cut cable is silent: what is sent is lost, and nobody is told. A node sees to that on the
-links that it opened itself. Both ends of a cable are told, so these are all.
+A partitioned connection silently drops all data. Each node applies this to the connections that it
+opened. Both sides of a partition are told about it, so that covers every connection.
 """
 
 from __future__ import annotations
@@ -11,29 +11,29 @@ from weakref import WeakKeyDictionary
 
 from replog.transport.connection import Connection
 
-_cut: set[str] = set()
-_laid: WeakKeyDictionary[Connection, str] = WeakKeyDictionary()
+_partitioned_urls: set[str] = set()
+_connections: WeakKeyDictionary[Connection, str] = WeakKeyDictionary()
 
 
 def cut(urls: Iterable[str]) -> None:
-    """Let the cables to the nodes at `urls` be cut, and all others whole."""
+    """Partition this node from the nodes at `urls`, and heal all other partitions."""
     now = set(urls)
-    for connection, url in list(_laid.items()):
+    for connection, url in list(_connections.items()):
         if url in now:
             connection.fall_silent()
-        elif url in _cut:
-            connection.abort()  # bytes are missing in it
-    _cut.clear()
-    _cut.update(now)
+        elif url in _partitioned_urls:
+            connection.abort()  # it dropped bytes, so it cannot be resumed
+    _partitioned_urls.clear()
+    _partitioned_urls.update(now)
 
 
 def is_cut(url: str) -> bool:
-    """Whether nothing gets from here to the node at `url`."""
-    return url in _cut
+    """Return whether this node is partitioned from the node at `url`."""
+    return url in _partitioned_urls
 
 
-def lay(connection: Connection, url: str) -> None:
-    """Take note of a link that this node opened."""
-    _laid[connection] = url
-    if url in _cut:
+def register(connection: Connection, url: str) -> None:
+    """Register an outgoing connection, so that partitions apply to it."""
+    _connections[connection] = url
+    if url in _partitioned_urls:
         connection.fall_silent()
