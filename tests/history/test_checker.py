@@ -243,12 +243,12 @@ APPENDS_TOO_LATE = {
         made.append("b", id=1), made.unknown("c", given_up=99.0), made.at(50), made.fault("kill")),
     "stored and never on enough nodes": lambda made: (
         [made.pending(message, id=place) for place, message in enumerate("bcd", 1)],),
-    "refused though nobody asked before": lambda made: (made.at(50), made.refused("b")),
+    "refused though no client sent before": lambda made: (made.at(50), made.refused("b")),
 }
 """An append waits too long when all was well."""
 
 APPENDS_IN_TIME = {
-    "nobody asked": lambda made: (made.at(50),),
+    "no client sent": lambda made: (made.at(50),),
     "given up at once": lambda made: (
         made.unknown("b", given_up=10.01, invoked=9),
         made.append("c", id=1, invoked=50, returned=51)),
@@ -359,17 +359,17 @@ def test_who_waits_too_long_is_found_once_and_nobody_else(begin, late, in_time):
 def test_it_is_said_how_long_who_waited_and_for_what():
     APPENDS_TOO_LATE["stuck since before all was well"](made := appended_before_all_was_well())
     assert found(made) == [
-        "not-live: line 4: an append waited for 87.000 s when all had to be well"
+        "not-live: line 4: an append waited for 87.000 s after the recovery deadline"
     ]
     made = long_after_all_was_well()
     made.refused_read(S1)
     made.refused_read(S1)
     made.unanswered_read(S1)
     made.unanswered_read(S2)
-    first = "the first one was asked for {}.000 s after all was well"
+    first = "the first was sent {}.000 s after the faults healed"
     assert found(made) == [
-        f"not-live: line 6: {S1} answered no read, 2 of 3 were refused; {first.format(11)}",
-        f"not-live: line 9: {S2} answered no read, 0 of 1 were refused; {first.format(17)}",
+        f"not-live: line 6: {S1} served no read, and 2 of 3 were refused; {first.format(11)}",
+        f"not-live: line 9: {S2} served no read, and 0 of 1 were refused; {first.format(17)}",
     ]
 
 
@@ -379,7 +379,7 @@ def test_a_long_message_is_named_by_its_beginning():
     made.disks("", "", "")
     [finding] = made.judge().findings
     assert len(finding.text) < 200
-    assert f"'{'x' * 80}'… (100000 characters) was answered" in finding.text
+    assert f"'{'x' * 80}'… (100000 characters) was acknowledged" in finding.text
 
 
 def test_some_of_each_kind_are_shown_and_the_rest_counted():

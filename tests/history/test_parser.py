@@ -44,8 +44,8 @@ def test_a_history_may_be_saved_as_windows_does():
         ([], "line 1: is missing; it names the nodes"),
         ([APPEND], "line 1: a history begins with"),
         (['{"op":"nodes","format":2,"nodes":["a"]}'], "line 1: the history has format 2"),
-        (['{"op":"nodes","nodes":["a","a"]}'], "line 1: nodes are named once each"),
-        (['{"op":"nodes","nodes":[]}'], "line 1: nodes are named once each"),
+        (['{"op":"nodes","nodes":["a","a"]}'], "line 1: the list must name each node exactly once"),
+        (['{"op":"nodes","nodes":[]}'], "line 1: the list must name each node exactly once"),
         ([FIRST, FIRST], "line 2: only the first line names the nodes"),
         ([FIRST, "", APPEND], "line 2: is empty"),
         ([FIRST, "{"], "line 2: "),
@@ -54,30 +54,54 @@ def test_a_history_may_be_saved_as_windows_does():
         ([FIRST, APPEND | {"value": 1}], "line 2: Object contains unknown field `value`"),
         ([FIRST, APPEND | {"w": 0}], "line 2: Expected `int` >= 1 - at `$.w`"),
         ([FIRST, APPEND | {"messages": []}], "line 2: Expected `array` of length >= 1"),
-        ([FIRST, APPEND | {"messages": ["a", "a"]}], "line 2: the messages of an append differ"),
-        ([FIRST, APPEND | {"first_id": None}], 'line 2: an append with outcome "ok" has first_id'),
-        ([FIRST, APPEND | {"returned": None}], 'line 2: an append with outcome "ok" has returned'),
-        ([FIRST, APPEND | {"returned": 0}], "line 2: it returned at 0.0, and was invoked at 1.0"),
-        ([FIRST, APPEND, APPEND], "line 3: 'a' was appended on line 2 too"),
+        (
+            [FIRST, APPEND | {"messages": ["a", "a"]}],
+            "line 2: the messages of an append must all be different",
+        ),
+        (
+            [FIRST, APPEND | {"first_id": None}],
+            'line 2: an append with outcome "ok" must have the field first_id',
+        ),
+        (
+            [FIRST, APPEND | {"returned": None}],
+            'line 2: an append with outcome "ok" must have the field returned',
+        ),
+        (
+            [FIRST, APPEND | {"returned": 0}],
+            "line 2: it returned at 0.0, before it was invoked at 1.0",
+        ),
+        ([FIRST, APPEND, APPEND], "line 3: 'a' was also appended on line 2"),
         ([FIRST, READ | {"node": "x"}], "line 2: node x is not in the first line"),
-        ([FIRST, READ | {"returned": None}], 'line 2: a read with outcome "ok" has returned'),
+        (
+            [FIRST, READ | {"returned": None}],
+            'line 2: a read with outcome "ok" must have the field returned',
+        ),
         ([FIRST, READ | {"returned": 0}], "line 2: it returned at 0.0"),
-        ([FIRST, READ | {"messages": None}], "line 2: it has messages, or sha256 and last"),
-        ([FIRST, READ | {"sha256": "0", "last": 0}], "line 2: it has messages, or sha256 and last"),
+        (
+            [FIRST, READ | {"messages": None}],
+            "line 2: the record must have either messages, or sha256 and last",
+        ),
+        (
+            [FIRST, READ | {"sha256": "0", "last": 0}],
+            "line 2: the record must have either messages, or sha256 and last",
+        ),
         (
             [FIRST, READ | {"messages": None, "sha256": "0", "last": 3, "first": 5}],
-            "line 2: last is 4 or more, got 3",
+            "line 2: last must be 4 or more, got 3",
         ),
         (
             [FIRST, APPEND, READ | {"messages": None, "sha256": "0", "last": 2}],
-            "line 3: sha256 covers id 2, and no other line says what stands there",
+            "line 3: sha256 covers id 2, but no other line gives its message",
         ),
         (
             [FIRST, APPEND, DISK | {"messages": None, "sha256": "0", "last": 2}],
-            "line 3: sha256 covers id 2, and no other line says what stands there",
+            "line 3: sha256 covers id 2, but no other line gives its message",
         ),
         ([FIRST, DISK | {"node": "x"}], "line 2: node x is not in the first line"),
-        ([FIRST, DISK | {"messages": None}], "line 2: it has messages, or sha256 and last"),
+        (
+            [FIRST, DISK | {"messages": None}],
+            "line 2: the record must have either messages, or sha256 and last",
+        ),
         ([FIRST, DISK, DISK], f"line 3: a second disk of {M} in snapshot 'end'"),
         (
             [FIRST, {"op": "fault", "at": 1, "what": "kill", "node": "x"}],
@@ -104,5 +128,5 @@ def test_retries_may_share_their_messages_and_others_may_not():
     made.append("a", id=1, key="k")
     made.judge()
     made.unknown("a", key="another")
-    with pytest.raises(HistoryError, match="line 4: 'a' was appended on line 2 too"):
+    with pytest.raises(HistoryError, match="line 4: 'a' was also appended on line 2"):
         made.judge()

@@ -70,7 +70,7 @@ def test_a_batch_that_is_too_long_for_a_turn_is_verified_in_a_thread():
 def test_a_bad_batch_at_the_end_of_a_long_frame_is_refused(long):
     good = _frame(*[HALF] * 10, long + "end")
     bad = replace(good, payload=good.payload.replace(b'end"', b'End"'))
-    with pytest.raises(BadBatch, match="do not give its hash"):
+    with pytest.raises(BadBatch, match="does not match its hash"):
         asyncio.run(_verify(bad))
 
 

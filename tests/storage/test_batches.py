@@ -198,7 +198,7 @@ def test_a_batch_or_key_over_the_limit_is_refused_before_it_is_stored():
 
     assert verify(encode("k" * 255)).batches[0].keys == {1: "k" * 255}
     for key in ("k" * 256, "é" * 128):
-        with pytest.raises(LimitError, match="255 is the most"):
+        with pytest.raises(LimitError, match="the limit is 255"):
             encode(key)
 
 
@@ -212,7 +212,7 @@ def test_times_are_written_and_read_and_sort_as_bytes():
     assert written == sorted(written)
     assert [parse_time(text) for text in written] == sorted(times)
     for text in (b"", b"2026-11-22", b"2026-11-31T12:00:00.000Z"):
-        with pytest.raises(ValueError, match=r"day|form"):
+        with pytest.raises(ValueError, match=r"day|expected a timestamp"):
             parse_time(text)
 
 

@@ -153,7 +153,7 @@ def test_an_append_behind_which_the_log_is_damaged_is_not_said_to_be_another():
     disk.flip_bit(PATH, files_of(disk)[PATH].index(b"two"), 1)
     log.verify_again([EntryId(2)])
     assert log.head.last_id == 1
-    with pytest.raises(DamagedLogError, match="id 2 is at or behind a damaged range"):
+    with pytest.raises(DamagedLogError, match="id 2 is in or after a damaged range"):
         log.keys.confirm(keys=["key", None], messages=messages, candidates=[[EntryId(1)], []])
 
 
@@ -265,7 +265,7 @@ def test_a_file_that_is_gone_is_named_by_the_scrubber():
     found = log.scrub_next()
     assert found is not None
     assert (found.before, found.segment) == (BEFORE.before, SECOND.segment)
-    assert found.reason == "the file is not there any more"
+    assert found.reason == "the file no longer exists"
 
 
 # --- reads that fail, or are wrong once ---------------------------------------------------
@@ -340,7 +340,9 @@ def test_a_reason_that_is_not_the_disks_is_no_damage(name, says, *, is_verified)
 def test_a_read_that_fails_once_of_what_verifies_is_to_be_tried_again():
     _, filesystem, log = faulty()
     filesystem.choose_read = nth("read", 1, errno.EIO)
-    with pytest.raises(StorageError, match="could not be read, but verifies now; try again"):
+    with pytest.raises(
+        StorageError, match="could not be read, but passes verification now; try again"
+    ):
         read(log)
     assert log.damage == ()
     reader = log.reader(EntryId(1), EntryId(1))

@@ -265,7 +265,7 @@ def test_a_sync_that_failed_ends_the_node_whatever_was_to_be_synced(unreadable):
         sync_file(unreadable)
     with pytest.raises(SyncFailedError, match="fsync of /data"):
         sync_names(Disk(NO_SPACE), "/data")
-    with pytest.raises(SyncFailedError, match="fsync above /data"):
+    with pytest.raises(SyncFailedError, match="fsync of the parent of /data"):
         make_directory_durably(Disk(BROKEN), "/data")
     with pytest.raises(OSError, match="No space"):
         make_directory_durably(Disk(NO_SPACE), "/data")

@@ -76,14 +76,14 @@ def refused(log, damage, payload, reason, disk):
 
 
 MARK = {MARKS: ORIGINAL.files[MARKS]}
-ENDS_ELSEWHERE = "its segments do not end where those of this log do"
+ENDS_ELSEWHERE = "the repair data and this log end a segment at different batches"
 
 
 def test_segments_that_would_begin_or_end_where_those_of_the_log_do_not_are_refused():
     forger = Forger()
     first, second = forger.batch(opens=True), forger.batch(opens=True)
     disk, log = opened({**MARK, path_of(1): rotten(first)})
-    refused(log, log.damage[0], first + second, "a header line stands in the middle", disk)
+    refused(log, log.damage[0], first + second, "a header line appears in the middle", disk)
 
     forger = Forger()  # a sealing batch before more of the same file
     sealing, behind = forger.batch(opens=True, seals=True), forger.batch()
@@ -112,7 +112,13 @@ def test_good_batches_in_the_file_of_the_segment_before_theirs_are_refused():
     damage = log.damage[0]
     assert (damage.before, damage.last_id) == (batches[-1].before, moved.before.last_id)
     payload = ORIGINAL.payload(damage.before, damage.last_id)
-    refused(log, damage, payload, "its segments do not begin where those of this log do", disk)
+    refused(
+        log,
+        damage,
+        payload,
+        "the repair data and this log start a segment at different batches",
+        disk,
+    )
 
 
 def test_a_repair_is_taken_where_the_marks_are_lost():
@@ -174,7 +180,7 @@ def test_a_file_that_another_log_has_under_the_same_name_is_damage_as_a_whole():
     found = log.scrub_next()
     assert found is not None
     assert (found.before, found.last_id, found.offset) == (GENESIS, 1, 0)
-    assert found.reason == "it is another segment"
+    assert found.reason == "the file has been replaced by a different segment"
     assert log.head == GENESIS
 
 
@@ -194,7 +200,7 @@ def test_batches_of_other_ids_in_as_many_bytes_do_not_answer_where_a_batch_ends(
     file.close()
     with pytest.raises(DamagedLogError):
         log.around(EntryId(2))
-    assert log.damage[0].reason == "it is another segment"
+    assert log.damage[0].reason == "the file has been replaced by a different segment"
 
 
 def test_an_end_of_an_older_epoch_does_not_take_the_place_of_the_marked_one():
@@ -211,6 +217,12 @@ def test_an_end_of_an_older_epoch_does_not_take_the_place_of_the_marked_one():
     log = open_log(disk)
     [damage] = log.damage
     assert (damage.last_id, damage.claimed_id) == (None, 2)
-    refused(log, damage, stale.batch(), "it does not hold the batch of the durable mark", disk)
+    refused(
+        log,
+        damage,
+        stale.batch(),
+        "the repair data lacks the batch that was recorded as durable",
+        disk,
+    )
     log.repair(damage, marked)
     assert not log.damage

@@ -280,13 +280,13 @@ def test_what_does_not_follow_is_refused_though_its_hash_is_right():
     made = forged(end)
     refused(log, [forged(end, time="2000-01-01T00:00:00.000Z")], "time")
     header = format1.header(log_id=LOG_ID, first=2, prev=end.hash)
-    refused(log, [forged(end, header=header)], "segment does not begin")
+    refused(log, [forged(end, header=header)], "disagree on where a segment starts")
     # Whoever passes batches on has verified them; what that missed is not written.
     other = Head(made.head.epoch, made.head.last_id, bytes(32))
-    refused(log, [replace(made, head=other)], "it does not end at 2")
+    refused(log, [replace(made, head=other)], "the batches do not end at 2")
     refused(log, [replace(made, payload=made.payload + b'{"batch":{"junk"\n')], "trailer")
     end = append_durably(log, "two")  # seals
-    refused(log, [forged(end)], "segment does not begin")
+    refused(log, [forged(end)], "disagree on where a segment starts")
     header = format1.header(log_id=LOG_ID, first=3, prev=end.hash)
     log.append_batches([forged(end, header=header)])
     log.sync()

@@ -106,14 +106,14 @@ def test_the_numbers_of_lists_grow():
         second = format1.batch(
             b"", first=10, last=9, epoch=6, prev=first.hash, rest=numbered(number)
         )
-        with pytest.raises(BadBatch, match=f"the number {number}, 2 stands before it"):
+        with pytest.raises(BadBatch, match=f"number {number} is not above the previous number 2"):
             verify(first.payload + second.payload)
-    refused(empty(numbered(0)), "the number 0, 0 stands before it")
+    refused(empty(numbered(0)), "number 0 is not above the previous number 0")
 
 
 def test_a_list_stands_alone_and_ends_no_segment():
-    refused(batch(rest=numbered(1)), "it has entries and a list of nodes")
-    refused(empty(f'{numbered(1)},"seal":true'), "it covers no id")
+    refused(batch(rest=numbered(1)), "the batch has both entries and a membership change")
+    refused(empty(f'{numbered(1)},"seal":true'), "the batch has no entries")
 
 
 @pytest.mark.parametrize("rest", ["", numbered(1), numbered(3)])
@@ -134,7 +134,7 @@ def test_a_header_repeats_the_newest_list(rest):
     wrong = Batches(Epoch(1), sealing, last.head, NOTHING, made.payload)
     copy = open_log(SimFilesystem(Random(0)))
     copy.append_batches(known)
-    with pytest.raises(BadBatch, match="does not repeat the newest list"):
+    with pytest.raises(BadBatch, match="does not repeat the latest membership"):
         copy.append_batches((wrong,))
     assert copy.head == sealing
 

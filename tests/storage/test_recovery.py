@@ -280,7 +280,7 @@ def test_a_stray_file_behind_damage_is_damage_of_its_own():
     first, second = log.damage
     assert (first.before, first.last_id) == (batch.before, batch.span.last_id)
     assert (second.before, second.last_id) == (END, None)
-    assert second.reason == "the segment is not the one that follows"
+    assert second.reason == "the segment does not continue the log"
     assert (log.cuts, files_of(disk)[stray]) == ((), b"stray\n")
 
 
@@ -319,7 +319,7 @@ def test_bytes_behind_a_seal_are_named_whether_or_not_they_are_read_with_it(monk
         _, log = opened({MARKS: ORIGINAL.files[MARKS], FIRST: content + junk})
         (damage,) = log.damage
         assert damage.offset == len(content)
-        assert damage.reason == "bytes follow on the batch that seals the segment"
+        assert damage.reason == "there is data after the batch that seals the segment"
         monkeypatch.setattr(scan, "STRETCH_BYTES", len(content))
 
 
@@ -338,8 +338,8 @@ def test_nothing_is_looked_for_behind_damage_in_a_file_larger_than_any(monkeypat
 @pytest.mark.parametrize(
     ("epoch", "time", "reason"),
     [
-        (1, "2100-01-01T00:00:00.000Z", "its epoch 1 is below 2"),
-        (2, "2000-01-01T00:00:00.000Z", "its time is before"),
+        (1, "2100-01-01T00:00:00.000Z", "the batch's epoch 1 is below the previous epoch 2"),
+        (2, "2000-01-01T00:00:00.000Z", "the batch's time is before"),
     ],
 )
 def test_a_batch_that_goes_back_is_damage_up_to_a_good_one_though_its_hash_is_right(

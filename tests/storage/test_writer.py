@@ -216,7 +216,7 @@ def test_a_failed_write_that_cannot_be_taken_back_ends_everything(kind):
 def test_a_new_segment_whose_name_may_be_on_a_broken_disk_ends_everything():
     _, filesystem, log = faulty()
     filesystem.choose = lambda call: errno.EIO * (call.name == "create")
-    with pytest.raises(SyncFailedError, match=r"making .*ndjson failed .*This node must end"):
+    with pytest.raises(SyncFailedError, match=r"making .*ndjson failed .*This node must stop"):
         append(log, "one")
     nothing_more_is_done(filesystem, log)
 
@@ -295,7 +295,7 @@ TO = ORIGINAL.batches[1].span.head
 
 def test_a_cut_to_no_batch_end_or_above_damage_is_refused_and_nothing_cut():
     disk, log = opened(ORIGINAL.files)
-    with pytest.raises(StorageError, match="does not hold the batch end"):
+    with pytest.raises(StorageError, match="has no batch that ends at"):
         log.cut(Head(TO.epoch, TO.last_id, bytes(31) + b"x"))
     assert everything(disk) == ORIGINAL.files
     assert log.head == ORIGINAL.head

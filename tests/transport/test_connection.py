@@ -106,12 +106,12 @@ async def test_a_frame_is_offered_as_it_comes_unless_another_one_waits():
 async def test_a_length_that_was_changed_on_its_way_does_not_swallow_what_follows(monkeypatch):
     """Else the link would seem to live, and no acknowledgement would come."""
     connection, _ = fed((PART_BYTES + 2).to_bytes(4, "big"))
-    with pytest.raises(ConnectionLostError, match=f"a frame of {PART_BYTES + 2} bytes"):
+    with pytest.raises(ConnectionLostError, match=f"oversized frame of {PART_BYTES + 2} bytes"):
         await connection.receive()
     connection, _ = fed((1000).to_bytes(4, "big") + b"o", sent(b"pbeat"))
     monkeypatch.setattr(connection_module, "FRAME_WITHIN_S", -1.0)
     connection.data_received(sent(b"pbeat"))
-    with pytest.raises(ConnectionLostError, match="has not come whole"):
+    with pytest.raises(ConnectionLostError, match="was still incomplete"):
         await connection.receive()
 
 
@@ -252,7 +252,7 @@ async def test_what_a_master_greets_with_is_taken_of_a_stranger_too():
 async def test_a_frame_that_no_node_sends_ends_the_connection():
     connection, transport = fed(b"\xff\xff\xff\xffo")
     assert transport.is_aborted
-    with pytest.raises(ConnectionLostError, match="a frame of 4294967295 bytes"):
+    with pytest.raises(ConnectionLostError, match="oversized frame of 4294967295 bytes"):
         await connection.receive()
 
 

@@ -33,7 +33,7 @@ async def test_a_link_is_asked_for_at_the_http_port_of_the_node(url, request_lin
 
     async with await asyncio.start_server(hang_up, "127.0.0.1", 0) as server:
         port = port_of(server)
-        with pytest.raises(ConnectionLostError, match="hangs up"):
+        with pytest.raises(ConnectionLostError, match="closed the connection"):
             await dial(url.format(port=port))
     assert asked[:2] == [request_line, host % port]
 
@@ -58,7 +58,7 @@ def test_pauses_start_short_grow_and_stay_within_their_bounds(seed):
     [
         ("http://127.0.0.1:1", "connection refused"),
         ("http://no-such-node.invalid:8001", "does not resolve"),
-        ("http://a..b:8001", "no name of a host"),
+        ("http://a..b:8001", "host name is invalid"),
     ],
 )
 def test_a_node_that_cannot_be_reached_is_said_with_the_reason(url, why):
@@ -191,4 +191,7 @@ async def test_a_node_that_gives_links_of_another_version_is_not_linked(answer, 
     async with await asyncio.start_server(refuse, "127.0.0.1", 0) as server:
         with pytest.raises(ConnectionLostError) as raised:
             await dial(f"http://127.0.0.1:{port_of(server)}")
-    assert str(raised.value) == f"its links are {name!r}, not 'replog-link/1': {WHAT_TO_DO}"
+    assert (
+        str(raised.value)
+        == f"the peer's replication protocol is {name!r}, not 'replog-link/1': {WHAT_TO_DO}"
+    )

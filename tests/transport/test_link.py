@@ -300,7 +300,7 @@ async def test_a_peer_that_takes_nothing_is_given_up_when_too_much_waits(monkeyp
     batches = Batches(Epoch(1), GENESIS, GENESIS, EntryId(0), b"x" * 3000)
     assert [scene.link.send(batches) > 0 for _ in range(6)] == [True] * 4 + [False] * 2
     await scene.ended()
-    assert "bytes wait" in scene.owner.told[-1]
+    assert "bytes are queued" in scene.owner.told[-1]
 
 
 async def test_a_cancelled_link_is_dropped_and_told_as_closed():

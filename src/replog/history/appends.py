@@ -97,9 +97,9 @@ class AppendIndex:
             for message in messages:
                 if of.setdefault(message, logical) is not logical:
                     raise HistoryError(
-                        f"line {history.number(append)}: {quoted(message)} was appended on line "
-                        f"{history.number(of[message].first)} too; only retries of one key share "
-                        "their messages"
+                        f"line {history.number(append)}: {quoted(message)} was also appended on "
+                        f"line {history.number(of[message].first)}; only retries with the same "
+                        "key may repeat a message"
                     )
 
     def find(self, places: dict[str, int]) -> None:

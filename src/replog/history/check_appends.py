@@ -24,7 +24,10 @@ def judge_appends(
     yield from _phantoms(log, appends, number)
     for logical in appends.each:
         if len(logical.messages) > 1 and logical.log_position and not _is_contiguous(logical, log):
-            text = f"{_describe(logical)} was to be stored whole, and part of it stands at {logical.log_position}"
+            text = (
+                f"{_describe(logical)} must be stored as one unit, but the log has only part of "
+                f"it at id {logical.log_position}"
+            )
             yield Finding(Kind.TORN, number(logical.first), text)
         elif logical.retries or logical.first.first_id not in {logical.log_position, None}:
             yield from _misplaced(logical, log, history, losses)
@@ -48,7 +51,7 @@ def _duplicates(
     for message, entry_id in log.doubles():
         logical = appends.of.get(message)
         line = number(logical.attempts[-1]) if logical is not None else 0
-        text = f"{quoted(message)} stands at id {log.places[message]}, and at id {entry_id} again"
+        text = f"{quoted(message)} is stored at id {log.places[message]} and again at id {entry_id}"
         yield Finding(Kind.DUPLICATE, line, text)
     by_key: dict[str, LogicalAppend] = {}
     for logical in appends.each:
@@ -56,7 +59,9 @@ def _duplicates(
         if key is not None and logical.log_position:
             other = by_key.setdefault(key, logical)
             if other is not logical:
-                text = f"key {key!r} is stored with {_describe(other)}, and with {_describe(logical)} too"
+                text = (
+                    f"key {key!r} is stored with both {_describe(other)} and {_describe(logical)}"
+                )
                 yield Finding(Kind.DUPLICATE, number(logical.attempts[-1]), text)
 
 
@@ -67,10 +72,10 @@ def _phantoms(
     for message, entry_id in log.places.items():
         logical = of.get(message)
         if logical is None:
-            text = f"{quoted(message)} stands at id {entry_id}, and nobody asked for it"
+            text = f"{quoted(message)} is stored at id {entry_id}, but no client sent it"
             yield Finding(Kind.PHANTOM, 0, text)
         elif logical.is_refused:
-            text = f"{quoted(message)} was refused, and stands at id {entry_id}"
+            text = f"{quoted(message)} was refused, but is stored at id {entry_id}"
             yield Finding(Kind.PHANTOM, number(logical.attempts[-1]), text)
 
 
@@ -87,17 +92,26 @@ def _misplaced(
         ):
             continue
         if logical.log_position:
-            text = f"{_describe(logical)} was answered as id {reported_id}, and stands at id {logical.log_position}"
+            text = (
+                f"{_describe(logical)} was acknowledged as id {reported_id}, but is stored at id "
+                f"{logical.log_position}"
+            )
             yield Finding(Kind.INCONSISTENT_ID, history.number(append), text)
         elif append.outcome == "unknown":
             continue  # the id was provisional, so the append may never have been stored
         elif not log.is_final:
-            text = f"{_describe(logical)} was answered as id {reported_id}, where {quoted(log.at(reported_id))} stands"
+            text = (
+                f"{_describe(logical)} was acknowledged as id {reported_id}, but that id holds "
+                f"{quoted(log.at(reported_id))}"
+            )
             yield Finding(Kind.INCONSISTENT_ID, history.number(append), text)
         else:
-            there = f"{quoted(log.at(reported_id))} stands there"
+            there = f"that id holds {quoted(log.at(reported_id))}"
             where = there if log.at(reported_id) is not None else f"the log ends at {len(log)}"
-            text = f'{_describe(logical)} was answered "{append.outcome}" as id {reported_id}, and {where}'
+            text = (
+                f'{_describe(logical)} was acknowledged with "{append.outcome}" as id '
+                f"{reported_id}, but {where}"
+            )
             yield Finding(Kind.LOST, history.number(append), text)
 
 
@@ -117,8 +131,9 @@ def _out_of_order(
     for logical in placed:
         if earliest is not None and earliest.answered < logical.invoked:
             text = (
-                f"{_describe(logical)} was asked for when {_describe(earliest)} had been answered, "
-                f"and stands before it, at id {logical.log_position}, not behind {earliest.log_position}"
+                f"{_describe(logical)} was sent after {_describe(earliest)} was acknowledged, but "
+                f"is stored before it (id {logical.log_position} before id "
+                f"{earliest.log_position})"
             )
             yield Finding(Kind.OUT_OF_ORDER, number(logical.first), text)
         if logical.answered > master_wiped_at and (

@@ -74,7 +74,10 @@ def _check_contents(
             if finding is not None:
                 yield Finding(Kind.DIVERGED, number, f"at the end {finding.text}")
             elif last < len(log):
-                text = f"at the end {disk.node} held up to id {last}, another one {len(log)}"
+                text = (
+                    f"at the end {disk.node} held entries up to id {last}, but the log ends at "
+                    f"{len(log)}"
+                )
                 yield Finding(Kind.DIVERGED, number, text)
         elif finding is not None and (
             disk.node == history.nodes[0] or finding.kind is Kind.PHANTOM
@@ -159,10 +162,10 @@ def _under_replicated(
             continue
         append = answer.append
         text = (
-            f'{quoted(append.messages[-1])}, id {answer.last}, was answered "{append.outcome}" at '
-            f"w={append.w}; in snapshot {snapshot!r} it is on {len(holding)} of "
-            f"{len(history.nodes)} disks"
-            + (f" (of {others} nothing is known)" if others else "")
+            f"{quoted(append.messages[-1])}, id {answer.last}, was acknowledged with "
+            f'"{append.outcome}" at w={append.w}, but in snapshot {snapshot!r} it is on '
+            f"{len(holding)} of {len(history.nodes)} disks"
+            + (f" ({others} could not be checked)" if others else "")
             + ("" if master is None or master >= answer.last else ", and not on the master's")
         )
         yield Finding(Kind.TOO_FEW_DISKS, history.number(append), text)

@@ -74,19 +74,19 @@ def _check_appends(
     )
     waited_s = _waited_s(waiting, healed.at, min(first_ok_at, end))
     if waited_s > within_s:
-        what = f"the first came after {waited_s:.3f} s" if first_ok_at < end else "none was"
-        text = f'within {within_s} s an append is to be answered "ok", and {what}'
+        what = f"the first success came after {waited_s:.3f} s" if first_ok_at < end else "none did"
+        text = f"an append must succeed within {within_s} s, but {what}"
         yield Finding(Kind.NOT_LIVE, number(healed), text)
     deadline = healed.at + within_s
     for append in waiting:
         waited_s = min(_ended(append), end) - max(append.invoked, deadline)
         if append.outcome != "pending" and waited_s > within_s:
-            text = f"an append waited for {waited_s:.3f} s when all had to be well"
+            text = f"an append waited for {waited_s:.3f} s after the recovery deadline"
         elif append.outcome in {"ok", "pending"} or append.invoked < deadline:
             continue
         elif _has_ended(append, end):
-            text = f"an append asked for {append.invoked - healed.at:.3f} s after all was well "
-            text += "was refused" if append.outcome == "refused" else "was not answered"
+            text = f"an append sent {append.invoked - healed.at:.3f} s after the faults healed "
+            text += "was refused" if append.outcome == "refused" else "got no response"
         else:
             continue
         yield Finding(Kind.NOT_LIVE, number(append), text)
@@ -126,8 +126,8 @@ def _check_reads(
     for node, each in failed.items():
         refused = sum(read.outcome == "refused" for read in each)
         text = (
-            f"{node} answered no read, {refused} of {len(each)} were refused; the first one was "
-            f"asked for {each[0].invoked - healed.at:.3f} s after all was well"
+            f"{node} served no read, and {refused} of {len(each)} were refused; the first was "
+            f"sent {each[0].invoked - healed.at:.3f} s after the faults healed"
         )
         yield Finding(Kind.NOT_LIVE, history.number(each[0]), text)
 

@@ -56,8 +56,8 @@ class Observations:
         ids = range(id_range[0], id_range[1] + 1)
         unknown = next(entry_id for entry_id in ids if self._log.at(entry_id) is None)
         raise HistoryError(
-            f"line {self._history.number(observation)}: sha256 covers id {unknown}, and no other line "
-            "says what stands there; give the messages of a read or of a disk"
+            f"line {self._history.number(observation)}: sha256 covers id {unknown}, but no other "
+            "line gives its message; include the messages in a read or disk record"
         )
 
     def judge_reads(self) -> Iterator[Finding]:
@@ -85,7 +85,7 @@ class Observations:
             or self._sent_by[last] <= moment
         ):
             return None
-        text = f"{observation.node} had id {last} or one before it before it was asked for"
+        text = f"{observation.node} had an entry at or below id {last} before any client sent it"
         return Finding(Kind.PHANTOM, self._history.number(observation), text)
 
     def held(self, disk: Disk) -> int | None:
@@ -108,14 +108,12 @@ class Observations:
         if ids is not None and ids != list(
             range(first_of(observation), first_of(observation) + len(ids))
         ):
-            found = Kind.NOT_A_PREFIX, f"showed ids that are not dense: {ids}"
+            found = Kind.NOT_A_PREFIX, f"returned ids that are not consecutive: {ids}"
         elif observation.messages is None:
             if self._digests.get(
                 _id_range(observation)
             ) != observation.sha256 and not self._may_be_gone(observation):
-                text = (
-                    f"had other entries than the log, or more, in ids {first_of(observation)} to "
-                )
+                text = f"had different or additional entries in ids {first_of(observation)} to "
                 found = Kind.NOT_A_PREFIX, f"{text}{observation.last}"
         else:
             entry_id = self._log.differs_at(first_of(observation), observation.messages)
@@ -132,16 +130,16 @@ class Observations:
         self, observation: Disk | Read, message: str, entry_id: int
     ) -> tuple[Kind, str] | None:
         there = self._log.at(entry_id)
-        actual = f"{quoted(there)} stands there" if there is not None else "the log ends before it"
+        actual = f"that id holds {quoted(there)}" if there is not None else "the log ends before it"
         text = f"had {quoted(message)} as id {entry_id}"
         if message not in self._appends.of:
-            return Kind.PHANTOM, f"{text}: nobody asked for it"
+            return Kind.PHANTOM, f"{text}, but no client sent it"
         if self._may_be_gone(observation):
             return None
         if message in self._log.places:
             proper = self._log.places[message]
-            return Kind.NOT_A_PREFIX, f"{text}: it stands at id {proper}, and {actual}"
-        return Kind.TAKEN_BACK, f"{text}: it is gone, and {actual}"
+            return Kind.NOT_A_PREFIX, f"{text}, but it is stored at id {proper}, and {actual}"
+        return Kind.TAKEN_BACK, f"{text}, but it is no longer in the log, and {actual}"
 
     def _may_be_gone(self, observation: Disk | Read) -> bool:
         moment = observation.at if isinstance(observation, Disk) else observation.invoked
@@ -193,14 +191,14 @@ def judge_freshness(
             continue
         last = last_of(read)
         if floor.shown > last and floor.shown_since == shown.since(read.node, read.returned):
-            text = f"{read.node} showed up to id {last}, and up to {floor.shown} before"
+            text = f"{read.node} returned entries up to id {last}, but earlier up to {floor.shown}"
             yield Finding(Kind.WENT_BACKWARDS, history.number(read), text)
         elif floor.answered > last and (
             (read.has_master or read.node == history.nodes[0])
             and floor.answered_since == held.since(read.node, read.returned)
         ):
-            text = f"{read.node} showed up to id {last}; "
-            text += f"id {floor.answered} had been answered or shown"
+            text = f"{read.node} returned entries up to id {last}, but "
+            text += f"id {floor.answered} had already been acknowledged or read"
             yield Finding(Kind.STALE, history.number(read), text)
 
 

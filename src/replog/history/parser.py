@@ -62,7 +62,7 @@ def read_history(source: Iterable[bytes]) -> History:
         for data in chain(first, rest):
             lines.append(decode(data))
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        reason = str(error) if data.strip() else "is empty; a history has one JSON object a line"
+        reason = str(error) if data.strip() else "is empty; a history has one JSON object per line"
         utf_16 = wide_encoding_of(data)
         if utf_16 is not None:
             reason = f"is {utf_16}, not UTF-8; convert it: iconv -f {utf_16} -t UTF-8 FILE"
@@ -83,7 +83,7 @@ def _first_line_error(line: Line) -> str | None:
     if line.format != FORMAT:
         return f"the history has format {line.format}; this version knows {FORMAT}"
     if not line.nodes or len(set(line.nodes)) != len(line.nodes):
-        return "nodes are named once each, the master first"
+        return "the list must name each node exactly once, with the master first"
     return None
 
 
@@ -93,19 +93,19 @@ def _record_errors(history: History, lines: Sequence[Line]) -> Iterator[tuple[Li
     for append in history.appends:
         returned = append.returned
         if append.outcome in {"ok", "pending"} and append.first_id is None:
-            yield append, f'an append with outcome "{append.outcome}" has first_id'
+            yield append, f'an append with outcome "{append.outcome}" must have the field first_id'
         elif returned is None and append.outcome != "unknown":
-            yield append, f'an append with outcome "{append.outcome}" has returned'
+            yield append, f'an append with outcome "{append.outcome}" must have the field returned'
         elif returned is not None and returned < append.invoked:
-            yield append, f"it returned at {returned}, and was invoked at {append.invoked}"
+            yield append, f"it returned at {returned}, before it was invoked at {append.invoked}"
         elif len(append.messages) > 1 and len(set(append.messages)) < len(append.messages):
-            yield append, "the messages of an append differ from each other"
+            yield append, "the messages of an append must all be different"
     for read in history.reads:
         returned = read.returned
         if read.outcome == "ok" and returned is None:
-            yield read, 'a read with outcome "ok" has returned'
+            yield read, 'a read with outcome "ok" must have the field returned'
         elif returned is not None and returned < read.invoked:
-            yield read, f"it returned at {returned}, and was invoked at {read.invoked}"
+            yield read, f"it returned at {returned}, before it was invoked at {read.invoked}"
         elif (fault := _observation_error(read, read.first, known)) is not None:
             yield read, fault
     for disk in history.disks:
@@ -126,9 +126,9 @@ def _observation_error(observation: Disk | Read, first: int, known: frozenset[st
     if messages is None:
         is_needed = isinstance(observation, Disk) or observation.outcome == "ok"
         if is_needed and (observation.sha256 is None or last is None):
-            return "it has messages, or sha256 and last"
+            return "the record must have either messages, or sha256 and last"
         if last is not None and last < first - 1:
-            return f"last is {first - 1} or more, got {last}"
+            return f"last must be {first - 1} or more, got {last}"
     elif observation.sha256 is not None or last not in {None, first - 1 + len(messages)}:
-        return "it has messages, or sha256 and last, not both"
+        return "the record must have either messages, or sha256 and last, not both"
     return None

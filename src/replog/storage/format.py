@@ -53,7 +53,7 @@ def parse_time(time: bytes) -> int:
         ValueError: the timestamp has another format, or the date does not exist.
     """
     if not _TIME.fullmatch(time):
-        raise ValueError(f"not of the form 2026-11-22T22:10:00.123Z: {time!r}")
+        raise ValueError(f"expected a timestamp such as 2026-11-22T22:10:00.123Z, got {time!r}")
     since = datetime.fromisoformat(time[:-1].decode()).replace(tzinfo=UTC) - _UNIX_EPOCH
     return since // timedelta(milliseconds=1)
 
@@ -371,7 +371,7 @@ def _encode_keys(keys: Mapping[EntryId, str]) -> bytes:
         if 4 * len(key) > KEY_BYTES_MAX and len(key.encode()) > KEY_BYTES_MAX:
             raise LimitError(
                 f"the idempotency key of entry {entry_id} has {len(key.encode())} bytes of UTF-8, "
-                f"{KEY_BYTES_MAX} is the most; use a shorter one"
+                f"but the limit is {KEY_BYTES_MAX}; use a shorter key"
             )
     return _encode_json({str(entry_id): keys[entry_id] for entry_id in sorted(keys)})
 
@@ -404,7 +404,7 @@ def parse_trailer(line: bytes) -> Trailer:
     start = _TRAILER_START.match(line)
     stop = _TRAILER_STOP.fullmatch(line, max(0, len(line) - _TRAILER_STOP_BYTES))
     if start is None or stop is None or start.end() > stop.start():
-        raise LineError("the trailer has not the form of format 1")
+        raise LineError("the batch trailer is malformed")
     first, last, epoch, commit, time = start.groups()
     prev, hash_ = stop.groups()
     rest = line[start.end() : stop.start()]
@@ -526,7 +526,7 @@ def parse_header(line: bytes) -> Header:
     """
     match = _ANY_HEADER.fullmatch(line)
     if match is None:
-        raise LineError("the segment's header line has not the form of format 1")
+        raise LineError("the segment's header line is malformed")
     version, log_id, first, rest, prev = match.groups(b"")
     extra = _optional_fields(rest, _HEADER_FIXED)
     since = extra.get("topics_from")
@@ -549,7 +549,7 @@ def membership_after(line: Header | Trailer, known: Members | None) -> Members |
     """
     if isinstance(line, Header):
         if known not in (None, line.members):
-            raise LineError("the header line does not repeat the newest list of nodes")
+            raise LineError("the header line does not repeat the latest membership")
         return line.members
     if line.members is None:
         return known
@@ -557,9 +557,9 @@ def membership_after(line: Header | Trailer, known: Members | None) -> Members |
     first_id, first_before = line.members.first_id, NO_ENTRY if known is None else known.first_id
     is_trim = number == before == 0 and first_id > NO_ENTRY
     if number <= before and not is_trim:
-        raise LineError(f"its list of nodes has the number {number}, {before} stands before it")
+        raise LineError(f"membership number {number} is not above the previous number {before}")
     if first_id < first_before:
-        raise LineError(f"its log begins with entry {first_id}, and began with {first_before}")
+        raise LineError(f"the log start moves back from entry {first_before} to entry {first_id}")
     return line.members
 
 
@@ -571,13 +571,13 @@ def refuse_unknown(line: Header | Trailer) -> None:
     """
     if isinstance(line, Header) and line.format != FORMAT:
         raise FormatError(
-            f"the segment from id {line.first_id} on is written in format {line.format}, this "
-            f"version knows format {FORMAT}; use a newer version"
+            f"the segment starting at id {line.first_id} is written in format {line.format}, but "
+            f"this version supports format {FORMAT}; use a newer version"
         )
     if line.unknown_musts:
         raise FormatError(
-            f"the batch from id {line.first_id} on needs {', '.join(line.unknown_musts)} to be "
-            "understood, which this version does not; use a newer version"
+            f"the batch from id {line.first_id} requires {', '.join(line.unknown_musts)}, which "
+            "this version does not support; use a newer version"
         )
 
 
@@ -586,7 +586,7 @@ def _optional_fields(rest: bytes, fixed: frozenset[str]) -> dict[str, object]:
     if not rest:
         return {}
     if not rest.startswith(b","):
-        raise LineError("the line has not the form of format 1")
+        raise LineError("the line is malformed")
     try:
         members = json.loads(
             (b"{" + rest[1:] + b"}").decode(),
@@ -595,19 +595,19 @@ def _optional_fields(rest: bytes, fixed: frozenset[str]) -> dict[str, object]:
             parse_int=_number,
         )
     except (ValueError, RecursionError) as error:
-        raise LineError(f"a member of the line is no JSON: {error}") from error
+        raise LineError(f"a field of the line is not valid JSON: {error}") from error
     assert isinstance(members, dict), members
     if not members:
-        raise LineError("a comma of the line has no member behind it")
+        raise LineError("the line has a comma with no field after it")
     if not fixed.isdisjoint(members):
-        raise LineError(f"the line says {sorted(fixed & members.keys())} twice")
+        raise LineError(f"the fields {sorted(fixed & members.keys())} appear twice in the line")
     return cast(dict[str, object], members)
 
 
 def _without_duplicates(pairs: list[tuple[str, object]]) -> dict[str, object]:
     members = dict(pairs)
     if len(members) != len(pairs):
-        raise ValueError("a name stands twice in one object")
+        raise ValueError("a field name appears twice in one object")
     return members
 
 
@@ -617,7 +617,7 @@ def _number(digits: str) -> float:
 
 
 def _refuse_constant(name: str) -> NoReturn:
-    raise ValueError(f"{name} is no JSON")
+    raise ValueError(f"{name} is not valid JSON")
 
 
 def _keys(extra: Mapping[str, object], *, first: int, last: int) -> Mapping[EntryId, str]:
@@ -625,13 +625,15 @@ def _keys(extra: Mapping[str, object], *, first: int, last: int) -> Mapping[Entr
         return NO_KEYS
     members = extra["keys"]
     if not isinstance(members, dict):
-        raise LineError('the trailer\'s "keys" is no object')
+        raise LineError('the trailer\'s "keys" is not an object')
     keys: dict[EntryId, str] = {}
     for name, key in members.items():
         if not _is_number(name) or not first <= int(name) <= last:
-            raise LineError(f'the trailer\'s "keys" names {name!r}, no id of its batch')
+            raise LineError(
+                f'the trailer\'s "keys" contains {name!r}, which is not an id in the batch'
+            )
         if not isinstance(key, str):
-            raise LineError(f"the key of entry {name} is no string")
+            raise LineError(f"the key of entry {name} is not a string")
         try:
             size = len(key.encode())
         except UnicodeEncodeError as error:
@@ -662,7 +664,7 @@ def _musts(extra: Mapping[str, object], rest: bytes) -> tuple[tuple[str, ...], M
         return (), None
     musts = extra["must"]
     if not isinstance(musts, dict):
-        raise LineError('the line\'s "must" is no object')
+        raise LineError('the line\'s "must" is not an object')
     try:
         members = msgspec.convert(musts.get("members"), Members)
         written = _encode_members(members)[:-1]

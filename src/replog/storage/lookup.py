@@ -65,8 +65,8 @@ def missing(contents: SegmentSet, id: EntryId) -> DamagedLogError:
         return TrimmedError(contents.first_id)
     if contents.damage:
         return DamagedLogError(
-            f"id {id} is at or behind a damaged range of the log "
-            f"(id {contents.damage[0].first_id} on); it is fetched from another node"
+            f"id {id} is in or after a damaged range of the log (from id "
+            f"{contents.damage[0].first_id}); the range will be fetched from another node"
         )
     return DamagedLogError(f"id {id} is not in the log, which ends at {contents.head.last_id}")
 

@@ -112,15 +112,15 @@ def load_node_state(filesystem: Filesystem, path: str) -> NodeState | None:
         # Before `convert`: another version may have other fields.
         if isinstance(version, int) and version != FORMAT:
             raise FormatError(
-                f"{path} says format {version}, this version knows format {FORMAT}; use a newer "
-                "version for this data directory"
+                f"{path} says format {version}, but this version supports format {FORMAT}; use a "
+                "newer version for this data directory"
             )
         state = msgspec.convert(members, NodeState)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
         raise _damaged(path, str(error)) from error
     # Compare the whole file and not only `check`, so that whitespace and names are covered too.
     if data != _encode(state):
-        raise _damaged(path, "its check does not agree with its content")
+        raise _damaged(path, "its checksum does not match its content")
     return state
 
 
@@ -164,8 +164,9 @@ def _encode(state: NodeState) -> bytes:
 
 def _damaged(path: str, reason: str) -> StorageError:
     return StorageError(
-        f"{path} is damaged: {reason}. Without it this directory's node is not known. Change "
-        "nothing yet: its segments may be whole, and a start of this node says what to do"
+        f"{path} is damaged: {reason}. This file holds the node's identity. Do not change "
+        "anything yet: the segments may be intact, and starting the node prints the recovery "
+        "steps"
     )
 
 

@@ -201,7 +201,7 @@ def scan(file: File, found: SegmentFile, before: BatchBoundary, *, log_id: LogId
     """
     start = _start_boundary(file, found, before)
     if start is None:
-        reason = "it is not the segment that its name says"
+        reason = "the segment's contents do not match its file name"
         return FileScan((), (BadRange(0, reason, is_unfinished=False),))
     runs: list[GoodRun] = []
     bad: list[BadRange] = []
@@ -259,7 +259,7 @@ def _verify_run(
             file, segment.verified, stop_offset=found.size, log_id=log_id, size=STRETCH_BYTES
         )
         if seals:
-            reason = "bytes follow on the batch that seals the segment"
+            reason = "there is data after the batch that seals the segment"
             bad = BadRange(segment.verified.offset, reason, is_unfinished=False)
             break
         segment.take(stretch)

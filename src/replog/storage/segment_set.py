@@ -218,7 +218,9 @@ class SegmentSet:
             return TrimmedError(self.first_id)
         found = self._survey(segment)
         if not found.damage:
-            return StorageError(f"{segment.name} could not be read, but verifies now; try again")
+            return StorageError(
+                f"{segment.name} could not be read, but passes verification now; try again"
+            )
         with self._lock:
             if segment in self.segments:
                 at = self.segments.index(segment)
@@ -259,7 +261,7 @@ class SegmentSet:
         try:
             file = self.open(segment)
         except FileNotFoundError:
-            return SegmentSurvey(None, (missing(segment, "the file is not there any more"),))
+            return SegmentSurvey(None, (missing(segment, "the file no longer exists"),))
         try:
             return survey_segment(file, segment, log_id=self.log_id)
         finally:
@@ -275,6 +277,6 @@ def damage_text(damage: Damage) -> str:
     upto = f" to {damage.last_id}" if damage.last_id and damage.has_entries else ""
     return (
         f"the log is damaged from id {damage.first_id}{upto}, at byte {damage.offset} of "
-        f"{damage.segment}: {damage.reason}. Entries below are served; the range is fetched "
-        "from another node"
+        f"{damage.segment}: {damage.reason}. Earlier entries are still served, and the range will "
+        "be fetched from another node"
     )

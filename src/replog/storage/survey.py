@@ -214,7 +214,7 @@ def _gap_between(
     if (name, offset) in bad:
         reason = bad[name, offset].reason
     elif offset == 0:
-        reason = "the segment is missing, or is not the one that should stand here"
+        reason = "the segment is missing, or has been replaced by a different file"
     else:
         reason = "the segment ends before its last batch"
     end = before.stop if before else beginning
@@ -242,7 +242,7 @@ def _tail(
         return None
     is_next = file.first_id == end.head.last_id + 1
     follows = has_run or (is_next and (last is None or last.stop.offset == last.file.size))
-    reason = "it is not the segment that follows" if file.size else "the file is empty"
+    reason = "the segment does not continue the log" if file.size else "the file is empty"
     if (file.name, offset) in bad:
         reason = bad[file.name, offset].reason
     return Tail(file, offset, reason, follows)
@@ -339,7 +339,9 @@ def survey_segment(file: File, segment: Segment, *, log_id: LogId) -> SegmentSur
     last = result.end_of_last.head
     if last != end:
         if not mark_at((segment,), result.end_of_last).may_precede(mark_at((segment,), stop)):
-            return SegmentSurvey(None, (missing(segment, "it is another segment"),))
+            return SegmentSurvey(
+                None, (missing(segment, "the file has been replaced by a different segment"),)
+            )
         reason = result.tail.reason if result.tail else "the segment ends before its last batch"
         name, offset = result.next_name, result.next_offset
         damage.append(damaged(last, end.last_id, name, offset, reason))

@@ -103,9 +103,9 @@ class BehindError(TopicsNotReadyError):
 class Topic(msgspec.Struct, frozen=True, gc=False):
     """A topic, made by its first entry."""
 
-    topic: Annotated[str, Meta(description="Its name.")]
-    count: Annotated[int, Meta(description="How many entries it has.")]
-    last_id: Annotated[EntryId, Meta(description="The last one.")]
+    topic: Annotated[str, Meta(description="The name of the topic.")]
+    count: Annotated[int, Meta(description="The number of entries in the topic.")]
+    last_id: Annotated[EntryId, Meta(description="The id of the topic's last entry.")]
 
 
 def prefix_of(topic_filter: str) -> str | None:

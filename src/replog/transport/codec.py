@@ -107,7 +107,9 @@ class Codec:
             return structs.replace(batches, payload=frame[end + 1 :])
         except (msgspec.DecodeError, UnicodeError, ValueError, RecursionError) as error:
             self._received = before
-            raise WireError(f"a frame of {len(frame)} bytes is no message: {error}") from error
+            raise WireError(
+                f"a frame of {len(frame)} bytes is not a valid message: {error}"
+            ) from error
 
     def _checked_json(self, frame: bytes) -> bytes:
         """Verify the checksum, and return the JSON between the kind byte and the checksum."""
@@ -116,8 +118,8 @@ class Codec:
         check = crc32(line, 0 if is_passing else self._received)
         if frame[-_CHECK_BYTES:] != b" %08x" % check:
             raise WireError(
-                f"a frame whose check is {frame[-_CHECK_BYTES:]!r}, not {check:08x}: "
-                f"it was changed on its way, or one before it was lost"
+                f"a frame has the checksum {frame[-_CHECK_BYTES:]!r} instead of {check:08x}: it "
+                "was corrupted in transit, or an earlier frame was lost"
             )
         if not is_passing:
             self._received = check

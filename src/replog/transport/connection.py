@@ -166,7 +166,7 @@ class Connection(asyncio.Protocol):
             self._partial += data
             if len(self._partial) < self._needed_bytes:
                 if self._loop.time() > self._partial_since + FRAME_WITHIN_S:
-                    self._abort_with(f"a frame has not come whole in {FRAME_WITHIN_S:g} s")
+                    self._abort_with(f"a frame was still incomplete after {FRAME_WITHIN_S:g} s")
                 return
             data = bytes(self._partial)
             self._partial.clear()
@@ -180,7 +180,7 @@ class Connection(asyncio.Protocol):
                 break
             stop = begin + int.from_bytes(data[start:begin], "big")
             if stop - begin > min(self._frame_bytes_max, 1 + PART_BYTES):
-                self._abort_with(f"the other end sends a frame of {stop - begin} bytes")
+                self._abort_with(f"the peer sent an oversized frame of {stop - begin} bytes")
             elif stop > size:
                 self._needed_bytes = stop - start
                 break
@@ -198,7 +198,9 @@ class Connection(asyncio.Protocol):
             self._parts.append(memoryview(frame)[1:])
             self._parts_bytes += len(frame)
             if self._parts_bytes > self._frame_bytes_max:
-                self._abort_with(f"the other end sends a frame of over {self._parts_bytes} bytes")
+                self._abort_with(
+                    f"the peer sent an oversized frame of more than {self._parts_bytes} bytes"
+                )
             return
         if kind == CLOSE:
             self._finish(f"closed by the other end: {frame[1:].decode(errors='replace')}")
@@ -218,7 +220,7 @@ class Connection(asyncio.Protocol):
     def _apply_backpressure(self) -> None:
         if self._is_unidentified and len(self._frames) > READ_AHEAD_FRAMES:
             # A leader would wait for replies.
-            self._abort_with("a stranger sends many frames at once")
+            self._abort_with("an unidentified peer sent too many frames at once")
         elif self._is_reading and not self._transport.is_closing():
             self._is_reading = False
             self._transport.pause_reading()
@@ -439,7 +441,9 @@ class _UpgradeClient(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002 - asyncio's
         if not self.connected.done():
-            self.connected.set_exception(ConnectionLostError("it hangs up on who asks for a link"))
+            self.connected.set_exception(
+                ConnectionLostError("the peer closed the connection before accepting replication")
+            )
 
 
 def _upgrade_refusal(head: bytes) -> str | None:
@@ -456,11 +460,11 @@ def _upgrade_refusal(head: bytes) -> str | None:
     if code in {HTTPStatus.SWITCHING_PROTOCOLS, HTTPStatus.UPGRADE_REQUIRED}:
         return other_version(offered)
     if code in {HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN}:
-        return "it links to nodes alone whose token it knows: give all nodes the same --tokens"
+        return "the peer rejected this node's token: give all nodes the same --tokens"
     return f"it answers HTTP {code} to a link: is it a replog node?"
 
 
 def other_version(protocol: bytes) -> str:
     """Return the error message for a peer that uses another version of the link protocol."""
     name = protocol[:_NAME_BYTES_MAX].decode("ascii", "replace")
-    return f"its links are {name!r}, not {PROTOCOL.decode()!r}: {UPGRADE_ALL}"
+    return f"the peer's replication protocol is {name!r}, not {PROTOCOL.decode()!r}: {UPGRADE_ALL}"

@@ -140,7 +140,7 @@ def _why_unreachable(error: Exception) -> str:
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"its certificate is not trusted: {error.verify_message}"
     if isinstance(error, UnicodeError):
-        return f"it is no name of a host: {error}"
+        return f"the host name is invalid: {error}"
     return f"{type(error).__name__}: {error}"
 
 

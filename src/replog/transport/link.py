@@ -175,7 +175,9 @@ class Link:
         self._control_frames += is_control
         self._changed.set()
         if self._outgoing_bytes > OUTGOING_BYTES_MAX:
-            self.close(f"{self._outgoing_bytes} bytes wait for a peer that does not take them")
+            self.close(
+                f"the peer is not reading, and {self._outgoing_bytes} bytes are queued for it"
+            )
         return len(frame)
 
     def close(self, reason: str) -> None:
@@ -229,7 +231,7 @@ class Link:
             return False  # the receive task reports it
         except Exception as error:  # noqa: BLE001 - `run` raises it again
             self._internal_error = error
-            self.close("a defect in the program")
+            self.close("an internal error")
             return True
         self._decoded = None if is_taken else message
         return is_taken

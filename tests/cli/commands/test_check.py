@@ -51,7 +51,7 @@ def test_what_was_broken_is_exit_code_7_and_named_by_line(tmp_path):
         "ok",
         "FAILED: 2 lost",
     ]
-    said = "'1' was answered \"ok\" as id 1, and the log ends at 0"
+    said = "'1' was acknowledged with \"ok\" as id 1, but the log ends at 0"
     assert result.stderr.splitlines()[0] == f"    {paths[1]}: lost: line 2: {said}"
 
 
@@ -73,7 +73,7 @@ def test_json_is_an_object_for_each_history(tmp_path):
         "entries": 2, "findings": [],
     }  # fmt: skip
     assert second["ok"] is False
-    text = "'1' was answered \"ok\" as id 1, and the log ends at 0"
+    text = "'1' was acknowledged with \"ok\" as id 1, but the log ends at 0"
     assert second["findings"] == [{"kind": "lost", "line": 2, "text": text}]
     assert json.loads(check(*paths, "-o", "json").stdout) == [first, second]
 
