@@ -56,9 +56,6 @@ def _judge(value, schema, schemas, where):
         match word:
             case "$ref":
                 add(schemas[says.removeprefix("#/components/schemas/")])
-            case "allOf":
-                for part in says:
-                    add(part)
             case "oneOf" | "anyOf":
                 wrong = [faults(value, part, schemas, where) for part in says]
                 if wrong.count([]) != 1 if word == "oneOf" else [] not in wrong:
@@ -75,7 +72,7 @@ def _judge(value, schema, schemas, where):
                     found += faults(members[name], says[name], schemas, f"{where}.{name}")
             case "additionalProperties" if says is not False:
                 described |= members.keys()
-                for name, member in members.items():
+                for name, member in () if says is True else members.items():
                     found += faults(member, says, schemas, f"{where}.{name}")
             case "items":
                 for place, item in enumerate(value if isinstance(value, list) else []):

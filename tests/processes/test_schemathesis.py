@@ -75,7 +75,7 @@ def test_a_secondary_does_so_where_roles_differ_and_what_a_document_lacks_is_fou
     content["schema"] = {"type": "object", "additionalProperties": False}
     path = tmp_path / "openapi.json"
     path.write_text(json.dumps(document))
-    asked = r"^(head_(?!log)\w+|append|read_acks|(health|delay|set_delay|livez|problems)_\w+)$"
+    asked = r"^(head_(?!log)\w+|append|\w+_(acks|health|delay|liveness|problems))$"
     # One document serves both roles: `Allow` of /logs names no POST at a secondary.
     options = ("--exclude-checks", "allow_header_conformance", "--phases", "examples,coverage")
     done = ask(path, url, "--include-operation-id-regex", asked, *options)

@@ -428,7 +428,7 @@ def problem_response(kinds: Collection[ProblemType]) -> Schema:
     if any(kind.retry_after_s is not None for kind in kinds):
         headers["Retry-After"] = "Seconds to wait, where waiting helps."
     types = {"type": {"enum": [type_path(one.name) for one in kinds]}, "status": {"const": status}}
-    schema = {"allOf": [{"$ref": "#/components/schemas/Problem"}, {"properties": types}]}
+    schema = {**reference("Problem"), "properties": types}  # With allOf, generators lose the type.
     return {
         "description": "; ".join(f"`{kind.name}`: {kind.title}" for kind in kinds),
         **({"headers": headers_of(headers)} if headers else {}),

@@ -603,7 +603,8 @@ def problem_schema() -> dict[str, object]:
     always = list(members)
     for name, (type_, meaning) in _MEMBERS.items():
         kinds = [f"`{kind.name}`" for kind in PROBLEMS.values() if name in kind.members]
-        members[name] = {"type": type_, "description": f"With {' and '.join(kinds)}: {meaning}"}
+        member = {"type": type_, "description": f"With {' and '.join(kinds)}: {meaning}"}
+        members[name] = {**member, "items": {"type": "string"}} if type_ == "array" else member
     return {
         "type": "object",
         "description": "Why a request was refused (RFC 9457).",

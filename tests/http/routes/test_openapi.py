@@ -108,7 +108,7 @@ class Observed:
         types = set()
         for response in self.operation["responses"].values():
             if PROBLEM_TYPE in response.get("content", {}):
-                [_, own] = response["content"][PROBLEM_TYPE]["schema"]["allOf"]
+                own = response["content"][PROBLEM_TYPE]["schema"]
                 types |= set(own["properties"]["type"]["enum"])
         return types
 
@@ -226,6 +226,21 @@ def _examples(schemas):
 def test_operation_ids_are_given_once():
     ids = [operation["operationId"] for item in PATHS.values() for operation in item.values()]
     assert len(set(ids)) == len(ids)
+    assert [one for one in ids if not re.fullmatch(r"[a-z]+(_[a-z]+)?", one)] == []
+
+
+def test_schemas_have_what_client_generators_need():
+    def check(schema):
+        kinds = schema.get("type")
+        if kinds == "array" or (isinstance(kinds, list) and "array" in kinds):
+            assert "items" in schema, schema
+        assert "allOf" not in schema, schema
+        return schema
+
+    json.loads(json.dumps(DOCUMENT), object_hook=check)
+    message = SCHEMAS["Append"]["properties"]["message"]
+    assert message["additionalProperties"] is True
+    assert SCHEMAS["BatchEntry"]["properties"]["message"] == message
 
 
 def _references(value):

@@ -79,13 +79,15 @@ _MESSAGE = says(
     "A string, or any other JSON, which is stored as its compact text. At most 1 MiB of UTF-8 by "
     "default.",
     type=["string", "object", "array", "number", "boolean", "null"],
+    items={},
+    additionalProperties=True,
 )
 
 
 class BatchEntry(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     """One entry of a batch. What is said of the whole batch stands in the query or in headers."""
 
-    message: Annotated[str, _MESSAGE]
+    message: Annotated[object, _MESSAGE]
     key: Annotated[str | UnsetType, says(KEY.meaning, **or_null(KEY.schema))] = UNSET
     topic: Annotated[str | UnsetType, says(TOPIC.meaning, **or_null(TOPIC.schema))] = UNSET
 

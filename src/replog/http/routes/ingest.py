@@ -254,7 +254,7 @@ _TRANSIENT = (
     *("outcome-unknown", "no-answer", "no-quorum", "superseded", "log-found-elsewhere", "damaged"),
     *("overloaded", "not-ready", "stopping", "disk-full", "internal-error"),
 )
-_RECORDS: Schema = {"type": ["object", "array"], "additionalProperties": {}, "items": {}}
+_RECORDS: Schema = {"type": ["object", "array"], "additionalProperties": True, "items": {}}
 _LINES: Schema = {"schema": {"type": "string", "description": "One record on each line."}}
 
 INGEST = operation(

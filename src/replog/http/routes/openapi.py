@@ -62,6 +62,34 @@ LOG_PATHS: dict[str, object] = {
 }
 """The routes that FastAPI does not know."""
 
+_OPERATION_IDS = {
+    "GET /health": "read_health",
+    "GET /livez": "check_liveness",
+    "GET /readyz": "check_readiness",
+    "GET /delay": "read_delay",
+    "PUT /delay": "set_delay",
+    "GET /cluster": "read_cluster",
+    "GET /members": "list_members",
+    "POST /members": "add_member",
+    "DELETE /members": "remove_member",
+    "PUT /members/master": "set_master",
+    "GET /segments": "list_segments",
+    "GET /segments/{id}": "read_segment",
+    "GET /topics": "list_topics",
+    "POST /trim": "trim",
+    "GET /consumers": "list_consumers",
+    "GET /consumers/{name}": "read_consumer",
+    "POST /consumers/{name}": "acquire_lease",
+    "PUT /consumers/{name}": "commit_offset",
+    "DELETE /consumers/{name}": "delete_consumer",
+    "POST /consumers/{name}/failed/{id}/retry": "retry_failed",
+    "DELETE /consumers/{name}/failed/{id}": "dismiss_failed",
+    "GET /metrics": "read_metrics",
+    "GET /problems": "list_problems",
+    "GET /problems/{name}": "read_problem",
+}
+"""The names of FastAPI's routes in generated clients. Renaming one breaks those clients."""
+
 
 _TYPES = (
     *(Entry, BatchEntry, Appended, AppendedBatch, Pending, PendingBatch, Receipt),
@@ -91,8 +119,9 @@ def openapi_document(app: FastAPI) -> dict[str, object]:
     )
     paths = document["paths"]
     assert isinstance(paths, dict)
-    for item in paths.values():
-        for operation in item.values():
+    for path, item in paths.items():
+        for method, operation in item.items():
+            operation["operationId"] = _OPERATION_IDS[f"{method.upper()} {path}"]
             operation["responses"].pop("422", None)  # this API answers 400 and says why
     document["paths"] = {**LOG_PATHS, **paths}
     document["security"] = [{}, {"token": []}, {"password": []}]  # as the node is configured
