@@ -1,4 +1,4 @@
-"""`deploy/replog.service`: systemd takes it, and a node does nothing that it forbids.
+"""The systemd units are valid, and a node and a notary do nothing that their units forbid.
 
 SHELL.
 """
@@ -9,6 +9,8 @@ import re
 import signal
 import subprocess
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -57,30 +59,43 @@ def calls_of(name: str) -> set[str]:
     return calls
 
 
-@needs("strace")
-def test_a_node_makes_no_system_call_that_the_unit_forbids(tmp_path: Path) -> None:
-    allowed, forbidden = re.findall(r"^SystemCallFilter=(.*)$", SERVICE.read_text(), re.MULTILINE)
+@contextmanager
+def checked_against(unit: Path, trace: Path, *words: str | Path) -> Iterator[None]:
+    """Run a replog command under strace, stop it, and compare its system calls with the unit."""
+    allowed, forbidden = re.findall(r"^SystemCallFilter=(.*)$", unit.read_text(), re.MULTILINE)
     assert forbidden.startswith("~")
     permitted = calls_of(allowed).difference(*map(calls_of, forbidden[1:].split()))
-    [port] = free_ports(1)
-    trace, url = tmp_path / "trace", f"http://127.0.0.1:{port}"
     command = ["strace", "-D", "-f", "-qq", "--signal=none", "-o", trace]
-    command += [sys.executable, "-m", "replog", "serve"]
-    options = ["--role", "master", "--port", str(port), "--data-dir", tmp_path / "data"]
-    node = subprocess.Popen(
-        [*command, *options], env=clean_environment(), stderr=subprocess.DEVNULL
-    )
+    command += [sys.executable, "-m", "replog", *words]
+    process = subprocess.Popen(command, env=clean_environment(), stderr=subprocess.DEVNULL)
     try:
-        wait_until(lambda: answers(f"{url}/readyz"), "the node is ready")
-        assert call("POST", f"{url}/logs", body='{"message":"x"}').status_code == 200
-        for path in ("/logs", "/metrics", "/cluster"):
-            assert call("GET", f"{url}{path}").status_code == 200
+        yield
     finally:
-        node.send_signal(signal.SIGTERM)  # by -D the node is the child, and strace its own
-        assert node.wait(60) == 0
+        process.send_signal(signal.SIGTERM)  # with -D, the child is the command and not strace
+        assert process.wait(60) == 0
     wait_until(lambda: "exit_group" in trace.read_text()[-4000:], "strace wrote all")
     lines = trace.read_text().splitlines()
     made = {line.split()[1].partition("(")[0] for line in lines if "(" in line}
     assert "fdatasync" in made
     assert made - {"<..."} <= permitted
     assert not [line for line in lines if "PROT_WRITE|PROT_EXEC" in line]  # MemoryDenyWriteExecute
+
+
+@needs("strace")
+def test_a_node_and_a_notary_make_no_system_call_that_their_units_forbid(tmp_path: Path) -> None:
+    node_port, notary_port = map(str, free_ports(2))
+    url, notary_url = (f"http://127.0.0.1:{port}" for port in (node_port, notary_port))
+    serve = ["serve", "--role", "master", "--port", node_port, "--data-dir", tmp_path / "data"]
+    notary = ["notary", tmp_path / "notary", "--url", url, "--port", notary_port]
+    with checked_against(SERVICE, tmp_path / "node.trace", *serve):
+        wait_until(lambda: answers(f"{url}/readyz"), "the node is ready")
+        assert call("POST", f"{url}/logs", body='{"message":"x"}').status_code == 200
+        for path in ("/logs", "/metrics", "/cluster"):
+            assert call("GET", f"{url}{path}").status_code == 200
+        unit = SERVICE.with_name("replog-notary.service")
+        with checked_against(unit, tmp_path / "notary.trace", *notary):
+            wait_until(lambda: answers(f"{notary_url}/checkpoint"), "the notary is serving")
+            wait_until(
+                lambda: "replog_notary_signed_id 1.0" in call("GET", f"{notary_url}/metrics").text,
+                "the entry is signed",
+            )
