@@ -145,6 +145,15 @@ def test_key_and_path_mistakes_are_not_reported_as_forgery(export):
     assert invoke("verify", export, "--key", Signer.generate("x").verifier.key).exit_code == 7
 
 
+def test_file_that_is_not_a_proof_is_not_called_a_converted_one(export, tmp_path):
+    for path in (shutil.make_archive(tmp_path / "sent", "zip", export), export / "entries.csv"):
+        code, report = verify.main(KEY, str(path))
+        assert (code, "unpacked directory" in report) == (1, True), report
+    proof = export / "last.tlog-proof"
+    proof.write_text(proof.read_text(), encoding="utf-16")
+    assert "encoding were changed" in verify.main(KEY, str(proof))[1]
+
+
 def test_data_directory_does_not_pass_when_a_key_is_given():
     assert invoke("verify", RELEASED / "data").exit_code == 0
     assert invoke("verify", RELEASED / "data", "--key", KEY).exit_code == 1

@@ -15,8 +15,11 @@ from replog import Client
 from replog.notary.checkpoints import Checkpoint, Signature
 from replog.notary.merkle import node_hash
 from replog.notary.signing import Signer
+from replog.testing import free_ports
 from tests.cli.runner import invoke
-from tests.support.cluster import ProcessCluster
+from tests.support.cluster import ProcessCluster, call, clean_environment
+from tests.support.launching import launch
+from tests.support.waiting import wait_until
 
 
 def root_of_growth(old, size, proof, old_root):
@@ -160,9 +163,34 @@ def test_proof_uses_the_earliest_cosigned_checkpoint_and_verify_can_require_it(u
             done = invoke("notary", folder, "--url", url, "--once", *options)
     key = done.stdout.removeprefix("verifier key: ")
     for entry, size, code in ((ids[0], ids[1], 0), (ids[2], ids[2], 0), (ids[3], ids[3], 1)):
-        proof.write_bytes(invoke("prove", entry, "--notary", folder, "--url", url).stdout_bytes)
+        done = invoke("prove", entry, "--notary", folder, "--url", url)
+        assert ("no witness has cosigned" in done.stderr) == bool(code)
+        proof.write_bytes(done.stdout_bytes)
         assert f"entry {entry} of {size}," in invoke("verify", proof, "--key", key).stdout
         assert invoke("verify", proof, "--key", key, "--witness", witness.key).exit_code == code
+    done = invoke("export", tmp_path / "export", "--notary", folder, "--url", url)
+    assert (done.exit_code, f"no witness has cosigned entry {ids[3]}" in done.stderr) == (0, True)
+    done = invoke("export", tmp_path / "none", "--topic", "typo", "--notary", folder, "--url", url)
+    assert (done.exit_code, "typo" in done.stderr) == (1, True)
+
+
+def test_metric_counts_the_failures_of_each_witness(url, tmp_path):
+    good, flaky, [port] = Witness("good.example"), Witness("flaky.example"), free_ports(1)
+    flaky.responses = [(503, ""), (200, "no signature\n")]
+    folder, metrics = tmp_path / "notary", f"http://127.0.0.1:{port}/metrics"
+    with served(good) as at_good, served(flaky) as at_flaky, Client(url) as client:
+        client.append("x")
+        words = ["notary", folder, "--url", url, "--port", port, "--every", 0.1]
+        words += ["--witness", at_good, good.key, "--witness", at_flaky, flaky.key]
+        process = launch([*map(str, words)], clean_environment(), tmp_path / "notary.log")
+        try:
+            wait_until(lambda: good.size and flaky.size, "both witnesses have cosigned")
+            lines = call("GET", metrics).text.splitlines()
+        finally:
+            process.kill()
+            process.wait()
+    assert 'replog_notary_witness_failures_total{witness="flaky.example"} 2.0' in lines
+    assert 'replog_notary_witness_failures_total{witness="good.example"} 0.0' in lines
 
 
 def test_unreachable_witness_fails_once_and_a_malformed_key_is_a_usage_error(url, tmp_path):

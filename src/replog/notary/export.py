@@ -83,13 +83,15 @@ def write_export(
             reason = "they were trimmed before the notary read them, and restored later"
             omissions = [*omissions, f"{unsigned} of the entries were never signed: {reason}"]
         if first is None or last is None:
-            raise NotSignedError("; ".join(["there is no signed entry to export", *omissions]))
+            nothing = f"there is no signed entry to export ({request})"
+            raise NotSignedError("; ".join([nothing, *omissions]))
         summary = ExportSummary(count, first.id, last.id, tuple(omissions))
         # The newest checkpoint shows how far the log went, but a witness's signature is worth more.
         checkpoint = prover.newest
         if not checkpoint.is_cosigned:
             earliest = prover.earliest_checkpoint(last.id, last.data)
             checkpoint = earliest if earliest.is_cosigned else checkpoint
+        prover.warn_unless_cosigned(last.id, checkpoint)
         for name, data in {
             "first.tlog-proof": prover.proof(first.id, first.data, checkpoint).encode(),
             "last.tlog-proof": prover.proof(last.id, last.data, checkpoint).encode(),

@@ -8,7 +8,7 @@ from __future__ import annotations
 import json
 import os
 from bisect import bisect_left
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from http import HTTPStatus
@@ -39,14 +39,14 @@ SEARCHED_HOURS_MAX: Final = 48
 """Limits the search of an archive that cannot be listed, or whose names do not show cosigning."""
 
 
-def open_notary(location: str) -> Prover:
+def open_notary(location: str, warn: Callable[[str], None] = lambda _: None) -> Prover:
     """Open a notary by its directory or URL. Raises: NotaryFileError."""
     if location.startswith(("http://", "https://")):
         url = location.rstrip("/")
-        return Prover(lambda path: _fetch(f"{url}/{path}"), without_login(url))
+        return Prover(lambda path: _fetch(f"{url}/{path}"), without_login(url), warn)
     if not os.path.isdir(location):
         raise NotaryFileError(f"--notary: {location} is not a directory or an http(s) URL")
-    return Prover(NotaryDirectory(location).read, location)
+    return Prover(NotaryDirectory(location).read, location, warn)
 
 
 def _fetch(url: str) -> bytes | None:
@@ -76,8 +76,8 @@ class Prover:
             do not depend on old partial tiles.
     """
 
-    def __init__(self, read: ReadFile, location: str) -> None:
-        self._read, self._location = read, location
+    def __init__(self, read: ReadFile, location: str, warn: Callable[[str], None]) -> None:
+        self._read, self._location, self._warn = read, location, warn
         data = read(CHECKPOINT)
         if data is None:
             raise NotaryFileError(f"{location}/{CHECKPOINT} does not exist: is this a notary?")
@@ -121,7 +121,17 @@ class Prover:
             raise NotSignedError(
                 f"entry {id} was never signed: it was trimmed before the notary read it"
             )
-        return self.proof(id, leaf, self.earliest_checkpoint(id, leaf))
+        checkpoint = self.earliest_checkpoint(id, leaf)
+        self.warn_unless_cosigned(id, checkpoint)
+        return self.proof(id, leaf, checkpoint)
+
+    def warn_unless_cosigned(self, id: int, checkpoint: Checkpoint) -> None:
+        """Warn if the notary has had a witness, because an auditor may require its signature."""
+        if not checkpoint.is_cosigned and self._read(NEWEST_COSIGNED) is not None:
+            self._warn(
+                f"warning: no witness has cosigned entry {id} yet. If the auditor requires a "
+                "cosignature, check the notary's witnesses and try again"
+            )
 
     def proof(self, id: int, leaf: bytes, checkpoint: Checkpoint) -> str:
         """Return the text of a proof, with the entry itself in the line `extra`."""

@@ -89,6 +89,8 @@ def check_proof(path: str, key: str, *witnesses: str) -> tuple[str, int, list[by
     """Return the entry, its index, the hashes that cover all before it, the tree size and time."""
     with open(path, "rb") as file:
         data = file.read(BYTES_MAX)
+    if b"c2sp" not in data[:64].replace(b"\0", b""):  # UTF-16 adds zero bytes
+        raise ValueError(f"{path}: not a proof; to check an export, name its unpacked directory")
     require_unconverted(data, path)
     match = re.fullmatch(PROOF, data.decode(errors="replace"))
     if not match or len(match[1]) % 4 or b64encode(b64decode(match[1] + "==")) != match[1].encode():

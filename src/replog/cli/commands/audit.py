@@ -45,7 +45,7 @@ def prove(
 
     leaf = ask_any(url, lambda node: node.ask("GET", f"/logs/{entry_id}?with=leaf").body)
     with _notary_errors(notary):
-        print(open_notary(notary).prove(entry_id, leaf), end="")
+        print(open_notary(notary, note).prove(entry_id, leaf), end="")
 
 
 def export(
@@ -86,7 +86,7 @@ def export(
     request = f"from {since or 'the beginning'} to {until or 'now'}, {topic or 'all topics'}"
 
     def write(node: NodeClient) -> ExportSummary:
-        prover = open_notary(notary)
+        prover = open_notary(notary, note)
         selection = Selection(node, prover.newest.size, since=since, until=until, topic=topic)
         return write_export(
             prover, selection.leaves(), directory, request=request, omissions=selection.omissions()
