@@ -12,11 +12,13 @@ import os
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass
+from typing import Literal
 
 from replog.cli.output import CheckResult, ExitCode, count, fail
 from replog.core.errors import DamagedLogError, StorageError
 from replog.core.messages import Damage
 from replog.core.types import GENESIS, NO_ENTRY, EntryId, Head, LogId
+from replog.storage.backup import log_id_in_headers
 from replog.storage.backup_offsets import load_offsets
 from replog.storage.batches import spans
 from replog.storage.files import (
@@ -26,10 +28,8 @@ from replog.storage.files import (
     PosixFilesystem,
     segment_name,
 )
-from replog.storage.format import LineError
 from replog.storage.node_state import Marks, load_node_state
 from replog.storage.recovery import durable_id, may_have_counted, reaches
-from replog.storage.scan import read_header
 from replog.storage.survey import Survey, list_segments, survey
 
 CHUNK_BYTES = 1024 * 1024
@@ -132,8 +132,16 @@ def _verify(path: str) -> VerifiedDirectory:
     files = list_segments(disk) if has_segments else []
     log_id = state.log_id if state is not None else None
     mark = marks.durable if marks is not None else None
-    is_end_known = log_id is None or mark is not None
-    log_id = log_id or (_log_id_in(disk, files[0].name) if files else None)
+    # A copy of segments/ alone claims no end, but a node's log and a backup with marks do.
+    needs_mark = log_id is not None or (marks is not None and bool(files))
+    is_end_known = mark is not None or not needs_mark
+    log_id = log_id or log_id_in_headers(disk)
+    if log_id is None and files:
+        reason = "no segment file begins with a valid header"
+        if mark is None:
+            raise StorageError(f"{disk.segments} cannot be checked: {reason}")
+        unreadable = Damage(GENESIS, None, files[0].name, 0, reason, mark.head.last_id)
+        return VerifiedDirectory(name, path, None, len(files), GENESIS, damage=(unreadable,))
     if log_id is None or not has_segments:
         lost = _all_lost(marks, "it is empty" if has_segments else "there is no such directory")
         return VerifiedDirectory(
@@ -190,17 +198,6 @@ def _marks_of(disk: DataFiles) -> Marks | None:
     marks = Marks.open(disk.filesystem, disk.marks)
     marks.close()
     return marks
-
-
-def _log_id_in(disk: DataFiles, name: str) -> LogId:
-    """Return the log that a copy of segments/ alone says that it is of."""
-    file = disk.open(name)
-    try:
-        return read_header(file).log_id
-    except LineError as error:
-        raise StorageError(f"{disk.path(name)} begins with no header: {error}") from error
-    finally:
-        file.close()
 
 
 def difference(one: VerifiedDirectory, other: VerifiedDirectory) -> Difference | None:
@@ -271,9 +268,11 @@ class NotedHead:
     hash: str
 
     def is_in(self, found: VerifiedDirectory) -> bool | None:
-        """Return whether a verified log has it; None where it does not reach there."""
-        if not found.first_id - 1 <= self.last_id <= found.head.last_id:
+        """Return whether a verified log has this head, or None if the log starts after it."""
+        if self.last_id < found.first_id - 1:
             return None
+        if self.last_id > found.head.last_id:
+            return False
         disk = DataFiles(ReadingFilesystem(), found.path)
         holding = [one for one in found.extents if one.name <= segment_name(self.last_id)]
         [extent] = holding[-1:] or found.extents[:1]
@@ -341,8 +340,7 @@ class Verdict:
 
     @property
     def is_good(self) -> bool:
-        is_whole = self.found.is_end_known and self._has_noted is True and not self._offsets_error
-        return is_whole and not (self.found.damage or self._is_other_than_reference)
+        return self.outcome == "ok"
 
     @property
     def _is_other_than_reference(self) -> bool:
@@ -365,13 +363,16 @@ class Verdict:
             return f"identical to {name}"
         return f"a prefix of {name}"
 
-    def summary(self) -> str:
-        word = "ok" if self.is_good else "UNSURE"
+    @property
+    def outcome(self) -> Literal["ok", "UNSURE", "FAILED", "DAMAGED"]:
         if self.found.damage or self._offsets_error:
-            word = "DAMAGED"
-        elif self._is_other_than_reference or self._has_noted is False:
-            word = "FAILED"
-        return f"{word}, {self.relation}" if self.relation else word
+            return "DAMAGED"
+        if self._is_other_than_reference or self._has_noted is False:
+            return "FAILED"
+        return "ok" if self.found.is_end_known and self._has_noted else "UNSURE"
+
+    def summary(self) -> str:
+        return f"{self.outcome}, {self.relation}" if self.relation else self.outcome
 
     def judged(self) -> CheckResult:
         found = self.found
@@ -384,6 +385,7 @@ class Verdict:
             is_good=self.is_good,
             remarks=self.problems(),
             members=self.as_json(),
+            is_unsure=self.outcome == "UNSURE",
         )
 
     def problems(self) -> list[str]:
@@ -410,7 +412,9 @@ class Verdict:
 
     def _say_noted(self, noted: NotedHead) -> str:
         if self._has_noted is None:
-            return f"the log has no end at {noted.last_id}: nothing can be said of the noted head"
+            return f"the log starts after entry {noted.last_id}, so that head cannot be checked"
+        if noted.last_id > self.found.head.last_id:
+            return f"the log ends before entry {noted.last_id}: it is behind, or has lost entries"
         what = "is in the log" if self._has_noted else "is not in the log: it was changed since"
         return f"the noted head {noted.last_id}:{noted.hash} {what}"
 

@@ -210,6 +210,7 @@ class CheckResult:
         cells: of its row in a table, its name first.
         remarks: a line each, beside the table.
         members: all of it, as JSON.
+        is_unsure: it is not good only because the check could not be completed.
     """
 
     cells: Sequence[str]
@@ -217,6 +218,7 @@ class CheckResult:
     is_good: bool
     remarks: Sequence[str]
     members: dict[str, object]
+    is_unsure: bool = False
 
 
 def style_of(stream: TextIO, environment: Mapping[str, str] = os.environ) -> Style:

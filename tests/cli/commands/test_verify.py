@@ -210,7 +210,7 @@ def test_a_log_that_lost_its_marks_is_not_said_to_be_good(tmp_path, left, marks)
         (node / "marks").write_bytes(marks)
     result = verify(node, "--json")
     told = json.loads(result.stdout)
-    assert (result.exit_code, told["ok"], told["damage"]) == (7, False, [])
+    assert (result.exit_code, told["ok"], told["damage"]) == (1, False, [])
     assert told["end_known"] is False
     result = verify(node)
     assert result.stdout.endswith("\tUNSURE\n")
@@ -343,3 +343,51 @@ def test_a_log_without_its_oldest_segments_is_good_from_the_first_one_on(tmp_pat
     assert f"1 to {first_id - 1} are missing" in result.stderr
     segments[1].write_bytes(segments[1].read_bytes().replace(b'"11"', b'"xx"'))
     assert verify(whole, later).exit_code == 7
+
+
+def test_a_mismatch_takes_precedence_over_a_directory_that_cannot_be_checked(tmp_path, master):
+    unsure = make(tmp_path / "unsure")
+    (unsure / "marks").unlink()
+    assert verify(master, unsure).exit_code == 1
+    flip(segment(master), 300)
+    assert verify(unsure, master).exit_code == 7
+
+
+def test_a_recorded_head_fails_if_changed_or_lost_and_is_unsure_if_trimmed(tmp_path):
+    batches = [[b'"%d"' % n] for n in range(50)]
+    short, whole = (make(tmp_path / f"{n}", batches[:n], segment_bytes_max=3000) for n in (1, 50))
+    first, last = (
+        "{last_id}:{hash}".format(**json.loads(verify(each, "--json").stdout)["head"])
+        for each in (short, whole)
+    )
+
+    def outcome(directory, head):
+        result = verify(directory, "--head", head)
+        return result.exit_code, result.stdout.split()[-1]
+
+    assert outcome(whole, first) == (0, "ok")
+    assert outcome(whole, "1:00000000") == (7, "FAILED")
+    assert outcome(short, last) == (7, "FAILED")
+    segment(whole).unlink()
+    assert outcome(whole, first) == (1, "UNSURE")
+
+
+def test_a_backup_with_corrupt_marks_is_unsure_and_restores_with_a_warning(tmp_path):
+    backup = make(tmp_path / "backup")
+    (backup / "node.json").unlink()
+    (backup / "marks").write_bytes(b"")
+    result = verify(backup)
+    assert (result.exit_code, result.stdout.split()[-1]) == (1, "UNSURE")
+    result = invoke("restore", "--from", backup, tmp_path / "restored")
+    assert (result.exit_code, result.stdout) == (0, "6\n")
+    assert "marks is missing or corrupt" in result.stderr
+
+
+@pytest.mark.parametrize("segment_bytes_max", [300, 1_000_000])
+@pytest.mark.parametrize("corrupt", [lambda path: flip(path, 5), lambda path: path.write_text("")])
+def test_a_corrupt_first_header_in_a_backup_is_damage(tmp_path, segment_bytes_max, corrupt):
+    backup = make(tmp_path / "backup", segment_bytes_max=segment_bytes_max)
+    (backup / "node.json").unlink()
+    corrupt(segment(backup))
+    for result in (verify(backup), invoke("restore", "--from", backup, tmp_path / "restored")):
+        assert (result.exit_code, SEGMENT in result.stderr) == (7, True), result.output

@@ -6,6 +6,7 @@ SHELL.
 from __future__ import annotations
 
 import json
+import os
 import shlex
 import sys
 import time
@@ -64,10 +65,15 @@ def backup(
     """
     from replog.core.errors import DirectoryLockedError
     from replog.node.directory import lock_directory
+    from replog.notary.directory import KEY
     from replog.storage.backup import Backup
     from replog.storage.files import PosixFilesystem
 
     form = chosen(output, as_json=as_json)
+    if os.path.isfile(f"{directory}/{KEY}") and not os.path.exists(f"{directory}/segments"):
+        # A backup is copied elsewhere, and a notary's directory may be served to anyone.
+        text = f"{directory} contains the file '{KEY}', as a notary's directory does"
+        fail(f"{text}: give the backup a directory of its own", ExitCode.ENVIRONMENT)
     filesystem = PosixFilesystem()
     try:
         lock = lock_directory(filesystem, directory)

@@ -5,6 +5,7 @@ SHELL. `replog.notary` does the work, and is imported only when the command runs
 
 from __future__ import annotations
 
+import os
 import time
 from collections.abc import Awaitable
 from contextlib import ExitStack
@@ -152,9 +153,13 @@ def _open_store(path: str, name: str, cleanup: ExitStack) -> CheckpointStore:
     """Lock and open the directory; `cleanup` releases the lock."""
     from replog.core.errors import DirectoryLockedError
     from replog.node.directory import lock_directory
-    from replog.notary.directory import NotaryDirectory, PublicFilesystem
+    from replog.notary.directory import KEY, NotaryDirectory, PublicFilesystem
     from replog.notary.store import CheckpointStore
 
+    if os.path.isdir(f"{path}/segments") and not os.path.exists(f"{path}/{KEY}"):
+        # Whoever can read the log's files, or a copy of them, would get the private key.
+        text = f"{path} is a data directory or a backup"
+        fail(f"{text}: give the notary a directory of its own", ExitCode.ENVIRONMENT)
     try:
         cleanup.callback(lock_directory(PublicFilesystem(), path).close)
     except DirectoryLockedError:

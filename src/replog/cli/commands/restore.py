@@ -194,6 +194,8 @@ def _restore_backup(
         )
     finally:
         line.end()
+    if not found.is_end_known and point.last_id is None:
+        note(f"warning: {source}/marks is missing or corrupt, so later entries may have existed")
     if made.first_id > 1:
         note(f"entries 1 to {made.first_id - 1} are not in {source}: the log begins behind them")
     if made.left_out:
@@ -215,7 +217,7 @@ def _restore_backup(
     else:
         next_step = "start the master on it, and the other nodes with empty directories"
         _tell(data_dir, made.head, form, "a new log", next_step)
-        note(f"a consumer of the old log goes on with the place {place}")
+        note(f"readers of the old log continue from the cursor {place}")
 
 
 def _refuse_damage(found: VerifiedDirectory, point: RestorePoint) -> None:

@@ -157,8 +157,10 @@ def _tell(judged: Sequence[CheckResult], form: Format) -> None:
             print(json.dumps(one.members, ensure_ascii=False))
     else:
         _print_table(judged, is_aligned=form is Format.TABLE and sys.stdout.isatty())
-    if not all(one.is_good for one in judged):
+    if not all(one.is_good or one.is_unsure for one in judged):
         raise typer.Exit(ExitCode.VERIFICATION_FAILED)
+    if any(one.is_unsure for one in judged):
+        raise typer.Exit(ExitCode.ENVIRONMENT)
 
 
 def _print_table(judged: Sequence[CheckResult], *, is_aligned: bool) -> None:
