@@ -276,6 +276,21 @@ def test_export_names_the_entries_that_are_not_yet_signed(cluster, notary, tmp_p
     assert omission in (tmp_path / "partial" / "README.txt").read_text()
 
 
+def test_terminated_export_leaves_no_files(cluster, notary, tmp_path, monkeypatch):
+    append(cluster, "secret")
+    notary.once()
+    before = set(tmp_path.iterdir())
+
+    def terminate(_):
+        assert set(tmp_path.iterdir()) > before
+        assert signal.getsignal(signal.SIGTERM) != signal.SIG_DFL, "it would end the test run"
+        signal.raise_signal(signal.SIGTERM)
+
+    monkeypatch.setattr("replog.notary.verify.csv_row", terminate)
+    assert notary.export("stopped").exit_code == 128 + signal.SIGTERM
+    assert set(tmp_path.iterdir()) == before
+
+
 def test_once_gives_up_when_no_node_responds(notary, monkeypatch):
     monkeypatch.setattr("replog.cli.commands.notary.GIVE_UP_S", 0.1)
     notary.url = f"http://127.0.0.1:{free_ports(1)[0]}"

@@ -105,7 +105,7 @@ def test_a_new_log_holds_the_whole_batches_up_to_an_entry(backup, tmp_path, to_i
     state = load_state(PosixFilesystem(), str(data))
     assert state is not None
     assert state.log_id != OLD
-    assert place.endswith(f"the place {last_id + 1}-{state.log_id[:8]}")
+    assert place.endswith(f"the cursor {last_id + 1}-{state.log_id[:8]}")
     header = (data / "segments" / "00000000000000000001.ndjson").read_text().partition("\n")[0]
     told_header = json.loads(header)["segment"]
     assert (told_header["log_id"], told_header["restored_from"]) == (state.log_id, OLD)

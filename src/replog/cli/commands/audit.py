@@ -6,6 +6,8 @@ SHELL. The entries come from a node, and their proofs from the notary's director
 from __future__ import annotations
 
 import os
+import signal
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Annotated
@@ -92,12 +94,29 @@ def export(
             prover, selection.leaves(), directory, request=request, omissions=selection.omissions()
         )
 
-    with _notary_errors(notary):
+    with _notary_errors(notary), _signals_as_exit():
         summary = ask_any(url, write)
     entries = count(summary.count, "entry")
     note(f"{directory} has {entries}, from {summary.first_id} to {summary.last_id}")
     for omission in summary.omissions:
         note(f"replog: the export is incomplete: {omission}")
+
+
+@contextmanager
+def _signals_as_exit() -> Iterator[None]:
+    """Unwind on SIGTERM and SIGHUP as on Ctrl-C, so that no hidden copy of the entries remains."""
+    from replog.cli.run.process import end_signals
+
+    previous = {
+        number: signal.signal(number, lambda received, _: sys.exit(128 + received))
+        for number in end_signals()
+        if number != signal.SIGINT
+    }
+    try:
+        yield
+    finally:
+        for number, handler in previous.items():
+            signal.signal(number, handler)
 
 
 @contextmanager
