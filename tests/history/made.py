@@ -1,4 +1,4 @@
-"""Makes histories by hand, a line at a time, of a master and two secondaries."""
+"""A builder for hand-written histories of one master and two secondaries."""
 
 import json
 from hashlib import sha256
@@ -12,7 +12,7 @@ M, S1, S2 = NODES = ("http://m:8000", "http://s1:8001", "http://s2:8002")
 
 
 class Made:
-    """A history whose moments are 1, 2, 3 …: every operation takes one, unless told otherwise."""
+    """A history in which each operation takes one time unit, unless the test sets its times."""
 
     def __init__(self, nodes=NODES):
         self.lines = [Nodes(list(nodes))]
@@ -26,14 +26,14 @@ class Made:
         self.moment = moment
 
     def _add(self, line, fields):
-        """Add a line, of which a test sets some fields itself."""
+        """Add a record. A test can override any of its fields."""
         for name, value in fields.items():
             setattr(line, name, value)
         self.lines.append(line)
         return line
 
     def append(self, *messages, id=None, w=3, invoked=None, returned=None, **fields):
-        """An append that was answered "ok"."""
+        """Add an append, by default with the outcome "ok"."""
         line = Append(0, invoked or self.now(), "ok", list(messages), w, first_id=id)
         line.returned = returned or self.now()
         return self._add(line, fields)
@@ -62,14 +62,14 @@ class Made:
         self.lines.append(Fault(self.now(), what, node, within_s))
 
     def disks(self, *each, snapshot="end"):
-        """Disks of the master and the secondaries, in order, at one moment; None is not seen."""
+        """Add a snapshot of all disks, the master's first. None omits a disk."""
         at = self.now()
         for node, messages in zip(NODES, each, strict=False):
             if messages is not None:
                 self.lines.append(Disk(at, snapshot, node, list(messages)))
 
     def hashed_disks(self, *each):
-        """The same, told by hashes."""
+        """Add a snapshot that gives hashes instead of messages."""
         self.disks(*each)
         for disk, held in zip(self.lines[-len(each) :], each, strict=True):
             disk.messages, disk.last, disk.sha256 = None, len(held), digest(held)
@@ -81,12 +81,12 @@ class Made:
         return judge(self.data())
 
     def kinds(self):
-        """Return the kinds of what was found, each once."""
+        """Return the distinct kinds of finding."""
         return list(dict.fromkeys(finding.kind for finding in self.judge().findings))
 
 
 def digest(messages, first=1):
-    """Return SHA-256 over entry lines as docs/internals/histories.md says it."""
+    """Return the SHA-256 of entry lines, as specified in docs/internals/histories.md."""
     lines = [
         f'{{"id":{place},"message":{json.dumps(message, ensure_ascii=False)}}}\n'
         for place, message in enumerate(messages, first)

@@ -1,7 +1,7 @@
-"""Makes up runs of a log that keeps its promises, and the histories that clients would record.
+"""Generate random histories of a correct log.
 
-PURE. The log of this world is a list, its nodes are two numbers each: how much a node holds, and
-how much of that it shows. Operations overlap; what was given up may be stored much later.
+PURE. The log is modelled as a list, and each node as the number of entries that it stores and the
+number that it serves. Operations overlap, and an abandoned append may be stored much later.
 """
 
 from __future__ import annotations
@@ -16,12 +16,12 @@ SECONDARIES = NODES[1:]
 
 @dataclass
 class Sent:
-    """An append that is under way, or was given up and may still come to be stored.
+    """An append that is in flight, or was abandoned but may still be stored.
 
     Attributes:
-        waiting: the line of each attempt that still waits for its answer.
-        attempts: how many may be stored yet, or have been: those that were not refused.
-        first_id: of its first message, once it is stored, at `stored`.
+        waiting: the record of each attempt that has no response yet.
+        attempts: the number of attempts that were not refused.
+        first_id: the id of the first message, set at time `stored`.
     """
 
     messages: list[str]
@@ -38,10 +38,9 @@ class Sent:
 
 
 class RandomRun:
-    """One run, made up by `random`, as lines in the order in which clients wrote them.
+    """One random history, with its records in the order in which clients wrote them.
 
-    In a plain one no line has a hash in place of messages, and the master keeps its disk; it ends
-    with an append that was answered.
+    A plain run uses no hashes, never wipes the master, and ends with an acknowledged append.
     """
 
     def __init__(self, random, steps, *, is_plain=False):
@@ -137,7 +136,7 @@ class RandomRun:
         if (taken := self._take()) is not None:
             sent, line = taken
             if sent.first_id is not None and line.invoked <= sent.stored:
-                sent.waiting.append(line)  # it may be this one that was stored
+                sent.waiting.append(line)  # this attempt may be the one that was stored
                 return
             sent.attempts -= 1
             line.outcome, line.returned = "refused", self._now
@@ -178,9 +177,9 @@ class RandomRun:
             self._fault("wiped", node)
 
     def _wipe_master(self):
-        """The master loses its disk, and gets what the fullest secondary holds.
+        """Wipe the master and restore it from the secondary with the longest log.
 
-        Who waits for it is never answered. What is gone is stored anew only if it is sent again.
+        Waiting clients get no response. A lost append is stored again only if it is retried.
         """
         if self._random.random() < 0.3:
             kept = max(self._holds[node] for node in SECONDARIES)
@@ -198,7 +197,7 @@ class RandomRun:
             self._fault("wiped", M)
 
     def _fault(self, what, node):
-        self._now += 0.001  # a read before it, and one behind it, are not at the same moment
+        self._now += 0.001  # keeps reads before and after it distinguishable
         self.lines.append(Fault(self._now, what, node))
         self._now += 0.001
 
@@ -216,7 +215,7 @@ class RandomRun:
         self._now += 0.001
 
     def _settle(self):
-        """Append once more, alone, so that the last entry is one that was answered."""
+        """Append once more without concurrency, so that the last entry is acknowledged."""
         self._sent = [sent for sent in self._sent if sent.first_id is not None]
         self._now += 1
         self._begin()

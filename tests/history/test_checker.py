@@ -1,4 +1,4 @@
-"""Histories made by hand: each kind of broken promise is found, and no honest one is accused."""
+"""The checker finds each kind of violation in hand-written histories, and accepts valid ones."""
 
 import pytest
 
@@ -116,7 +116,7 @@ GOOD = {
         made.fault("healed", within_s=2), made.append("a", id=1), made.at(10),
         made.append("b", w=4, outcome="refused"), made.disks("a", "a", "a")),
 }
-"""Every promise was kept, however odd it looks."""
+"""Histories that look unusual but violate no guarantee."""
 
 PLANTED = {
     "lost at the end": (Kind.LOST, lambda made: (
@@ -245,7 +245,7 @@ APPENDS_TOO_LATE = {
         [made.pending(message, id=place) for place, message in enumerate("bcd", 1)],),
     "refused though no client sent before": lambda made: (made.at(50), made.refused("b")),
 }
-"""An append waits too long when all was well."""
+"""Histories in which an append waits too long after the faults have healed."""
 
 APPENDS_IN_TIME = {
     "no client sent": lambda made: (made.at(50),),
@@ -274,7 +274,7 @@ READS_IN_VAIN = {
         made.fault("kill", S1), made.fault("healed", within_s=2), made.append("c", id=3),
         made.at(30), made.refused_read(S1), made.append("d", id=4)),
 }
-"""A node answers no read long after all was well."""
+"""Histories in which a node serves no read long after the faults have healed."""
 
 READS_IN_TIME = {
     "refused and unanswered in time": lambda made: (
@@ -304,23 +304,23 @@ def found(made):
 
 
 @pytest.mark.parametrize("make", GOOD.values(), ids=GOOD)
-def test_in_a_good_history_nothing_is_found(make):
+def test_valid_history_has_no_findings(make):
     make(made := Made())
     assert found(made) == []
 
 
 @pytest.mark.parametrize(("kind", "plant"), PLANTED.values(), ids=PLANTED)
-def test_what_was_planted_is_found_and_nothing_else(kind, plant):
+def test_checker_finds_exactly_the_planted_violation(kind, plant):
     plant(made := Made())
     assert made.kinds() == [kind], found(made)
 
 
-def test_every_kind_was_planted():
+def test_planted_violations_cover_every_kind():
     assert {kind for kind, _ in PLANTED.values()} == set(Kind)
 
 
-def appended_before_all_was_well():
-    """One append was given up long ago, and all is well again within two seconds from 10 on."""
+def appended_before_healing():
+    """Record an abandoned append, and then a recovery at time 10 with a 2 s deadline."""
     made = Made()
     made.unknown("a", given_up=3.0)
     made.at(9)
@@ -328,8 +328,8 @@ def appended_before_all_was_well():
     return made
 
 
-def long_after_all_was_well():
-    """Two entries on three nodes, the second stored when no fault was left; long ago."""
+def long_after_healing():
+    """Record two entries on three nodes, the second stored after the faults had healed."""
     made = Made()
     made.append("a", id=1)
     made.read("a", S1)
@@ -342,11 +342,11 @@ def long_after_all_was_well():
 @pytest.mark.parametrize(
     ("begin", "late", "in_time"),
     [
-        (appended_before_all_was_well, APPENDS_TOO_LATE, APPENDS_IN_TIME),
-        (long_after_all_was_well, READS_IN_VAIN, READS_IN_TIME),
+        (appended_before_healing, APPENDS_TOO_LATE, APPENDS_IN_TIME),
+        (long_after_healing, READS_IN_VAIN, READS_IN_TIME),
     ],
 )
-def test_who_waits_too_long_is_found_once_and_nobody_else(begin, late, in_time):
+def test_only_the_slow_operation_is_reported_and_only_once(begin, late, in_time):
     for name, plant in late.items():
         plant(made := begin())
         [finding] = found(made)
@@ -356,12 +356,12 @@ def test_who_waits_too_long_is_found_once_and_nobody_else(begin, late, in_time):
         assert found(made) == [], name
 
 
-def test_it_is_said_how_long_who_waited_and_for_what():
-    APPENDS_TOO_LATE["stuck since before all was well"](made := appended_before_all_was_well())
+def test_liveness_findings_give_the_operation_and_the_delay():
+    APPENDS_TOO_LATE["stuck since before all was well"](made := appended_before_healing())
     assert found(made) == [
         "not-live: line 4: an append waited for 87.000 s after the recovery deadline"
     ]
-    made = long_after_all_was_well()
+    made = long_after_healing()
     made.refused_read(S1)
     made.refused_read(S1)
     made.unanswered_read(S1)
@@ -373,7 +373,7 @@ def test_it_is_said_how_long_who_waited_and_for_what():
     ]
 
 
-def test_a_long_message_is_named_by_its_beginning():
+def test_finding_shortens_a_long_message():
     made = Made()
     made.append("x" * 100_000, id=1)
     made.disks("", "", "")
@@ -382,7 +382,7 @@ def test_a_long_message_is_named_by_its_beginning():
     assert f"'{'x' * 80}'… (100000 characters) was acknowledged" in finding.text
 
 
-def test_some_of_each_kind_are_shown_and_the_rest_counted():
+def test_report_shows_the_first_findings_of_each_kind_and_counts_the_rest():
     findings = [Finding(Kind.LOST, line, "gone") for line in (2, 3, 4)]
     findings.append(Finding(Kind.PHANTOM, 0, "came"))
     assert list(first_of_each(findings, 2)) == [

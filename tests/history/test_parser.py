@@ -1,4 +1,4 @@
-"""What is no history is refused, by the number of the line and with a reason."""
+"""The parser rejects an invalid history with a line number and a reason."""
 
 import json
 
@@ -27,11 +27,11 @@ def refusal(*lines):
     return str(raised.value)
 
 
-def test_what_docs_show_is_read():
+def test_parser_accepts_the_documented_example():
     judge(line.encode() for line in (FIRST, json.dumps(APPEND), json.dumps(READ)))
 
 
-def test_a_history_may_be_saved_as_windows_does():
+def test_parser_accepts_a_history_saved_on_windows():
     marked = b"\xef\xbb\xbf" + FIRST.encode() + b"\r\n"
     assert judge([marked, json.dumps(APPEND).encode(), b"\r\n", b" \n"]).counts["appends"] == 1
     with pytest.raises(HistoryError, match=r"line 1: is UTF-16, .*iconv -f UTF-16 -t UTF-8 FILE"):
@@ -109,20 +109,20 @@ def test_a_history_may_be_saved_as_windows_does():
         ),
     ],
 )
-def test_the_line_is_named_with_a_reason(lines, reason):
+def test_error_gives_the_line_number_and_the_reason(lines, reason):
     assert refusal(*lines).startswith(reason)
 
 
-def test_a_message_that_is_no_strict_json_is_refused():
+def test_parser_rejects_a_message_that_is_not_strict_json():
     assert refusal(FIRST, json.dumps(APPEND | {"messages": ["\ud800"]})).startswith("line 2: ")
 
 
-def test_bytes_that_are_no_text_are_refused():
+def test_parser_rejects_invalid_utf8():
     with pytest.raises(HistoryError, match="line 2: "):
         judge([FIRST.encode(), b'{"op":"append","client":"\xff"}'])
 
 
-def test_retries_may_share_their_messages_and_others_may_not():
+def test_only_retries_may_repeat_a_message():
     made = Made()
     made.unknown("a", key="k")
     made.append("a", id=1, key="k")

@@ -1,4 +1,4 @@
-"""Runs that keep their promises always pass, and what is changed in their histories is found."""
+"""Random histories of a correct log pass, and the checker detects mutations of them."""
 
 from contextlib import suppress
 from itertools import pairwise
@@ -26,11 +26,11 @@ def kinds(lines):
 
 @settings(max_examples=100, deadline=None)
 @given(seeds, steps)
-def test_a_run_that_keeps_its_promises_passes(seed, steps):
+def test_history_of_a_correct_log_passes(seed, steps):
     run = RandomRun(Random(seed), steps)
     assert not kinds(run.lines)
     ends = [line for line in run.lines if isinstance(line, Disk) and line.snapshot == "end"]
-    with suppress(HistoryError):  # where nobody looked at the last disks: a hash may cover more
+    with suppress(HistoryError):  # without a final snapshot, a hash may cover unknown entries
         assert not kinds([line for line in run.lines if line not in ends])
     for line in ends:
         line.last, line.sha256, line.messages = len(run.log), digest(run.log), None
@@ -38,11 +38,11 @@ def test_a_run_that_keeps_its_promises_passes(seed, steps):
         assert not kinds(run.lines)
 
 
-# Each of these changes a run so that a promise is broken; False where there is nothing to change.
+# Each mutation introduces a violation, or returns False if the run offers no place for one.
 
 
 def end_disks(run):
-    """Return the messages of the disks at the end, to be changed in place."""
+    """Return the message lists of the final snapshot, for changing in place."""
     ends = (line for line in run.lines if isinstance(line, Disk) and line.snapshot == "end")
     return [disk.messages for disk in ends if disk.messages is not None]
 
@@ -53,7 +53,7 @@ def answered(run):
 
 
 def lose_the_last(random, run):
-    """Every disk loses its last entry at the end, of which an answer told."""
+    """Remove the last entry, which was acknowledged, from every disk in the final snapshot."""
     for messages in end_disks(run):
         messages.pop()
     return True
@@ -68,7 +68,7 @@ def store_one_twice(random, run):
     return True
 
 
-def store_a_stranger(random, run):
+def store_a_phantom(random, run):
     for messages in end_disks(run):
         messages.append("never asked for")
     return True
@@ -85,7 +85,7 @@ def swap_two(random, run):
     return True
 
 
-def tell_another_id(random, run):
+def report_a_wrong_id(random, run):
     if not (told := answered(run)):
         return False
     one = random.choice(told)
@@ -116,7 +116,7 @@ def leave_one_out(random, run):
     return True
 
 
-def show_a_stranger(random, run):
+def show_a_phantom(random, run):
     if not (found := reads(run, 1)):
         return False
     messages = random.choice(found).messages
@@ -140,8 +140,8 @@ def cut_one_disk(random, run):
     return True
 
 
-def forget_at_the_master(random, run):
-    """A read at the master, when all was over, shows less than was answered."""
+def read_stale_from_master(random, run):
+    """Add a final read from the master that lacks an acknowledged entry."""
     if not (told := answered(run)):
         return False
     furthest = max((one.first_id or 0) + len(one.messages) - 1 for one in told)
@@ -166,22 +166,22 @@ def empty_all_disks_once(random, run):
     [
         (lose_the_last, {Kind.LOST, Kind.TORN}),
         (store_one_twice, {Kind.DUPLICATE}),
-        (store_a_stranger, {Kind.PHANTOM}),
+        (store_a_phantom, {Kind.PHANTOM}),
         (swap_two, {Kind.INCONSISTENT_ID, Kind.TORN}),
-        (tell_another_id, {Kind.INCONSISTENT_ID}),
+        (report_a_wrong_id, {Kind.INCONSISTENT_ID}),
         (refuse_what_was_stored, {Kind.PHANTOM}),
         (leave_one_out, {Kind.NOT_A_PREFIX}),
-        (show_a_stranger, {Kind.PHANTOM}),
+        (show_a_phantom, {Kind.PHANTOM}),
         (show_too_early, {Kind.PHANTOM}),
         (cut_one_disk, {Kind.DIVERGED}),
-        (forget_at_the_master, {Kind.STALE, Kind.WENT_BACKWARDS}),
+        (read_stale_from_master, {Kind.STALE, Kind.WENT_BACKWARDS}),
         (empty_all_disks_once, {Kind.TOO_FEW_DISKS}),
     ],
     ids=lambda one: getattr(one, "__name__", ""),
 )
 @settings(max_examples=20, deadline=None)
 @given(seeds, st.integers(min_value=30, max_value=100))
-def test_what_is_changed_is_found(mutation, among, seed, steps):
+def test_checker_detects_each_mutation(mutation, among, seed, steps):
     random = Random(seed)
     run = RandomRun(random, steps, is_plain=True)
     assume(mutation(random, run))

@@ -1,6 +1,6 @@
-"""A filesystem that writes down every call, and fails the ones that a test chooses.
+"""A filesystem wrapper that records every mutating call and injects the errors a test chooses.
 
-PURE. It wraps another one; a failing write leaves a part of its bytes behind.
+PURE. A failed write leaves part of its data in the file.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """One changing call: its name, and the last part of the path."""
+    """The name of a mutating call, and the last component of its path."""
 
     name: str
     file: str
@@ -27,7 +27,7 @@ def never(call):
 
 
 def nth(name, number, error):
-    """Return what fails the `number`-th call (from 1) of a kind, once."""
+    """Return a fault selector that fails only the `number`-th matching call, counted from 1."""
     left = number
 
     def choose(call):
@@ -39,14 +39,14 @@ def nth(name, number, error):
 
 
 class FaultyFilesystem:
-    """Passes everything on to `inner`, through `choose`.
+    """Delegates to `inner`, after asking `choose` whether each call should fail.
 
     Attributes:
-        choose: returns the errno with which a call is to fail, 0 to let it be.
-        calls: every changing call so far, failed ones included.
-        failed: how many failed.
-        choose_read: as `choose`, for opening a file and reading from it, which `calls` leaves
-            out. It may also do to the disk what happens just before.
+        choose: returns the errno for a call, or 0 to let it succeed.
+        calls: every mutating call so far, including failed ones.
+        failed: the number of failed calls.
+        choose_read: like `choose`, for opens and reads, which `calls` omits. It may also change the
+            disk just before the call.
     """
 
     def __init__(self, inner):
@@ -57,7 +57,7 @@ class FaultyFilesystem:
         self.failed = 0
 
     def said(self):
-        """Return the calls so far as text, and forget them."""
+        """Return the recorded calls as text, and clear the record."""
         calls, self.calls = self.calls, []
         return [str(call) for call in calls]
 

@@ -1,7 +1,4 @@
-"""Logs for the tests of storage: what was written, and what stands on the disk.
-
-SHELL. The disk is that of the simulator: in memory, with a page cache that can be lost.
-"""
+"""Helpers that build logs on the simulator's in-memory disk and compare their files."""
 
 from __future__ import annotations
 
@@ -26,7 +23,7 @@ TIME_MS = 1_795_687_200_000
 NOTHING = EntryId(0)
 
 Files = Mapping[str, bytes]
-"""What stands on a disk: path -> content."""
+"""Maps each path on a disk to its content."""
 
 
 def open_log(filesystem, *, segment_bytes_max=1100, directory=DIRECTORY):
@@ -34,7 +31,7 @@ def open_log(filesystem, *, segment_bytes_max=1100, directory=DIRECTORY):
 
 
 def new_log(**given):
-    """Return an empty disk, and a log on it."""
+    """Return a new disk with an empty log on it."""
     disk = SimFilesystem(Random(0))
     return disk, open_log(disk, **given)
 
@@ -50,7 +47,7 @@ def append(
     topics=(),
     authors=(),
 ):
-    """Append a batch. One of nothing at all brings a list of nodes, or opens an epoch, in turn."""
+    """Append a batch. Empty batches alternate between a membership change and a new epoch."""
     if epoch is None:
         epoch = max(1, log.head.epoch)
         if not texts and members is None:
@@ -78,7 +75,7 @@ def append_durably(log, *texts, **given):
 
 
 def list_of_nodes(number, *names):
-    """Return a list of voters; without names they are those of a cluster of three."""
+    """Return a membership of voters, by default those of a three-node cluster."""
     return Members(
         number,
         tuple(
@@ -89,12 +86,12 @@ def list_of_nodes(number, *names):
 
 
 def missing_id(log):
-    """Return the last id that is missing before the first entry; 0 where the log is whole."""
+    """Return the last id that is missing before the log start, or 0 if none is."""
     return EntryId(log.missing.last_id or 0) if log.missing else NOTHING
 
 
 def read(log, first=None, last=None):
-    """Read entry lines through a reader: where nothing else is said, all that are here."""
+    """Read entry lines through an `EntryReader`, by default all that are stored."""
     first = missing_id(log) + 1 if first is None else first
     reader = log.reader(EntryId(first), log.head.last_id if last is None else EntryId(last))
     chunks = []
@@ -108,7 +105,7 @@ def read(log, first=None, last=None):
 
 
 def read_what_is_good(log):
-    """Read up to the head, again and again while the reading itself finds damage."""
+    """Read up to the head, retrying whenever the read itself finds damage."""
     while True:
         try:
             return read(log)
@@ -117,7 +114,7 @@ def read_what_is_good(log):
 
 
 def stream(source, after=GENESIS, *, size_max=700):
-    """Return everything behind `after` as the messages that a link would carry."""
+    """Return all batches after `after` as replication messages."""
     batches = []
     while True:
         found = source.read_batches(after, through=source.head.last_id, size_max=size_max)
@@ -129,7 +126,7 @@ def stream(source, after=GENESIS, *, size_max=700):
 
 
 def files_of(filesystem, directory=SEGMENTS):
-    """Return what a program sees in a directory."""
+    """Return the files in a directory as a process sees them, whether synced or not."""
     files = filesystem.cached_files(directory)
     return {f"{directory}/{name}": bytes(inode.cached) for name, inode in files}
 
@@ -140,7 +137,7 @@ def everything(filesystem):
 
 
 def disk_with(files, seed=0):
-    """Return a disk on which `files` stand durably, and nothing else."""
+    """Return a disk that durably contains exactly `files`."""
     disk = SimFilesystem(Random(seed))
     for directory in (SEGMENTS, QUARANTINE):
         disk.make_directory(directory)
@@ -156,7 +153,7 @@ def disk_with(files, seed=0):
 
 @dataclass(frozen=True, slots=True)
 class Placed:
-    """A batch of the original log, and where it stands."""
+    """A batch of the original log and its position in the files."""
 
     path: str
     span: BatchSpan
@@ -168,10 +165,10 @@ class Placed:
 
 
 class Original:
-    """A log as it was written, to compare with what is left of it."""
+    """An undamaged log, as a reference for what remains after a fault."""
 
     def __init__(self, files):
-        """Take the files of a log that is known to be good."""
+        """Parse the files of a log that is known to be intact."""
         self.files = dict(files)
         self.batches = []
         before = GENESIS
@@ -187,11 +184,11 @@ class Original:
         return sorted({batch.path for batch in self.batches})
 
     def reaches(self, head, other):
-        """Say whether `head` is `other`, or an end behind it."""
+        """Return whether `head` is `other` or a later batch boundary."""
         return self.heads.index(head) >= self.heads.index(other)
 
     def lines(self, upto, *, behind=NOTHING):
-        """Return the entry lines up to `upto` of the segments behind `behind`."""
+        """Return the entry lines up to `upto` from the segments after `behind`."""
         parts = [
             self.files[batch.path][batch.span.entries_start : batch.span.entries_stop]
             for batch in self.batches
@@ -200,11 +197,11 @@ class Original:
         return b"".join(parts)
 
     def content(self, batch):
-        """Return the bytes of a batch, a header line included."""
+        """Return the bytes of a batch, including its segment header if it has one."""
         return self.files[batch.path][batch.span.start : batch.span.stop]
 
     def batch_at(self, path, offset):
-        """Return the batch in which a byte stands."""
+        """Return the batch that contains a given byte."""
         return next(
             batch
             for batch in self.batches
@@ -212,7 +209,7 @@ class Original:
         )
 
     def payload(self, after, upto):
-        """Return the bytes of the batches behind `after`, header lines included."""
+        """Return the bytes of the batches after `after`, including segment headers."""
         found = [
             self.content(batch)
             for batch in self.batches[self.heads.index(after) :]
@@ -222,7 +219,7 @@ class Original:
 
 
 def changed(files, path, content):
-    """Return `files` with another content of one, or without it."""
+    """Return a copy of `files` with one file replaced or removed."""
     result = dict(files)
     if content is None:
         del result[path]
@@ -232,7 +229,7 @@ def changed(files, path, content):
 
 
 def texts(*counts):
-    """Return messages for batches of so many entries each."""
+    """Return messages for batches with the given numbers of entries."""
     made = []
     number = 0
     for count in counts:

@@ -1,7 +1,4 @@
-"""A small log of several segments, and what must hold of whatever is left of it.
-
-SHELL.
-"""
+"""A small log of several segments, and the invariants that must hold after any fault."""
 
 from functools import cache, partial
 from random import Random
@@ -25,14 +22,14 @@ from tests.storage.logs import (
 
 MARKS = f"{DIRECTORY}/marks"
 COUNTS = (1, 3, 1, 1, 2, 1, 1, 3, 1, 1, 2)
-"""Entries of each batch."""
+"""The number of entries in each batch."""
 MIXED = (0, 1, 3, 0, 0, 0, 1, 2, 1, 3, 0, 2, 0, 0)
-"""Those of none stand at both ends, in a row, and where a file begins."""
+"""Empty batches occur at both ends, consecutively, and at the start of a segment."""
 
 
 @cache
 def small(*, is_closed, counts=COUNTS):
-    """A log of several segments; its last batches are behind the durable mark or not."""
+    """Return a log of several segments. Its last batches may come after the durable mark."""
     disk = SimFilesystem(Random(0))
     log = open_log(disk)
     for messages in texts(*counts):
@@ -54,8 +51,11 @@ def opened(files):
 
 
 def check(original, disk, log, *, least):
-    """Assert what must hold whatever happened: nothing wrong is served, `least` is there
-    or its loss is named exactly, and nothing that was not cut by the rules is gone."""
+    """Assert the invariants that must hold after any fault.
+
+    The log serves no wrong data, contains `least` or reports its loss exactly, and has dropped
+    nothing that recovery is required to keep.
+    """
     lines = read_what_is_good(log)
     assert log.head in original.heads
     assert lines == original.lines(log.head.last_id)

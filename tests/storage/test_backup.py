@@ -1,4 +1,4 @@
-"""A backup is extended by what is new, mended by what is left, and whole after a kill anywhere."""
+"""Backups are incremental, repair themselves from the log, and survive a kill at any point."""
 
 from itertools import count
 from random import Random
@@ -15,7 +15,7 @@ from tests.storage.logs import DIRECTORY, LOG_ID, append, everything, files_of, 
 
 @pytest.fixture
 def source():
-    """The disk of a log of several files, in which batches without entries stand too."""
+    """A disk with a log of several segments that includes empty batches."""
     disk, log = new_log()
     for number in range(12):
         append(log, *["text"] * (number % 4))
@@ -34,7 +34,7 @@ def disk():
 
 
 def run(disk, log, committed=None):
-    """Make a backup of what is committed, as `replog backup` does."""
+    """Back up the committed entries, as `replog backup` does."""
     found = log.committed_segments(log.head.last_id if committed is None else EntryId(committed))
     sizes = {one.first_id: one.end.offset for one in found}
     listed = [
@@ -52,7 +52,7 @@ def files(disk):
     return {name: data for name, data in found.items() if name.endswith(".ndjson")}
 
 
-def test_each_run_copies_what_is_new_alone_and_takes_nothing_away(source, log, disk):
+def test_backup_copies_only_new_data_and_removes_nothing(source, log, disk):
     copied = 0
     for committed in (1, 3, 9, 9, 13, log.head.last_id):
         copy = run(disk, log, committed)
@@ -64,7 +64,7 @@ def test_each_run_copies_what_is_new_alone_and_takes_nothing_away(source, log, d
     for name, data in files(disk).items():
         assert originals[name].startswith(data)
     before = files(disk)
-    for committed in (0, 1, 9, 13):  # of a node that is behind
+    for committed in (0, 1, 9, 13):  # as reported by a lagging node
         copy = run(disk, log, committed)
         assert (copy.head, copy.copied) == (log.head, 0)
     assert files(disk) == before
@@ -80,7 +80,7 @@ def rot(disk, name):
 
 @pytest.mark.parametrize("harm", [lose, rot])
 @pytest.mark.parametrize("at", [0, 1, -1])
-def test_what_was_lost_in_the_folder_is_copied_again(log, disk, harm, at):
+def test_backup_copies_lost_or_corrupt_files_again(log, disk, harm, at):
     run(disk, log)
     whole = files(disk)
     harm(disk, sorted(whole)[at])
@@ -88,13 +88,13 @@ def test_what_was_lost_in_the_folder_is_copied_again(log, disk, harm, at):
     log.sync()
     copy = run(disk, log)
     assert copy.head == log.head
-    is_rot_found = harm is lose or at == -1  # the ends alone of older files are looked at
+    is_rot_found = harm is lose or at == -1  # older files get only a quick check
     if is_rot_found:
         assert {name: data[: len(whole[name])] for name, data in files(disk).items()} == whole
         assert copy.copied < sum(map(len, whole.values()))
 
 
-def test_a_gap_and_another_log_are_refused_and_change_nothing(source, log, disk):
+def test_backup_refuses_a_gap_or_another_log_and_stays_unchanged(source, log, disk):
     run(disk, log, 3)
     before = everything(disk)
     oldest, second, *_ = sorted(files(source))
@@ -108,12 +108,12 @@ def test_a_gap_and_another_log_are_refused_and_change_nothing(source, log, disk)
     copy = Backup(disk, DIRECTORY)
     with pytest.raises(CannotResumeError, match="log-1"):
         copy.extend("log-2", [], lambda first, start: b"")
-    begun = SimFilesystem(Random(2))  # and a new folder begins where the log does
+    begun = SimFilesystem(Random(2))  # a new backup begins at the log start
     assert run(begun, log).first_id == log.first_id > 1
     assert run(begun, log).copied == 0
 
 
-def test_what_the_log_has_removed_stays_in_the_backup(source, log, disk):
+def test_backup_keeps_segments_that_the_log_has_removed(source, log, disk):
     run(disk, log)
     held = files(disk)
     log.close()
@@ -129,7 +129,7 @@ def test_what_the_log_has_removed_stays_in_the_backup(source, log, disk):
 
 
 @pytest.mark.parametrize("batches", [1, 2, 5, 6, 7, 8, 40])
-def test_a_log_that_took_another_way_is_refused(log, disk, batches):
+def test_backup_refuses_a_diverged_log(log, disk, batches):
     run(disk, log)
     _, other = new_log()
     for number in range(batches):
@@ -141,7 +141,7 @@ def test_a_log_that_took_another_way_is_refused(log, disk, batches):
     assert files(disk) == before
 
 
-def test_the_directory_of_a_node_is_refused(disk):
+def test_backup_refuses_a_node_data_directory_as_its_target(disk):
     disk.make_directory(DIRECTORY)
     disk.open(f"{DIRECTORY}/node.json", writable=True, create=True).close()
     with pytest.raises(CannotResumeError, match="data directory of a node"):
@@ -149,7 +149,7 @@ def test_the_directory_of_a_node_is_refused(disk):
 
 
 @pytest.mark.parametrize("ends", [SimFilesystem.end_process, SimFilesystem.lose_power])
-def test_a_run_that_is_killed_at_any_call_leaves_whole_files(log, ends):
+def test_backup_leaves_only_complete_files_when_killed_at_any_call(log, ends):
     for number in count(1):
         disk = SimFilesystem(Random(number))
         run(disk, log, 6)
@@ -178,7 +178,7 @@ def test_a_run_that_is_killed_at_any_call_leaves_whole_files(log, ends):
     assert number > 10
 
 
-def test_a_full_disk_leaves_what_was_there(log, disk):
+def test_backup_keeps_existing_files_when_the_disk_is_full(log, disk):
     run(disk, log, 6)
     before = files(disk)
     faulty = FaultyFilesystem(disk)

@@ -1,4 +1,4 @@
-"""Whatever is made comes back, and nothing that was changed by a bit or cut is taken."""
+"""Encoded batches round-trip, and verification rejects any altered or truncated batch."""
 
 import json
 import re
@@ -49,7 +49,7 @@ ESCAPES |= {"\n": "\\n", "\f": "\\f", "\r": "\\r"}
 
 
 def canonical(text):
-    """The rule of docs/internals/storage-format.md."""
+    """Encode text by the rule in docs/internals/storage-format.md."""
     escaped = re.sub(r'["\\\x00-\x1f]', lambda found: ESCAPES[found[0]], text)
     return f'"{escaped}"'.encode()
 
@@ -65,7 +65,7 @@ def canonical(text):
     ],
 )
 @pytest.mark.parametrize("salt", [b"", bytes(range(16))])
-def test_a_trailer_says_who_appended_and_has_a_salt(authors, by, salt):
+def test_trailer_records_authors_and_salt(authors, by, salt):
     terms = {"keys": {2: "k"}, "topics": {"orders": (2,)}}
     batch = encode_batch(
         after=GENESIS,
@@ -88,7 +88,7 @@ def test_a_trailer_says_who_appended_and_has_a_salt(authors, by, salt):
 
 
 @pytest.mark.parametrize("by", ["7", '{"a":[1]}', '[[1,"a",2]]'])
-def test_authors_and_a_salt_of_another_form_are_kept_and_ignored(by):
+def test_malformed_authors_or_salt_are_stored_but_ignored(by):
     line = b'{"batch":{"by":%b,"salt":"AB"}}\n' % by.encode()
     assert origin_in(line) == Origin()
 
@@ -101,7 +101,7 @@ def test_authors_and_a_salt_of_another_form_are_kept_and_ignored(by):
     turn_bytes=st.integers(1, 400),
 )
 @settings(deadline=None)
-def test_any_batches_come_back(appends, seal, place, flips, turn_bytes):
+def test_random_batches_round_trip(appends, seal, place, flips, turn_bytes):
     payload, heads = make(appends, seal=seal and bool(appends[-1].texts))
     run = verify(payload)
     assert [span.head for span in run.batches] == heads[1:]
@@ -140,7 +140,7 @@ def test_any_batches_come_back(appends, seal, place, flips, turn_bytes):
 
 
 def in_turns(payload, at, flips, turn_bytes):
-    """Assert that a walk that is taken in turns finds what one without a pause finds."""
+    """Assert that incremental verification gives the same result as a single pass."""
     changed = payload[:at] + bytes([payload[at] ^ flips]) + payload[at + 1 :]
     walk = BatchWalker(changed, BEGINNING, log_id=LOG)
     stop = -1
@@ -151,7 +151,7 @@ def in_turns(payload, at, flips, turn_bytes):
     assert not walk.go_on(turn_bytes), "nothing is behind its end"
 
 
-def test_a_turn_takes_what_ends_within_its_size_and_one_batch_at_least():
+def test_verification_step_respects_its_size_but_covers_at_least_one_batch():
     payload, heads = make([Append((text,)) for text in ("a", "b", "c" * 1000, "d")])
     walk = BatchWalker(payload, BEGINNING, log_id=LOG)
     assert walk.go_on(1000)
@@ -164,7 +164,7 @@ def test_a_turn_takes_what_ends_within_its_size_and_one_batch_at_least():
     assert walk.run().stop.head == heads[4]
 
 
-def test_the_independent_maker_makes_the_same_bytes():
+def test_independent_encoder_produces_the_same_bytes():
     payload, _ = make(SMALL)
     prev = bytes(32)
     for number, (first, lines, rest) in enumerate(
@@ -184,7 +184,7 @@ def test_the_independent_maker_makes_the_same_bytes():
         prev = made.hash
 
 
-def test_a_batch_or_key_over_the_limit_is_refused_before_it_is_stored():
+def test_encoding_refuses_an_oversized_batch_or_key():
     def encode(key):
         return encode_batch(
             after=GENESIS,
@@ -202,7 +202,7 @@ def test_a_batch_or_key_over_the_limit_is_refused_before_it_is_stored():
             encode(key)
 
 
-def test_times_are_written_and_read_and_sort_as_bytes():
+def test_timestamps_round_trip_and_sort_as_bytes():
     last = 253_402_300_799_999
     assert format_time(0) == b"1970-01-01T00:00:00.000Z"
     assert format_time(START_MS + 7) == b"2026-11-22T12:00:00.007Z"
@@ -216,20 +216,20 @@ def test_times_are_written_and_read_and_sort_as_bytes():
             parse_time(text)
 
 
-# --- messages: each has exactly one form as JSON, whoever writes it -----------------------
+# --- each message has exactly one canonical JSON form -------------------------------------
 
 
 def test_every_code_point_has_the_canonical_form_in_both_encoders():
-    """msgspec writes it; the fifteen lines and other people's programs use json.dumps."""
+    """Replog encodes with msgspec, whereas the documented verifier uses `json.dumps`."""
     codes = array("I", [*range(0x80, 0xD800), *range(0xE000, 0x110000)])
-    # Those in ASCII between two letters, so that one escape cannot hide in another.
+    # Put ASCII characters between two letters, so that one escape cannot hide in another.
     for text in ("a".join(map(chr, range(0x80))), codes.tobytes().decode("utf-32")):
         expected = canonical(text)
         assert encode_message(text) == expected
         assert json.dumps(text, ensure_ascii=False).encode() == expected
 
 
-def test_some_messages_are_encoded_as_each_of_them_and_a_lone_surrogate_is_refused():
+def test_encode_messages_matches_encode_message_and_refuses_a_lone_surrogate():
     messages = ["one", "", 'a "quoted" \n line', "\u2028"]
     assert encode_messages(messages) == tuple(map(encode_message, messages))
     assert encode_messages([]) == ()
@@ -242,8 +242,8 @@ def test_some_messages_are_encoded_as_each_of_them_and_a_lone_surrogate_is_refus
 
 @given(st.text(st.sampled_from(['"', "\\", "u", "0", "1", "b", "8", "n", "\x01", "é"])))
 @settings(deadline=None)
-def test_the_strict_pattern_takes_a_message_exactly_if_it_is_canonical(inside):
-    """Tried on strings of the characters that escapes are made of."""
+def test_strict_pattern_matches_exactly_the_canonical_messages(inside):
+    """The inputs are built from the characters that occur in escape sequences."""
     quoted = f'"{inside}"'
     try:
         decoded = json.loads(quoted)
@@ -259,7 +259,7 @@ def test_the_strict_pattern_takes_a_message_exactly_if_it_is_canonical(inside):
     assert are_canonical(line + line.replace(b"1", b"2", 1), 1, 2) == is_canonical
 
 
-def test_lines_that_are_not_surely_the_entries_are_left_to_the_patterns():
+def test_canonical_fast_path_defers_doubtful_lines_to_the_patterns():
     first = b'{"id":1,"message":"a"}\n'
     assert are_canonical(first + b'{"id":2,"message":"b"}\n', 1, 2)
     assert not are_canonical(b"", 1, 2)
@@ -279,16 +279,16 @@ def test_lines_that_are_not_surely_the_entries_are_left_to_the_patterns():
         assert not are_canonical(first + second, 1, 2), second
 
 
-def test_the_last_of_some_lines_tells_its_id():
+def test_id_of_last_returns_the_id_of_the_final_line():
     for ids in ([7], [9, 10], [1, 2, 3], [10**15]):
         lines = [entry_line(EntryId(one), encode_message('{"id":5,\n')) for one in ids]
         assert id_of_last(b"".join(lines)) == ids[-1]
 
 
-# --- nothing that was changed is taken ----------------------------------------------------
+# --- altered data is rejected -------------------------------------------------------------
 
 
-def test_no_flipped_bit_is_taken_and_the_batch_that_it_hit_is_named():
+def test_any_flipped_bit_is_detected_in_the_batch_that_contains_it():
     payload, _ = make(SMALL, seal=True)
     batches = verify(payload).batches
     for bit in some(range(8 * len(payload)), 500):
@@ -303,7 +303,7 @@ def test_no_flipped_bit_is_taken_and_the_batch_that_it_hit_is_named():
             found.whole()
 
 
-def test_no_byte_put_in_or_left_out_is_taken():
+def test_any_inserted_or_deleted_byte_is_detected():
     payload, heads = make(SMALL, seal=True)
     last_time = b""
     for before, span in zip(heads, verify(payload).batches, strict=False):
@@ -321,7 +321,7 @@ def test_no_byte_put_in_or_left_out_is_taken():
         last_time = span.time
 
 
-def test_what_is_cut_at_any_byte_is_taken_up_to_the_last_whole_batch():
+def test_truncated_data_verifies_up_to_the_last_complete_batch():
     payload, heads = make(SMALL, seal=True)
     batches = verify(payload).batches
     for size in range(len(payload)):
@@ -339,7 +339,7 @@ def test_what_is_cut_at_any_byte_is_taken_up_to_the_last_whole_batch():
     assert tuple(spans(b"")) == ()
 
 
-def test_a_hole_is_not_taken_and_what_follows_it_is_seen():
+def test_missing_batch_is_reported_as_invalid_and_not_as_unfinished():
     payload, _ = make([*SMALL, Append(("end",))])
     for span in verify(payload).batches[:-1]:
         found = scan(payload[: span.start] + payload[span.stop :])
@@ -347,7 +347,7 @@ def test_a_hole_is_not_taken_and_what_follows_it_is_seen():
         assert (found.bad.offset, found.bad.is_unfinished) == (span.start, False)
 
 
-def test_batches_of_another_log_with_the_same_ids_are_not_taken():
+def test_verification_rejects_batches_of_another_log_with_the_same_ids():
     payload, _ = make(SMALL)
     other, _ = make([Append(("First", "")), *SMALL[1:]])
     at = verify(payload).batches[0].stop
@@ -357,22 +357,22 @@ def test_batches_of_another_log_with_the_same_ids_are_not_taken():
     assert found.bad.offset == at
 
 
-# --- what a walk says about the place where it stops --------------------------------------
+# --- the reason why verification stops ----------------------------------------------------
 
 
-def test_a_line_ends_as_a_trailer_does_or_not():
-    """Opening rule 1: does the rest look complete?"""
+def test_tail_looks_complete_only_if_it_has_a_trailer_ending():
+    """Recovery uses this to tell a corrupt batch from a torn write."""
     digits = "0123456789abcdef" * 4
     for payload, expected in (
         (f'"hash":"{digits}"}}}}\n', True),
-        (f'"hasi":"{digits}"}}}}\n', True),  # rotten elsewhere: it may have been told to somebody
+        (f'"hasi":"{digits}"}}}}\n', True),  # corrupt, but perhaps acknowledged
         (f'{digits}"}}}}\n', True),
         (f'x\n\0\0{digits}"}}}}\n\0\0', True),
-        (f'"hash":"{digits}"}}}}', False),  # without its end it is torn
+        (f'"hash":"{digits}"}}}}', False),  # no newline, so it is torn
         (f'"hash":"{digits[1:]}"}}}}\n', False),
         (f'"hash":"{digits.upper()}"}}}}\n', False),
         (f'"hash":"{digits}"}}\n', False),
-        (f'{{"segment":{{"first":1,"prev":"{digits}"}}}}\n', False),  # a header ends alike
+        (f'{{"segment":{{"first":1,"prev":"{digits}"}}}}\n', False),  # a header, not a trailer
         (f'{{"segment":{{"prev":"{digits}"}}}}\n"hash":"{digits}"}}}}\n', True),
         (f'{{"id":1,"message":"\\"hash\\":\\"{digits}\\"}}}}"}}\n', False),
         ('"}}\n', False),
@@ -381,7 +381,7 @@ def test_a_line_ends_as_a_trailer_does_or_not():
         assert looks_complete(payload.encode()) == expected, payload
 
 
-def test_a_tail_longer_than_any_batch_is_not_unfinished(monkeypatch):
+def test_tail_longer_than_the_batch_limit_is_not_reported_as_unfinished(monkeypatch):
     monkeypatch.setattr(module, "BATCH_BYTES_MAX", 1000)
     payload, _ = make(SMALL)
     for size, is_unfinished in ((999, True), (1000, False)):
@@ -390,7 +390,7 @@ def test_a_tail_longer_than_any_batch_is_not_unfinished(monkeypatch):
         assert (found.bad.offset, found.bad.is_unfinished) == (len(payload), is_unfinished)
 
 
-def test_a_format_error_comes_out_of_a_scan():
+def test_scan_propagates_a_format_error():
     payload, heads = make(SMALL)
     last_id = heads[-1].last_id
     must = format1.batch(
@@ -406,8 +406,8 @@ def test_a_format_error_comes_out_of_a_scan():
         scan(payload + must.payload)
 
 
-def test_what_follows_on_a_batch_without_ids_is_not_taken_for_its_end():
-    """The trailer of a batch without entries is its first line, also at byte 0."""
+def test_empty_batch_does_not_absorb_the_batch_after_it():
+    """An empty batch starts with its trailer, even at byte 0."""
     after = Head(Epoch(1), EntryId(9), b"\x11" * 32)
     given_ = {"epoch": Epoch(2), "committed_id": EntryId(9), "time_ms": START_MS}
     empty = encode_batch(after=after, messages=[], **given_)
@@ -423,12 +423,12 @@ def test_what_follows_on_a_batch_without_ids_is_not_taken_for_its_end():
     assert [span.head for span in spans(payload)] == [empty.head, one.head]
 
 
-def test_spans_refuse_what_is_no_batch():
+def test_spans_raises_on_data_that_is_not_a_batch():
     with pytest.raises(BadBatch):
         list(spans(b'{"batch":{}}\n'))
 
 
-def test_messages_that_look_like_other_lines_stay_among_the_entries():
+def test_messages_that_resemble_trailers_or_headers_remain_entries():
     texts = ('{"batch":{', '\n{"segment":{"x', '{"batch":{"first":1}}\n')
     payload, _ = make([Append(texts), Append(("z",))])
     expected = [

@@ -1,4 +1,4 @@
-"""Readers in other threads while the writer appends, cuts and repairs, on a real disk."""
+"""Reader threads run while the writer appends, truncates and repairs on a real disk."""
 
 from threading import Event, Thread
 
@@ -13,7 +13,7 @@ DEADLINE_S = 60
 
 
 class Threads:
-    """Threads that run until they are told to stop; what they raise fails the test."""
+    """Background threads that run until stopped. An exception in one fails the test."""
 
     def __init__(self):
         self.stop = Event()
@@ -21,7 +21,7 @@ class Threads:
         self._threads = []
 
     def run(self, step):
-        """Call `step` again and again; the event returned is set after its first return."""
+        """Call `step` in a loop. The returned event is set after the first call returns."""
         stepped = Event()
 
         def loop():
@@ -61,7 +61,7 @@ def log(tmp_path):
     return open_log(PosixFilesystem(), directory=str(tmp_path), segment_bytes_max=20_000)
 
 
-def test_a_read_goes_on_in_the_segment_that_took_the_place_of_its_own(tmp_path):
+def test_read_continues_when_its_segment_is_replaced(tmp_path):
     log = open_log(PosixFilesystem(), directory=str(tmp_path), segment_bytes_max=10**7)
     heads = [append_durably(log, "x" * 100_000) for _ in range(8)]
     whole = read(log, 1, 6)
@@ -114,7 +114,7 @@ def test_readers_see_a_gapless_prefix_while_the_writer_appends(log):
     assert log.damage == ()
 
 
-def test_readers_of_what_stays_do_not_notice_a_cut(log, tmp_path):
+def test_readers_of_retained_entries_are_unaffected_by_a_truncation(log, tmp_path):
     fill(log, 150)
     log.sync()
     kept = log.head
@@ -157,7 +157,7 @@ def test_readers_of_what_stays_do_not_notice_a_cut(log, tmp_path):
     assert (again.head, again.damage) == (kept, ())
 
 
-def test_a_reader_that_began_before_a_repair_ends_after_it(log, tmp_path):
+def test_reader_opened_before_a_repair_finishes_after_it(log, tmp_path):
     for size in (1, 2, 3):
         append_durably(log, *[f"message {log.head.last_id + n}" for n in range(1, size * 300)])
     head, lines = log.head, read(log)

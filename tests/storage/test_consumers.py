@@ -1,4 +1,4 @@
-"""What the log says of consumers: changes in trailers, all of them in each header."""
+"""Consumer state in the log: changes in trailers, and a snapshot in each segment header."""
 
 import json
 from random import Random
@@ -30,7 +30,7 @@ MAILER = Consumer(EntryId(1), "5-12", "cron", {1: "ValueError: no number"})
 
 
 def tell(log, *texts, members=None, **consumers):
-    """Append a batch that brings changes of consumers; without texts it repeats the list."""
+    """Append a batch with consumer changes. Without texts, it repeats the membership."""
     number = log.members.number + 1 if log.members else 1
     log.append(
         [encode_message(text) for text in texts],
@@ -48,7 +48,7 @@ def lines_of(disk, kind):
     return [json.loads(line)[kind] for line in lines if line.startswith(b'{"%b"' % kind.encode())]
 
 
-def test_a_trailer_has_what_changed_and_what_failed_only_where_that_did():
+def test_trailer_stores_only_changed_consumers_and_changed_failure_lists():
     disk, log = new_log()
     tell(log, "a", mailer=MAILER)
     tell(log, "b", mailer=replace(MAILER, handled_id=EntryId(2)), other=Consumer(EntryId(0)))
@@ -64,13 +64,13 @@ def test_a_trailer_has_what_changed_and_what_failed_only_where_that_did():
 
 
 def fill(disk, log, segments):
-    """Append until the log has so many more segments."""
+    """Append until the log has the given number of additional segments."""
     before = len(files_of(disk))
     while len(files_of(disk)) < before + segments:
         append(log, "x" * 100)
 
 
-def test_each_header_has_all_so_that_a_start_reads_the_last_segment_alone():
+def test_header_snapshot_lets_a_restart_read_only_the_last_segment():
     disk, log = new_log()
     fill(disk, log, 2)
     assert all(line["consumers"] == {} for line in lines_of(disk, "segment"))
@@ -82,7 +82,7 @@ def test_each_header_has_all_so_that_a_start_reads_the_last_segment_alone():
     assert open_log(disk).consumers.all == {"mailer": MAILER}
 
 
-def test_one_that_was_deleted_does_not_come_back_from_an_older_header():
+def test_deleted_consumer_does_not_reappear_from_an_older_header():
     disk, log = new_log()
     tell(log, "a", mailer=MAILER)
     fill(disk, log, 2)
@@ -92,7 +92,7 @@ def test_one_that_was_deleted_does_not_come_back_from_an_older_header():
     assert open_log(disk).consumers.all == {}
 
 
-def test_where_an_older_release_began_segments_the_newest_header_that_has_them_counts(monkeypatch):
+def test_newest_snapshot_is_used_when_an_older_release_wrote_later_headers(monkeypatch):
     disk, log = new_log()
     tell(log, "a", mailer=MAILER)
     fill(disk, log, 2)
@@ -123,7 +123,7 @@ def test_the_first_consumer_survives_a_release_that_omits_it_from_headers(
     assert open_log(disk).consumers.all == {"mailer": MAILER}
 
 
-def test_a_copy_knows_what_it_received_and_what_is_left_after_a_cut():
+def test_secondary_tracks_consumers_through_replication_and_truncation():
     disk, log = new_log()
     _, copy = new_log()
     assert copy.consumers.all == {}
@@ -138,14 +138,14 @@ def test_a_copy_knows_what_it_received_and_what_is_left_after_a_cut():
     assert copy.consumers.all == {"mailer": MAILER}
 
 
-def test_what_a_later_release_says_in_another_form_is_ignored():
+def test_consumer_field_in_an_unknown_form_is_ignored():
     known = {"mailer": MAILER}
     line = b'{"batch":{"first":2,"consumers":{"mailer":{"handled":%b}},"hash":""}}\n'
     assert replay(line % b'"2"', known) == known
     assert replay(line % b"2", known)["mailer"].handled_id == 2
 
 
-def test_a_log_that_is_restored_has_the_places_of_its_last_entry_and_no_leases():
+def test_restored_log_keeps_consumer_offsets_and_drops_leases():
     disk, log = new_log()
     tell(log, "a", mailer=MAILER)
     fill(disk, log, 2)

@@ -1,6 +1,6 @@
-"""Bytes that rot, vanish or cannot be read after this process has verified them.
+"""Data that becomes corrupt, missing or unreadable after this process has verified it.
 
-What is said of them is proved anew, and what is found meanwhile is not forgotten (R13).
+Lookups verify the data again, and damage found during another operation is never forgotten.
 """
 
 import errno
@@ -48,17 +48,17 @@ PATH = f"{SEGMENTS}/{1:020d}.ndjson"
 
 
 def verified():
-    """Return a log, every byte of which has been read."""
+    """Return a log that has been read, and therefore verified, completely."""
     disk, log = opened(ORIGINAL.files)
     assert read(log) == ORIGINAL.lines(END)
     return disk, log
 
 
-# --- one bit ------------------------------------------------------------------------------
+# --- single-bit errors --------------------------------------------------------------------
 
 
-def test_a_log_never_says_because_of_rot_that_it_does_not_hold_a_batch():
-    """A secondary would cut off what the master, too, has acknowledged (R3)."""
+def test_corruption_never_makes_contains_deny_a_stored_batch():
+    """A false answer would make a secondary truncate entries that the master acknowledged."""
     for at, batch in enumerate(ORIGINAL.batches[:-1]):
         for offset in range(batch.span.entries_stop + at, batch.span.stop, 19):
             disk, log = verified()
@@ -69,10 +69,10 @@ def test_a_log_never_says_because_of_rot_that_it_does_not_hold_a_batch():
                 assert log.damage[0].before == log.head == batch.before
 
 
-def test_the_ends_around_an_id_are_those_that_were_written_or_none():
+def test_around_raises_if_the_next_batch_is_corrupt():
     for at, batch in enumerate(ORIGINAL.batches):
         if batch.before.last_id == END:
-            continue  # that is its last end, which is known
+            continue  # the head of the log is known without a read
         for offset in range(batch.span.start + at, batch.span.stop, 61):
             disk, log = verified()
             disk.flip_bit(batch.path, offset, offset % 8)
@@ -81,7 +81,7 @@ def test_the_ends_around_an_id_are_those_that_were_written_or_none():
             assert log.damage[0].before == batch.before
 
 
-def test_a_known_end_whose_hash_rotted_is_not_sent(monkeypatch):
+def test_batch_with_a_corrupt_hash_at_an_index_point_is_not_replicated(monkeypatch):
     monkeypatch.setattr(segments, "SPACING_BYTES", 1)
     disk, log = verified()
     disk.flip_bit(SECOND.path, SECOND.span.stop - 6, 0)
@@ -92,7 +92,7 @@ def test_a_known_end_whose_hash_rotted_is_not_sent(monkeypatch):
     assert log.damage[0].before == SECOND.before
 
 
-def test_a_segment_can_be_verified_again_at_once():
+def test_verify_again_finds_new_corruption_on_demand():
     for batch in ORIGINAL.batches:
         disk, log = verified()
         log.verify_again([EntryId(batch.span.first_id)])
@@ -102,7 +102,7 @@ def test_a_segment_can_be_verified_again_at_once():
         assert [damage.before for damage in log.damage] == [batch.before]
 
 
-def test_an_entry_whose_id_rotted_is_not_found_under_another():
+def test_entry_with_a_corrupt_id_is_not_returned_under_another_id():
     asked = [
         lambda log, batch: log.read_batches(batch.before, through=log.head.last_id, size_max=500),
         lambda log, batch: read(log, batch.span.first_id),
@@ -118,7 +118,7 @@ def test_an_entry_whose_id_rotted_is_not_found_under_another():
             assert log.damage[0].before == log.head == batch.before
 
 
-def test_a_letter_that_rots_into_the_end_of_a_line_makes_no_more_entries():
+def test_byte_corrupted_into_a_line_ending_creates_no_extra_entry():
     disk, log = new_log()
     append_durably(log, 'a "}J that is one bit from the end of a line')
     disk.flip_bit(PATH, files_of(disk)[PATH].index(b"J"), 6)
@@ -127,8 +127,8 @@ def test_a_letter_that_rots_into_the_end_of_a_line_makes_no_more_entries():
     assert (log.head, log.damage[0].offset) == (GENESIS, 0)
 
 
-def test_a_time_that_rotted_is_found_out(monkeypatch):
-    """The year of the only batch since then; the trailer by which it is found; its last byte."""
+def test_time_lookup_detects_a_corrupt_timestamp(monkeypatch):
+    """Corrupt the matching batch's year, its trailer, or its last byte."""
     monkeypatch.setattr(segments, "SPACING_BYTES", 1)
     for spoil, bit, asked in ((b'"time":"2', 1, 1000), (b'"batch"', 3, 0), (b"}\n", 0, 1000)):
         disk, log = new_log(segment_bytes_max=10**6)
@@ -144,8 +144,8 @@ def test_a_time_that_rotted_is_found_out(monkeypatch):
         assert log.damage[0].before.last_id == (2 if asked else 0)
 
 
-def test_an_append_behind_which_the_log_is_damaged_is_not_said_to_be_another():
-    """Its key is stored; whether all of it is, nobody can tell before the repair."""
+def test_key_check_raises_instead_of_reporting_a_conflict_when_entries_are_damaged():
+    """The key is readable, but the messages cannot be compared until the repair."""
     disk, log = new_log()
     messages = [encode_message(text) for text in ("one", "two")]
     append(log, "one", keys={EntryId(1): "key"})
@@ -157,11 +157,11 @@ def test_an_append_behind_which_the_log_is_damaged_is_not_said_to_be_another():
         log.keys.confirm(keys=["key", None], messages=messages, candidates=[[EntryId(1)], []])
 
 
-# --- zeros, and files that became shorter -------------------------------------------------
+# --- zeroed ranges and shortened files ----------------------------------------------------
 
 
 def become_zeros(disk, path, start, stop=1 << 20):
-    """Have a file hold zeros from `start` to `stop` or its end."""
+    """Overwrite a file with zeros from `start` to `stop`, or to its end."""
     inode = disk.find(path)
     assert isinstance(inode, Inode)
     for image in (inode.cached, inode.durable):
@@ -169,8 +169,8 @@ def become_zeros(disk, path, start, stop=1 << 20):
         image[start:end] = bytes(end - start)
 
 
-def test_a_batch_that_became_zeros_is_missed_before_anything_is_shown():
-    """Simulator seed 55975, uncapped: a disk lost a write, and the page cache forgot it."""
+def test_zeroed_batch_is_detected_before_any_entry_is_returned():
+    """A lost write reads as zeros once the data has left the page cache."""
     for batch in ORIGINAL.batches:
         span = batch.span
         if span.entries_start == span.entries_stop:
@@ -183,7 +183,7 @@ def test_a_batch_that_became_zeros_is_missed_before_anything_is_shown():
         assert ORIGINAL.lines(END).startswith(b"".join(shown))
         assert log.damage[0].before == batch.before
     disk, log = verified()
-    first = ORIGINAL.batches[0]  # without entries: the first entry stands behind it
+    first = ORIGINAL.batches[0]  # an empty batch before the first entry
     become_zeros(disk, first.path, first.span.entries_stop, first.span.stop)
     with pytest.raises(DamagedLogError):
         read(log, 1, 1)
@@ -202,8 +202,8 @@ QUESTIONS = [
 ]
 
 
-def test_whatever_became_zeros_every_question_ends():
-    """Simulator seeds 628903 and 898423, uncapped: two of them went round for ever."""
+def test_every_lookup_terminates_whichever_range_is_zeroed():
+    """A search for a line ending must not loop forever in a range of zeros."""
     for batch in (*ORIGINAL.batches[:2], *ORIGINAL.batches[-5:]):
         for start in (0, batch.span.start, batch.span.entries_stop, batch.span.entries_stop + 20):
             for ask in QUESTIONS:
@@ -213,13 +213,13 @@ def test_whatever_became_zeros_every_question_ends():
                     ask(log)
 
 
-def test_batches_that_became_zeros_for_long_are_missed_before_they_are_sent():
+def test_long_zeroed_range_is_detected_before_replication():
     disk, log = new_log(segment_bytes_max=10**7)
     first = append_durably(log, "one")
     for _ in range(40):
         append(log, "x" * 5_000)
     log.close()
-    log = open_log(disk, segment_bytes_max=10**7)  # it keeps what it wrote itself in memory
+    log = open_log(disk, segment_bytes_max=10**7)  # recent writes would be served from memory
     assert read(log)
     become_zeros(disk, PATH, 2_000, 120_000)
     with pytest.raises(DamagedLogError):
@@ -228,8 +228,8 @@ def test_batches_that_became_zeros_for_long_are_missed_before_they_are_sent():
 
 
 @pytest.mark.parametrize("is_verified", [True, False])
-def test_a_file_that_became_shorter_is_damage_also_where_it_ends_with_a_batch(*, is_verified):
-    """The scrubber went round for ever: no batch was bad, and the end was never reached."""
+def test_file_shortened_at_a_batch_boundary_is_damage(*, is_verified):
+    """No batch is invalid, so the scrubber must notice that it cannot reach the expected end."""
 
     def scrub(log, batch):
         for _ in ORIGINAL.segments:
@@ -258,7 +258,7 @@ def test_a_file_that_became_shorter_is_damage_also_where_it_ends_with_a_batch(*,
             assert log.head == batch.before
 
 
-def test_a_file_that_is_gone_is_named_by_the_scrubber():
+def test_scrubber_reports_a_deleted_file():
     disk, log = verified()
     disk.remove(SECOND.path)
     assert log.scrub_next() is None
@@ -268,7 +268,7 @@ def test_a_file_that_is_gone_is_named_by_the_scrubber():
     assert found.reason == "the file no longer exists"
 
 
-# --- reads that fail, or are wrong once ---------------------------------------------------
+# --- read errors and transient misreads ---------------------------------------------------
 
 
 def faulty(*, is_verified=True):
@@ -281,12 +281,12 @@ def faulty(*, is_verified=True):
 
 
 def always(name, error):
-    """Return what fails every such call on the second segment."""
+    """Return a fault selector that fails every such call on the second segment."""
     return lambda call: error if call == Call(name, SECOND.segment) else 0
 
 
 def once_at(name, act):
-    """Return what acts just before the first such call, and lets all be."""
+    """Return a selector that runs an action before the first such call, and fails none."""
     left = [act]
 
     def choose(call):
@@ -302,8 +302,8 @@ def read_all(log):
 
 
 @pytest.mark.parametrize("gives_again", [False, True])
-def test_bytes_that_the_disk_does_not_give_are_replaced_unless_it_gives_them_again(*, gives_again):
-    """They stayed damage until the next start: no repair was taken for what verifies."""
+def test_unreadable_range_is_repaired_even_if_it_becomes_readable_again(*, gives_again):
+    """Otherwise the range would stay marked as damaged until the next restart."""
     disk, filesystem, log = faulty(is_verified=False)
     filesystem.choose_read = always("read", errno.EIO)
     with pytest.raises(DamagedLogError, match=r"cannot be read \(Input/output error\)"):
@@ -326,7 +326,7 @@ def test_bytes_that_the_disk_does_not_give_are_replaced_unless_it_gives_them_aga
 
 @pytest.mark.parametrize("is_verified", [True, False])
 @pytest.mark.parametrize(("name", "says"), [("read", "cannot read"), ("open", "cannot open")])
-def test_a_reason_that_is_not_the_disks_is_no_damage(name, says, *, is_verified):
+def test_error_other_than_eio_is_not_damage(name, says, *, is_verified):
     _, filesystem, log = faulty(is_verified=is_verified)
     filesystem.choose_read = always(name, errno.EMFILE)
     with pytest.raises(StorageError, match=f"{says} {SECOND.segment}") as raised:
@@ -337,7 +337,7 @@ def test_a_reason_that_is_not_the_disks_is_no_damage(name, says, *, is_verified)
     read_all(log)
 
 
-def test_a_read_that_fails_once_of_what_verifies_is_to_be_tried_again():
+def test_transient_read_error_asks_the_caller_to_retry():
     _, filesystem, log = faulty()
     filesystem.choose_read = nth("read", 1, errno.EIO)
     with pytest.raises(
@@ -353,8 +353,8 @@ def test_a_read_that_fails_once_of_what_verifies_is_to_be_tried_again():
     assert page.lines == read(log, 1, 1)
 
 
-def test_a_digit_that_is_read_wrongly_once_does_not_deny_a_batch():
-    """Its trailer, as it was read first, is another one: that is no answer, and no damage."""
+def test_transient_misread_does_not_make_contains_deny_a_batch():
+    """A trailer that is misread once gives neither a negative answer nor a damage report."""
     disk, filesystem, log = faulty()
     batch = next(one for one in ORIGINAL.batches if one.span.start > 0)
     offset = batch.span.stop - len('0"}}\n')
@@ -377,10 +377,10 @@ def test_a_digit_that_is_read_wrongly_once_does_not_deny_a_batch():
     assert log.damage == ()
 
 
-# --- what changes between two reads -------------------------------------------------------
+# --- concurrent changes -------------------------------------------------------------------
 
 
-def test_what_is_cut_off_while_it_is_looked_up_is_looked_up_again():
+def test_lookup_is_retried_after_a_concurrent_truncation():
     for name in ("open", "read"):
         _, filesystem, log = faulty(is_verified=False)
         filesystem.choose_read = once_at(name, lambda log=log: log.cut(SECOND.before))
@@ -394,8 +394,8 @@ def test_what_is_cut_off_while_it_is_looked_up_is_looked_up_again():
     assert (log.head, log.damage) == (SECOND.before, ())
 
 
-def test_who_writes_does_not_wait_for_a_slow_read():
-    """After a cut the end of the log is verified again, which takes as long as the disk does."""
+def test_writer_does_not_wait_for_a_slow_read():
+    """After a truncation, a reader verifies the last segment again, which may be slow."""
     _, filesystem, log = faulty(is_verified=False)
     to = ORIGINAL.batches[-1].before
     log.cut(to)
@@ -411,7 +411,7 @@ def test_who_writes_does_not_wait_for_a_slow_read():
     assert read(log, to.last_id + 1) == b'{"id":%d,"message":"next"}\n' % (to.last_id + 1)
 
 
-def test_a_stretch_is_verified_once_and_anew_if_its_segment_is_forgotten_meanwhile():
+def test_stretch_is_verified_again_only_if_its_index_was_freed_meanwhile():
     _, filesystem, log = faulty(is_verified=False)
     segment = log._contents.holding(EntryId(1))
     assert segment is not None
@@ -432,7 +432,7 @@ def test_a_stretch_is_verified_once_and_anew_if_its_segment_is_forgotten_meanwhi
     file.close()
 
 
-def test_damage_that_two_readers_find_is_named_once():
+def test_damage_found_by_two_readers_is_recorded_once():
     disk, _, log = faulty()
     segment = log._contents.holding(SECOND.span.first_id)
     assert segment is not None
@@ -442,8 +442,8 @@ def test_damage_that_two_readers_find_is_named_once():
     assert [damage.before for damage in log.damage] == [SECOND.before]
 
 
-def test_a_batch_that_is_written_while_damage_is_found_comes_back_with_the_repair():
-    """Simulator seed 3697: the core took the end below the damage for its durable head."""
+def test_batch_written_while_damage_is_found_reappears_after_the_repair():
+    """`sync` must return the written head, not the head before the damage."""
     disk, filesystem, log = faulty(is_verified=False)
     disk.flip_bit(SECOND.path, SECOND.span.entries_start, 3)
 
@@ -472,7 +472,7 @@ def find_damage_in_the_first_batch(disk, log):
 
 
 @pytest.mark.parametrize("step", ["end_of", "copy_to_quarantine"])
-def test_damage_that_is_found_while_a_cut_is_planned_or_made_stops_it(step, monkeypatch):
+def test_truncation_aborts_when_damage_is_found_concurrently(step, monkeypatch):
     disk, log = opened(ORIGINAL.files)
     take = getattr(repair, step)
 
@@ -490,7 +490,7 @@ def test_damage_that_is_found_while_a_cut_is_planned_or_made_stops_it(step, monk
     assert files_of(disk).keys() == before, "nothing was cut"
 
 
-def test_damage_that_is_found_while_a_range_is_repaired_is_not_forgotten(monkeypatch):
+def test_damage_found_during_a_repair_is_kept(monkeypatch):
     disk, log = opened(ORIGINAL.files)
     disk.flip_bit(SECOND.path, SECOND.span.entries_start, 2)
     with pytest.raises(DamagedLogError):

@@ -1,7 +1,6 @@
-"""A crash inside every call that changes the disk: of writing, cutting, opening and closing.
+"""Crash or lose power inside every disk call of append, truncate, open and close.
 
-After each the process is gone, or the power with it; what was acknowledged must be there,
-and what is there must be a part of what was written.
+Afterwards the log must contain everything that was acknowledged, and only data that was written.
 """
 
 from functools import cache, partial
@@ -33,14 +32,14 @@ from tests.storage.small_log import MIXED, mixed
 
 ALL_TEXTS = texts(*MIXED)
 SEEDS = range(3)
-"""As many as there are crashes: each call meets each of them."""
+"""Each call is crashed once per seed and kind of crash."""
 
 
 original = partial(mixed, is_closed=False)
 
 
 class Story:
-    """One run against a disk that may end it in the middle."""
+    """One sequence of operations on a disk that may crash partway through."""
 
     def __init__(self, disk, *, receives):
         self.disk = disk
@@ -48,7 +47,7 @@ class Story:
         self.acknowledged = GENESIS
 
     def write_all(self):
-        """Open the log, write what is missing of the original, and close it."""
+        """Open the log, append the rest of the original, and close it."""
         log = open_log(self.disk)
         self.told(log)
         if not self.receives:
@@ -93,7 +92,7 @@ CRASHES = (killed, without_power, killed_after_write_back)
 
 
 def deaths(run, fresh):
-    """Yield a disk for each call inside which `run` died, once for each crash and seed."""
+    """Yield the disk after crashing `run` in each of its calls, for each crash kind and seed."""
     for seed in SEEDS:
         for call in count(1):
             disk = fresh(seed)
@@ -109,7 +108,7 @@ def deaths(run, fresh):
 
 
 def check(log, acknowledged):
-    """Assert that the log is a part of the original and holds what was acknowledged."""
+    """Assert that the log is a prefix of the original and includes all acknowledged batches."""
     assert log.head in original().heads
     assert original().reaches(log.head, acknowledged)
     assert log.durable == log.head
@@ -118,8 +117,8 @@ def check(log, acknowledged):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("receives", [False, True])
-def test_a_crash_anywhere_while_writing_loses_nothing_that_was_acknowledged(receives):
-    """A write that came to disk torn in the middle looks complete, and is damage behind that."""
+def test_crash_during_a_write_loses_nothing_acknowledged(receives):
+    """A write with a hole in the middle looks complete, so it is reported as damage."""
     stories = {}
 
     def run(disk):
@@ -146,7 +145,7 @@ def test_a_crash_anywhere_while_writing_loses_nothing_that_was_acknowledged(rece
     assert torn < died / 20
 
 
-def test_a_crash_anywhere_while_opening_after_a_crash_changes_nothing():
+def test_crash_during_recovery_does_not_change_the_result():
     disk, log = new_log()
     for messages in ALL_TEXTS[:9]:
         append_durably(log, *messages)
@@ -179,7 +178,7 @@ def test_a_crash_anywhere_while_opening_after_a_crash_changes_nothing():
                 assert torn[original().batches[9].span.start :] in kept
 
 
-def test_what_an_open_told_survives_a_power_loss_right_after():
+def test_recovered_head_survives_an_immediate_power_loss():
     for seed in range(3 * len(ALL_TEXTS)):
         disk = SimFilesystem(Random(seed))
         log = open_log(disk)
@@ -201,7 +200,7 @@ def test_what_an_open_told_survives_a_power_loss_right_after():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("to", [0, 1, 3, 4, 6, 8, 10])
-def test_a_crash_anywhere_while_cutting_leaves_a_log_between_both_ends(to):
+def test_crash_during_a_truncation_leaves_a_head_between_the_old_and_the_new_one(to):
     target = original().heads[to]
 
     def cut(disk):
@@ -227,7 +226,7 @@ def test_a_crash_anywhere_while_cutting_leaves_a_log_between_both_ends(to):
 
 
 @pytest.mark.parametrize("to", [0, 1, 3, 4, 6, 8, 10])
-def test_what_was_cut_stays_cut_when_the_power_fails_right_after(to):
+def test_truncation_survives_an_immediate_power_loss(to):
     target = original().heads[to]
     for seed in SEEDS:
         disk = disk_with(original().files, seed)
@@ -238,8 +237,8 @@ def test_what_was_cut_stays_cut_when_the_power_fails_right_after(to):
 
 
 @pytest.mark.parametrize("to", [0, 3, 6, 10])
-def test_after_a_cut_either_line_of_the_marks_may_be_lost(to):
-    """An older, higher mark that came to light again would turn the cut into damage."""
+def test_truncation_survives_the_loss_of_either_mark_slot(to):
+    """If the older, higher mark survived, recovery would report the truncation as damage."""
     target = original().heads[to]
     disk = disk_with(original().files)
     log = open_log(disk)
@@ -256,7 +255,7 @@ def test_after_a_cut_either_line_of_the_marks_may_be_lost(to):
         assert log.commit_note == target.last_id
 
 
-def test_what_an_open_cut_stays_cut_when_the_power_fails_right_after():
+def test_removal_of_a_torn_tail_survives_an_immediate_power_loss():
     torn = dict(original().files)
     path = original().segments[-1]
     torn[path] = torn[path][:-30]
@@ -267,8 +266,8 @@ def test_what_an_open_cut_stays_cut_when_the_power_fails_right_after():
         assert open_log(disk).cuts == ()
 
 
-def test_a_commit_note_outlives_the_process_whose_sync_of_the_mark_failed():
-    """Simulator seed 766141: the kernel forgot what the failed sync had left clean."""
+def test_commit_mark_survives_an_exit_after_a_failed_sync():
+    """The kernel may evict pages that the failed sync marked clean without writing them."""
     for seed in range(12):
         disk = disk_with(original().files, seed)
         log = open_log(disk, segment_bytes_max=100_000)
@@ -285,7 +284,7 @@ def test_a_commit_note_outlives_the_process_whose_sync_of_the_mark_failed():
 
 
 def at_sync(number, act):
-    """Return what does `act` before the `number`-th sync, from 1, of a file or a directory."""
+    """Return a selector that calls `act` before the `number`-th sync, counted from 1."""
     left = number
 
     def choose(call):
@@ -320,8 +319,8 @@ def mark_in(disk):
 
 @pytest.mark.parametrize("run", [write_the_rest, cut_at_a_seal, cut_in_a_segment])
 @pytest.mark.parametrize("is_torn", [False, True], ids=["whole", "torn"])
-def test_what_a_start_reads_after_a_failed_sync_survives_a_power_loss(run, is_torn):
-    """What a process leaves behind that ends because of it is in the page cache, perhaps alone."""
+def test_state_recovered_after_a_failed_sync_survives_a_power_loss(run, is_torn):
+    """The data left by a process that exits after a failed sync may be only in the page cache."""
     files = dict(original().files)
     if is_torn:
         files[original().segments[-1]] = files[original().segments[-1]][:-30]

@@ -1,4 +1,4 @@
-"""What entries are shown with, and their leaves: as docs/internals/storage-format.md says."""
+"""Entry metadata and Merkle leaves match docs/internals/storage-format.md."""
 
 import json
 from hashlib import sha256
@@ -28,7 +28,7 @@ def shown(wanted, *texts, **terms):
     return [line.decode() for line in detailed(batch.payload, span, wanted)]
 
 
-def test_a_leaf_has_all_members_in_their_order_and_a_salt_of_its_own():
+def test_leaf_has_all_fields_in_order_and_its_own_salt():
     terms = {"topics": {'ü"': (2,)}, "authors": ((1, "a b"), (2, "web"), (3, None)), "salt": SALT}
     lines = shown(LEAF, 'x"}\n', "y", "z", **terms)
     time = json.loads(lines[0])["time"]
@@ -40,7 +40,7 @@ def test_a_leaf_has_all_members_in_their_order_and_a_salt_of_its_own():
     ]
 
 
-def test_the_leaf_of_an_older_entry_has_no_salt_and_one_author_stands_once_for_all():
+def test_leaf_of_an_older_batch_has_no_salt_and_shares_the_batch_author():
     assert [[*json.loads(line)] for line in shown(LEAF, "x")] == [["id", "message", "time"]]
     lines = shown(LEAF, "x", "y", authors=((1, "web"),))
     assert [json.loads(line)["by"] for line in lines] == ["web", "web"]
@@ -57,5 +57,5 @@ def test_the_leaf_of_an_older_entry_has_no_salt_and_one_author_stands_once_for_a
         ("[" * 5000, '"' + "[" * 5000 + '"'),
     ],
 )
-def test_a_message_that_is_an_array_or_an_object_comes_as_one(text, value):
+def test_json_option_returns_arrays_and_objects_as_values(text, value):
     assert shown(MetadataFields(json=True), text) == [f'{{"id":1,"message":{value}}}']

@@ -1,4 +1,4 @@
-"""The real filesystem does what its protocols promise, and what a disk refuses can be told."""
+"""`PosixFilesystem` meets the filesystem contract, and disk errors are classified correctly."""
 
 import errno
 import fcntl
@@ -36,7 +36,7 @@ def file(path):
     file.close()
 
 
-def test_what_is_written_at_an_offset_is_read_back_there_up_to_the_end(file):
+def test_read_at_returns_what_was_written_up_to_the_end_of_the_file(file):
     file.write_at(3, b"defg")
     file.write_at(0, b"abc")
     file.sync()
@@ -56,7 +56,7 @@ def test_what_is_written_at_an_offset_is_read_back_there_up_to_the_end(file):
     assert file.read_at(0, 10) == b"ab\0\0"
 
 
-def test_what_the_kernel_shortens_is_continued(file, monkeypatch):
+def test_short_reads_and_writes_are_continued(file, monkeypatch):
     pread, pwrite, data = os.pread, os.pwrite, bytes(range(100))
     monkeypatch.setattr(os, "pread", lambda fd, size, offset: pread(fd, min(size, 7), offset))
     monkeypatch.setattr(os, "pwrite", lambda fd, data, offset: pwrite(fd, data[:7], offset))
@@ -66,7 +66,7 @@ def test_what_the_kernel_shortens_is_continued(file, monkeypatch):
 
 
 @pytest.mark.parametrize("code", [errno.ENOSPC, errno.EDQUOT, errno.EIO, 0])
-def test_a_write_that_fails_half_way_says_why(file, monkeypatch, code):
+def test_partial_write_raises_the_underlying_error(file, monkeypatch, code):
     pwrite = os.pwrite
 
     def full_after_four_bytes(fd, data, offset):
@@ -74,7 +74,7 @@ def test_a_write_that_fails_half_way_says_why(file, monkeypatch, code):
             return pwrite(fd, data[: 4 - offset], offset)
         if code:
             raise OSError(code, os.strerror(code))
-        return 0  # which must not be tried for ever
+        return 0  # must not be retried forever
 
     monkeypatch.setattr(os, "pwrite", full_after_four_bytes)
     with pytest.raises(OSError, match=os.strerror(code) if code else "wrote nothing"):
@@ -82,7 +82,7 @@ def test_a_write_that_fails_half_way_says_why(file, monkeypatch, code):
     assert file.size() == 4
 
 
-def test_files_are_opened_as_asked_or_not_at_all(path, file):
+def test_open_honours_the_create_and_writable_flags(path, file):
     file.write_at(0, b"old")
     with pytest.raises(FileExistsError):
         DISK.open(path, writable=True, create=True)
@@ -93,15 +93,15 @@ def test_files_are_opened_as_asked_or_not_at_all(path, file):
         reading.write_at(0, b"new")
     assert reading.read_at(0, 9) == b"old"
     reading.close()
-    other = os.open(path, os.O_RDONLY)  # takes the number that was given back
+    other = os.open(path, os.O_RDONLY)  # reuses the released descriptor number
     reading.close()
-    os.fstat(other)  # still open: the second close closed nobody else's descriptor
+    os.fstat(other)  # the second close left this descriptor open
     with pytest.raises(OSError, match=os.strerror(errno.EBADF)):
         reading.read_at(0, 1)
     os.close(other)
 
 
-def test_sync_reaches_the_disk_once_and_its_failure_comes_out(tmp_path, file, monkeypatch):
+def test_sync_is_called_once_and_its_error_propagates(tmp_path, file, monkeypatch):
     calls = []
 
     def failing(descriptor, command=None):
@@ -117,10 +117,10 @@ def test_sync_reaches_the_disk_once_and_its_failure_comes_out(tmp_path, file, mo
         assert len(calls) == number
 
 
-# --- names --------------------------------------------------------------------------------
+# --- directories --------------------------------------------------------------------------
 
 
-def test_names_are_listed_in_order_moved_and_removed(tmp_path):
+def test_files_can_be_listed_in_order_renamed_and_removed(tmp_path):
     for name in ("b", "a", "c"):
         (tmp_path / name).write_bytes(name.encode())
     root = str(tmp_path)
@@ -134,9 +134,7 @@ def test_names_are_listed_in_order_moved_and_removed(tmp_path):
     assert [DISK.exists(root + path) for path in asked] == [True, True, False, False]
 
 
-def test_directories_are_made_with_their_parents_and_each_is_synced_into_its_own(
-    tmp_path, monkeypatch
-):
+def test_make_directory_creates_parents_and_syncs_each_entry(tmp_path, monkeypatch):
     synced = []
     root = str(tmp_path)
     monkeypatch.setattr(PosixFilesystem, "sync_directory", lambda self, path: synced.append(path))
@@ -152,7 +150,7 @@ def test_directories_are_made_with_their_parents_and_each_is_synced_into_its_own
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root makes files for others")
-def test_what_root_makes_belongs_to_the_owner_of_the_directory(tmp_path):
+def test_files_created_by_root_belong_to_the_directory_owner(tmp_path):
     os.chown(tmp_path, 10001, 10002)
     data, secret = tmp_path / "data", tmp_path / "secret"
     DISK.make_directory(str(data / "segments"))
@@ -168,7 +166,7 @@ def test_what_root_makes_belongs_to_the_owner_of_the_directory(tmp_path):
     assert secret.stat().st_uid == 0, "a lock that leads elsewhere gives nothing away"
 
 
-def test_a_second_lock_is_refused_by_name_until_the_first_is_closed(tmp_path):
+def test_second_lock_is_refused_until_the_first_is_closed(tmp_path):
     path = str(tmp_path / "lock")
     held = DISK.lock(path)
     assert not os.get_inheritable(held._descriptor), "a child would keep it"
@@ -178,8 +176,8 @@ def test_a_second_lock_is_refused_by_name_until_the_first_is_closed(tmp_path):
     DISK.lock(path).close()
 
 
-def test_a_lock_that_the_filesystem_does_not_know_leaves_no_descriptor(path, monkeypatch):
-    """As over some network shares: it says so, and not that another process had it."""
+def test_unsupported_lock_raises_and_leaks_no_descriptor(path, monkeypatch):
+    """Some network shares lack locks. The error must not blame another process."""
     asked = []
 
     def flock(descriptor, operation):
@@ -193,8 +191,8 @@ def test_a_lock_that_the_filesystem_does_not_know_leaves_no_descriptor(path, mon
         os.fstat(asked[0])
 
 
-def test_a_file_that_is_replaced_is_synced_before_its_new_name_is(tmp_path, path, monkeypatch):
-    """The other order leaves an empty file under the old name after a loss of power."""
+def test_replace_file_syncs_the_content_before_the_directory(tmp_path, path, monkeypatch):
+    """In the opposite order, a power loss could leave an empty file under the old name."""
     steps = []
 
     def noted(kind, name):
@@ -212,7 +210,7 @@ def test_a_file_that_is_replaced_is_synced_before_its_new_name_is(tmp_path, path
         assert DISK.list(str(tmp_path)) == ["f"]
 
 
-# --- what a disk refuses or does not give -------------------------------------------------
+# --- disk errors --------------------------------------------------------------------------
 
 NO_SPACE = OSError(errno.ENOSPC, "No space left on device")
 BROKEN = OSError(errno.EIO, "Input/output error")
@@ -220,7 +218,7 @@ FORBIDDEN = OSError(errno.EACCES, "Permission denied")
 
 
 class Disk(PosixFilesystem):
-    """Refuses names with one error."""
+    """A filesystem whose directory operations fail with a given error."""
 
     def __init__(self, error):
         self.error = error
@@ -232,7 +230,7 @@ class Disk(PosixFilesystem):
 
 
 class Unreadable(PosixFile):
-    """A file of which the disk does not give any read that touches `bad` bytes."""
+    """A file that fails every read that overlaps the `bad` range."""
 
     bad = range(0)
     error = error_of_block = BROKEN
@@ -252,7 +250,7 @@ def unreadable(file, path):
     return Unreadable(file._descriptor, path)
 
 
-def test_a_full_disk_is_told_from_one_that_refuses():
+def test_full_disk_is_distinguished_from_other_errors():
     full, forbidden = refused_by_disk(NO_SPACE, "write"), refused_by_disk(FORBIDDEN, "write")
     assert isinstance(full, DiskFullError)
     assert isinstance(forbidden, StorageError)
@@ -260,7 +258,7 @@ def test_a_full_disk_is_told_from_one_that_refuses():
     assert list(map(is_full, (NO_SPACE, full, FORBIDDEN, forbidden))) == [True, True, False, False]
 
 
-def test_a_sync_that_failed_ends_the_node_whatever_was_to_be_synced(unreadable):
+def test_any_failed_sync_is_fatal(unreadable):
     with pytest.raises(SyncFailedError, match="fdatasync"):
         sync_file(unreadable)
     with pytest.raises(SyncFailedError, match="fsync of /data"):
@@ -271,7 +269,7 @@ def test_a_sync_that_failed_ends_the_node_whatever_was_to_be_synced(unreadable):
         make_directory_durably(Disk(NO_SPACE), "/data")
 
 
-def test_blocks_that_the_disk_does_not_give_are_zeros_and_other_errors_no_rot(unreadable):
+def test_unreadable_blocks_read_as_zeros_and_other_errors_propagate(unreadable):
     block, size = module._BLOCK_BYTES, module._READ_BYTES + 10
     unreadable.bad = range(block + 5, block + 6)
     data = read_skipping_bad_blocks(unreadable, 0, size)

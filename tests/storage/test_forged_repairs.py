@@ -1,7 +1,6 @@
-"""Repairs whose bytes verify, and that do not fit into the files that are there.
+"""Repair data with a valid hash chain that does not fit the existing segment files.
 
-Hashes say which bytes follow which, and not in which file: a batch may have been put, by
-whatever program, where no log has it.
+Hashes fix the order of batches but not their file, so another program could misplace a valid batch.
 """
 
 from __future__ import annotations
@@ -37,7 +36,7 @@ def path_of(first):
 
 @dataclass
 class Forger:
-    """Makes batches of one entry that follow on one another."""
+    """Encodes a chain of batches with one entry each."""
 
     hash: bytes = format1.GENESIS_HASH
     last_id: int = 0
@@ -62,7 +61,7 @@ class Forger:
         return made.payload
 
 
-def rotten(content):
+def corrupted(content):
     at = content.index(b"forged")
     return content[:at] + b"F" + content[at + 1 :]
 
@@ -79,27 +78,27 @@ MARK = {MARKS: ORIGINAL.files[MARKS]}
 ENDS_ELSEWHERE = "the repair data and this log end a segment at different batches"
 
 
-def test_segments_that_would_begin_or_end_where_those_of_the_log_do_not_are_refused():
+def test_repair_refuses_data_with_different_segment_boundaries():
     forger = Forger()
     first, second = forger.batch(opens=True), forger.batch(opens=True)
-    disk, log = opened({**MARK, path_of(1): rotten(first)})
+    disk, log = opened({**MARK, path_of(1): corrupted(first)})
     refused(log, log.damage[0], first + second, "a header line appears in the middle", disk)
 
-    forger = Forger()  # a sealing batch before more of the same file
+    forger = Forger()  # a seal in the middle of a file
     sealing, behind = forger.batch(opens=True, seals=True), forger.batch()
-    disk, log = opened({**MARK, path_of(1): rotten(sealing) + behind})
+    disk, log = opened({**MARK, path_of(1): corrupted(sealing) + behind})
     assert log.damage[0].last_id == 1
     refused(log, log.damage[0], sealing, ENDS_ELSEWHERE, disk)
 
-    forger = Forger()  # a batch that would take the name of the file behind it
+    forger = Forger()  # a batch whose segment name collides with the next file
     sealing, opening = forger.batch(opens=True, seals=True), forger.batch(opens=True, is_empty=True)
     disk, log = opened({**MARK, path_of(1): sealing, path_of(2): forger.batch(opens=True)})
     assert (log.damage[0].before, log.damage[0].last_id) == (GENESIS, 1)
     refused(log, log.damage[0], sealing + opening, ENDS_ELSEWHERE, disk)
 
 
-def test_good_batches_in_the_file_of_the_segment_before_theirs_are_refused():
-    """As where somebody put two files together that both had lost their ends."""
+def test_repair_refuses_valid_batches_that_lie_in_the_previous_segments_file():
+    """This happens if someone concatenates two files that both lost their ends."""
     one, other = ORIGINAL.segments[:2]
     batches = [batch for batch in ORIGINAL.batches if batch.path == one]
     moved = next(batch for batch in ORIGINAL.batches if batch.path == other and batch.span.start)
@@ -121,8 +120,8 @@ def test_good_batches_in_the_file_of_the_segment_before_theirs_are_refused():
     )
 
 
-def test_a_repair_is_taken_where_the_marks_are_lost():
-    """Nothing says then how far the log was durable: what verifies is the best there is."""
+def test_repair_succeeds_when_the_marks_are_lost():
+    """Without a durable mark, any data that verifies is the best available."""
     last = ORIGINAL.batches[-1]
     content = bytearray(ORIGINAL.files[last.path])
     content[last.span.entries_start + 15] ^= 4
@@ -134,8 +133,8 @@ def test_a_repair_is_taken_where_the_marks_are_lost():
     assert files_of(disk)[last.path] == ORIGINAL.files[last.path]
 
 
-def test_a_part_of_a_repair_leaves_what_is_behind_it_for_the_rest_whatever_read_fails():
-    """Its bytes still say that there were later entries, though none of them verifies."""
+def test_partial_repair_keeps_the_remaining_bytes_despite_read_errors():
+    """Those bytes fail verification, but still show that later entries existed."""
     *_, second, last = ORIGINAL.batches
     content = bytearray(ORIGINAL.files[last.path])
     for batch in (second, last):
@@ -166,7 +165,7 @@ def test_a_part_of_a_repair_leaves_what_is_behind_it_for_the_rest_whatever_read_
     assert len(quarantined(disk)) == 2
 
 
-def test_a_file_that_another_log_has_under_the_same_name_is_damage_as_a_whole():
+def test_segment_of_another_log_with_the_same_name_is_entirely_damage():
     mine, theirs = Forger(), Forger(text="fOrged")
     sealed, behind = mine.batch(opens=True, seals=True), mine.batch(opens=True)
     another = theirs.batch(opens=True, seals=True)
@@ -184,7 +183,7 @@ def test_a_file_that_another_log_has_under_the_same_name_is_damage_as_a_whole():
     assert log.head == GENESIS
 
 
-def test_batches_of_other_ids_in_as_many_bytes_do_not_answer_where_a_batch_ends():
+def test_boundary_lookup_rejects_same_size_batches_with_other_ids():
     mine, theirs = Forger(), Forger()
     start = mine.batch(opens=True)
     assert theirs.batch(opens=True) == start
@@ -203,8 +202,8 @@ def test_batches_of_other_ids_in_as_many_bytes_do_not_answer_where_a_batch_ends(
     assert log.damage[0].reason == "the file has been replaced by a different segment"
 
 
-def test_an_end_of_an_older_epoch_does_not_take_the_place_of_the_marked_one():
-    """It has as many entries; one that has fewer is some of the range, and taken."""
+def test_repair_refuses_an_older_epoch_in_place_of_the_marked_batch():
+    """The data has as many entries as the range. With fewer, it would be a partial repair."""
     forger = Forger()
     first = forger.batch(opens=True)
     stale = Forger(forger.hash, forger.last_id, text="stale")

@@ -1,4 +1,4 @@
-"""Idempotency keys in the trailers: told up to damage, and confirmed with their messages."""
+"""Reading idempotency keys from trailers, and recognising a retry by its keys and messages."""
 
 from random import Random
 
@@ -25,7 +25,7 @@ def keyed(log, *entries):
 
 
 def confirm(log, *entries):
-    """Ask with every keyed entry of the log as a candidate."""
+    """Call `confirm` with every keyed entry of the log as a candidate."""
     stored = tuple(entry_id for entry_id, _ in log.keys.between(EntryId(1), log.head.last_id))
     return log.keys.confirm(
         keys=[key for _, key in entries],
@@ -34,7 +34,7 @@ def confirm(log, *entries):
     )
 
 
-def test_keys_behind_damage_are_not_told():
+def test_keys_after_damage_are_not_returned():
     disk, log = new_log()
     for text in ("one", "two", "three"):
         keyed(log, (text * 100, text))
@@ -47,14 +47,14 @@ def test_keys_behind_damage_are_not_told():
     with pytest.raises(DamagedLogError):
         between(EntryId(1), EntryId(3))
     assert between(EntryId(1), EntryId(1)) == ((1, "one"),)
-    # What was asked for before the damage was known is not answered with less.
+    # A range requested before the damage was known must raise, not return fewer keys.
     with pytest.raises(DamagedLogError):
         between(EntryId(1), EntryId(2))
     with pytest.raises(DamagedLogError):
         log.keys.confirm(keys=["k"], messages=[b'"x"'], candidates=[[EntryId(2)]])
 
 
-def test_what_was_stored_is_confirmed_where_it_stands_and_nothing_else():
+def test_confirm_recognises_only_an_exact_retry():
     log = open_log(SimFilesystem(Random(0)))
     keyed(log, ("one", "single"))
     keyed(log, ("a", "run"), ("b", None), ("c", "run"))
@@ -68,16 +68,16 @@ def test_what_was_stored_is_confirmed_where_it_stands_and_nothing_else():
     ]
     others = [
         ([("two", "single")], [1]),  # another message
-        ([("one", "another")], [0]),  # another key of the same hash
-        ([("a", "run")], [2]),  # a part of a run
+        ([("one", "another")], [0]),  # a different key with the same hash
+        ([("a", "run")], [2]),  # part of a multi-entry append
         ([("a", "run"), ("b", "run")], [2, 4]),
         ([("a", "run"), ("b", None), ("c", None), ("x", "run")], [2, 0, 0, 4]),
-        ([("one", "single"), ("one", "single")], [1, 0]),  # a run of what was a single one
+        ([("one", "single"), ("one", "single")], [1, 0]),  # two entries for a single-entry key
         ([("z", "kz"), ("y", None), ("x", "kx")], [7, 0, 5]),  # another order
-        ([("x", "kx"), ("z", "kz")], [5, 7]),  # not behind one another
+        ([("x", "kx"), ("z", "kz")], [5, 7]),  # not consecutive
         ([("z", "kz"), ("beyond", None)], [7, 0]),  # beyond the end of the log
-        ([("x", None), ("y", None), ("one", "single")], [0, 0, 1]),  # before its beginning
-        ([("x", "kx"), ("y", "new")], [5, 0]),  # a neighbour with the message of a new key
+        ([("x", None), ("y", None), ("one", "single")], [0, 0, 1]),  # before the log start
+        ([("x", "kx"), ("y", "new")], [5, 0]),  # the next entry matches but lacks the key
         ([("y", "new"), ("z", "kz")], [0, 7]),
     ]
     for entries, found in same:
@@ -86,8 +86,8 @@ def test_what_was_stored_is_confirmed_where_it_stands_and_nothing_else():
         assert confirm(log, *entries) == (tuple(found), False), entries
 
 
-def test_a_retry_of_many_keys_reads_its_batch_once(monkeypatch):
-    """Reading it for each key makes the cost quadratic (P8)."""
+def test_retry_with_many_keys_reads_its_batch_once(monkeypatch):
+    """Reading the batch for each key would make the cost quadratic."""
     reads = 0
     read = OpenSegment.read
 

@@ -1,6 +1,6 @@
-"""The log as its users see it: what is appended, received, known to be committed, and refused.
+"""The public behaviour of `Log`: appending, receiving batches, and tracking commits.
 
-What it answers about its batches is tried in test_random_logs.py.
+test_random_logs.py covers the lookups.
 """
 
 from itertools import pairwise
@@ -43,10 +43,7 @@ LATER = "2100-01-01T00:00:00.000Z"
 
 
 def filled():
-    """Return a log of several segments, each trailer of which says that all before it is committed.
-
-    It holds 12 entries.
-    """
+    """Return a log of 12 entries in several segments. Each trailer commits all earlier entries."""
     disk, log = new_log()
     for number in range(1, 13):
         append_durably(log, f"entry {number}", committed_id=number - 1)
@@ -54,14 +51,14 @@ def filled():
     return disk, log
 
 
-# --- beginning ----------------------------------------------------------------------------
+# --- creating a log -----------------------------------------------------------------------
 
 
-def test_an_empty_directory_is_an_empty_log():
+def test_empty_directory_opens_as_an_empty_log():
     log = open_log(SimFilesystem(Random(0)))
     assert (log.head, log.durable, log.commit_note, log.known_committed) == (GENESIS, GENESIS, 0, 0)
     assert (log.damage, log.cuts) == ((), ())
-    (notice,) = log.notices  # node.json names a log, so its marks were here once
+    (notice,) = log.notices  # node.json names a log, so the marks must have been lost
     assert "marks was lost" in notice
     assert read(log) == b""
     assert log.contains(GENESIS)
@@ -70,7 +67,7 @@ def test_an_empty_directory_is_an_empty_log():
     assert log.scrub_next() is None
 
 
-def test_a_directory_without_a_log_takes_the_id_that_it_is_given():
+def test_new_log_uses_the_id_that_it_is_given():
     disk = SimFilesystem(Random(0))
     for _ in range(2):
         log = Log.open(disk, DIRECTORY, log_id=None)
@@ -91,7 +88,7 @@ def test_a_directory_without_a_log_takes_the_id_that_it_is_given():
 # --- appending ----------------------------------------------------------------------------
 
 
-def test_what_was_appended_is_read_as_the_lines_that_stand_in_the_file():
+def test_reader_returns_the_appended_lines_as_stored():
     log = open_log(SimFilesystem(Random(0)))
     append_durably(log, "one", 'zwei\n"\u2028😀', "\x00")
     lines = (
@@ -100,7 +97,7 @@ def test_what_was_appended_is_read_as_the_lines_that_stand_in_the_file():
         '{"id":3,"message":"\\u0000"}\n'
     )
     assert read(log) == lines.encode()
-    with pytest.raises(DamagedLogError):  # and not cut short
+    with pytest.raises(DamagedLogError):  # rather than a short result
         read(log, 1, 4)
 
 
@@ -124,7 +121,7 @@ def test_segments_are_sealed_at_their_size_and_named_after_their_first_id():
     assert original.head == log.head
 
 
-def test_time_in_the_log_never_goes_back():
+def test_batch_time_never_decreases():
     disk, log = new_log()
     append(log, "at noon")
     append(log, "a second earlier by the clock", time_ms=TIME_MS - 1000)
@@ -135,7 +132,7 @@ def test_time_in_the_log_never_goes_back():
     assert [parse_time(span.time) for span in spans(payload)] == [TIME_MS] * 3
 
 
-def test_a_batch_that_is_too_long_is_refused_and_nothing_of_it_stored(monkeypatch):
+def test_oversized_batch_is_refused_and_nothing_is_stored(monkeypatch):
     monkeypatch.setattr(module, "BATCH_BYTES_MAX", 1000)
     disk, log = filled()
     before = everything(disk)
@@ -145,10 +142,10 @@ def test_a_batch_that_is_too_long_is_refused_and_nothing_of_it_stored(monkeypatc
     append_durably(log, "goes on")
 
 
-# --- what is known ------------------------------------------------------------------------
+# --- durable and committed positions ------------------------------------------------------
 
 
-def test_how_far_a_log_goes_is_known_behind_damage_too():
+def test_last_good_includes_batches_after_damage():
     disk, log = filled()
     end = log.head
     assert log.last_good == end
@@ -163,33 +160,33 @@ def test_how_far_a_log_goes_is_known_behind_damage_too():
     assert log.last_good == log.head
 
 
-def test_what_is_committed_is_known_by_the_note_or_the_trailers_also_behind_damage():
-    """R3."""
+def test_known_committed_uses_the_mark_and_the_trailers_despite_damage():
+    """Damage must not lower it, or committed entries could be truncated."""
     disk, log = filled()
     log.close()
     made = Original(everything(disk))
 
-    def rotten(number):
-        """Return the files with one bit of a batch turned."""
+    def corrupted(number):
+        """Return the files with one bit of a batch flipped."""
         placed = made.batches[number - 1]
         content = bytearray(made.files[placed.path])
         content[placed.span.entries_start + 20] ^= 1
         return changed(made.files, placed.path, bytes(content))
 
-    log = open_log(disk_with(rotten(11)))
+    log = open_log(disk_with(corrupted(11)))
     assert (log.head.last_id, log.commit_note, log.known_committed) == (10, 0, 11)
     log = open_log(disk)
     assert (log.commit_note, log.known_committed) == (0, 11)
     log.note_commit(EntryId(12))
-    log.note_commit(EntryId(5))  # as is shown below damage: it lowers nothing
+    log.note_commit(EntryId(5))  # a lower commit id has no effect
     assert log.commit_note == 12
     disk.end_process()
     assert open_log(disk).commit_note == 12
-    rotted = disk_with(rotten(3) | {MARKS: everything(disk)[MARKS]})
+    rotted = disk_with(corrupted(3) | {MARKS: everything(disk)[MARKS]})
     assert open_log(rotted).known_committed == 12
 
 
-def test_bytes_of_a_segment_that_are_not_here_are_refused():
+def test_read_segment_refuses_a_range_that_is_not_stored():
     log = open_log(SimFilesystem(Random(0)))
     append_durably(log, "a", "b")
     [one] = log.committed_segments(EntryId(2))
@@ -202,10 +199,10 @@ def test_bytes_of_a_segment_that_are_not_here_are_refused():
             log.read_segment(EntryId(first_id), 0, size)
 
 
-# --- what is kept in memory ---------------------------------------------------------------
+# --- memory use ---------------------------------------------------------------------------
 
 
-def test_only_so_many_recent_bytes_are_kept(monkeypatch):
+def test_cache_of_recent_batches_is_bounded(monkeypatch):
     recent = RecentBatches()
     heads = [Head(Epoch(1), EntryId(n), n.to_bytes(32, "big")) for n in range(100)]
     for before, head in pairwise(heads):
@@ -217,13 +214,13 @@ def test_only_so_many_recent_bytes_are_kept(monkeypatch):
     log = open_log(SimFilesystem(Random(0)), segment_bytes_max=10**6)
     ends = [GENESIS, *(append_durably(log, "x" * size) for size in (1, 2000, 1))]
     is_kept = []
-    for after, end in pairwise(ends):  # a batch that is longer than all that is kept is read anew
+    for after, end in pairwise(ends):  # a batch larger than the cache is read from disk
         is_kept.append(log.recent_batches(after, through=end.last_id, size_max=1) is not None)
         assert log.read_batches(after, through=end.last_id, size_max=1) is not None
     assert is_kept == [False, False, True]
 
 
-def test_indexes_are_freed_on_a_node_that_nobody_reads_from(monkeypatch):
+def test_indexes_are_freed_on_a_node_without_readers(monkeypatch):
     monkeypatch.setattr(segment_set, "INDEXES_MAX", 4)
     log = open_log(SimFilesystem(Random(0)))
     for number in range(60):
@@ -235,7 +232,7 @@ def test_indexes_are_freed_on_a_node_that_nobody_reads_from(monkeypatch):
     assert read(log).count(b"\n") == 60
 
 
-# --- batches that come from another node ----------------------------------------------------
+# --- replicated batches -------------------------------------------------------------------
 
 
 def refused(log, batches, reason=None):
@@ -245,7 +242,7 @@ def refused(log, batches, reason=None):
     assert log.head == before
 
 
-def test_received_batches_that_do_not_fit_are_refused_and_nothing_is_stored():
+def test_append_batches_refuses_batches_that_do_not_fit_and_stores_nothing():
     _, master = filled()
     disk = SimFilesystem(Random(1))
     log = open_log(disk)
@@ -266,7 +263,7 @@ def test_received_batches_that_do_not_fit_are_refused_and_nothing_is_stored():
 
 
 def forged(after, *, time=LATER, header=b""):
-    """Return a batch with the right hash for everything that it says."""
+    """Return a batch with arbitrary contents and a correct hash."""
     first = after.last_id + 1
     lines = header + format1.entries(first, "forged")
     made = format1.batch(lines, first=first, last=first, prev=after.hash, time=time)
@@ -274,14 +271,14 @@ def forged(after, *, time=LATER, header=b""):
     return Batches(Epoch(1), after, head, NOTHING, made.payload)
 
 
-def test_what_does_not_follow_is_refused_though_its_hash_is_right():
+def test_append_batches_refuses_a_discontinuity_despite_a_correct_hash():
     disk, log = new_log(segment_bytes_max=400)
     end = append_durably(log, "one")
     made = forged(end)
     refused(log, [forged(end, time="2000-01-01T00:00:00.000Z")], "time")
     header = format1.header(log_id=LOG_ID, first=2, prev=end.hash)
     refused(log, [forged(end, header=header)], "disagree on where a segment starts")
-    # Whoever passes batches on has verified them; what that missed is not written.
+    # The caller verifies batches, but the writer must still reject what that check missed.
     other = Head(made.head.epoch, made.head.last_id, bytes(32))
     refused(log, [replace(made, head=other)], "the batches do not end at 2")
     refused(log, [replace(made, payload=made.payload + b'{"batch":{"junk"\n')], "trailer")

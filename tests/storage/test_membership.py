@@ -1,4 +1,4 @@
-"""The list of nodes in a log: its form, its checks, and which one is the newest."""
+"""Membership records in the log: their encoding, their validation, and finding the latest."""
 
 import subprocess
 import sys
@@ -33,7 +33,7 @@ from tests.support import format1
 from tests.support.cluster import clean_environment
 from tests.support.receiver import AFTER, batch, opening, refused, verify
 
-# --- its form -----------------------------------------------------------------------------
+# --- encoding -----------------------------------------------------------------------------
 
 WRITTEN = (
     '"must":{"members":{"number":3,"nodes":['
@@ -50,7 +50,7 @@ LIST = Members(
 
 
 def empty(rest="", *, epoch=5):
-    """A batch without entries that follows on `AFTER`, which is of epoch 5."""
+    """Return an empty batch that follows `AFTER`, whose epoch is 5."""
     return batch(b"", last=9, epoch=epoch, rest=rest)
 
 
@@ -58,7 +58,7 @@ def numbered(number, nodes="[]"):
     return f',"must":{{"members":{{"number":{number},"nodes":{nodes}}}}}'
 
 
-def test_a_list_has_one_form_in_a_trailer_and_in_a_header():
+def test_membership_has_the_same_encoding_in_trailers_and_headers():
     made = encode_batch(
         after=AFTER, messages=(), epoch=Epoch(5), committed_id=NOTHING, time_ms=1, members=LIST
     )
@@ -71,7 +71,7 @@ def test_a_list_has_one_form_in_a_trailer_and_in_a_header():
 
 
 @pytest.mark.parametrize("more", ["", ',"x":{"must":1}'])
-def test_a_batch_without_entries_may_bring_a_list_in_any_epoch(more):
+def test_empty_batch_may_change_the_membership_in_any_epoch(more):
     for epoch in (5, 6):
         run = verify(empty(f"{more},{WRITTEN}{more.replace('x', 'y')}", epoch=epoch), strict=True)
         assert (run.stop.members, run.stop.head.last_id, run.stop.head.epoch) == (LIST, 9, epoch)
@@ -89,7 +89,7 @@ def test_a_batch_without_entries_may_bring_a_list_in_any_epoch(more):
         '{"members":null}',
     ],
 )
-def test_what_is_not_exactly_a_list_stops_the_reader(must):
+def test_non_canonical_membership_raises_format_error(must):
     with pytest.raises(FormatError, match="use a newer version"):
         verify(empty(f',"must":{must}'))
     header = format1.header(first=10, prev=AFTER.hash, rest=f',"must":{must}')
@@ -97,10 +97,10 @@ def test_what_is_not_exactly_a_list_stops_the_reader(must):
         verify(opening(header), starts_segment=True)
 
 
-# --- its checks ---------------------------------------------------------------------------
+# --- validation ---------------------------------------------------------------------------
 
 
-def test_the_numbers_of_lists_grow():
+def test_membership_numbers_must_increase():
     first = format1.batch(b"", first=10, last=9, epoch=5, prev=AFTER.hash, rest=numbered(2))
     for number in (2, 1):
         second = format1.batch(
@@ -111,13 +111,13 @@ def test_the_numbers_of_lists_grow():
     refused(empty(numbered(0)), "number 0 is not above the previous number 0")
 
 
-def test_a_list_stands_alone_and_ends_no_segment():
+def test_membership_batch_has_no_entries_and_no_seal():
     refused(batch(rest=numbered(1)), "the batch has both entries and a membership change")
     refused(empty(f'{numbered(1)},"seal":true'), "the batch has no entries")
 
 
 @pytest.mark.parametrize("rest", ["", numbered(1), numbered(3)])
-def test_a_header_repeats_the_newest_list(rest):
+def test_header_must_repeat_the_latest_membership(rest):
     log = open_log(SimFilesystem(Random(0)), segment_bytes_max=1)
     append(log, members=list_of_nodes(1))
     append(log, members=Members(2, ()))
@@ -139,13 +139,13 @@ def test_a_header_repeats_the_newest_list(rest):
     assert copy.head == sealing
 
 
-# --- the newest one -----------------------------------------------------------------------
+# --- the latest membership ----------------------------------------------------------------
 
 ONE, TWO, THREE = (list_of_nodes(number) for number in (1, 2, 3))
 
 
 def three_lists():
-    """A log of several segments; each list is followed by enough entries for more than one."""
+    """Return a log in which each of three memberships is followed by several segments."""
     disk, log = new_log()
     assert log.members is None
     for number, members in enumerate((ONE, TWO, THREE), 1):
@@ -156,7 +156,7 @@ def three_lists():
     return disk, log
 
 
-def test_the_newest_list_is_known_from_the_start_on():
+def test_latest_membership_is_known_after_open():
     disk, log = three_lists()
     log.close()
     files = everything(disk)
@@ -169,8 +169,8 @@ def test_the_newest_list_is_known_from_the_start_on():
     assert open_log(disk_with(only_the_last)).members == THREE
 
 
-def test_the_newest_list_is_found_where_the_last_file_is_torn_whole():
-    """Both ends of the file before it are looked at only, and the list stands between them."""
+def test_latest_membership_is_found_when_the_whole_last_file_is_torn():
+    """A quick check of the previous file would miss the membership in its middle."""
     disk, log = new_log()
     append_durably(log, "a" * 300)
     append_durably(log, members=ONE)
@@ -184,7 +184,7 @@ def test_the_newest_list_is_found_where_the_last_file_is_torn_whole():
         assert (again.members, again.damage, again.head.last_id) == (ONE, (), 2)
 
 
-def test_a_repair_brings_a_list_back():
+def test_repair_restores_a_damaged_membership():
     disk, log = three_lists()
     log.close()
     original = Original(everything(disk))
@@ -224,8 +224,8 @@ for _ in range(40):
 """
 
 
-def test_many_threads_may_read_the_first_list_of_a_process_at_once():
-    """A library may crash where two meet a type that it has not seen before."""
+def test_threads_can_parse_the_first_membership_concurrently():
+    """msgspec can crash if two threads use a type for the first time at once."""
     header = header_line(LOG_ID, EntryId(10), AFTER.hash, LIST)
     command = [sys.executable, "-c", FIRST_READERS]
     subprocess.run(command, input=header, check=True, env=clean_environment())

@@ -1,4 +1,4 @@
-"""What stands beside the log: marks that survive a write torn at any byte, and node.json."""
+"""The `marks` and `node.json` files survive torn writes and detect corruption."""
 
 import errno
 import json
@@ -36,7 +36,7 @@ def mark(number):
 
 
 def known(path):
-    """Return the durable mark and the commit note that a start finds."""
+    """Return the durable mark and the commit mark that a restart would read."""
     marks = Marks.open(DISK, str(path))
     marks.close()
     return marks.durable, marks.commit_note
@@ -54,16 +54,16 @@ def marks(path):
     marks.close()
 
 
-def test_the_last_mark_and_the_last_note_come_back(path, marks):
+def test_latest_marks_are_read_back_after_reopening(path, marks):
     assert known(path) == (NO_MARK, 0)
     assert path.stat().st_size == MARKS_BYTES
     assert [p.name for p in path.parent.iterdir()] == ["marks"]
-    for note, number in enumerate((1, 2, 3, 9, 2)):  # R14: the younger mark counts, not the higher
+    for note, number in enumerate((1, 2, 3, 9, 2)):  # the newest mark wins, not the highest
         marks.note_commit(EntryId(note))
         marks.note_durable(mark(number))
         assert known(path) == (marks.durable, marks.commit_note) == (mark(number), note)
     marks.close()
-    for number in range(5, 8):  # and numbering goes on
+    for number in range(5, 8):  # the sequence continues after reopening
         again = Marks.open(DISK, str(path))
         again.note_durable(mark(number))
         again.note_commit(EntryId(number))
@@ -72,8 +72,8 @@ def test_the_last_mark_and_the_last_note_come_back(path, marks):
 
 
 @pytest.mark.parametrize("rounds", [1, 2])
-def test_what_is_torn_at_any_byte_leaves_what_was_there(path, marks, rounds):
-    """One round overwrites the first slot, two the second."""
+def test_write_torn_at_any_byte_leaves_the_previous_mark(path, marks, rounds):
+    """The first round overwrites the first slot, and the second round the other."""
     for number in range(1, rounds + 1):
         marks.note_durable(mark(number))
         marks.note_commit(EntryId(number))
@@ -89,7 +89,7 @@ def test_what_is_torn_at_any_byte_leaves_what_was_there(path, marks, rounds):
         path.write_bytes(after)
 
 
-def test_the_one_good_slot_is_never_the_one_that_is_overwritten(path):
+def test_only_intact_slot_is_never_overwritten(path):
     for rotten in module._DURABLE_BLOCKS:
         marks = Marks.create(DISK, str(path))
         marks.note_durable(mark(1))
@@ -108,8 +108,8 @@ def test_the_one_good_slot_is_never_the_one_that_is_overwritten(path):
         assert known(path)[0] == survivor
 
 
-def test_notes_write_only_into_their_own_blocks_and_without_a_sync(path, marks, monkeypatch):
-    """A block is what a disk may tear at once: no note shares one with a durable mark."""
+def test_commit_mark_writes_only_its_own_blocks_and_does_not_sync(path, marks, monkeypatch):
+    """A disk can tear a whole block, so the two marks must never share one."""
     syncs = []
     monkeypatch.setattr(PosixFile, "sync", lambda self: syncs.append(path.read_bytes()))
     marks.note_commit(EntryId(7))
@@ -128,7 +128,7 @@ def test_notes_write_only_into_their_own_blocks_and_without_a_sync(path, marks, 
     assert known(path) == (mark(2), 7), "the durable mark carries the note before it"
 
 
-def test_a_flipped_bit_of_a_slot_is_noticed(path, marks):
+def test_flipped_bit_in_a_slot_is_detected(path, marks):
     marks.note_durable(mark(1))  # the first slot
     marks.note_commit(EntryId(5))
     data = path.read_bytes()
@@ -140,7 +140,7 @@ def test_a_flipped_bit_of_a_slot_is_noticed(path, marks):
             assert known(path) == left, bit
 
 
-def test_a_file_that_lost_its_end_keeps_the_slots_that_are_whole(path, marks):
+def test_shortened_marks_file_keeps_its_complete_slots(path, marks):
     marks.note_durable(mark(1))
     path.write_bytes(path.read_bytes()[:BLOCK_BYTES])
     assert known(path) == (mark(1), 0)
@@ -149,7 +149,7 @@ def test_a_file_that_lost_its_end_keeps_the_slots_that_are_whole(path, marks):
         assert known(path) == (None, 0)
 
 
-def test_marks_that_find_no_space_again_and_again_leave_the_last_good_one(path, marks, monkeypatch):
+def test_repeated_disk_full_errors_leave_the_last_good_mark(path, marks, monkeypatch):
     marks.note_durable(mark(1))
     marks.note_commit(EntryId(5))
     write_at = PosixFile.write_at
@@ -191,7 +191,7 @@ def load(path):
     return load_node_state(DISK, str(path))
 
 
-def test_what_was_stored_last_is_loaded(json_path):
+def test_node_state_round_trips(json_path):
     assert load(json_path) is None
     for given_ in (
         {},
@@ -203,7 +203,7 @@ def test_what_was_stored_last_is_loaded(json_path):
         assert load(json_path) == state
 
 
-def test_people_and_versions_that_know_less_can_read_it(json_path):
+def test_node_state_is_plain_json_that_older_versions_can_read(json_path):
     store_node_state(DISK, str(json_path), STATE)
     text = json_path.read_text()
     assert text.startswith(
@@ -216,8 +216,8 @@ def test_people_and_versions_that_know_less_can_read_it(json_path):
         load(json_path)
 
 
-def test_no_changed_or_shorter_file_passes(json_path):
-    """R8: with a lower epoch this node would take orders from a master of the past."""
+def test_altered_or_shortened_node_state_is_rejected(json_path):
+    """With a lowered epoch, this node would follow a deposed master."""
     store_node_state(DISK, str(json_path), STATE)
     data = json_path.read_bytes()
     for bit in some(range(8 * len(data)), 300):
@@ -247,7 +247,7 @@ def test_no_changed_or_shorter_file_passes(json_path):
             load(json_path)
 
 
-def test_a_store_that_fails_leaves_what_was_there(json_path, monkeypatch):
+def test_failed_store_leaves_the_previous_node_state(json_path, monkeypatch):
     store_node_state(DISK, str(json_path), STATE)
 
     def full(self, offset, data):
@@ -279,7 +279,7 @@ STATES = st.builds(
 
 @given(STATES, st.binary(min_size=32, max_size=32), st.integers(0, 2**53))
 @settings(deadline=None)
-def test_any_state_and_any_mark_come_back(tmp_path_factory, state, digest, number):
+def test_random_node_states_and_marks_round_trip(tmp_path_factory, state, digest, number):
     path = tmp_path_factory.getbasetemp() / "any-node.json"
     path.write_bytes(module._encode(state))
     assert load(path) == state

@@ -1,4 +1,4 @@
-"""Random logs, half of whose batches have no entries: each question is answered as they say."""
+"""Every lookup agrees with the written batches, on random logs in which half are empty."""
 
 from functools import partial
 from itertools import accumulate
@@ -27,7 +27,7 @@ MESSAGES = ("", "text", '"\\\n{"id":7,', ',"keys":{', "\n" * 90, "x" * 800)
 
 
 def let_limits_be_met(random, monkeypatch):
-    """Read and index so little at once that batches, and rows of them, are longer than that."""
+    """Shrink the read and index sizes, so that small batches exceed them."""
     spacing = random.choice((1, 500, 4000))
     for module in (segments, writer):
         monkeypatch.setattr(module, "SPACING_BYTES", spacing)
@@ -42,7 +42,7 @@ def let_limits_be_met(random, monkeypatch):
 
 
 def write(log, random):
-    """Append batches of 0 to 12 entries, some of them with keys, and some made later."""
+    """Append batches of 0 to 12 entries, some with keys and some with a later time."""
     counts = random.choices((0, 0, 0, 1, 1, 3, 12), k=9) + [0] * random.choice((0, 7))
     for count in counts:
         time_ms = TIME_MS + log.head.last_id // 3 * 1000
@@ -56,10 +56,10 @@ def write(log, random):
 
 
 def check(log, original, random, *, frame_bytes=0):
-    """Ask a log everything about its batches.
+    """Check every kind of lookup against the log's batches.
 
     Args:
-        frame_bytes: the longest payload that it received: at the end of each its index has a point.
+        frame_bytes: the longest replicated payload. The index has a point at the end of each.
     """
     heads, last_id = original.heads, original.head.last_id
     assert (log.head, log.durable, log.last_good, log.damage) == (*[original.head] * 3, ())
@@ -84,7 +84,7 @@ def check(log, original, random, *, frame_bytes=0):
 
 
 def check_batches(log, original, at, random, spacing):
-    """Read batches from an end on, from memory where they are there, and from the file."""
+    """Read batches from a boundary, both through the cache and from the file."""
     through = EntryId(random.randint(original.heads[at].last_id, original.head.last_id + 1))
     size_max = random.choice((1, 100, 900, 9000))
     possible = [one for one in original.batches[at:] if one.span.last_id <= through]
@@ -116,7 +116,7 @@ def check_times(log, original):
 
 
 def check_entries(log, original, random):
-    """Read ranges of entries, at once where they are at hand, and their keys."""
+    """Check ranges of entries and their keys, using the fast path where it applies."""
     last_id = original.head.last_id
     lines = original.lines(last_id).splitlines(keepends=True)
     stored = [pair for batch in original.batches for pair in batch.span.keys.items()]
@@ -139,7 +139,7 @@ def check_entries(log, original, random):
 
 
 def check_files(log, original, random):
-    """Read the files up to what is committed: whole batches, and none that may still go."""
+    """Check that the committed segments contain only complete, committed batches."""
     ends = [head.last_id for head in original.heads]
     for committed in {0, *random.choices(ends, k=4), ends[-1] + 5}:
         found = log.committed_segments(EntryId(committed))
@@ -154,7 +154,7 @@ def check_files(log, original, random):
 
 
 def newest_list(original):
-    """Return the last of the lists, which `append` numbers from 1."""
+    """Return the latest membership. `append` numbers them from 1."""
     trailers = (
         original.files[batch.path][batch.span.entries_stop : batch.span.stop]
         for batch in original.batches
@@ -164,8 +164,8 @@ def newest_list(original):
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_a_log_answers_as_its_batches_say(seed, monkeypatch):
-    """As it was written, opened again, received by another node, and cut."""
+def test_lookups_agree_with_the_written_batches(seed, monkeypatch):
+    """Check after writing, reopening, replicating and truncating."""
     random = Random(seed)
     let_limits_be_met(random, monkeypatch)
     disk, size = SimFilesystem(random), random.choice((700, 2000, 10_000))
@@ -185,7 +185,7 @@ def test_a_log_answers_as_its_batches_say(seed, monkeypatch):
     assert files_of(copied) == files_of(disk)
     frame_bytes = max(len(one.payload) for one in frames)
     check(copy, original, random, frame_bytes=frame_bytes)
-    copy.cut(original.heads[-5])  # and what it has in memory goes too
+    copy.cut(original.heads[-5])  # this must also clear its caches
     assert copy.read_batches(original.heads[-2], through=original.head.last_id, size_max=1) is None
     check(copy, Original(everything(copied)), random, frame_bytes=frame_bytes)
     for head in reversed(original.heads):

@@ -1,4 +1,4 @@
-"""How entries are read: in chunks, small pages at once, by their time; and what that costs."""
+"""Reading entries in chunks, as small pages and by time, and the I/O that each requires."""
 
 import errno
 import os
@@ -43,7 +43,7 @@ def long_log(segment_bytes_max=10**8):
 
 
 @pytest.mark.parametrize("batch_entries", [1, 20])
-def test_a_chunk_holds_as_many_lines_whatever_the_batches(batch_entries, monkeypatch):
+def test_chunk_size_does_not_depend_on_batch_size(batch_entries, monkeypatch):
     monkeypatch.setattr(module, "CHUNK_BYTES", 2000)
     monkeypatch.setattr(segments, "SPACING_BYTES", 1)
     log = long_log()
@@ -55,7 +55,7 @@ def test_a_chunk_holds_as_many_lines_whatever_the_batches(batch_entries, monkeyp
     assert all(1_000 <= len(chunk) <= 2_200 for chunk in middle)
 
 
-def test_the_shortest_trailer_is_the_shortest_that_is_written():
+def test_minimum_trailer_size_matches_the_shortest_encoded_trailer():
     disk = SimFilesystem(Random(0))
     append_durably(open_log(disk), "a")
     [content] = files_of(disk).values()
@@ -64,7 +64,7 @@ def test_the_shortest_trailer_is_the_shortest_that_is_written():
     assert len(trailer) == TRAILER_BYTES_MIN
 
 
-# --- small pages in one read: the same entries and hash as the long way gives, or nothing ---------
+# --- the fast path for small pages gives the same result as a stream, or None -------------
 
 
 def at_hand(log, first, last=None):
@@ -72,7 +72,7 @@ def at_hand(log, first, last=None):
 
 
 class Content:
-    """A file to read from that holds `content`, and the sizes of the reads that were made."""
+    """An in-memory file that records the size of each read."""
 
     def __init__(self, content):
         self.content = content
@@ -83,12 +83,12 @@ class Content:
         return self.content[offset : offset + size]
 
     def page(self, first, last, *, of):
-        """Look into the file, whose only batch has the entries 1 to `of`."""
+        """Search the file, whose only batch has the entries 1 to `of`."""
         bounds = Bounds(0, len(self.content), EntryId(1), EntryId(of))
         return module._page_in(cast(File, self), bounds, EntryId(first), EntryId(last))
 
 
-def test_what_is_not_here_or_not_verified_yet_is_not_at_hand():
+def test_fast_path_declines_missing_or_unverified_entries():
     disk, log = new_log()
     append_durably(log, "x" * 1000)  # seals
     append_durably(log, "two")
@@ -102,7 +102,7 @@ def test_what_is_not_here_or_not_verified_yet_is_not_at_hand():
     assert at_hand(log, 1) is not None
 
 
-def test_a_page_that_takes_a_long_read_is_not_at_hand():
+def test_fast_path_declines_a_page_that_needs_a_large_read():
     log = long_log()
     append_durably(log, *["x" * 1000] * 200)
     assert at_hand(log, 1, 200) is not None
@@ -111,7 +111,7 @@ def test_a_page_that_takes_a_long_read_is_not_at_hand():
     assert at_hand(log, 201, 400) is not None
 
 
-def test_an_entry_is_read_where_it_should_be_and_its_hash_at_the_end_of_the_batch():
+def test_fast_path_reads_at_the_estimated_offset_and_at_the_batch_end():
     disk, log = new_log(segment_bytes_max=10**8)
     head = append_durably(log, *["x" * 100] * 1000)
     [content] = files_of(disk).values()
@@ -120,7 +120,7 @@ def test_an_entry_is_read_where_it_should_be_and_its_hash_at_the_end_of_the_batc
     assert sum(file.reads) < 6000
 
 
-def test_rot_after_the_check_is_not_at_hand():
+def test_fast_path_declines_data_corrupted_after_verification():
     disk = SimFilesystem(Random(0))
     append_durably(open_log(disk), "one", "two", "three")
     [content] = files_of(disk).values()
@@ -131,8 +131,8 @@ def test_rot_after_the_check_is_not_at_hand():
         assert Content(content.replace(good, bad)).page(2, 2, of=3) is None
 
 
-def test_an_entry_that_is_in_none_of_the_margins_is_not_at_hand(monkeypatch):
-    """Lines of very unequal length: the guess by their number is far off."""
+def test_fast_path_declines_an_entry_outside_all_search_margins(monkeypatch):
+    """Lines of very different lengths make the estimated offset inaccurate."""
     lines = b"".join(
         b'{"id":%d,"message":"%b"}\n' % (n, b"x" * 2000 * (n < 9)) for n in range(1, 99)
     )
@@ -143,7 +143,7 @@ def test_an_entry_that_is_in_none_of_the_margins_is_not_at_hand(monkeypatch):
     assert max(file.reads) < 1000
 
 
-def test_the_end_that_is_written_stays_at_hand_when_its_index_has_to_make_room(monkeypatch):
+def test_active_segment_keeps_its_index_when_others_are_evicted(monkeypatch):
     monkeypatch.setattr(segment_set, "INDEXES_MAX", 1)
     log = long_log(700)
     while len(log._contents.segments) < 2:
@@ -157,7 +157,7 @@ def test_the_end_that_is_written_stays_at_hand_when_its_index_has_to_make_room(m
     assert at_hand(log, last) is not None, "nobody would verify it anew while it grows"
 
 
-# --- files that stay open between small reads ---------------------------------------------
+# --- the cache of open files --------------------------------------------------------------
 
 
 def ends_of_batches(log, count):
@@ -173,7 +173,7 @@ def is_open(file):
     return True
 
 
-def test_so_many_files_are_open_and_the_least_used_is_closed(monkeypatch):
+def test_open_files_are_limited_and_the_least_recently_used_is_closed(monkeypatch):
     monkeypatch.setattr(segment_set, "OPEN_FILES_MAX", 2)
     log = long_log(300)
     ends_of_batches(log, 5)
@@ -182,12 +182,12 @@ def test_so_many_files_are_open_and_the_least_used_is_closed(monkeypatch):
         assert at_hand(log, place) is not None
     files = log._contents.open_files
     assert set(files._idle) == {first, third}
-    monkeypatch.setattr(files, "_open", None)  # whoever opens now, fails
+    monkeypatch.setattr(files, "_open", None)  # any further open fails
     for place in (1, 3, 3):
         assert at_hand(log, place) is not None
 
 
-def test_what_was_cut_is_closed_and_read_no_more():
+def test_truncated_segment_is_closed_and_no_longer_read():
     log = long_log()
     first, *_ = ends_of_batches(log, 3)
     assert at_hand(log, 3) is not None
@@ -198,7 +198,7 @@ def test_what_was_cut_is_closed_and_read_no_more():
     assert at_hand(log, 2) == Page(read(log, 2), head.hash)
 
 
-def test_a_file_is_closed_with_its_log_or_segment_and_not_while_somebody_reads_from_it(tmp_path):
+def test_cached_file_closes_with_its_log_or_segment_unless_it_is_in_use(tmp_path):
     log = open_log(PosixFilesystem(), directory=str(tmp_path), segment_bytes_max=10**6)
     ends_of_batches(log, 1)
     [segment], files = log._contents.segments, log._contents.open_files
@@ -218,7 +218,7 @@ def test_a_file_is_closed_with_its_log_or_segment_and_not_while_somebody_reads_f
     assert not is_open(idle)
 
 
-def test_what_cannot_be_opened_is_not_at_hand():
+def test_fast_path_declines_a_file_that_cannot_be_opened():
     def refuse(segment):
         raise OSError(errno.EMFILE, "too many", segment.name)
 
@@ -231,14 +231,14 @@ def test_what_cannot_be_opened_is_not_at_hand():
 # --- times --------------------------------------------------------------------------------
 
 
-def test_an_empty_log_has_nothing_since_any_time():
+def test_time_lookup_in_an_empty_log_returns_the_next_id():
     log = long_log()
     assert log.first_since(TIME_MS) == log.first_since(-1) == 1
     with pytest.raises(DamagedLogError, match="not in the log"):
         log.batch_of(EntryId(1))
 
 
-def test_rot_is_never_taken_for_a_time():
+def test_time_lookup_never_trusts_corrupt_data():
     disk, log = new_log(segment_bytes_max=1500)
     for place in range(30):
         append(log, "x" * 50, time_ms=TIME_MS + place)
@@ -256,7 +256,7 @@ def test_rot_is_never_taken_for_a_time():
         log.first_since(asked)
     assert log.damage[0].first_id == batch.span.first_id
     assert log.first_since(asked - 1) == batch.span.first_id - 1
-    assert log.first_since(asked) == batch.span.first_id  # behind what is good
+    assert log.first_since(asked) == batch.span.first_id  # the corruption comes later
     with pytest.raises(DamagedLogError, match="damaged range"):
         log.batch_of(batch.span.first_id)
 
@@ -266,7 +266,7 @@ def test_rot_is_never_taken_for_a_time():
 
 @pytest.fixture
 def reads(monkeypatch):
-    """What is read from files in memory: the name of each, and how many bytes."""
+    """Record the file name and size of each read."""
     noted = []
     read_at = SimFile.read_at
 
@@ -281,7 +281,7 @@ def reads(monkeypatch):
 
 @pytest.fixture
 def _small_reads(monkeypatch):
-    """Logs of 250 kB are read as those of 5 MB are otherwise."""
+    """Scale down the read sizes, so that a 250 kB log behaves like a 5 MB one."""
     spacing = segments.SPACING_BYTES // 20
     for each in (segments, writer):
         monkeypatch.setattr(each, "SPACING_BYTES", spacing)
@@ -290,7 +290,7 @@ def _small_reads(monkeypatch):
     monkeypatch.setitem(stretch, "size", stretch["size"] // 20)
 
 
-def test_a_time_or_a_key_is_found_without_reading_the_segments_beside_it(reads):
+def test_time_and_key_lookups_read_only_one_segment(reads):
     disk, log = new_log(segment_bytes_max=10_000)
     for place in range(100):
         append(log, "x" * 700, time_ms=TIME_MS + place)
@@ -302,7 +302,7 @@ def test_a_time_or_a_key_is_found_without_reading_the_segments_beside_it(reads):
     assert log.first_since(TIME_MS + 50) == 51
     assert len({name for name, _ in reads}) == 1
     reads.clear()
-    assert log.first_since(TIME_MS + 51) == 52  # the same segment: verified by now
+    assert log.first_since(TIME_MS + 51) == 52  # the segment is now verified
     assert sum(size for _, size in reads) < 15_000
     reads.clear()
     assert log.first_since(TIME_MS + 10_000) == 101
@@ -314,7 +314,7 @@ def test_a_time_or_a_key_is_found_without_reading_the_segments_beside_it(reads):
 @pytest.mark.usefixtures("_small_reads")
 @pytest.mark.parametrize("is_cold", [False, True])
 @pytest.mark.parametrize("size", [10, 1500, 35_000])
-def test_a_log_is_read_about_once_for_the_links_however_long_its_batches(reads, size, *, is_cold):
+def test_replication_reads_the_log_about_once_for_any_batch_size(reads, size, *, is_cold):
     disk, log = new_log(segment_bytes_max=150_000)
     while log.head.last_id * (size + 250) < 250_000:
         append(log, "x" * size)
@@ -322,7 +322,7 @@ def test_a_log_is_read_about_once_for_the_links_however_long_its_batches(reads, 
     if is_cold:
         log.close()
         log = open_log(disk, segment_bytes_max=150_000)
-        read(log)  # and so it is verified
+        read(log)  # verifies the whole log
     reads.clear()
     read_batches = partial(
         lookup.read_batches, log._contents, through=log.head.last_id, size_max=25_000
@@ -339,8 +339,8 @@ def test_a_log_is_read_about_once_for_the_links_however_long_its_batches(reads, 
 
 @pytest.mark.usefixtures("_small_reads")
 @pytest.mark.parametrize("frame_bytes", [10_000, 50_000])
-def test_what_was_received_is_indexed_nearly_as_what_was_verified(frame_bytes):
-    """Else a secondary that caught up would look through megabytes for each entry."""
+def test_replicated_data_is_indexed_almost_as_densely_as_verified_data(frame_bytes):
+    """Otherwise a secondary that has caught up would scan megabytes for each entry."""
     written = long_log(150_000)
     for number in range(600):
         append(written, "x" * (number % 100))
@@ -359,7 +359,7 @@ def test_what_was_received_is_indexed_nearly_as_what_was_verified(frame_bytes):
 
 
 def distances(log):
-    """How far from one another the ends are that the indexes have."""
+    """Return the distances between the points of the sparse indexes."""
     return [
         after - before
         for one in log._contents.segments

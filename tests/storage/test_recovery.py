@@ -1,7 +1,7 @@
-"""Opening (architecture, section 3): what is cut, what is damage, what is written again.
+"""Recovery: what is truncated, what is kept as damage, and what is rewritten.
 
-Each test changes the files of a log as a crash, a lying disk or a person would, opens it, and
-compares what is left with the original. How damage is named and mended: test_repair.py.
+Each test alters a log's files as a crash, a faulty disk or an operator might, opens the log, and
+compares it with the original. test_repair.py covers repairing the damage.
 """
 
 import errno
@@ -46,8 +46,8 @@ END = ORIGINAL.head
 NO_MARKS = bytes(len(ORIGINAL.files[MARKS]))
 
 
-def rotten(batch, content=None):
-    """Return the file of a batch with one bit of that turned over."""
+def corrupted(batch, content=None):
+    """Return the file that contains a batch, with one bit of that batch flipped."""
     changed_ = bytearray(ORIGINAL.files[batch.path] if content is None else content)
     changed_[batch.span.entries_start + len('{"id":')] ^= 8
     return bytes(changed_)
@@ -57,11 +57,11 @@ def last_of(path):
     return [batch for batch in ORIGINAL.batches if batch.path == path][-1]
 
 
-# --- ends that were not acknowledged ------------------------------------------------------
+# --- torn and corrupt tails ---------------------------------------------------------------
 
 
-def test_rot_behind_the_durable_mark_is_not_taken_for_a_torn_end():
-    """What looks complete may have been acknowledged; nor is a hole before it passed over."""
+def test_corruption_after_the_durable_mark_is_not_treated_as_a_torn_tail():
+    """A batch that looks complete may have been acknowledged, even if a hole precedes it."""
     original = mixed(is_closed=False)
     for batch in original.batches:
         content = original.files[batch.path]
@@ -83,7 +83,7 @@ def test_rot_behind_the_durable_mark_is_not_taken_for_a_torn_end():
 
 @pytest.mark.parametrize("opens_segment", [False, True], ids=["in a segment", "after a seal"])
 @pytest.mark.parametrize("filling", [b"", b"\0"], ids=["short", "zeros"])
-def test_a_torn_end_is_cut_at_any_byte_of_the_last_batch(opens_segment, filling):
+def test_last_batch_torn_at_any_byte_is_truncated(opens_segment, filling):
     disk, log = new_log()
     for messages in texts(*MIXED, *((1,) if opens_segment else ())):
         append_durably(log, *messages)
@@ -98,7 +98,7 @@ def test_a_torn_end_is_cut_at_any_byte_of_the_last_batch(opens_segment, filling)
         torn = content[:stop] + filling * (batch.span.stop - stop)
         disk, log = opened(changed(after.files, batch.path, torn))
         if filling and stop >= batch.span.stop - 4:
-            # A zero in the place of the last bytes could as well be rot: it is not cut.
+            # Zeros in only the last few bytes could also be corruption, so they are not truncated.
             assert log.damage[0].before == before.head
             continue
         assert (log.head, log.damage) == (before.head, ()), stop
@@ -114,8 +114,8 @@ def test_a_torn_end_is_cut_at_any_byte_of_the_last_batch(opens_segment, filling)
         assert (again.head, again.damage, again.cuts) == (log.head, (), ())
 
 
-def test_a_copy_of_old_batches_behind_the_end_costs_nothing():
-    """As `cat` or a copy in pieces leaves it: good batches that begin the last one's place anew."""
+def test_stray_copy_of_old_batches_after_the_tail_loses_nothing():
+    """A careless `cat` or a resumed copy can leave valid old batches at the end of a file."""
     content = ORIGINAL.files[LAST]
     for copied in (content, content[last_of(LAST).span.start :]):
         files = changed(ORIGINAL.files, LAST, content + copied)
@@ -126,7 +126,7 @@ def test_a_copy_of_old_batches_behind_the_end_costs_nothing():
         assert log.damage, "then nothing is cut that looks complete"
 
 
-def test_the_quarantine_takes_what_there_is_of_a_file_that_became_shorter():
+def test_quarantine_copies_the_remaining_bytes_of_a_shortened_file():
     disk = disk_with(ORIGINAL.files)
     size, name = len(ORIGINAL.files[FIRST]), FIRST.rpartition("/")[2]
     part = FileRange(name, 100, size + 5000)
@@ -138,7 +138,7 @@ def test_the_quarantine_takes_what_there_is_of_a_file_that_became_shorter():
 # --- marks --------------------------------------------------------------------------------
 
 
-def test_a_flipped_bit_in_the_marks_costs_nothing():
+def test_flipped_bit_in_the_marks_loses_nothing():
     for offset in (*range(0, 300, 19), *some(range(300, len(NO_MARKS)), 9)):
         marks = bytearray(ORIGINAL.files[MARKS])
         marks[offset] ^= 1 << (offset % 8)
@@ -146,7 +146,7 @@ def test_a_flipped_bit_in_the_marks_costs_nothing():
         assert (log.head, log.damage, log.cuts) == (END, (), ())
 
 
-def test_lost_marks_are_said_and_then_nothing_that_looks_complete_is_cut():
+def test_lost_marks_are_reported_and_no_complete_looking_batch_is_truncated():
     assert not are_marks_lost(DataFiles(disk_with(ORIGINAL.files), DIRECTORY))
     last = ORIGINAL.batches[-1]
     for marks in (None, b"", NO_MARKS):
@@ -155,8 +155,8 @@ def test_lost_marks_are_said_and_then_nothing_that_looks_complete_is_cut():
         _, log = opened(files)
         assert (log.head, log.damage) == (END, ())
         assert "lost" in log.notices[0]
-        disk, log = opened(changed(files, last.path, rotten(last)))
-        for _ in range(2):  # and it stays so
+        disk, log = opened(changed(files, last.path, corrupted(last)))
+        for _ in range(2):  # also after a second restart
             assert (log.head, log.cuts) == (last.before, ())
             assert log.damage[0].claimed_id == END.last_id
             log.close()
@@ -166,7 +166,7 @@ def test_lost_marks_are_said_and_then_nothing_that_looks_complete_is_cut():
         assert (log.head, log.damage) == (last.before, ())
 
 
-def test_a_log_that_ends_below_its_commit_note_is_damaged():
+def test_log_that_ends_before_its_commit_mark_is_damaged():
     disk, log = new_log()
     for messages in texts(1, 1, 1):
         append_durably(log, *messages)
@@ -179,7 +179,7 @@ def test_a_log_that_ends_below_its_commit_note_is_damaged():
     assert files_of(disk)[last.path] == files[last.path]
 
 
-def test_an_open_after_a_clean_stop_writes_one_mark_again_and_changes_nothing():
+def test_open_after_a_clean_stop_only_rewrites_the_durable_mark():
     files = {**ORIGINAL.files}
     for name in ("notes.txt", f"{7:020d}.ndjson~", "7.ndjson", f"{0:020d}.ndjson"):
         files[f"{SEGMENTS}/{name}"] = b"somebody's"
@@ -194,8 +194,8 @@ def test_an_open_after_a_clean_stop_writes_one_mark_again_and_changes_nothing():
     check(ORIGINAL, disk, log, least=END)
 
 
-def test_the_name_of_the_last_file_tells_how_far_the_log_went():
-    """Its maker knew that the batch before it was durable, whatever the marks say now."""
+def test_name_of_the_last_file_proves_that_earlier_entries_were_durable():
+    """A file is created only after the previous one is durable, whatever the marks say."""
     disk = SimFilesystem(Random(0))
     append_durably(open_log(disk), *texts(1)[0])
     files = changed(ORIGINAL.files, MARKS, everything(disk)[MARKS])
@@ -208,13 +208,13 @@ def test_the_name_of_the_last_file_tells_how_far_the_log_went():
         assert files_of(disk) == {p: c for p, c in short.items() if p != MARKS}
 
 
-# --- reads that fail ----------------------------------------------------------------------
+# --- read errors --------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("error", [errno.EIO, errno.EMFILE])
 @pytest.mark.parametrize("name", ["read", "open"])
-def test_a_read_that_fails_at_open_takes_nothing_from_the_log(name, error):
-    """Whichever it is: the log does not open, names damage, or is there; and then it is whole."""
+def test_read_error_during_recovery_removes_no_data(name, error):
+    """The open may fail, report damage or succeed, but the next open finds the log intact."""
     for number in count(1):
         disk = disk_with(ORIGINAL.files)
         filesystem = FaultyFilesystem(disk)
@@ -224,7 +224,7 @@ def test_a_read_that_fails_at_open_takes_nothing_from_the_log(name, error):
         except StorageError:
             pass
         else:
-            if filesystem.choose_read(Call(name, "")):  # it was not reached
+            if filesystem.choose_read(Call(name, "")):  # the failing read was never reached
                 break
             filesystem.choose_read = never
             assert log.cuts == ()
@@ -235,18 +235,18 @@ def test_a_read_that_fails_at_open_takes_nothing_from_the_log(name, error):
     assert number > 5
 
 
-# --- files that are not as any node leaves them -------------------------------------------
+# --- unexpected file contents -------------------------------------------------------------
 
 
-def test_two_rotten_places_are_two_damaged_ranges_with_good_batches_between():
+def test_two_corrupt_batches_give_two_damaged_ranges():
     first, _, third = [batch for batch in ORIGINAL.batches if batch.path == LAST][:3]
-    _, log = opened(changed(ORIGINAL.files, LAST, rotten(first, rotten(third))))
+    _, log = opened(changed(ORIGINAL.files, LAST, corrupted(first, corrupted(third))))
     assert [damage.before for damage in log.damage] == [first.before, third.before]
     assert [damage.offset for damage in log.damage] == [first.span.start, third.span.start]
     assert log.damage[0].last_id == first.span.last_id
 
 
-def test_a_last_segment_of_a_log_that_went_another_way_is_damage():
+def test_last_segment_of_a_diverged_log_is_damage():
     disk, log = opened(ORIGINAL.files)
     log.cut(ORIGINAL.heads[-3])
     append_durably(log, "another", "way")
@@ -259,7 +259,7 @@ def test_a_last_segment_of_a_log_that_went_another_way_is_damage():
     assert everything(disk) == files
 
 
-def test_header_and_trailer_lines_longer_than_a_read_are_read_whole():
+def test_header_and_trailer_longer_than_one_read_are_read_completely():
     disk, log = new_log()
     append_durably(log, members=list_of_nodes(1, *(f"node-{number}" for number in range(99))))
     for _ in range(2):
@@ -272,9 +272,9 @@ def test_header_and_trailer_lines_longer_than_a_read_are_read_whole():
     assert len(files_of(disk)) > 1
 
 
-def test_a_stray_file_behind_damage_is_damage_of_its_own():
+def test_stray_file_after_damage_is_a_separate_damaged_range():
     batch = last_of(SECOND)
-    files = changed(ORIGINAL.files, SECOND, rotten(batch))
+    files = changed(ORIGINAL.files, SECOND, corrupted(batch))
     stray = f"{SEGMENTS}/{END.last_id:020d}.ndjson"
     disk, log = opened({**files, stray: b"stray\n"})
     first, second = log.damage
@@ -284,16 +284,16 @@ def test_a_stray_file_behind_damage_is_damage_of_its_own():
     assert (log.cuts, files_of(disk)[stray]) == ((), b"stray\n")
 
 
-def test_junk_behind_a_seal_is_damage_though_the_last_file_begins_badly_too():
-    """Junk behind the seal that the mark names, and then a last file that begins badly."""
+def test_junk_after_a_seal_is_damage_even_if_the_last_file_is_also_invalid():
+    """The durable mark points at the seal, and the last file has an invalid start."""
     batches = [batch for batch in ORIGINAL.batches if batch.path == LAST]
     sealed = last_of(SECOND)
     files = {path: content for path, content in ORIGINAL.files.items() if path not in (LAST, MARKS)}
     closed = disk_with(files | {MARKS: NO_MARKS})
-    open_log(closed).close()  # notes a mark at the seal
+    open_log(closed).close()  # writes a durable mark at the seal
     files = everything(closed) | {
         SECOND: ORIGINAL.files[SECOND] + b"junk",
-        LAST: rotten(batches[0]),
+        LAST: corrupted(batches[0]),
     }
     disk, log = opened(files)
     (damage,) = log.damage
@@ -304,15 +304,15 @@ def test_junk_behind_a_seal_is_damage_though_the_last_file_begins_badly_too():
     assert files_of(disk)[LAST] == files[LAST]
 
 
-def test_rot_in_the_first_id_of_the_last_batch_of_a_segment_is_seen_at_open():
+def test_corrupt_first_id_in_a_segments_last_batch_is_detected_at_open():
     for path in (FIRST, SECOND):
         batch = last_of(path)
-        _, log = opened(changed(ORIGINAL.files, path, rotten(batch)))
+        _, log = opened(changed(ORIGINAL.files, path, corrupted(batch)))
         (damage,) = log.damage
         assert (damage.before, damage.offset) == (batch.before, batch.span.start)
 
 
-def test_bytes_behind_a_seal_are_named_whether_or_not_they_are_read_with_it(monkeypatch):
+def test_data_after_a_seal_is_reported_regardless_of_the_read_size(monkeypatch):
     content = ORIGINAL.files[FIRST]
     junk = ORIGINAL.files[SECOND][:500]
     for _ in range(2):
@@ -323,10 +323,10 @@ def test_bytes_behind_a_seal_are_named_whether_or_not_they_are_read_with_it(monk
         monkeypatch.setattr(scan, "STRETCH_BYTES", len(content))
 
 
-def test_nothing_is_looked_for_behind_damage_in_a_file_larger_than_any(monkeypatch):
-    """All of it would have to be in memory: the damage goes to the end of the file."""
+def test_recovery_does_not_search_after_damage_in_an_oversized_file(monkeypatch):
+    """The search needs the whole file in memory, so the damage extends to the file's end."""
     batch = next(batch for batch in ORIGINAL.batches if batch.path == SECOND)
-    files = changed(ORIGINAL.files, SECOND, rotten(last_of(SECOND), rotten(batch)))
+    files = changed(ORIGINAL.files, SECOND, corrupted(last_of(SECOND), corrupted(batch)))
     _, log = opened(files)
     assert log.damage[0].last_id == batch.span.last_id
     monkeypatch.setattr(scan, "_SEARCH_BYTES_MAX", 100)
@@ -342,10 +342,8 @@ def test_nothing_is_looked_for_behind_damage_in_a_file_larger_than_any(monkeypat
         (2, "2000-01-01T00:00:00.000Z", "the batch's time is before"),
     ],
 )
-def test_a_batch_that_goes_back_is_damage_up_to_a_good_one_though_its_hash_is_right(
-    epoch, time, reason
-):
-    """No disk makes one: it takes a faulty program or a forger."""
+def test_batch_with_a_lower_epoch_or_time_is_damage_despite_a_correct_hash(epoch, time, reason):
+    """Only a faulty program or a forger can produce such a batch."""
     disk, log = new_log()
     append_durably(log, "one")
     end = append_durably(log, "two", epoch=2)
@@ -366,18 +364,18 @@ def test_a_batch_that_goes_back_is_damage_up_to_a_good_one_though_its_hash_is_ri
         assert read(log).count(b"\n") == 2
 
 
-# --- oldest segments that were removed ----------------------------------------------------
+# --- deleted oldest segments --------------------------------------------------------------
 
 
 def without_first(number):
-    """Return the files without so many segments, and the last id that is missing then."""
+    """Return the files without the first segments, and the last id that is then missing."""
     lost = ORIGINAL.segments[:number]
     files = {path: content for path, content in ORIGINAL.files.items() if path not in lost}
     return files, last_of(lost[-1]).span.last_id
 
 
 @pytest.mark.parametrize("number", [1, 2])
-def test_a_log_without_its_oldest_segments_opens_serves_and_goes_on(number):
+def test_log_without_its_oldest_segments_can_be_read_and_appended_to(number):
     files, missing = without_first(number)
     disk, log = opened(files)
     assert (log.damage, log.cuts, missing_id(log)) == ((), (), missing)
@@ -397,7 +395,7 @@ def test_a_log_without_its_oldest_segments_opens_serves_and_goes_on(number):
     assert (log.damage, log.head.last_id) == ((), END.last_id + 1)
 
 
-def test_a_log_does_not_begin_with_a_file_whose_first_line_does_not_say_so():
+def test_log_does_not_start_at_a_file_whose_header_is_wrong():
     files, _ = without_first(1)
     for good, bad in ((b'"segment"', b'"sEgment"'), (b'"log-1"', b'"log-2"')):
         spoiled = changed(files, SECOND, files[SECOND].replace(good, bad, 1))
@@ -406,7 +404,7 @@ def test_a_log_does_not_begin_with_a_file_whose_first_line_does_not_say_so():
         assert everything(disk) == spoiled
 
 
-def test_files_that_are_removed_under_a_running_log_are_noticed():
+def test_running_log_notices_deleted_segments():
     _, missing = without_first(2)
     disk, log = opened(ORIGINAL.files)
     for path in (FIRST, SECOND):
@@ -417,7 +415,7 @@ def test_files_that_are_removed_under_a_running_log_are_noticed():
     assert read(log).startswith(ORIGINAL.lines(END.last_id, behind=missing))
 
 
-def test_an_empty_log_begins_where_it_is_told_to():
+def test_empty_log_starts_at_the_first_replicated_batch():
     files, missing = without_first(1)
     _, source = opened(files)
     disk, log = new_log()
@@ -425,12 +423,12 @@ def test_an_empty_log_begins_where_it_is_told_to():
     log.sync()
     assert files_of(disk) == {path: files[path] for path in files if path.startswith(SEGMENTS)}
     assert (log.head, missing_id(log)) == (source.head, missing)
-    log.cut(log.around(missing)[0])  # and a cut back to that empties it
+    log.cut(log.around(missing)[0])  # truncating to the log start empties it
     assert files_of(disk) == {}
     assert open_log(disk).head == GENESIS
 
 
-def test_giving_up_a_rotten_beginning_keeps_what_is_behind_it():
+def test_giving_up_a_corrupt_first_segment_keeps_the_later_ones():
     spoiled = changed(ORIGINAL.files, FIRST, b"!" + ORIGINAL.files[FIRST][1:])
     _, missing = without_first(1)
     disk, log = opened(spoiled)

@@ -1,4 +1,4 @@
-"""Damage (R13): named at open, by a read or by the scrubber, and closed from another node."""
+"""Damage is found by recovery, reads or the scrubber, and is repaired from another node."""
 
 import errno
 from itertools import count
@@ -41,7 +41,7 @@ def segments(files):
 
 
 def wanted(log):
-    """Return what has to come from another node next."""
+    """Return the next range to fetch from another node."""
     return log.damage[0] if log.damage else log.missing
 
 
@@ -54,7 +54,7 @@ def payload_for(damage):
 
 
 def repaired(log):
-    """Repair whatever is damaged, from the original, until nothing is."""
+    """Repair damaged ranges from the original until none is left."""
     while (damage := wanted(log)) is not None:
         before = extent(log)
         head = log.repair(damage, payload_for(damage))
@@ -63,7 +63,7 @@ def repaired(log):
 
 
 def extent(log):
-    """Return what grows with each repair."""
+    """Return a measure of progress that increases with each repair."""
     return ORIGINAL.heads.index(log.head), -missing_id(log)
 
 
@@ -74,7 +74,7 @@ def whole_again(disk, log):
 
 
 def another_way():
-    """Return a log of as many bytes in which every message is another one."""
+    """Return a diverged log of the same size, in which every message differs."""
     disk, log = new_log()
     for messages in texts(*MIXED):
         append_durably(log, *(text.upper() for text in messages))
@@ -88,7 +88,7 @@ Kinds = dict[str, list[Files]]
 
 
 def spoiled():
-    """Return the original, spoiled in every way that disks and people know."""
+    """Return copies of the original with each kind of damage caused by disks or operators."""
     files, paths, kinds = ORIGINAL.files, ORIGINAL.segments, Kinds()
 
     def add(kind, path, content, among=files):
@@ -112,7 +112,7 @@ def spoiled():
     for one, other in ((0, 1), (1, 2), (0, 2)):
         swapped = changed(files, paths[one], files[paths[other]])
         add("swapped", paths[other], files[paths[one]], swapped)
-    for path, stray in ((paths[1], 2), (paths[2], 9)):  # a segment that somebody renamed
+    for path, stray in ((paths[1], 2), (paths[2], 9)):  # a renamed segment
         renamed = changed(files, f"{SEGMENTS}/{stray:020d}.ndjson", files[path])
         add("renamed", path, None, renamed)
     for lost in (paths[:2], paths[1:], paths):
@@ -126,10 +126,10 @@ def spoiled():
 
 SPOILED = spoiled()
 UNHARMED = ("junk behind", "last batch twice")
-"""Bytes behind the end of the log never counted: they are cut at open."""
+"""Bytes after the end of the log were never acknowledged, so recovery truncates them."""
 
 
-def test_whatever_was_damaged_is_named_and_the_same_as_before_once_repaired():
+def test_every_kind_of_damage_is_reported_and_fully_repaired():
     for kind, cases in SPOILED.items():
         for files in cases:
             disk, log = opened(files)
@@ -141,7 +141,7 @@ def test_whatever_was_damaged_is_named_and_the_same_as_before_once_repaired():
                 continue
             assert everything(disk) == files, "nothing is lost"
             if kind == "of another log":
-                continue  # of two histories an operator chooses one
+                continue  # an operator must choose between diverged logs
             repaired(log)
             whole_again(disk, log)
             kept = b"".join(files_of(disk, QUARANTINE).values())
@@ -155,7 +155,7 @@ def test_whatever_was_damaged_is_named_and_the_same_as_before_once_repaired():
             assert (log.head.last_id, log.damage, log.cuts) == (END.last_id + 1, (), ())
 
 
-def test_bytes_that_do_not_close_the_chain_are_refused_and_change_nothing():
+def test_repair_refuses_data_that_does_not_fit_the_chain_and_changes_nothing():
     for files in (files for cases in SPOILED.values() for files in cases[:2]):
         disk, log = opened(files)
         read_what_is_good(log)
@@ -188,7 +188,7 @@ def test_bytes_that_do_not_close_the_chain_are_refused_and_change_nothing():
         whole_again(disk, log)
 
 
-def test_only_the_right_segment_comes_before_the_first_one():
+def test_only_the_preceding_segment_can_be_restored_before_the_log_start():
     lost, left = ORIGINAL.segments[:2], ORIGINAL.segments[2]
     one, two = (ORIGINAL.files[path] for path in lost)
     files = {path: content for path, content in ORIGINAL.files.items() if path not in lost}
@@ -205,13 +205,13 @@ def test_only_the_right_segment_comes_before_the_first_one():
             log.repair(log.missing, wrong)
         assert everything(disk) == files
     log.repair(log.missing, two)
-    disk.remove(lost[1])  # and nothing before one that was removed meanwhile
+    disk.remove(lost[1])  # the next segment disappears, so restoring would leave a gap
     with pytest.raises(BadBatch):
         log.repair(log.missing, one)
     assert missing_id(log) == ORIGINAL.batch_at(lost[1], len(two) - 1).span.last_id
 
 
-def test_an_open_end_may_be_repaired_in_parts():
+def test_damaged_tail_can_be_repaired_in_parts():
     for at, batch in enumerate(ORIGINAL.batches):
         files = changed(ORIGINAL.files, batch.path, ORIGINAL.files[batch.path][: batch.span.start])
         disk, log = opened(
@@ -225,7 +225,7 @@ def test_an_open_end_may_be_repaired_in_parts():
         whole_again(disk, log)
 
 
-def test_a_range_that_is_not_damaged_is_not_repaired():
+def test_repair_refuses_a_range_that_is_not_damaged():
     disk, log = opened(ORIGINAL.files)
     batch = ORIGINAL.batches[2]
     stranger = Damage(
@@ -236,8 +236,8 @@ def test_a_range_that_is_not_damaged_is_not_repaired():
     whole_again(disk, log)
 
 
-def test_a_crash_anywhere_in_a_repair_leaves_the_damage_or_its_end():
-    """What the next start reads is durable, too: a killed repair had not synced its names."""
+def test_crash_during_a_repair_leaves_the_range_damaged_or_repaired():
+    """The recovered state must be durable, even if the repair died before its directory sync."""
     cases = [SPOILED[kind][0] for kind in ("hole", "lost", "swapped", "renamed", "several lost")]
     cases += [SPOILED[kind][-1] for kind in ("cut off", "lost", "several lost")]
     died = 0
@@ -268,11 +268,11 @@ def test_a_crash_anywhere_in_a_repair_leaves_the_damage_or_its_end():
     assert died > 8 * len(cases)
 
 
-# --- found while it runs ------------------------------------------------------------------
+# --- damage found at run time -------------------------------------------------------------
 
 
 def rot(disk, at):
-    """Flip a bit in a batch of a running log; return the head below it."""
+    """Flip a bit in a batch of an open log, and return the head before that batch."""
     batch = ORIGINAL.batches[at]
     disk.flip_bit(batch.path, batch.span.entries_start + 15, 2)
     return batch.before
@@ -286,7 +286,7 @@ def chunks(log):
         reader.close()
 
 
-def test_rot_in_a_sealed_segment_is_found_by_the_first_read_of_it():
+def test_first_read_of_a_sealed_segment_detects_corruption():
     for at, batch in enumerate(ORIGINAL.batches[:8]):
         disk, log = opened(ORIGINAL.files)
         before = rot(disk, at)
@@ -309,7 +309,7 @@ def test_rot_in_a_sealed_segment_is_found_by_the_first_read_of_it():
         append_durably(log, "and on")
 
 
-def test_rot_is_found_by_every_way_to_read():
+def test_every_kind_of_read_detects_corruption():
     batch = ORIGINAL.batches[8]
     ways = [
         lambda log: read(log, batch.span.first_id, batch.span.first_id),
@@ -326,7 +326,7 @@ def test_rot_is_found_by_every_way_to_read():
         assert log.head == batch.before
 
 
-def test_a_segment_that_vanishes_is_damage_and_comes_back():
+def test_deleted_segment_is_damage_and_can_be_repaired():
     disk, log = opened(ORIGINAL.files)
     disk.remove(ORIGINAL.segments[1])
     with pytest.raises(DamagedLogError):
@@ -336,7 +336,7 @@ def test_a_segment_that_vanishes_is_damage_and_comes_back():
     whole_again(disk, log)
 
 
-def test_rot_in_two_segments_is_found_and_repaired_whatever_is_found_first():
+def test_corruption_in_two_segments_is_repaired_in_either_order():
     for first, second in ((1, 5), (5, 1), (1, 3), (3, 1)):
         disk, log = opened(ORIGINAL.files)
         rot(disk, first)
@@ -344,7 +344,7 @@ def test_rot_in_two_segments_is_found_and_repaired_whatever_is_found_first():
         rot(disk, second)
         for _ in range(4):
             log.scrub_next()
-        # Behind damage nothing is served, so nothing is looked at either.
+        # Nothing after the damage is served, so the later corruption is not found yet.
         named = [1] if first == 1 else [1, first]
         assert [damage.before for damage in log.damage] == [
             ORIGINAL.batches[at].before for at in named
@@ -356,8 +356,8 @@ def test_rot_in_two_segments_is_found_and_repaired_whatever_is_found_first():
         whole_again(disk, log)
 
 
-def test_ranges_that_turn_out_to_be_one_are_repaired_as_one_once_there_is_space():
-    """The end of a segment rots after the beginning of the next one was found."""
+def test_adjacent_damaged_ranges_are_repaired_together_once_the_disk_has_space():
+    """The end of a segment is corrupted after damage was found at the start of the next."""
     disk = disk_with(ORIGINAL.files)
     filesystem = FaultyFilesystem(disk)
     log = open_log(filesystem)
@@ -385,7 +385,7 @@ def test_ranges_that_turn_out_to_be_one_are_repaired_as_one_once_there_is_space(
     assert len(files_of(disk, QUARANTINE)) == 2, "of either segment"
 
 
-def test_the_scrubber_finds_rot_in_what_has_been_verified_before():
+def test_scrubber_finds_corruption_in_previously_verified_data():
     for at in range(len(MIXED)):
         disk, log = opened(ORIGINAL.files)
         assert read(log) == ORIGINAL.lines(END.last_id)

@@ -1,4 +1,4 @@
-"""The example, the verifier and the commands of docs/internals/storage-format.md run."""
+"""Run the example, the verifier and the commands in docs/internals/storage-format.md."""
 
 import re
 import shutil
@@ -22,7 +22,7 @@ Files = Mapping[str, bytes]
 
 
 def block_after(marker):
-    """The text of the fenced block that follows on an HTML comment, exactly as it stands."""
+    """Return the exact text of the fenced block after an HTML comment."""
     match = re.search(rf"<!-- {marker} -->\n```\w+\n(.*?)```\n", DOCUMENT, re.DOTALL)
     assert match is not None, marker
     return match[1]
@@ -38,13 +38,13 @@ def run(command, directory=None):
 # --- the worked example -------------------------------------------------------------------
 
 
-def test_the_example_verifies_and_is_the_beginning_of_a_frozen_log():
+def test_example_verifies_and_is_a_prefix_of_a_frozen_test_vector():
     batch = verify_run(EXAMPLE, after=GENESIS, log_id=None, last_time=b"", strict=True)
     assert batch.stop.head.last_id == 2
     assert (GOOD / "plain" / "00000000000000000001.ndjson").read_bytes().startswith(EXAMPLE)
 
 
-def test_the_worked_example_is_what_is_hashed():
+def test_worked_example_shows_the_hashed_bytes():
     rows = re.findall(r"^\| .* \| (\d+) \| `(\w{16})` \| `(\w{16})` \|$", DOCUMENT, re.MULTILINE)
     header, one, two, trailer = EXAMPLE.splitlines(keepends=True)
     pieces = [bytes(32), header, one, two, trailer[:-68]]
@@ -68,7 +68,7 @@ def test_the_command_of_the_worked_example_prints_the_hash(tmp_path):
     assert run(["sh", "-c", command[1]], tmp_path).stdout.strip() == command[2].strip()
 
 
-def test_the_limits_are_those_of_the_code():
+def test_documented_limits_match_the_code():
     assert f"32 MiB ({BATCH_BYTES_MAX:,} bytes)" in DOCUMENT
     assert f"| an idempotency key | {KEY_BYTES_MAX} bytes of UTF-8 |" in DOCUMENT
     assert f"to {NUMBER_MAX} (2⁵³ − 1" in DOCUMENT
@@ -81,9 +81,9 @@ VERIFIER = block_after("verifier")
 
 @pytest.fixture
 def verify(monkeypatch, capsys):
-    """The very text of the document, run inside this process on files in memory.
+    """Run the documented verifier in this process on in-memory files.
 
-    It returns what the program prints, or what it says at its end.
+    Returns its output, or its exit message if it fails.
     """
     program = compile(VERIFIER, "verifier.py", "exec")
 
@@ -102,7 +102,7 @@ def files_of(name):
     return {path.name: path.read_bytes() for path in sorted((GOOD / name).glob("*.ndjson"))}
 
 
-def test_the_verifier_is_a_short_program_that_imports_nothing_of_ours(tmp_path):
+def test_verifier_is_short_and_does_not_import_replog(tmp_path):
     assert len(VERIFIER.splitlines()) < 20
     (tmp_path / "verifier.py").write_text(VERIFIER)
     paths = sorted(map(str, (GOOD / "segments").glob("*.ndjson")))
@@ -142,10 +142,10 @@ def test_the_verifier_refuses_every_flipped_bit_and_a_torn_end(verify):
     assert f"{second}: the batch from id 4 on" in verify({**files, second: rotten})
 
 
-# --- by hand ------------------------------------------------------------------------------
+# --- shell commands -----------------------------------------------------------------------
 
 
-def test_the_commands_for_hands_do_what_they_say(tmp_path):
+def test_documented_shell_commands_give_the_documented_output(tmp_path):
     for node in ("master", "secondary-1"):
         shutil.copytree(GOOD / "segments", tmp_path / "replog-data" / node / "segments")
     expected = {
@@ -161,7 +161,7 @@ def test_the_commands_for_hands_do_what_they_say(tmp_path):
     for command, (tool, output) in zip(commands, expected.items(), strict=True):
         assert tool in command
         if shutil.which(tool.split()[0]) is None:
-            continue  # jq is on few machines; the others are everywhere
+            continue  # jq is often not installed
         told = run(["sh", "-c", command], tmp_path)
         assert (told.returncode, told.stderr) == (0, ""), command
         assert output in told.stdout

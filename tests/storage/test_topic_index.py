@@ -1,4 +1,4 @@
-"""The index of topics beside the log: it says what the trailers say, or that it cannot."""
+"""The topic index either agrees with the batch trailers or reports that it cannot answer."""
 
 import json
 import sqlite3
@@ -24,7 +24,7 @@ Truth = dict[str, list[int]]
 
 
 class Topical:
-    """A log with topics on a real disk, where SQLite writes, and what was put into it."""
+    """A log on a real disk, which SQLite needs, and a record of the topics appended to it."""
 
     def __init__(self, directory, *, segment_bytes_max=1100):
         self.directory, self.path = directory, directory / NAME
@@ -53,7 +53,7 @@ class Topical:
         self.open()
 
     def put(self, *topics):
-        """Append a batch, an entry for each topic."""
+        """Append a batch with one entry for each topic."""
         first = self.log.head.last_id + 1
         its = {}
         for entry_id, topic in enumerate(topics, start=first):
@@ -68,7 +68,7 @@ class Topical:
             self.put(*(random.choice(names) for _ in range(random.randint(1, 3))))
 
     def cut(self, last_id):
-        """Cut off what stands behind an entry, which the index may have seen."""
+        """Truncate the log after an entry, possibly removing indexed entries."""
         self.log.cut(self.log.around(EntryId(last_id))[0])
         self.truth = {
             name: [one for one in ids if one <= last_id] for name, ids in self.truth.items()
@@ -84,7 +84,7 @@ class Topical:
             pass
 
     def check(self, last_id=None):
-        """Hold all that the index tells up to an entry against what was put in."""
+        """Compare every query result up to an entry with the appended topics."""
         index, first_id = self.log.topics, self.log.first_id
         last = self.log.head.last_id if last_id is None else last_id
         self.catch_up(last)
@@ -120,7 +120,7 @@ def topical(tmp_path):
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_the_index_says_what_the_trailers_say_whenever_it_is_asked(tmp_path, seed, monkeypatch):
+def test_index_agrees_with_the_trailers_after_every_change(tmp_path, seed, monkeypatch):
     random = Random(seed)
     monkeypatch.setattr(module, "STEP_BYTES", random.choice((1, 500, 4000)))
     monkeypatch.setattr(module, "PIECE_TOPICS_MAX", random.choice((1, 3, 10**5)))
@@ -146,7 +146,7 @@ def test_the_index_says_what_the_trailers_say_whenever_it_is_asked(tmp_path, see
         topical.log.topics.advance(EntryId(1))
 
 
-def test_only_committed_entries_are_indexed_and_conditions_see_the_others(topical):
+def test_index_covers_committed_entries_while_last_of_includes_uncommitted_ones(topical):
     topical.put("a")
     topical.put("b", "a")
     topical.catch_up(1)
@@ -175,7 +175,7 @@ def test_paging_through_a_prefix_merges_each_stored_piece_once(tmp_path, monkeyp
 # --- the trailer --------------------------------------------------------------------------------
 
 
-def test_the_trailer_names_the_topics_behind_the_keys_and_entry_lines_do_not_change():
+def test_trailer_lists_topics_after_keys_and_leaves_entry_lines_unchanged():
     given = {"keys": {0: "k"}, "topics": {"ü": (3,), "order-17": (0, 2), "Z": (1,)}}
     payload, _ = make([Append(("a", "b", "c", "d"), **given)])
     plain, _ = make([Append(("a", "b", "c", "d"))])
@@ -184,7 +184,7 @@ def test_the_trailer_names_the_topics_behind_the_keys_and_entry_lines_do_not_cha
     assert payload.splitlines()[:5] == plain.splitlines()[:5]
 
 
-def test_topics_that_no_writer_writes_so_are_ignored_and_break_nothing():
+def test_malformed_topics_field_is_ignored():
     lines = format1.header() + format1.entries(1, "a", "b")
     for written in (
         '{"a":[2,1]}',
@@ -205,7 +205,7 @@ def test_topics_that_no_writer_writes_so_are_ignored_and_break_nothing():
 
 
 @pytest.mark.parametrize("name", ['a":[b', "a\\", '"', "ä"])
-def test_a_topic_may_look_like_a_part_of_the_trailer(name):
+def test_topic_name_may_resemble_trailer_syntax(name):
     lines = format1.header() + format1.entries(1, "a", "b")
     rest = ',"topics":' + json.dumps({name: [1], "z": [2]}, separators=(",", ":"))
     made = format1.batch(lines, first=1, last=2, prev=bytes(32), rest=rest)
@@ -213,7 +213,7 @@ def test_a_topic_may_look_like_a_part_of_the_trailer(name):
     assert batch.topics == {name: (1,), "z": (2,)}
 
 
-# --- the file ---------------------------------------------------------------------------------
+# --- the database file --------------------------------------------------------------------
 
 
 def _other_tables(path):
@@ -233,14 +233,14 @@ def _other_tables(path):
     ],
     ids=["missing", "empty", "garbage", "cut short", "other tables"],
 )
-def test_a_file_that_is_missing_or_damaged_is_made_anew(topical, harm):
+def test_missing_or_corrupt_index_file_is_rebuilt(topical, harm):
     topical.fill(Random(1), 60)
     topical.check()
     topical.log.close()
     assert topical.path.exists()
     harm(topical.path)
     topical.open()
-    for _ in range(2):  # once it may be told that it is not ready
+    for _ in range(2):  # the first attempt may report that the index is not ready
         try:
             topical.check()
         except TopicsNotReadyError:
@@ -249,7 +249,7 @@ def test_a_file_that_is_missing_or_damaged_is_made_anew(topical, harm):
     topical.check()
 
 
-def test_the_file_of_another_log_is_made_anew(tmp_path):
+def test_index_file_of_another_log_is_rebuilt(tmp_path):
     one, other = Topical(tmp_path / "one"), Topical(tmp_path / "other")
     for seed, topical in enumerate((one, other)):
         topical.fill(Random(seed), 60)
@@ -260,7 +260,7 @@ def test_the_file_of_another_log_is_made_anew(tmp_path):
     one.check()
 
 
-def test_a_file_that_is_good_is_not_made_anew(topical):
+def test_valid_index_file_is_reused(topical):
     topical.fill(Random(1), 60)
     topical.check()
     topical.reopen()
@@ -270,7 +270,7 @@ def test_a_file_that_is_good_is_not_made_anew(topical):
     topical.check()
 
 
-def test_nothing_before_the_first_entry_with_a_topic_is_read(topical):
+def test_indexing_skips_segments_before_the_first_topic(topical):
     for _ in range(30):
         topical.put(None)
     topical.put(None, "a")
@@ -284,10 +284,10 @@ def test_nothing_before_the_first_entry_with_a_topic_is_read(topical):
         assert (each.verified.offset > 0) == (each.stop.head.last_id >= 32)
 
 
-# --- logs that lose something -------------------------------------------------------------------
+# --- trimmed and restored logs ------------------------------------------------------------
 
 
-def test_segments_that_are_put_back_bring_their_topics_back(topical):
+def test_restored_segments_are_indexed_again(topical):
     topical.fill(Random(4), 60)
     topical.check()
     first = topical.segments[0].read_bytes()
@@ -302,7 +302,7 @@ def test_segments_that_are_put_back_bring_their_topics_back(topical):
     topical.check()
 
 
-def test_a_segment_that_an_empty_batch_sealed_is_a_piece_of_its_own(topical):
+def test_segment_sealed_by_an_empty_batch_is_a_separate_piece(topical):
     log = topical.log
     log.seal_after_ms = 0
     for number in range(1, 6):
@@ -317,7 +317,7 @@ def test_a_segment_that_an_empty_batch_sealed_is_a_piece_of_its_own(topical):
     topical.check()
 
 
-def test_a_log_made_from_a_backup_has_the_same_topics(tmp_path):
+def test_log_restored_from_a_backup_has_the_same_topics(tmp_path):
     old, new = Topical(tmp_path / "old"), Topical(tmp_path / "new")
     old.put(None)
     old.fill(Random(11), 60)
@@ -334,7 +334,7 @@ def test_a_log_made_from_a_backup_has_the_same_topics(tmp_path):
     new.check()
 
 
-def test_a_key_stands_for_messages_in_their_topics(topical):
+def test_retry_must_match_the_topics_as_well_as_the_messages(topical):
     log = topical.log
     messages, ids = [encode_message("x"), encode_message("y")], [EntryId(1), EntryId(2)]
     append(log, "x", "y", keys=dict.fromkeys(ids, "k"), topics={"a": ids[:1]})
@@ -348,7 +348,7 @@ def test_a_key_stands_for_messages_in_their_topics(topical):
 # --- entries --------------------------------------------------------------------------------------
 
 
-def test_entries_are_shown_with_their_topic(topical):
+def test_entries_are_returned_with_their_topic(topical):
     topical.put("a", None)
     topical.put('ü"', "a")
     lines, last_id = topical.log.lines_of("a", [EntryId(1), EntryId(4)])
@@ -362,7 +362,7 @@ def test_entries_are_shown_with_their_topic(topical):
     assert last_id == 3
 
 
-def test_topics_whose_names_contain_each_other_are_told_apart(topical):
+def test_topics_whose_names_contain_each_other_are_distinguished(topical):
     names = ['b"', '"', 'a"b', "b", ',"b":[1]', '{"b', "topics", "keys", "1"]
     topical.put(*names)
     for entry_id, name in enumerate(names, start=1):
@@ -374,7 +374,7 @@ def test_topics_whose_names_contain_each_other_are_told_apart(topical):
         assert json.loads(lines)["topic"] == name
 
 
-def test_long_entries_come_a_few_at_a_time(topical):
+def test_large_entries_are_returned_in_bounded_chunks(topical):
     ids = [EntryId(one) for one in range(1, 6)]
     for one in ids:
         append(topical.log, "x" * 200_000, topics={"a": [one]})
@@ -382,7 +382,7 @@ def test_long_entries_come_a_few_at_a_time(topical):
     assert last_id == lines.count(b"\n") <= 2
 
 
-def test_bytes_that_rot_after_they_were_verified_are_damage_or_are_read_again(topical):
+def test_corruption_after_verification_is_reported_or_the_data_is_read_again(topical):
     topical.put("a")
     topical.put("a")
     topical.check()

@@ -1,4 +1,4 @@
-"""Format 1 is for ever: files that were made once read as they did, and are made alike."""
+"""Format 1 never changes: frozen files still parse the same, and are re-encoded identically."""
 
 import json
 from hashlib import sha256
@@ -17,7 +17,7 @@ GOOD = {path.parent.name: json.loads(path.read_text()) for path in VECTORS.glob(
 BAD = json.loads((VECTORS / "bad" / "expected.json").read_text())
 
 
-def test_the_vectors_are_as_they_were_made():
+def test_vector_files_match_their_checksums():
     """`sha256sum -c SHA256SUMS`: none changed, none missing, none added."""
     lines = (VECTORS / "SHA256SUMS").read_text().splitlines()
     sums = {path: digest for digest, path in (line.split("  ") for line in lines)}
@@ -33,7 +33,7 @@ def test_the_vectors_are_as_they_were_made():
 
 
 @pytest.mark.parametrize("name", GOOD)
-def test_a_log_reads_as_it_did(name):
+def test_frozen_log_parses_to_the_expected_entries(name):
     expected, found = GOOD[name], []
     log_id, head, last_time = LogId(expected["log_id"]), GENESIS, b""
     for path in sorted((VECTORS / "good" / name).glob("*.ndjson")):
@@ -67,8 +67,8 @@ def test_a_log_reads_as_it_did(name):
 
 
 @pytest.mark.parametrize("name", [name for name in GOOD if name != "members"])
-def test_a_log_is_made_again_byte_for_byte(name):
-    """All but `members`: this version writes no members that it does not know."""
+def test_frozen_log_is_re_encoded_byte_for_byte(name):
+    """The `members` vector is excluded, because it has fields that this version never writes."""
     log_id, head, made = LogId(GOOD[name]["log_id"]), GENESIS, {}
     for batch in GOOD[name]["batches"]:
         is_first = batch["segment"] not in made
@@ -89,7 +89,7 @@ def test_a_log_is_made_again_byte_for_byte(name):
 
 
 @pytest.mark.parametrize("name", BAD)
-def test_what_must_be_refused_still_is(name):
+def test_invalid_vectors_are_still_rejected(name):
     expected = BAD[name]
     payload = (VECTORS / "bad" / f"{name}.ndjson").read_bytes()
     given = {"after": GENESIS, "log_id": LogId("bad"), "last_time": b""}

@@ -1,4 +1,4 @@
-"""Writing and cutting (architecture, section 3): the order of calls, and each one failing."""
+"""The order of disk calls in appends and truncations, and the effect of each one failing."""
 
 import errno
 from itertools import count
@@ -46,7 +46,7 @@ def faulty():
 # --- the order of calls -------------------------------------------------------------------
 
 
-def test_what_is_written_is_synced_before_what_depends_on_it():
+def test_data_is_synced_before_anything_that_depends_on_it():
     _, filesystem, log = faulty()
     said = filesystem.said
     append_durably(log, *ALL_TEXTS[0])
@@ -54,7 +54,7 @@ def test_what_is_written_is_synced_before_what_depends_on_it():
         f"create {FIRST}",
         f"write {FIRST}",
         f"sync {FIRST}",
-        "sync_directory segments",  # the name, before its first batch counts
+        "sync_directory segments",  # before the first batch counts as durable
         "write marks",
         "sync marks",
     ]
@@ -76,7 +76,7 @@ def test_what_is_written_is_synced_before_what_depends_on_it():
     assert said()[:2] == [f"sync {SECOND}", "sync_directory segments"]
 
 
-def test_the_mark_is_noted_at_a_seal():
+def test_durable_mark_is_written_at_a_seal():
     _, filesystem, log = faulty()
     for messages in ALL_TEXTS[:4]:
         filesystem.said()
@@ -85,8 +85,8 @@ def test_the_mark_is_noted_at_a_seal():
 
 
 @pytest.mark.parametrize("is_closed", [False, True], ids=["noted", "closed"])
-def test_the_mark_never_names_what_was_not_synced(is_closed):
-    """Else a loss of power makes the log miss a tail that was never acknowledged."""
+def test_durable_mark_never_covers_unsynced_data(is_closed):
+    """Otherwise a power loss would report an unacknowledged tail as damage."""
     for seed in range(10):
         disk = SimFilesystem(Random(seed))
         log = open_log(disk)
@@ -105,7 +105,7 @@ def test_the_mark_never_names_what_was_not_synced(is_closed):
         assert open_log(disk).head.position >= durable.position
 
 
-def test_received_batches_of_one_segment_are_one_write_and_one_sync():
+def test_replicated_batches_of_one_segment_need_one_write_and_one_sync():
     _, source = opened(ORIGINAL.files)
     _, filesystem, log = faulty()
     log.append_batches(stream(source, size_max=1)[:4])
@@ -113,7 +113,7 @@ def test_received_batches_of_one_segment_are_one_write_and_one_sync():
     assert filesystem.said()[:3] == [f"create {FIRST}", f"write {FIRST}", f"sync {FIRST}"]
 
 
-def test_good_bytes_behind_the_mark_are_written_again_and_synced_before_they_count():
+def test_recovery_rewrites_and_syncs_valid_data_after_the_mark():
     disk, log = new_log()
     append_durably(log, "one")
     append_durably(log, "two")
@@ -126,10 +126,10 @@ def test_good_bytes_behind_the_mark_are_written_again_and_synced_before_they_cou
     again = [*of_marks, "sync_directory segments", *of_segment, *of_marks]
     assert [call for call in said if call in again] == again
     inode = dict(disk.cached_files(SEGMENTS))[FIRST]
-    assert inode.rewrites == 1  # from the mark on, no more
+    assert inode.rewrites == 1  # only the data after the mark
 
 
-def test_what_was_written_again_is_what_stood_there():
+def test_recovery_rewrites_data_without_changing_it():
     for seed in range(5):
         disk = disk_with(ORIGINAL.files, seed)
         dict(disk.cached_files(DIRECTORY))["marks"].cached[:] = bytes(16384)
@@ -144,7 +144,7 @@ def test_what_was_written_again_is_what_stood_there():
 @pytest.mark.parametrize(
     ("error", "at_create"), [(errno.ENOSPC, errno.ENOSPC), (errno.EIO, errno.EMFILE)]
 )
-def test_an_append_that_finds_no_space_leaves_nothing_and_can_be_repeated(error, at_create):
+def test_append_on_a_full_disk_stores_nothing_and_can_be_retried(error, at_create):
     disk, filesystem, log = faulty()
     refused = 0
     for messages in ALL_TEXTS:
@@ -169,7 +169,7 @@ def test_an_append_that_finds_no_space_leaves_nothing_and_can_be_repeated(error,
 
 
 @pytest.mark.parametrize("kind", ["write", "create"])
-def test_received_batches_are_stored_all_or_not_at_all(kind):
+def test_replicated_batches_are_stored_atomically(kind):
     _, source = opened(ORIGINAL.files)
     for number in count(1):
         disk, filesystem, log = faulty()
@@ -188,7 +188,7 @@ def test_received_batches_are_stored_all_or_not_at_all(kind):
     assert number == len(FILES) + 1 + (kind == "write")
 
 
-def test_after_a_power_loss_a_refused_append_is_not_there():
+def test_refused_append_does_not_reappear_after_a_power_loss():
     for seed in range(5 * len(ALL_TEXTS)):
         at = seed % len(ALL_TEXTS)
         disk = SimFilesystem(Random(seed))
@@ -204,7 +204,7 @@ def test_after_a_power_loss_a_refused_append_is_not_there():
 
 
 @pytest.mark.parametrize("kind", ["truncate", "sync"])
-def test_a_failed_write_that_cannot_be_taken_back_ends_everything(kind):
+def test_failed_rollback_is_fatal(kind):
     _, filesystem, log = faulty()
     append_durably(log, "one")
     filesystem.choose = lambda call: errno.EIO * (call.name in ("write", kind))
@@ -213,7 +213,7 @@ def test_a_failed_write_that_cannot_be_taken_back_ends_everything(kind):
     nothing_more_is_done(filesystem, log)
 
 
-def test_a_new_segment_whose_name_may_be_on_a_broken_disk_ends_everything():
+def test_io_error_while_creating_a_segment_is_fatal():
     _, filesystem, log = faulty()
     filesystem.choose = lambda call: errno.EIO * (call.name == "create")
     with pytest.raises(SyncFailedError, match=r"making .*ndjson failed .*This node must stop"):
@@ -242,7 +242,7 @@ def nothing_more_is_done(filesystem, log):
     assert filesystem.said() == []
 
 
-def test_a_disk_that_says_at_the_sync_that_it_is_full_is_to_be_emptied_first():
+def test_disk_full_error_at_sync_advises_freeing_space():
     _, filesystem, log = faulty()
     append(log, "one")
     filesystem.choose = lambda call: errno.EDQUOT * (call.name == "sync")
@@ -251,7 +251,7 @@ def test_a_disk_that_says_at_the_sync_that_it_is_full_is_to_be_emptied_first():
 
 
 @pytest.mark.parametrize("kind", ["sync", "sync_directory"])
-def test_after_any_failed_sync_nothing_is_written_or_synced_again(kind):
+def test_nothing_is_written_or_synced_after_a_failed_sync(kind):
     for number in count(1):
         disk, filesystem, log = faulty()
         filesystem.choose = nth(kind, number, errno.EIO)
@@ -272,13 +272,13 @@ def test_after_any_failed_sync_nothing_is_written_or_synced_again(kind):
     assert number > (len(ALL_TEXTS) if kind == "sync" else len(FILES))
 
 
-def test_a_failed_sync_at_open_refuses_to_open():
+def test_open_fails_if_a_sync_fails():
     disk = disk_with(ORIGINAL.files)
     log = open_log(disk)
     append(log, "never synced")
     files = everything(disk)
     failed = []
-    for number in (1, 2, 3, 4):  # the mark that was read, the segment, the new mark
+    for number in (1, 2, 3, 4):  # the syncs of the old mark, the segment and the new mark
         filesystem = FaultyFilesystem(disk_with(files))
         filesystem.choose = nth("sync", number, errno.EIO)
         try:
@@ -288,12 +288,12 @@ def test_a_failed_sync_at_open_refuses_to_open():
     assert failed == [1, 1, 1]
 
 
-# --- cutting the end of the log off (R14) -------------------------------------------------
+# --- truncation ---------------------------------------------------------------------------
 
 TO = ORIGINAL.batches[1].span.head
 
 
-def test_a_cut_to_no_batch_end_or_above_damage_is_refused_and_nothing_cut():
+def test_truncation_is_refused_off_a_batch_boundary_or_after_damage():
     disk, log = opened(ORIGINAL.files)
     with pytest.raises(StorageError, match="has no batch that ends at"):
         log.cut(Head(TO.epoch, TO.last_id, bytes(31) + b"x"))
@@ -311,8 +311,8 @@ def test_a_cut_to_no_batch_end_or_above_damage_is_refused_and_nothing_cut():
 
 
 @pytest.mark.parametrize("kind", ["write", "sync", "truncate", "remove", "sync_directory"])
-def test_a_cut_that_the_disk_ends_in_the_middle_is_cut_at_the_next_start(kind):
-    """Whether it was refused with nothing cut, or the node must end."""
+def test_interrupted_truncation_leaves_an_intact_log_after_a_restart(kind):
+    """This holds whether the failure was harmless or fatal."""
     ended = 0
     for number in count(1):
         disk = disk_with(ORIGINAL.files, seed=number)
@@ -338,7 +338,7 @@ def test_a_cut_that_the_disk_ends_in_the_middle_is_cut_at_the_next_start(kind):
     assert ended
 
 
-def test_a_cut_that_finds_no_space_leaves_no_copies_and_can_be_made_later():
+def test_truncation_on_a_full_disk_leaves_no_copies_and_can_be_retried():
     disk = disk_with(ORIGINAL.files)
     filesystem = FaultyFilesystem(disk)
     log = open_log(filesystem)
@@ -355,8 +355,8 @@ def test_a_cut_that_finds_no_space_leaves_no_copies_and_can_be_made_later():
     assert len(files_of(disk, QUARANTINE)) == len(FILES)
 
 
-def test_what_is_cut_off_again_and_again_does_not_fill_the_quarantine(monkeypatch):
-    """Nor does it push out what was cut off for another reason."""
+def test_repeated_truncations_do_not_fill_the_quarantine(monkeypatch):
+    """They also do not evict copies that were quarantined for another reason."""
     monkeypatch.setattr(files, "SPARE_BYTES_MAX", 2500)
     disk, _, log = faulty()
     append_durably(log, "kept")
@@ -373,8 +373,8 @@ def test_what_is_cut_off_again_and_again_does_not_fill_the_quarantine(monkeypatc
     assert any(b"9xxx" in data for data in found.values()), "the last one is there"
 
 
-def test_after_a_cut_of_all_behind_a_seal_the_next_batch_opens_a_segment():
-    """Simulator seed 1031: the damaged last file went, and no stream fitted any more."""
+def test_next_batch_starts_a_segment_after_a_truncation_to_a_seal():
+    """Otherwise no replicated batch would fit after a damaged last file is removed."""
     disk = disk_with(ORIGINAL.files)
     *kept, last = disk.list(SEGMENTS)
     disk.lose_end(SEGMENTS, last, 10)

@@ -1,4 +1,4 @@
-"""Tests of links are coroutines."""
+"""Run the transport tests as coroutines."""
 
 from tests.http.each import pytest_pyfunc_call
 

@@ -1,7 +1,4 @@
-"""Two ends of a connection between nodes, over loopback.
-
-NETWORK.
-"""
+"""Helpers for transport tests: a loopback connection, a fake transport and a link owner."""
 
 import asyncio
 from contextlib import asynccontextmanager
@@ -14,7 +11,7 @@ from tests.support.accepting import accept_links, port_of
 
 @asynccontextmanager
 async def linked():
-    """Yield the end that dialled and the one that was dialled."""
+    """Yield the connecting end and the accepting end of a connection."""
     accepted = []
 
     def upgrade(transport, head, rest):
@@ -37,7 +34,7 @@ async def linked():
 
 
 class FakeTransport(asyncio.Transport):
-    """Keeps what is written, and takes all."""
+    """A transport that records all writes and never applies backpressure."""
 
     def __init__(self):
         super().__init__()
@@ -72,11 +69,11 @@ class FakeTransport(asyncio.Transport):
     close = abort
 
 
-# --- the node of a link -------------------------------------------------------------------------
+# --- the owner of a link ------------------------------------------------------------------
 
 
 class Owner:
-    """Notes what it is told."""
+    """A `LinkOwner` that records every callback."""
 
     def __init__(self):
         self.told = []

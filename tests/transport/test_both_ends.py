@@ -1,4 +1,4 @@
-"""Both ends of a link over a real connection: how it begins, carries, breaks, is dialled anew."""
+"""Both ends of a link over TCP: connecting, exchanging messages, failing and reconnecting."""
 
 import asyncio
 from contextlib import asynccontextmanager
@@ -23,7 +23,7 @@ BEAT = Heartbeat(Epoch(1))
 
 @asynccontextmanager
 async def serving(owner):
-    """Run a link of `owner` on each connection at the port that is yielded."""
+    """Yield the port of a server that runs a link for `owner` on each connection."""
     running = []
 
     def upgrade(transport, head, rest):
@@ -39,7 +39,7 @@ async def serving(owner):
 
 
 @each("steady_s", [0.0, 1000.0])
-async def test_what_ended_is_dialled_again(steady_s, monkeypatch):
+async def test_dialler_reconnects_after_the_link_closes(steady_s, monkeypatch):
     monkeypatch.setattr(dial_module, "_STEADY_S", steady_s)
 
     master, secondary = Owner(), Owner()
@@ -65,7 +65,7 @@ async def test_what_ended_is_dialled_again(steady_s, monkeypatch):
     assert secondary.told == ["opened", "closed: enough"] * 2
 
 
-async def test_a_node_that_is_not_there_is_dialled_for_ever():
+async def test_dialler_keeps_retrying_an_unreachable_node():
     [port] = free_ports(1)
     master = Owner()
     dialler = Dialler(PeerIndex(0), f"http://127.0.0.1:{port}", master)
@@ -101,7 +101,7 @@ async def no_http(reader, writer):
         (no_http, "it does not answer in HTTP: is it a replog node?"),
     ],
 )
-async def test_what_answers_otherwise_than_a_node_is_said(answer, why, monkeypatch):
+async def test_dialler_reports_a_server_that_is_not_a_node(answer, why, monkeypatch):
     monkeypatch.setattr(dial_module, "CONNECT_WITHIN_S", 0.2 if answer is nothing else 30)
 
     server = await asyncio.start_server(answer, "127.0.0.1", 0)

@@ -1,4 +1,4 @@
-"""The codec of a link: what goes in comes out, and garbage is only ever a WireError."""
+"""Messages round-trip through the codec, and invalid input only ever raises WireError."""
 
 import json
 import typing
@@ -89,35 +89,35 @@ MESSAGES = {
 
 
 def encode(message):
-    """Return the frame of the first message of a link."""
+    """Encode a message as the first frame of a link."""
     return wire.Codec().encode(message)
 
 
 def decode(frame):
-    """Return the first message of a link."""
+    """Decode a frame as the first one of a link."""
     return wire.Codec().decode(frame)
 
 
 def sealed(line):
-    """Return the first line of a link, of whatever kind, with its check."""
+    """Add the checksum that a line needs as the first frame of a link."""
     return b"%b %08x" % (line, crc32(line))
 
 
 LINES = Path(__file__).with_name("link-1.jsonl").read_bytes().splitlines()
-"""A message of each kind, as the first version of the links said it."""
+"""One message of each type, as encoded by version 1 of the link protocol."""
 
 SAID = [decode(sealed(b"o" + line)) for line in LINES]
 PASSING = [one for one in SAID if isinstance(one, wire.PASSING_MESSAGES)]
 IN_ORDER = [one for one in SAID if one not in PASSING]
 
 
-def test_no_message_of_the_protocol_is_forgotten_here():
+def test_examples_cover_every_message_type():
     assert set(MESSAGES) == set(typing.get_args(messages.Message))
 
 
 @given(st.one_of(list(MESSAGES.values())))
 @settings(max_examples=300)
-def test_every_message_comes_out_as_it_went_in_also_with_members_of_a_later_version(message):
+def test_every_message_round_trips_even_with_unknown_fields(message):
     frame = encode(message)
     assert decode(frame) == message
     line, end, payload = frame.partition(b"\n")
@@ -126,12 +126,12 @@ def test_every_message_comes_out_as_it_went_in_also_with_members_of_a_later_vers
 
 
 @given(st.binary(max_size=300))
-def test_garbage_is_never_anything_but_a_wire_error(frame):
+def test_garbage_raises_only_wire_error(frame):
     with pytest.raises(WireError):
         decode(frame)
 
 
-def test_a_frame_that_was_lost_doubled_or_overtaken_is_found_with_the_next_one():
+def test_checksum_detects_a_lost_duplicated_or_reordered_frame():
     sender = wire.Codec()
     frames = [sender.encode(message) for message in IN_ORDER]
     for lost in range(len(frames) - 1):
@@ -146,7 +146,7 @@ def test_a_frame_that_was_lost_doubled_or_overtaken_is_found_with_the_next_one()
             assert told == IN_ORDER[: len(told)]
 
 
-def test_signs_of_life_and_acknowledgements_may_overtake_others():
+def test_heartbeats_and_acknowledgements_may_overtake_other_frames():
     for passing in PASSING:
         for first, second in pairwise(IN_ORDER):
             sender, receiver = wire.Codec(), wire.Codec()
@@ -185,7 +185,7 @@ def test_signs_of_life_and_acknowledgements_may_overtake_others():
         b'{"type":"refusal","kind":"format","detail":"\xff","epoch":0,"epoch_owner":null}',
     ],
 )
-def test_what_is_no_message_is_a_wire_error(frame):
+def test_invalid_message_raises_wire_error(frame):
     with pytest.raises(WireError):
         decode(frame)
     line, end, payload = frame.partition(b"\n")
@@ -193,15 +193,15 @@ def test_what_is_no_message_is_a_wire_error(frame):
         decode(sealed(wire.IN_ORDER + line) + end + payload)
 
 
-def test_a_message_that_follows_what_was_no_message_is_one():
+def test_valid_message_decodes_after_an_invalid_one():
     codec = wire.Codec()
     with pytest.raises(WireError):
         codec.decode(sealed(b'o{"type":"probe","id":-1}'))
     assert codec.decode(encode(Probe(EntryId(1)))) == Probe(EntryId(1))
 
 
-def test_every_message_is_said_as_in_the_first_version_of_the_links():
-    """A later version may add fields that have a default; nodes of both understand each other."""
+def test_every_message_is_encoded_as_in_protocol_version_1():
+    """Later versions may only add fields with defaults, so that mixed clusters work."""
     assert {json.loads(line)["type"] for line in LINES} == set(map(_type_of, MESSAGES))
     for line in LINES:
         frame = encode(decode(sealed(b"o" + line)))
@@ -242,7 +242,7 @@ SIDES = {
 
 
 def received(data):
-    """Return the messages of a link up to what ends it."""
+    """Return the messages that are decoded before the first error."""
     codec, messages = wire.Codec(), list[Message]()
     is_good = True
 
@@ -262,14 +262,14 @@ def received(data):
 
 
 def without_payload(message):
-    """A payload is compared with its hashes where it is stored."""
+    """Drop the payload, which the storage layer verifies instead of the codec."""
     if not isinstance(message, Batches):
         return message
     return Batches(message.epoch, message.after, message.head, message.committed_id, b"")
 
 
 @each("side", SIDES)
-async def test_what_is_received_was_sent_before_the_bit_and_nothing_is_after_a_lost_one(side):
+async def test_corrupt_stream_yields_only_a_prefix_of_the_sent_messages(side):
     said, codec = list(SIDES[side]), wire.Codec()
     data = b"".join(part for message in said for part in _parts_of(codec.encode(message)))
     assert received(data) == said

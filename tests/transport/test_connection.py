@@ -1,4 +1,4 @@
-"""A connection between two nodes: frames whole and in order, bounds, and how it ends."""
+"""`Connection`: framing, ordering, buffer limits and closing."""
 
 import asyncio
 import socket
@@ -31,7 +31,7 @@ from tests.transport.linking import FakeTransport, linked
 
 
 def fed(*pieces, is_stranger=False):
-    """Return a connection to which `pieces` came, one after the other."""
+    """Return a connection that has received `pieces` in order."""
     transport = FakeTransport()
     connection = Connection(transport, b"", is_stranger=is_stranger)
     for piece in pieces:
@@ -71,7 +71,7 @@ async def test_frames_of_every_size_arrive_whole_in_both_directions(size):
     cuts=st.lists(st.integers(0, 250), max_size=8),
 )
 @settings(deadline=None)
-def test_frames_arrive_however_the_network_cuts_them(frames, cuts):
+def test_frames_are_reassembled_from_any_segmentation(frames, cuts):
     async def story():
         data = sent(*frames)
         places = sorted({0, len(data), *(cut for cut in cuts if cut < len(data))})
@@ -81,7 +81,7 @@ def test_frames_arrive_however_the_network_cuts_them(frames, cuts):
     asyncio.run(story())
 
 
-async def test_a_frame_is_offered_as_it_comes_unless_another_one_waits():
+async def test_frame_is_offered_immediately_unless_another_is_queued():
     offered = []
     takes = [True]
 
@@ -103,8 +103,8 @@ async def test_a_frame_is_offered_as_it_comes_unless_another_one_waits():
     assert offered[-1] == b"ofive", "nothing waits any more"
 
 
-async def test_a_length_that_was_changed_on_its_way_does_not_swallow_what_follows(monkeypatch):
-    """Else the link would seem to live, and no acknowledgement would come."""
+async def test_corrupt_length_prefix_closes_the_connection(monkeypatch):
+    """Otherwise the link would look alive while no acknowledgement ever arrived."""
     connection, _ = fed((PART_BYTES + 2).to_bytes(4, "big"))
     with pytest.raises(ConnectionLostError, match=f"oversized frame of {PART_BYTES + 2} bytes"):
         await connection.receive()
@@ -115,7 +115,7 @@ async def test_a_length_that_was_changed_on_its_way_does_not_swallow_what_follow
         await connection.receive()
 
 
-async def test_a_frame_that_may_pass_goes_between_the_parts_of_a_long_one():
+async def test_passing_frame_is_sent_between_the_fragments_of_a_long_frame():
     async with linked() as (master, secondary):
         long = b"o" + bytes(20 * PART_BYTES)
         sending = asyncio.ensure_future(master.send(long, rest_s=0.001))
@@ -126,7 +126,7 @@ async def test_a_frame_that_may_pass_goes_between_the_parts_of_a_long_one():
         await sending
 
 
-async def test_everybody_else_has_a_turn_before_each_part_of_a_long_frame(monkeypatch):
+async def test_send_yields_to_the_event_loop_before_each_fragment(monkeypatch):
     async with linked() as (master, secondary):
         rests = []
         sleep = asyncio.sleep
@@ -145,10 +145,10 @@ async def test_everybody_else_has_a_turn_before_each_part_of_a_long_frame(monkey
 
 
 @each("new_loop", [asyncio.new_event_loop, uvloop.new_event_loop])
-def test_a_frame_overtakes_none_that_the_kernel_took_in_part(new_loop):
-    """The rest of that one waits in the transport, though there is room in the kernel again.
+def test_frame_does_not_overtake_a_partly_written_one(new_loop):
+    """The rest of the first frame is buffered in the transport while the kernel has room again.
 
-    The peer has a thread of its own, and reads while the event loop has no turn.
+    The peer reads in its own thread, so it drains the socket while the event loop is blocked.
     """
     frames = [b"o%d " % number + b"x" * 90_000 for number in range(500)]
     received = bytearray()
@@ -189,10 +189,10 @@ def test_a_frame_overtakes_none_that_the_kernel_took_in_part(new_loop):
     assert received == sent(*frames)
 
 
-# --- bounds -------------------------------------------------------------------------------
+# --- limits -------------------------------------------------------------------------------
 
 
-async def test_some_small_frames_are_read_ahead_and_no_more():
+async def test_read_ahead_of_small_frames_is_limited():
     connection, transport = fed(*[sent(b"ox")] * (READ_AHEAD_FRAMES - 1))
     assert transport.is_reading
     connection.data_received(sent(b"ox"))
@@ -202,12 +202,12 @@ async def test_some_small_frames_are_read_ahead_and_no_more():
     assert transport.is_reading
 
 
-async def test_behind_a_long_frame_nothing_is_read_ahead():
+async def test_reading_pauses_after_a_long_frame():
     _, transport = fed(sent(b"o" + bytes(3 * PART_BYTES)))
     assert not transport.is_reading
 
 
-async def test_send_waits_for_a_peer_that_takes_nothing():
+async def test_send_waits_for_a_peer_that_does_not_read():
     async with linked() as (master, secondary):
         frame = b"o" + bytes(AT_ONCE_BYTES - 1)
         for _ in range(READ_AHEAD_FRAMES):
@@ -236,30 +236,30 @@ async def send_for_ever(connection, frame):
         b"GET / HTTP/1.1\r\n",
     ],
 )
-async def test_a_stranger_that_sends_what_no_master_greets_with_is_dropped(data):
+async def test_unidentified_peer_is_dropped_when_it_exceeds_the_handshake_limits(data):
     connection, transport = fed(data, is_stranger=True)
     assert transport.is_aborted
     assert len(connection._frames) < READ_AHEAD_FRAMES + 2
 
 
-async def test_what_a_master_greets_with_is_taken_of_a_stranger_too():
+async def test_unidentified_peer_may_send_a_normal_handshake():
     long = b"o" + bytes(GREETING_FRAME_BYTES_MAX - 1)
     connection, transport = fed(sent(long, *[b"pbeat"] * 10), is_stranger=True)
     assert not transport.is_aborted
     assert [await connection.receive() for _ in range(2)] == [long, b"pbeat"]
 
 
-async def test_a_frame_that_no_node_sends_ends_the_connection():
+async def test_oversized_frame_closes_the_connection():
     connection, transport = fed(b"\xff\xff\xff\xffo")
     assert transport.is_aborted
     with pytest.raises(ConnectionLostError, match="oversized frame of 4294967295 bytes"):
         await connection.receive()
 
 
-# --- the end ------------------------------------------------------------------------------
+# --- closing ------------------------------------------------------------------------------
 
 
-async def test_a_close_tells_the_other_end_why_behind_all_that_was_sent():
+async def test_close_delivers_its_reason_after_all_sent_frames():
     async with linked() as (master, secondary):
         await secondary.send(b"olast word")
         await secondary.close("enough")
@@ -271,8 +271,8 @@ async def test_a_close_tells_the_other_end_why_behind_all_that_was_sent():
         await master.close("it is closed already")
 
 
-async def test_a_close_is_quick_though_what_came_was_never_taken():
-    """Reading stops for a full queue; behind the close it must not: the answer comes last."""
+async def test_close_completes_while_received_frames_are_still_queued():
+    """Closing must resume reading, or it would never see the peer disconnect."""
 
     async with linked() as (master, secondary):
         sending = asyncio.ensure_future(send_for_ever(master, b"o" + bytes(PART_BYTES)))
@@ -282,14 +282,14 @@ async def test_a_close_is_quick_though_what_came_was_never_taken():
             await sending
 
 
-async def test_a_connection_that_broke_off_has_no_reason():
+async def test_aborted_connection_reports_a_generic_reason():
     async with linked() as (master, secondary):
         secondary.abort()
         with pytest.raises(ConnectionLostError, match="the connection broke off"):
             await master.receive()
 
 
-async def test_a_cut_cable_loses_the_rest_of_a_batch_and_tells_nobody():
+async def test_partition_silently_drops_the_rest_of_a_batch():
     async with linked() as (master, secondary):
         partitions.register(master, "there")
         sending = asyncio.ensure_future(master.send(b"o" + bytes(5 * AT_ONCE_BYTES), rest_s=0.01))
@@ -304,7 +304,7 @@ async def test_a_cut_cable_loses_the_rest_of_a_batch_and_tells_nobody():
             assert not done
         finally:
             partitions.cut([])
-        for one in receiving:  # bytes are missing: both ends begin anew
+        for one in receiving:  # bytes were dropped, so both ends must reconnect
             with pytest.raises(ConnectionLostError):
                 await one
     assert not partitions.is_cut("there")

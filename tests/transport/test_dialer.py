@@ -1,4 +1,4 @@
-"""Dialling: where to, how often, and what is said when it fails (R1)."""
+"""Dialling a peer: the address used, the backoff, and the reported errors."""
 
 import asyncio
 import itertools
@@ -24,7 +24,7 @@ from tests.support.nodes import Nodes
         ("http://localhost:{port}/a/", b"GET /a/replication HTTP/1.1", b"Host: localhost:%d"),
     ],
 )
-async def test_a_link_is_asked_for_at_the_http_port_of_the_node(url, request_line, host):
+async def test_dial_requests_an_upgrade_on_the_nodes_http_port(url, request_line, host):
     asked = []
 
     async def hang_up(reader, writer):
@@ -39,13 +39,13 @@ async def test_a_link_is_asked_for_at_the_http_port_of_the_node(url, request_lin
 
 
 @each("url", ["", "127.0.0.1:8001", "ftp://host", "http://", "ws://host:1"])
-def test_what_is_no_url_of_a_node_is_named(url):
+def test_dial_rejects_an_invalid_node_url(url):
     with pytest.raises(ConfigurationError, match="http://127"):
         asyncio.run(dial(url))
 
 
 @each("seed", range(20))
-def test_pauses_start_short_grow_and_stay_within_their_bounds(seed):
+def test_backoff_starts_short_and_grows_within_its_bounds(seed):
     pauses = list(itertools.islice(back_off(random.Random(seed)), 200))
     assert pauses[0] == pytest.approx(0.1)
     assert all(0.1 <= pause <= 2.0 for pause in pauses)
@@ -61,12 +61,12 @@ def test_pauses_start_short_grow_and_stay_within_their_bounds(seed):
         ("http://a..b:8001", "host name is invalid"),
     ],
 )
-def test_a_node_that_cannot_be_reached_is_said_with_the_reason(url, why):
+def test_dial_reports_why_a_node_is_unreachable(url, why):
     with pytest.raises(ConnectionLostError, match=why):
         asyncio.run(dial(url))
 
 
-def test_every_address_of_a_name_is_tried(monkeypatch):
+def test_dial_tries_every_address_of_a_host(monkeypatch):
     tried = []
 
     async def addresses(self, host):
@@ -83,15 +83,15 @@ def test_every_address_of_a_name_is_tried(monkeypatch):
     assert tried == ["127.0.0.2", "127.0.0.3"]
 
 
-# --- names of hosts -----------------------------------------------------------------------------
+# --- name resolution ----------------------------------------------------------------------
 
 
-async def test_an_address_is_no_name():
+async def test_ip_address_is_not_resolved():
     assert await NameLookup().addresses("127.0.0.1") == ["127.0.0.1"]
     assert await NameLookup().addresses("::1") == ["::1"]
 
 
-async def test_a_name_that_hangs_is_asked_for_once_and_its_late_answer_counts(monkeypatch):
+async def test_hanging_lookup_runs_once_and_its_late_result_is_used(monkeypatch):
     answer, asked = Event(), []
 
     def slowly(host, *given, **named):
@@ -113,7 +113,7 @@ async def test_a_name_that_hangs_is_asked_for_once_and_its_late_answer_counts(mo
     assert asked == ["lost", "lost"], "it may have moved"
 
 
-async def test_what_has_no_address_says_why(monkeypatch):
+async def test_unresolvable_name_raises_the_resolver_error(monkeypatch):
     def refuse(*given, **named):
         raise socket.gaierror(-2, "Name or service not known")
 
@@ -125,7 +125,7 @@ async def test_what_has_no_address_says_why(monkeypatch):
             await names.addresses("nobody")
 
 
-# --- links of another version -------------------------------------------------------------------
+# --- other protocol versions --------------------------------------------------------------
 
 
 WHAT_TO_DO = "stop all nodes, upgrade them, start them again"
@@ -135,7 +135,7 @@ ASKS_FOR_A_WEBSOCKET = (
     b"Connection: Upgrade\r\nSec-WebSocket-Key: mNuRdlAkNSNairfLsa2FHQ==\r\n"
     b"Sec-WebSocket-Version: 13\r\nUser-Agent: replog\r\n\r\n"
 )
-"""Recorded of a node whose links were WebSockets."""
+"""A request recorded from a version that used WebSockets for replication."""
 
 HAS_WEBSOCKETS = (
     b"HTTP/1.1 426 Upgrade Required\r\ndate: Mon, 21 Dec 2026 06:32:19 GMT\r\n"
@@ -145,13 +145,13 @@ HAS_WEBSOCKETS = (
     b'"detail":"/replication is where a master links to this node, over WebSocket. To read the '
     b'log, GET /logs.","retryable":false}'
 )
-"""What such a node answered, recorded as well."""
+"""The response recorded from that version."""
 
 
 @pytest.mark.parametrize(
     ("asked", "answer"),
     [
-        # That node logs the header that it does not accept.
+        # The old node logs the header that it rejects.
         (ASKS_FOR_A_WEBSOCKET, b"Sec-WebSocket-Accept: the node is of a later version: "),
         (
             b"GET /replication HTTP/1.1\r\nConnection: Upgrade\r\nUpgrade: replog-link/2\r\n\r\n",
@@ -159,11 +159,11 @@ HAS_WEBSOCKETS = (
         ),
     ],
 )
-def test_a_node_that_asks_for_links_of_another_version_is_refused(tmp_path, caplog, asked, answer):
+def test_request_for_another_protocol_version_is_refused(tmp_path, caplog, asked, answer):
     async def story():
         async with Nodes(tmp_path) as nodes:
             await nodes.secondary("s1")
-            for _ in range(2):  # it asks again and again
+            for _ in range(2):  # the old node keeps retrying
                 reader, writer = await asyncio.open_connection("127.0.0.1", nodes.port("s1"))
                 writer.write(asked)
                 assert answer in await reader.read()
@@ -182,7 +182,7 @@ def test_a_node_that_asks_for_links_of_another_version_is_refused(tmp_path, capl
         (b"HTTP/1.1 426 Upgrade Required\r\nUpgrade: replog-link/2\r\n\r\n", "replog-link/2"),
     ],
 )
-async def test_a_node_that_gives_links_of_another_version_is_not_linked(answer, name):
+async def test_dial_fails_if_the_peer_offers_another_protocol_version(answer, name):
     async def refuse(reader, writer):
         await reader.readuntil(b"\r\n\r\n")
         writer.write(answer)

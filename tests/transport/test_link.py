@@ -1,4 +1,4 @@
-"""One end of a link: order, the last word, bounds, and nothing after the end (R2)."""
+"""`Link`: message order, flushing on close, queue limits, and no delivery after closing."""
 
 import asyncio
 
@@ -26,7 +26,7 @@ BEAT = Heartbeat(Epoch(1))
 
 
 class MemoryConnection:
-    """The other end is the test: `incoming` is what it sends, `sent` what it got."""
+    """A fake connection. The test feeds `incoming`, and reads the link's output from `sent`."""
 
     def __init__(self):
         self.incoming = asyncio.Queue()
@@ -100,7 +100,7 @@ async def test_messages_leave_and_arrive_in_order():
     assert scene.connection.is_aborted
 
 
-async def test_a_frame_takes_the_rest_that_it_was_sent_with():
+async def test_frame_is_sent_with_its_throttling_delay():
     scene = Scene()
     scene.connection.may_send.clear()
     for number, rest_s in enumerate((0.0, 0.25, 0.5)):
@@ -113,14 +113,14 @@ async def test_a_frame_takes_the_rest_that_it_was_sent_with():
     await scene.ended()
 
 
-async def test_a_frame_that_could_go_at_once_waits_for_those_that_could_not():
+async def test_new_frame_waits_behind_queued_frames():
     scene = Scene()
     probes = [Probe(EntryId(number)) for number in range(4)]
     scene.connection.may_send.clear()
     scene.link.send(probes[0])
     await scene.connection.sending.wait()
     scene.connection.takes_at_once = True
-    scene.link.send(probes[1])  # the first one is on its way still
+    scene.link.send(probes[1])  # the first is still being sent
     assert scene.connection.sent == []
     scene.connection.may_send.set()
     await until(lambda: len(scene.connection.sent) == 2, "both were sent")
@@ -131,7 +131,7 @@ async def test_a_frame_that_could_go_at_once_waits_for_those_that_could_not():
     await scene.ended()
 
 
-async def test_heartbeats_and_acknowledgements_overtake_batches_and_nothing_else():
+async def test_heartbeats_and_acknowledgements_overtake_only_batches():
     scene = Scene()
     await scene.owner.opened.wait()
     scene.connection.may_send.clear()
@@ -154,7 +154,7 @@ async def test_heartbeats_and_acknowledgements_overtake_batches_and_nothing_else
     await scene.ended()
 
 
-async def test_commit_news_wait_for_the_next_turn_of_the_loop_and_stay_in_order():
+async def test_commit_update_is_deferred_one_loop_iteration_and_stays_in_order():
     scene = Scene()
     await scene.owner.opened.wait()
     connection = scene.connection
@@ -172,7 +172,7 @@ async def test_commit_news_wait_for_the_next_turn_of_the_loop_and_stay_in_order(
     assert decoded == [first, second, BEAT, third]
 
 
-async def test_what_was_queued_before_a_close_still_reaches_the_peer():
+async def test_close_delivers_queued_frames_first():
     scene = Scene()
     refusal = Refusal(RefusalKind.DIVERGED, "why")
     scene.link.send(refusal)
@@ -184,7 +184,7 @@ async def test_what_was_queued_before_a_close_still_reaches_the_peer():
     assert scene.owner.told == ["opened", "closed: diverged"]
 
 
-async def test_a_peer_that_reads_nothing_does_not_hold_a_close_up():
+async def test_close_does_not_wait_for_a_peer_that_is_not_reading():
     scene = Scene()
     scene.connection.may_send.clear()
     scene.link.send(BEAT)
@@ -195,7 +195,7 @@ async def test_a_peer_that_reads_nothing_does_not_hold_a_close_up():
     assert scene.owner.told == ["opened", "closed: enough"]
 
 
-async def test_nothing_that_arrives_after_the_end_is_passed_on():
+async def test_messages_that_arrive_after_close_are_dropped():
     scene = Scene()
     scene.owner.on_message = lambda link: link.close("one was enough")
     for _ in range(3):
@@ -204,7 +204,7 @@ async def test_nothing_that_arrives_after_the_end_is_passed_on():
     assert scene.owner.messages == [BEAT]
 
 
-async def test_the_next_frame_waits_until_the_node_has_taken_this_one():
+async def test_next_frame_waits_until_the_owner_has_handled_the_current_one():
     scene = Scene()
     scene.owner.may_take.clear()
     for _ in range(3):
@@ -218,7 +218,7 @@ async def test_the_next_frame_waits_until_the_node_has_taken_this_one():
     assert len(scene.owner.messages) == 3
 
 
-async def test_a_frame_is_passed_on_as_it_comes_while_the_link_waits_for_one():
+async def test_frame_is_delivered_immediately_while_the_link_is_idle():
     scene = Scene()
     take = await offered(scene)
     assert take(scene.connection.peer.encode(Probe(EntryId(1))))
@@ -236,7 +236,7 @@ async def test_a_frame_is_passed_on_as_it_comes_while_the_link_waits_for_one():
     assert scene.owner.messages == [Probe(EntryId(1))]
 
 
-async def test_no_frame_overtakes_one_that_the_node_is_at():
+async def test_frame_does_not_overtake_one_that_is_being_handled():
     scene = Scene()
     take = await offered(scene)
     scene.owner.may_take.clear()
@@ -252,7 +252,7 @@ async def test_no_frame_overtakes_one_that_the_node_is_at():
     assert scene.owner.messages == [Probe(EntryId(1)), Probe(EntryId(2))]
 
 
-async def test_a_long_frame_is_left_to_be_received():
+async def test_long_frame_is_left_to_the_receive_task():
     scene = Scene()
     take = await offered(scene)
     batches = Batches(Epoch(1), GENESIS, GENESIS, EntryId(0), bytes(LONG_FRAME_BYTES))
@@ -262,7 +262,7 @@ async def test_a_long_frame_is_left_to_be_received():
     assert scene.owner.messages == []
 
 
-async def test_a_defect_met_by_a_frame_as_it_comes_is_not_swallowed():
+async def test_exception_during_immediate_delivery_propagates():
     scene = Scene()
     take = await offered(scene)
 
@@ -277,13 +277,13 @@ async def test_a_defect_met_by_a_frame_as_it_comes_is_not_swallowed():
 
 
 async def offered(scene):
-    """Return what the link takes frames by, once it waits for one."""
+    """Wait until the link is idle, and return its callback for immediate delivery."""
     await scene.owner.opened.wait()
     await until(lambda: hasattr(scene.connection, "take"), "the link receives")
     return scene.connection.take
 
 
-async def test_garbage_is_told_and_what_follows_is_the_owners_to_judge():
+async def test_invalid_frame_is_reported_and_the_owner_decides_whether_to_close():
     scene = Scene()
     scene.connection.incoming.put_nowait(b"garbage")
     scene.connection.incoming.put_nowait(scene.connection.peer.encode(BEAT))
@@ -293,7 +293,7 @@ async def test_garbage_is_told_and_what_follows_is_the_owners_to_judge():
     assert scene.owner.messages == [BEAT]
 
 
-async def test_a_peer_that_takes_nothing_is_given_up_when_too_much_waits(monkeypatch):
+async def test_link_closes_when_its_send_queue_exceeds_the_limit(monkeypatch):
     monkeypatch.setattr(link_module, "OUTGOING_BYTES_MAX", 10_000)
     scene = Scene()
     scene.connection.may_send.clear()
@@ -303,7 +303,7 @@ async def test_a_peer_that_takes_nothing_is_given_up_when_too_much_waits(monkeyp
     assert "bytes are queued" in scene.owner.told[-1]
 
 
-async def test_a_cancelled_link_is_dropped_and_told_as_closed():
+async def test_cancelled_link_aborts_and_reports_that_it_closed():
     scene = Scene()
     await scene.owner.opened.wait()
     scene.running.cancel()
@@ -312,7 +312,7 @@ async def test_a_cancelled_link_is_dropped_and_told_as_closed():
     assert scene.connection.is_aborted
 
 
-async def test_a_defect_in_the_node_is_not_swallowed():
+async def test_exception_in_the_owner_propagates():
     scene = Scene()
 
     def defect(_):
@@ -325,7 +325,7 @@ async def test_a_defect_in_the_node_is_not_swallowed():
     assert scene.owner.told[-1].startswith("closed")
 
 
-async def test_a_connection_that_takes_nothing_any_more_ends_the_link():
+async def test_link_closes_when_a_send_fails():
     scene = Scene()
     scene.connection.is_broken = True
     scene.link.send(BEAT)

@@ -1,4 +1,4 @@
-"""Catching up makes way for appends, and gets there however fast they come."""
+"""Catch-up traffic yields to appends, but always catches up at any append rate."""
 
 from replog.core.events import RequestId
 from replog.transport.link import REST_S, SendThrottle
@@ -13,26 +13,26 @@ def rests(pace, *behind, appends_come=True, waiting=None):
     return [rest_s > 0 for rest_s in found]
 
 
-def test_frames_rest_while_they_bring_the_other_end_nearer():
+def test_frames_are_delayed_while_they_reduce_the_lag():
     assert rests(SendThrottle(), 100, 80, 79, 1) == [True] * 4
 
 
-def test_nothing_rests_where_nobody_appends():
+def test_frames_are_not_delayed_without_appends():
     pace = SendThrottle()
     assert rests(pace, 100, 80, appends_come=False) == [False] * 2
     assert rests(pace, 80, 79) == [False, True]
 
 
-def test_none_rests_that_only_makes_good_what_was_lost_meanwhile():
+def test_frames_are_not_delayed_while_the_lag_is_above_its_minimum():
     behind = (100, 100, 120, 110, 100, 99, 99, 150, 98)
     assert rests(SendThrottle(), *behind) == [bool(n) for n in (1, 0, 0, 0, 0, 1, 0, 0, 1)]
 
 
-def test_who_kept_up_once_is_never_held_back_again():
+def test_follower_that_caught_up_once_is_never_throttled_again():
     assert rests(SendThrottle(), 0, 0, 5, 4, 3, 0, 1) == [False] * 7
 
 
-def test_nothing_rests_that_somebody_may_be_waiting_for():
+def test_frames_are_not_delayed_while_an_append_may_be_waiting_for_them():
     pace = SendThrottle()
     assert rests(pace, 100, waiting=1) == [True]
     assert rests(pace, 90, waiting=2) == [True]
@@ -41,8 +41,8 @@ def test_nothing_rests_that_somebody_may_be_waiting_for():
     assert rests(pace, 50, 40, waiting=None) == [True] * 2
 
 
-def test_it_gets_there_where_appends_outrun_frames_that_rest():
-    """A frame of 10 entries; 8 come while one is sent, 14 while one is that rests."""
+def test_follower_catches_up_when_appends_outpace_throttled_frames():
+    """A frame has 10 entries. While it is sent, 8 more arrive, or 14 if it is throttled."""
     pace, behind, steps = SendThrottle(), 1000, 0
     while behind > 10:
         behind += (14 if rests(pace, behind) == [True] else 8) - 10

@@ -67,6 +67,6 @@ BUGS = (
         "taking a longer repair for another history",
         "R13",
         take_more_for_something_else,
-        test="tests/storage/test_repair.py::test_bytes_that_do_not_close_the_chain_are_refused_and_change_nothing",
+        test="tests/storage/test_repair.py::test_repair_refuses_data_that_does_not_fit_the_chain_and_changes_nothing",
     ),
 )
