@@ -10,6 +10,7 @@ import pytest
 
 from replog import Client
 from replog.testing import free_ports
+from replog.tokens import add_token
 from tests.cli.runner import invoke
 from tests.house.source import ROOT
 from tests.support.cluster import ProcessCluster, replog
@@ -113,6 +114,20 @@ def test_bad_row_is_named_and_holds_back_later_rows_until_corrected(sqlite_outbo
     outbox.execute(f"UPDATE {{table}} SET {correction} WHERE id = 2")
     outbox.drain()
     assert outbox.stored() == ["one", "two", "three"]
+
+
+def test_row_outside_the_topics_of_the_token_is_named(sqlite_outbox, tmp_path):
+    outbox, tokens = sqlite_outbox, str(tmp_path / "tokens")
+    add_token(tokens, "nodes", "node")
+    settings = {"REPLOG_TOKEN": add_token(tokens, "relay", "append:order-")}
+    outbox.insert("one", "two", "three", topic="order-1")
+    with ProcessCluster(tmp_path, secondaries=0, master_options=["--tokens", tokens]) as cluster:
+        options = ["--table", outbox.name, "--url", cluster.start_all().master.url, "--until-empty"]
+        for topic, status in [("'user-1'", 1), ("NULL", 1), ("'order-2'", 0)]:
+            outbox.execute(f"UPDATE {{table}} SET topic = {topic} WHERE id = 2")
+            ended = replog("outbox", outbox.database, *options, settings=settings)
+            assert ended.returncode == status, ended.stderr
+            assert ("refused row 2:" if status else "relayed 3 rows") in ended.stderr
 
 
 def test_two_relays_store_each_row_once_while_they_and_the_master_are_killed(outbox, tmp_path):

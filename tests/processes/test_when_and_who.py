@@ -179,6 +179,8 @@ def test_a_token_may_be_for_some_topics_alone(audited: Audited) -> None:
         ):
             with pytest.raises(NotAllowedError):
                 refused()
+        with pytest.raises(NotAllowedError, match="needs the role read for all topics"):
+            list(client.topics("order-"))
         assert next(client.follow(1, topic="order-1")).id == stored.id
 
 

@@ -9,6 +9,7 @@ import logging
 import re
 from base64 import b64decode
 from collections.abc import Collection, Iterable, Mapping
+from dataclasses import replace
 from ipaddress import ip_address
 from time import monotonic
 from typing import Final
@@ -182,6 +183,8 @@ class Access:
         if holder.rights:
             right = right_for(head.method, head.path)
             assert right is not None
+            if right in holder.rights and head.path not in _PATHS_WITH_TOPIC:
+                raise _refused_whole_log(holder)
             raise refused_for(holder, right)
         scheme = b"Basic" if head.path == "/" else b"Bearer"  # Basic makes a browser prompt.
         has_token = _token_in(head.fields) is not None
@@ -235,6 +238,21 @@ def refused_for(holder: Holder, right: Right) -> TokenRefusedError:
         detail = f"The token may {right} only with a topic that begins with {prefixes}."
     problem = Problem(PROBLEMS["forbidden"], detail, {"role": right.value})
     return TokenRefusedError(problem, f"it does not have the role {right} for this request")
+
+
+def refused_topic(holder: Holder, topic: str | None) -> TokenRefusedError:
+    """Return the error for an append to a topic, or without one, that the token does not cover."""
+    error = refused_for(holder, Right.APPEND)
+    refused = "An entry has no topic." if topic is None else f"{quoted(topic)} does not."
+    detail, members = f"{error.problem.detail} {refused}", {"role": "append", "topic": topic}
+    return TokenRefusedError(Problem(PROBLEMS["forbidden"], detail, members), error.reason)
+
+
+def _refused_whole_log(holder: Holder) -> TokenRefusedError:
+    """Return the error for a topic-limited reader at a route that no `topic` would open."""
+    error = refused_for(holder, Right.READ)
+    detail = f"This request needs the role read for all topics. {error.problem.detail}"
+    return TokenRefusedError(replace(error.problem, detail=detail), error.reason)
 
 
 def _may_read(holder: Holder, head: RequestHead) -> bool:

@@ -150,7 +150,7 @@ _TYPES = (
         "The token is not good for this",
         "The token counts, and has not the role that the request asks for. Nothing was stored.",
         "Use a token with the role that `role` names; `replog token FILE NAME ROLES` makes one.",
-        members=("role",),
+        members=("role", "topic"),
     ),
     ProblemType(
         "not-found",
@@ -551,6 +551,7 @@ _MEMBERS: Mapping[str, tuple[object, str]] = MappingProxyType(
         ),
         "header": ("string", "The header that is wrong."),
         "role": ("string", "The role that the token lacks."),
+        "topic": (["string", "null"], "The first topic that the token may not append to."),
         "limit": ("integer", "The limit: bytes, or entries where a batch has too many."),
         "holder": (["string", "null"], "The process that runs the consumer; null for none."),
         "heard_s": ("number", "How many seconds ago it was heard."),

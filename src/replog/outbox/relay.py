@@ -134,9 +134,11 @@ class Relay:
                 "column to NULL to send them again"
             ) from error
         except RequestError as error:
-            line = error.problem.members.get("line")
-            if isinstance(line, int):
+            members = error.problem.members
+            if isinstance(line := members.get("line"), int):
                 refused = f"row {batch.rows[line - 1].id}"
+            elif "topic" in members:
+                refused = f"row {next(r.id for r in batch.rows if r.topic == members['topic'])}"
             elif error.problem.status == 413 or isinstance(error, NotAllowedError):
                 refused = batch.describe()
             else:

@@ -39,7 +39,7 @@ from replog.http.api_schema import (
     responses,
     text_body,
 )
-from replog.http.auth import Access, refused_for
+from replog.http.auth import Access, refused_for, refused_topic
 from replog.http.body import BytesInFlight, read_body
 from replog.http.forwarding import PASS_ON, Forwarder, may_pass_on, problem_in
 from replog.http.json_body import APPEND_KINDS, BodyKind, kind_of_body
@@ -266,9 +266,9 @@ class AppendHead(msgspec.Struct, frozen=True):
 def _signed(request: AppendRequest, author: Holder) -> AppendRequest:
     """Return an append with the name of its author. Raises: ProblemError: forbidden."""
     if not author.may(Right.APPEND, None):  # else to all topics
-        topics = {*request.topics} or {None}
-        if not all(author.may(Right.APPEND, topic) for topic in topics):
-            raise refused_for(author, Right.APPEND)
+        for topic in dict.fromkeys(request.topics or (None,)):
+            if not author.may(Right.APPEND, topic):
+                raise refused_topic(author, topic)
         # A 412 reveals the last id of a topic, so a condition needs a right to that topic.
         for topic in request.expect if isinstance(request.expect, Mapping) else ():
             if not (author.may(Right.APPEND, topic) or author.may(Right.READ, topic)):
