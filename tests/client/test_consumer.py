@@ -1,6 +1,7 @@
 """The guarantees of `consume`, with the real client in a simulated cluster."""
 
 import logging
+import threading
 from itertools import pairwise
 
 import pytest
@@ -233,3 +234,18 @@ def test_standby_survives_a_failover_and_takes_over_afterwards(world):
     holder.kill()
     fill(world, 1)
     world.run_until(lambda: standby.ids == [2])
+
+
+@pytest.mark.parametrize(("handler_s", "waits"), [(0.0, False), (4.0, True)])
+def test_stop_during_an_outage_waits_only_if_entries_would_repeat(world, handler_s, waits):
+    fill(world, 1)
+    stop, handler = threading.Event(), Handler(world, takes_s=handler_s)
+    process = world.run_process(handler, stop=stop)
+    world.run_until(lambda: handler.calls)
+    world.run(2.0)
+    for name in list(world.nodes):
+        world.stop(name, power=False)
+    stop.set()
+    world.run(9.0)
+    assert is_over(process) is not waits
+    world.run_until(lambda: is_over(process))

@@ -264,13 +264,17 @@ class LeaseKeeper:
         """Commit the final offset and free the consumer, so that a standby starts at once."""
         gives_up_at = self._clock() + self._final_timeout_s
         while True:
+            commit = self.progress.snapshot()
             try:
-                await self._commit(self.progress.snapshot(), is_release=True)
+                await self._commit(commit, is_release=True)
             except ClientError as error:
                 if _problem_name(error) == "lease-over":
                     with suppress(ClientError):
                         await self._release_after_reset()
                     return
+                has_progress = commit.changes or commit.retried
+                if not (has_progress or self.progress.count_uncommitted(commit.offset)):
+                    return  # No entry would repeat, and the lease expires by itself.
                 if isinstance(error, PERMANENT_ERRORS) or self._clock() >= gives_up_at:
                     text = "%s could not commit its final offset, so entries may repeat: %s"
                     log.warning(text, self._options.name, error)
