@@ -15,6 +15,8 @@ import pytest
 from replog.client import AsyncClient, AsyncProducer, Client, Producer
 from replog.client.arguments import text_of
 from replog.client.connections import logins_in
+from replog.client.consumer.source import parse_start
+from replog.client.times import time_text
 from tests.client.fake_cluster import URLS, FakeCluster
 
 ID = UUID(int=17)
@@ -157,3 +159,34 @@ def test_urls_may_be_separated_by_commas_and_a_password_may_contain_one():
     for wrong in ("http://a,b", "http://a:1,b:2", ","):
         with pytest.raises(ValueError, match="URL of a node"):
             Client(wrong)
+
+
+@pytest.mark.parametrize(
+    ("call", "error", "text"),
+    [
+        (lambda client: list(client.read(topic=["a", "b"])), TypeError, "topic must be"),
+        (lambda client: list(client.read(by=("shop",))), TypeError, "by must be"),
+        (lambda client: list(client.read(contains={"a": 1})), TypeError, "contains must be"),
+        (lambda client: list(client.read(since=timedelta(-1))), ValueError, "since .* negative"),
+        (lambda client: client.follow(1, topic={"a"}), TypeError, "topic must be"),
+        (lambda client: list(client.topics("order-*")), ValueError, "prefix .* without"),
+        (lambda client: client.append("x", topic=ID), TypeError, "topic must be"),
+        (lambda client: client.append_many(["x"], topics=[["a"]]), TypeError, "topic must be"),
+        (lambda client: client.retry_failed("mailer", "2"), TypeError, "id must be"),
+        (lambda client: client.dismiss_failed("mailer", True), TypeError, "id must be"),
+        (lambda client: client.delete_consumer(None), TypeError, "name must be"),
+        (lambda client: client.delete_consumer(".."), ValueError, "consumer's name"),
+        (lambda client: client.set_consumer("shop/mailer", 1), ValueError, "consumer's name"),
+    ],
+)
+def test_invalid_argument_is_named_before_any_request(desk, call, error, text):
+    with desk.client() as client, pytest.raises(error, match=text):
+        call(client)
+    assert desk.cluster.requests == []
+
+
+def test_timedelta_is_an_age_in_reads_and_start_positions():
+    hour, before = timedelta(hours=1), datetime.now(UTC)
+    texts = [time_text(hour), parse_start(hour, "if_new")]
+    after = datetime.now(UTC)
+    assert all(before <= datetime.fromisoformat(text) + hour <= after for text in texts)

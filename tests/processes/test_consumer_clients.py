@@ -235,6 +235,16 @@ def test_sigterm_lets_the_command_finish_then_commits_and_releases(cluster, clie
     assert (state(client, name).lag, state(client, name).holder) == (2, None)
 
 
+def test_command_that_ctrl_c_kills_is_not_marked_as_failed(cluster, client, name, tmp_path):
+    script = tmp_path / "handle"
+    script.write_text("#! /bin/sh -e\nkill -INT $PPID $$\n")
+    script.chmod(0o755)
+    options = ["--topic", name, "--tries", "1"]
+    done = run(cluster, "-m", "replog", "consume", name, *options, "--", str(script))
+    assert (done.returncode, "killed by signal 2" in done.stderr) == (130, True)
+    assert (state(client, name).lag, state(client, name).failed) == (3, {})
+
+
 def test_members_prints_one_node_per_line_as_jsonl(cluster):
     lines = run(cluster, "-m", "replog", "members", "-o", "jsonl").stdout.splitlines()
     assert {json.loads(line)["url"] for line in lines} == set(cluster.urls)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import dataclasses
 import json
+import re
 from collections.abc import Iterable, Mapping
 from datetime import date, time
 from decimal import Decimal
@@ -32,6 +33,9 @@ Key: TypeAlias = str | UUID
 """An idempotency key."""
 
 KEY_BYTES_MAX = 255
+
+_CONSUMER_NAME = re.compile(r"(?!\.\.?$)[0-9A-Za-z._:-]{1,64}")
+"""In a URL, "." and ".." would be path segments."""
 
 _dumps = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
 
@@ -100,6 +104,27 @@ def _json_string(value: object) -> str:
     if isinstance(value, UUID | Decimal):  # Most JSON parsers would round a decimal number.
         return str(value)
     raise TypeError(f"a message cannot contain {type(value).__name__}, which has no JSON form")
+
+
+def filter_text(value: object, name: str) -> str | None:
+    """Return the read filter `name`. A list would be sent as its `repr`, and match nothing."""
+    if value is None or isinstance(value, str):
+        return plain(value)
+    if not isinstance(value, UUID | int):
+        raise TypeError(f"{name} must be a single str, got {value!r}")
+    return str(value)
+
+
+def consumer_name(name: object) -> str:
+    """Return the name of a consumer as a plain string."""
+    if not isinstance(name, str):
+        raise TypeError(f"name must be a str, got {name!r}")
+    if _CONSUMER_NAME.fullmatch(name) is None:
+        raise ValueError(
+            "a consumer's name has 1 to 64 characters from 0-9 A-Z a-z . _ : -, and is not . or "
+            f".., got {name[:80]!r}"
+        )
+    return plain(name)
 
 
 def key_text(key: object) -> str:

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field, replace
 from math import inf
 from typing import Generic, TypeVar
 
-from replog.client.arguments import Json, Key, key_text, list_of, plain, text_of
+from replog.client.arguments import Json, Key, filter_text, key_text, list_of, plain, text_of
 from replog.client.consumer.source import Start, parse_start, resolve_start
 from replog.client.errors import (
     ClientError,
@@ -320,6 +320,8 @@ class Operations:
         )
         since = None if since is None else time_text(since, "since")
         until = None if until is None else time_text(until, "until")
+        topic, by = filter_text(topic, "topic"), filter_text(by, "by")
+        contains = filter_text(contains, "contains")
         where = ReadRange(from_, limit, last, since, page, topic, until, details, by, contains)
         return read_pages(self.asking, where, fresh)
 
@@ -346,6 +348,7 @@ class Operations:
             retry_for: seconds without any node after which it raises; None is never, once a
                 node was reached.
         """
+        topic = filter_text(topic, "topic")
         return follow_log(self.asking, from_, topic=topic, details=details, retry_for_s=retry_for)
 
     def topics(self, prefix: str = "") -> Topics:
@@ -353,6 +356,9 @@ class Operations:
 
         Pages are fetched as they are needed. They show at least what this client appended.
         """
+        prefix = filter_text(prefix, "prefix") or ""
+        if "*" in prefix:  # No topic contains it, so the list would always be empty.
+            raise ValueError(f"prefix is the start of a topic, without *, got {prefix!r}")
         return list_topics(self.asking, prefix)
 
     # --- consumers ------------------------------------------------------------------------------
@@ -382,11 +388,11 @@ class Operations:
 
     async def retry_failed(self, name: str, id: int) -> None:
         """Request one more attempt at a failed entry, without waiting for the attempt."""
-        await self._change(consumer_request("POST", name, below=f"/failed/{id:d}/retry"))
+        await self._change(consumer_request("POST", name, below=f"{_failed_path(id)}/retry"))
 
     async def dismiss_failed(self, name: str, id: int) -> None:
         """Remove an entry from a consumer's failed entries without processing it."""
-        await self._change(consumer_request("DELETE", name, below=f"/failed/{id:d}"))
+        await self._change(consumer_request("DELETE", name, below=_failed_path(id)))
 
     async def _change(self, request: Request) -> None:
         await self.asking.master(
@@ -433,6 +439,12 @@ def _expect(given: Expect | None) -> Expect | None:
     for place in conditions.values():
         id_and_log(place)
     return conditions or None
+
+
+def _failed_path(entry_id: object) -> str:
+    if isinstance(entry_id, bool) or not isinstance(entry_id, int):
+        raise TypeError(f"id must be an int, got {entry_id!r}")
+    return f"/failed/{entry_id:d}"
 
 
 def _topic(given: str | None) -> str | None:

@@ -8,8 +8,8 @@ from typing import TypeAlias
 
 from replog.client.arguments import plain
 
-Time: TypeAlias = str | datetime
-"""An aware datetime, an RFC 3339 time, a day, or an age such as "90s", "15m", "12h", "7d", "2w"."""
+Time: TypeAlias = str | datetime | timedelta
+"""An aware datetime, an RFC 3339 time, a day, or an age: a timedelta, "90s", "15m", "7d"."""
 
 _AGE = re.compile(r"([0-9]{1,5})([smhdw])")
 _AGE_UNITS = {"s": "seconds", "m": "minutes", "h": "hours", "d": "days", "w": "weeks"}
@@ -21,6 +21,10 @@ def time_text(value: object, name: str = "a time") -> str:
     Args:
         name: the argument that errors refer to.
     """
+    if isinstance(value, timedelta):
+        if value < timedelta():
+            raise ValueError(f"{name} counts back from now, so it cannot be negative: {value!r}")
+        value = datetime.now(UTC) - value
     if isinstance(value, datetime):
         if value.utcoffset() is None:
             raise ValueError(

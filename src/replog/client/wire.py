@@ -17,7 +17,7 @@ from urllib.parse import quote, urlencode, urlsplit
 
 import msgspec
 
-from replog.client.arguments import plain
+from replog.client.arguments import consumer_name, plain
 from replog.client.errors import NotANodeError
 
 JSON = "application/json"
@@ -102,7 +102,7 @@ def id_and_log(place: Place) -> tuple[int, str]:
     """
     found = _PLACE.fullmatch(str(place))
     if found is None:
-        raise ValueError(f"got {place!r}, expected an id, or a place such as 43-1f3a9c2b")
+        raise ValueError(f"got {place!r}, expected an id, or a cursor such as 43-1f3a9c2b")
     return int(found[1]), found[2] or ""
 
 
@@ -507,13 +507,19 @@ TOPIC_BYTES_MAX = 255
 _TOPIC = re.compile(r"[^\x00-\x1f\x7f-\x9f*\ud800-\udfff]+")
 
 
-@lru_cache(maxsize=10_000)  # a producer asks for each append, of few topics again and again
-def topic_of(topic: str) -> str:
+def topic_of(topic: object) -> str:
     """Return the topic of an append as a plain string.
 
     Raises:
-        ValueError: it is invalid, and would make the node refuse a producer's whole batch.
+        TypeError, ValueError: it is invalid, and would make the node refuse a whole batch.
     """
+    if not isinstance(topic, str):
+        raise TypeError(f"a topic must be a str, got {topic!r}")
+    return _valid_topic(topic)
+
+
+@lru_cache(maxsize=10_000)  # A producer checks the same few topics again for each append.
+def _valid_topic(topic: str) -> str:
     if _TOPIC.fullmatch(topic) is None or len(topic.encode()) > TOPIC_BYTES_MAX:
         raise ValueError(
             f"a topic has 1 to {TOPIC_BYTES_MAX} bytes of UTF-8 without control characters and *, "
@@ -724,7 +730,9 @@ def consumer_request(method: str, name: str, body: object = None, *, below: str 
     """Return a request about one consumer."""
     content = None if body is None else msgspec.json.encode(body)
     headers = () if body is None else (("Content-Type", JSON),)
-    return Request(method, f"/consumers/{quote(name, safe='')}{below}", headers, content)
+    return Request(
+        method, f"/consumers/{quote(consumer_name(name), safe='')}{below}", headers, content
+    )
 
 
 # --- receipts, status ---------------------------------------------------------------------------

@@ -87,6 +87,31 @@ def test_a_command_that_may_not_be_run_is_told_with_the_way_out(node, tmp_path):
     assert f"chmod +x {path}" in result.stderr
 
 
+@pytest.mark.parametrize(
+    ("script", "cause"),
+    [
+        (b"echo hello\n", "#!/bin/sh"),
+        (b"", "#!/bin/sh"),
+        (b"#!/bin/sh\r\necho hello\r\n", "'/bin/sh\\r'"),
+        (b"#! /moved/venv/bin/python -u\n", "'/moved/venv/bin/python'"),
+    ],
+)
+def test_script_that_cannot_start_is_refused_before_any_request(node, tmp_path, script, cause):
+    path = tmp_path / "send-mail"
+    path.write_bytes(script)
+    path.chmod(0o755)
+    result = invoke("consume", "mailer", "--url", node.url, "--", str(path))
+    assert (result.exit_code, node.asked) == (2, [])
+    assert cause in result.stderr
+
+
+@pytest.mark.parametrize("name", ["shop/mailer", "..", ""])
+def test_invalid_consumer_name_is_a_usage_error(node, name):
+    assert node.run("consumers", "delete", name).exit_code == 2
+    assert invoke("consume", name, "--url", node.url, "--", "true").exit_code == 2
+    assert node.asked == []
+
+
 def test_doctor_names_those_that_need_somebody(monkeypatch):
     monkeypatch.setattr(doctor, "MOVES_WITHIN_S", 0.0)
     log = ShownLog([(("a",), "")] * 8, role="master", health={"first_id": 4})

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import logging
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -86,6 +87,8 @@ def consumers(
         fail("set and --from go together: replog consumers set NAME --from ID", ExitCode.USAGE)
     if (action in {Action.RETRY, Action.DISMISS}) is (entry_id is None):
         fail("give an entry id to retry and dismiss only: consumers retry NAME ID", ExitCode.USAGE)
+    if name is not None:
+        _check_name(name)
     with NodeClient(url) as node:
         if action is not None and name is not None:
             done = node.or_beside(lambda: _change(node, action, name, entry_id or 0, first or ""))
@@ -100,6 +103,15 @@ def consumers(
         print_consumers(found, has_header=form is not Format.RAW)
     else:
         note("there are no consumers; `replog consume NAME -- COMMAND` creates one")
+
+
+def _check_name(name: str) -> None:
+    from replog.client.arguments import consumer_name
+
+    try:
+        consumer_name(name)
+    except ValueError as error:
+        fail(str(error), ExitCode.USAGE)
 
 
 def _change(node: NodeClient, action: Action, name: str, entry_id: int, first: str) -> str:
@@ -221,6 +233,7 @@ def consume(
     REPLOG_BY in its environment. Unless it exits with 0, it runs again after 1, 2, 4 … 64 s. A
     crash can repeat entries, but never skips one. On SIGTERM the running command finishes first.
     """
+    _check_name(name)
     topic = parse_topic(topic, may_be_all=True)
     if bool(command) is (post is not None):
         fail("give either a command after --, or --post URL", ExitCode.USAGE)
@@ -251,11 +264,24 @@ def consume(
 
 
 def _check_program(name: str) -> None:
-    if shutil.which(name) is None:
-        program = printable(name)
+    """Refuse a program that cannot start, because it would mark every entry as failed."""
+    program, path = printable(name), shutil.which(name)
+    if path is None:
         if os.path.isfile(name):
             fail(f"{program} is not executable: chmod +x {program}", ExitCode.USAGE)
         fail(f"there is no command {program}", ExitCode.USAGE)
+    try:
+        with open(path, "rb") as file:
+            head = file.read(512)
+    except OSError:  # A binary can be executable without being readable.
+        return
+    if head.startswith(b"#!"):
+        # The kernel splits at spaces and tabs only, so a Windows line ending joins the name.
+        interpreter = os.fsdecode(re.split(rb"[ \t\n\0]", head[2:].lstrip(b" \t"))[0])
+        if not os.path.isfile(interpreter):
+            fail(f"the interpreter of {program} does not exist: {interpreter!r}", ExitCode.USAGE)
+    elif b"\0" not in head:
+        fail(f"{program} needs a first line such as #!/bin/sh", ExitCode.USAGE)
 
 
 def _webhook_sender(url: str, node: NodeClient) -> WebhookSender:
@@ -287,7 +313,7 @@ def _run_command(command: list[str], entry: replog.Entry) -> None:
         command, input=entry.message.encode(), env=os.environ | environment, check=False
     ).returncode
     if code:
-        raise CommandFailedError(f"exit code {code}")
+        raise CommandFailedError(f"exit code {code}" if code > 0 else f"killed by signal {-code}")
 
 
 class _StopSignals:

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Protocol, TypeAlias
 
-from replog.client.arguments import Dataclass, plain
+from replog.client.arguments import Dataclass, consumer_name, plain
 from replog.client.consumer.source import Start, parse_start
 from replog.client.pagination import topic_filter_of
 from replog.client.wire import Entry
@@ -47,11 +47,9 @@ class ConsumeOptions:
     holder: str = field(default_factory=_new_holder)
 
     def __post_init__(self) -> None:
-        if not isinstance(self.name, str):
-            raise TypeError(f"name must be a str, got {self.name!r}")
         if not isinstance(self.topic, str | None):
             raise TypeError(f"topic must be a str, got {self.topic!r}")
-        self.name = plain(self.name)
+        self.name = consumer_name(self.name)
         self.topic = None if self.topic is None else topic_filter_of(plain(self.topic))
         self.if_new = parse_start(self.if_new, "if_new")
         _check_count(self.workers, "workers")

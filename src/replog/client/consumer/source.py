@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, Mapping
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, replace
-from datetime import date
+from datetime import date, timedelta
 from typing import TypeAlias
 
 from replog.client.errors import (
@@ -59,14 +59,14 @@ _START_FORMS = 'an id of 1 or more, a cursor, "start", "now" or a time'
 
 def parse_start(value: object, name: str) -> int | str:
     """Return a start position as an id or as text. Errors name the argument `name`."""
-    if isinstance(value, bool) or not isinstance(value, int | str | date):
+    if isinstance(value, bool) or not isinstance(value, int | str | date | timedelta):
         raise TypeError(f"{name} must be {_START_FORMS}, got {value!r}")
     text = str(int(value)) if isinstance(value, int) else time_text(value, name)
     if is_place(text):
         entry_id, log = id_and_log(text)
         if entry_id >= 1:
             return text if log else entry_id
-    elif text in {"start", "now"} or (isinstance(value, str | date) and text[:4].isdecimal()):
+    elif text in {"start", "now"} or (not isinstance(value, int) and text[:4].isdecimal()):
         return text
     raise ValueError(f"{name} must be {_START_FORMS}, got {value!r}")
 
