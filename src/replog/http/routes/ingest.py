@@ -59,12 +59,13 @@ APPEND_TIMEOUT_S: Final = 8.0
 INLINE_BYTES_MAX: Final = 32 * 1024
 """Parsing a smaller body of JSON or text costs about as much as handing it to a thread."""
 
+_MEMBER_NAME = r'[^"\\\x00-\x1f]+'
 _SPLIT = Parameter(
     "split",
     "An object with an array of this name becomes one entry for each element. Its other members "
     "are dropped.",
-    {"type": "string", "minLength": 1},
-    lambda text: text if re.fullmatch(r'[^"\\\x00-\x1f]+', text) else None,
+    {"type": "string", "pattern": f"^{_MEMBER_NAME}$"},
+    lambda text: text if re.fullmatch(_MEMBER_NAME, text) else None,
     "the name of a JSON member, without quotes or backslashes",
 )
 _DEDUPE = one_word("dedupe", "Stores requests with identical bodies only once.", ("body",))
@@ -254,8 +255,11 @@ _TRANSIENT = (
     *("outcome-unknown", "no-answer", "no-quorum", "superseded", "log-found-elsewhere", "damaged"),
     *("overloaded", "not-ready", "stopping", "disk-full", "internal-error"),
 )
-_RECORDS: Schema = {"type": ["object", "array"], "additionalProperties": True, "items": {}}
-_LINES: Schema = {"schema": {"type": "string", "description": "One record on each line."}}
+_ANY_JSON: Schema = {
+    "type": ["object", "array", "string", "number", "boolean", "null"],
+    "additionalProperties": True,
+    "items": {},
+}
 
 INGEST = operation(
     "ingest",
@@ -264,11 +268,10 @@ INGEST = operation(
     "entry. Any node accepts the request. A large request is stored as several batches.",
     takes=_PARAMETERS,
     body={
-        "description": "The body may be compressed with gzip or deflate.",
+        "description": "JSON, JSON lines, text, CloudEvents or OTLP, optionally in gzip or deflate.",
         "content": {
-            "application/json": {"schema": _RECORDS, "example": {"event": "login", "user": "u1"}},
-            "application/x-ndjson": _LINES,
-            "text/plain": _LINES,
+            "application/json": {"schema": _ANY_JSON, "example": {"event": "login", "user": "u1"}},
+            "text/plain": {"schema": {"type": "string", "description": "One record per line."}},
         },
     },
     answers={
