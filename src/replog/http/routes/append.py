@@ -130,7 +130,9 @@ class AppendRoute:
                 body = body.removeprefix(BYTE_ORDER_MARK)
                 return self._begin(head.headers, head.fields, head.query, body, finish)
             request = replace(asked.request, messages=(plain[1],))
-            return self._begun(request, len(body), finish, asked.author, may_go_on=asked.may_go_on)
+            return self.begin_parsed(
+                request, len(body), finish, asked.author, may_go_on=asked.may_go_on
+            )
         except ProblemError:
             return None
 
@@ -186,7 +188,7 @@ class AppendRoute:
             if not answered.done():
                 answered.set_result(answer)
 
-        append = self._begun(request, size, finish, author, may_go_on=may_go_on)
+        append = self.begin_parsed(request, size, finish, author, may_go_on=may_go_on)
         try:
             return await answered
         finally:
@@ -207,9 +209,9 @@ class AppendRoute:
         terms = () if _TERM_HEADERS.isdisjoint(fields) else self._terms_in(headers)
         request = parse_append(body, kind, query, terms, self._limits)
         author = self._access.author(fields)
-        return self._begun(request, len(body), finish, author, may_go_on=may_pass_on(fields))
+        return self.begin_parsed(request, len(body), finish, author, may_go_on=may_pass_on(fields))
 
-    def _begun(
+    def begin_parsed(
         self,
         request: AppendRequest,
         size: int,

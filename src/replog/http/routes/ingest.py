@@ -10,8 +10,10 @@ import asyncio
 import logging
 import re
 from collections import deque
+from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import replace
+from contextlib import suppress
+from dataclasses import dataclass, replace
 from typing import Annotated, Final, Literal
 from urllib.parse import unquote
 
@@ -19,6 +21,7 @@ import msgspec
 from msgspec import UNSET, UnsetType
 from starlette.types import Receive, Scope, Send
 
+from replog.core.text import BYTE_ORDER_MARK
 from replog.http.api_schema import (
     Parameter,
     Parameters,
@@ -42,10 +45,11 @@ from replog.http.responses import (
     send_answer,
     whole_problem,
 )
-from replog.http.routes.append import AppendRoute
+from replog.http.routes.append import Append, AppendRoute, Finish
 from replog.http.routes.append_body import AppendRequest, keys_of_batch
 from replog.http.routes.append_options import TOPIC
 from replog.http.routes.ingest_body import PROTOBUF, Batch, Delivery, inflate, parse_batches
+from replog.http.server.parser import RequestHead
 from replog.node.status import Role, says
 from replog.tokens import Holder, Right
 
@@ -97,6 +101,41 @@ class _AppendResponse(msgspec.Struct, frozen=True):
     detail: str = ""
 
 
+@dataclass(slots=True)
+class _Stored:
+    """The records of one request that are committed so far."""
+
+    delivery: Delivery
+    first: int = 0
+    last: int = 0
+    count: int = 0
+    truncated: int = 0
+
+    def add(self, batch: Batch, response: WholeAnswer) -> WholeAnswer | None:
+        """Count an appended batch, or return the response to the request if the append failed."""
+        result = msgspec.json.decode(response.body, type=_AppendResponse)
+        name = problem_in(response)
+        if name == "idempotency-key-reused" and self.delivery.is_binary_cloud_event:
+            result = _AppendResponse(result.id, result.id)  # Only the event's headers differ.
+        elif response.status != 200:
+            return _failure(response, name, result.detail, stored=self.count)
+        self.first, self.last = self.first or result.first, result.last
+        self.count += len(batch.messages)
+        self.truncated += batch.truncated
+        return None
+
+    def success(self) -> WholeAnswer:
+        if not self.delivery.is_otlp:
+            optional = self.first or UNSET, self.last or UNSET, self.truncated or UNSET
+            header = JSON_HEADER
+            body = msgspec.json.encode(Ingested("success", self.count, *optional))
+        elif self.delivery.is_json:
+            header, body = JSON_HEADER, b"{}"
+        else:
+            header, body = (b"content-type", PROTOBUF.encode()), b""
+        return WholeAnswer(200, [header, (b"content-length", b"%d" % len(body))], body)
+
+
 class IngestRoute:
     """Parses ingestion requests, and appends their records within the limits of all appends."""
 
@@ -104,10 +143,31 @@ class IngestRoute:
         self._appends = appends
         self._limits = limits
         self._access = access
+        self._inline_bytes_max = min(INLINE_BYTES_MAX, limits.batch_body_bytes_max)
         # A parser's result is counted only when it is complete, and parsers compete with the
         # event loop for the GIL. Running one at a time bounds both the memory and the delay.
         self._parser = ThreadPoolExecutor(1, thread_name_prefix="replog-ingest")
         self.truncated_records = 0
+
+    def begin_at_once(self, head: RequestHead, body: bytes, finish: Finish) -> Append | None:
+        """Begin a small request at the master without a task; None leaves it to `__call__`."""
+        if self._appends.node.role is not Role.MASTER or len(body) > self._inline_bytes_max:
+            return None
+        with suppress(ProblemError):
+            delivery = _delivery(head.raw_path, head.query, head.fields)
+            if delivery.is_otlp or delivery.encoding != "identity":
+                return None
+            batches = parse_batches(body.removeprefix(BYTE_ORDER_MARK), delivery, self._limits)
+            if len(batches) == 1 and not (batch := batches[0]).truncated:
+                stored = _Stored(delivery)
+                return self._appends.begin_parsed(
+                    _request(batch, delivery),
+                    batch.size,
+                    lambda response: finish(stored.add(batch, response) or stored.success()),
+                    self._access.author(head.fields),
+                    may_go_on=may_pass_on(head.fields),
+                )
+        return None
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         try:
@@ -124,33 +184,29 @@ class IngestRoute:
         await send_answer(send, response.status, response.headers, response.body)
 
     async def _ingest(self, scope: Scope, receive: Receive) -> WholeAnswer:
-        delivery = _delivery(scope)
+        if scope["method"] != "POST":
+            detail = f"{INGEST_PATH}TOPIC takes POST, not {scope['method']}."
+            allow = ((b"allow", b"POST"),)
+            raise ProblemError(Problem(PROBLEMS["method-not-allowed"], detail, headers=allow))
+        delivery = _delivery(scope["raw_path"], scope["query_string"], dict(scope["headers"]))
         author = self._access.author(delivery.fields)
         if not author.may(Right.APPEND, delivery.topic):
             raise refused_for(author, Right.APPEND)
         batches = await self._read(receive, delivery)
-        first = last = count = truncated = 0
+        stored = _Stored(delivery)
         try:
             while batches:
                 batch = batches.popleft()
                 self._appends.arriving.give_back(batch.size)  # It counts as a waiting append now.
                 response = await self._append(batch, delivery, author)
-                result = msgspec.json.decode(response.body, type=_AppendResponse)
-                name = problem_in(response)
-                if name == "idempotency-key-reused" and delivery.is_binary_cloud_event:
-                    result = _AppendResponse(result.id, result.id)  # Only its headers differ.
-                elif response.status != 200:
-                    return _failure(response, name, result.detail, stored=count)
-                first, last = first or result.first, result.last
-                count += len(batch.messages)
-                truncated += batch.truncated
+                if (failure := stored.add(batch, response)) is not None:
+                    return failure
         finally:
             self._appends.arriving.give_back(sum(batch.size for batch in batches))
-            if truncated:
+            if truncated := stored.truncated:
                 self.truncated_records += truncated
                 log.warning("truncated %d oversized records of topic %s", truncated, delivery.topic)
-        ingested = Ingested("success", count, first or UNSET, last or UNSET, truncated or UNSET)
-        return _success(ingested, delivery)
+        return stored.success()
 
     async def _read(self, receive: Receive, delivery: Delivery) -> deque[Batch]:
         """Read and parse the body. The caller gives the sizes of the batches back to the budget."""
@@ -165,7 +221,7 @@ class IngestRoute:
                 budget.give_back(size)
             budget.take(len(body))
         try:
-            if len(body) <= INLINE_BYTES_MAX and not delivery.is_otlp:
+            if len(body) <= self._inline_bytes_max and not delivery.is_otlp:
                 batches = parse_batches(body, delivery, self._limits)
             else:
                 batches = await run(self._parser, parse_batches, body, delivery, self._limits)
@@ -175,17 +231,10 @@ class IngestRoute:
         return deque(batches)
 
     async def _append(self, batch: Batch, delivery: Delivery, author: Holder) -> WholeAnswer:
-        node, count = self._appends.node, len(batch.messages)
+        node = self._appends.node
         may_forward = may_pass_on(delivery.fields)
         can_forward = may_forward and (node.has_failover or node.master_url is not None)
-        request = AppendRequest(
-            tuple(batch.messages),
-            concern=None,
-            timeout_s=APPEND_TIMEOUT_S,
-            keys=() if batch.key is None else keys_of_batch(batch.key, count),
-            is_batch=True,
-            topics=(delivery.topic,) * count,
-        )
+        request = _request(batch, delivery)
         if node.role is Role.MASTER or can_forward:
             try:
                 return await self._appends.submit(
@@ -199,19 +248,14 @@ class IngestRoute:
         return whole_problem(problem)
 
 
-def _delivery(scope: Scope) -> Delivery:
+def _delivery(raw_path: bytes, query: bytes, fields: Mapping[bytes, bytes]) -> Delivery:
     """Validate everything but the body. Raises: ProblemError."""
-    path = unquote(scope["raw_path"], errors="surrogateescape")  # The topic rules refuse these.
-    if scope["method"] != "POST":
-        detail = f"{INGEST_PATH}TOPIC takes POST, not {scope['method']}."
-        allow = ((b"allow", b"POST"),)
-        raise ProblemError(Problem(PROBLEMS["method-not-allowed"], detail, headers=allow))
+    path = unquote(raw_path, errors="surrogateescape")  # The topic rules refuse surrogates.
     topic = path.removesuffix(OTLP_SUFFIX)[len(INGEST_PATH) :]
     if not topic:
         detail = f"The path must name a topic, as in {INGEST_PATH}audit."
         raise refusal("bad-parameter", detail, parameter=_TOPIC.name)
-    given = _PARAMETERS.parse(scope["query_string"])
-    fields = dict(scope["headers"])
+    given = _PARAMETERS.parse(query)
     media_type = fields.get(b"content-type", b"").partition(b";")[0]
     delivery = Delivery(
         topic=_TOPIC.read(topic),
@@ -225,11 +269,16 @@ def _delivery(scope: Scope) -> Delivery:
     return delivery
 
 
-def _success(ingested: Ingested, delivery: Delivery) -> WholeAnswer:
-    content_type, body = JSON_HEADER, b"{}" if delivery.is_otlp else msgspec.json.encode(ingested)
-    if delivery.is_otlp and not delivery.is_json:
-        content_type, body = (b"content-type", PROTOBUF.encode()), b""
-    return WholeAnswer(200, [content_type, (b"content-length", b"%d" % len(body))], body)
+def _request(batch: Batch, delivery: Delivery) -> AppendRequest:
+    count = len(batch.messages)
+    return AppendRequest(
+        tuple(batch.messages),
+        concern=None,
+        timeout_s=APPEND_TIMEOUT_S,
+        keys=() if batch.key is None else keys_of_batch(batch.key, count),
+        is_batch=True,
+        topics=(delivery.topic,) * count,
+    )
 
 
 def _failure(response: WholeAnswer, name: str, detail: str, *, stored: int) -> WholeAnswer:
@@ -268,7 +317,7 @@ INGEST = operation(
     "entry. Any node accepts the request. A large request is stored as several batches.",
     takes=_PARAMETERS,
     body={
-        "description": "JSON, JSON lines, text, CloudEvents or OTLP, optionally in gzip or deflate.",
+        "description": "JSON, JSON lines, text, CloudEvents or OTLP. It may be compressed.",
         "content": {
             "application/json": {"schema": _ANY_JSON, "example": {"event": "login", "user": "u1"}},
             "text/plain": {"schema": {"type": "string", "description": "One record per line."}},

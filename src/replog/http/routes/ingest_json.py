@@ -18,7 +18,6 @@ import msgspec
 _ELEMENTS_AT_ONCE = 400_000
 """msgspec needs about 50 bytes for each element, and `[0,0,…]` can have millions of them."""
 
-_LINE = re.compile(rb"[^ \t\r\n][^\n]*")
 _VALUE_START = re.compile(rb"[^ \t\r\n]")
 _ELEMENT_START = re.compile(rb"[^ \t\r\n,]")
 _SCALAR = re.compile(rb'"[^"]*"|[^ \t\r\n,"\[\]{}]+|.')
@@ -50,14 +49,15 @@ def valid_utf8(data: bytes, *, is_json: bool) -> bytes:
 
 def values(text: bytes) -> Iterator[bytes]:
     """Yield the compact values of a sequence, which may or may not have one value on each line."""
-    for line in _LINE.finditer(text):
-        try:
-            yield compact(line[0])
-        except msgspec.DecodeError:
-            rest = text[line.start() :]
-            break
-    else:
+    start = 0
+    with suppress(msgspec.DecodeError):
+        while start < len(text):
+            end = text.find(b"\n", start + _CHUNK_BYTES) + 1 or len(text)
+            lines = filter(bytes.strip, text[start:end].split(b"\n"))
+            yield from [*map(compact, lines)]
+            start = end
         return
+    rest = text[start:]
     try:
         yield compact(rest)
     except msgspec.DecodeError:
