@@ -9,110 +9,110 @@ ODD = '"é\u2028\\'
 
 # fmt: off
 GOOD = {
-    "nothing happened": lambda made: (),
-    "answered read and on all disks": lambda made: (
+    "empty history": lambda made: (),
+    "acknowledged, read and on all disks": lambda made: (
         made.append("a", "b", id=1), made.append("c", id=3, w=1), made.read("abc", M),
         made.read("ab", S1), made.read("b", S2, first=2), made.disks("abc", "abc", "abc")),
-    "an unknown one is stored late": lambda made: (
+    "unacknowledged append is stored late": lambda made: (
         made.unknown("a"), made.append("b", id=1), made.read("b", M), made.disks("ba", "ba", "ba")),
-    "an unknown one is never stored": lambda made: (
+    "unacknowledged append is never stored": lambda made: (
         made.unknown("a"), made.append("b", id=1), made.disks("b", "b", "b")),
-    "an unknown batch is stored whole": lambda made: (
+    "unacknowledged batch is stored completely": lambda made: (
         made.unknown("a", "b"), made.disks("ab", "ab", "ab")),
-    "refused and then taken under the same key": lambda made: (
+    "refused, then accepted with the same key": lambda made: (
         made.refused("a", key="k"), made.append("b", id=1), made.append("a", id=2, key="k"),
         made.disks("ba", "ba", "ba")),
-    "stored first and refused when repeated": lambda made: (
+    "stored, then refused when retried": lambda made: (
         made.unknown("a", key="k"), made.refused("a", key="k"), made.disks("a", "a", "a")),
-    "a retry is told the first id": lambda made: (
+    "retry returns the original id": lambda made: (
         made.unknown("a", key="k"), made.append("b", id=2), made.append("a", id=1, key="k"),
         made.disks("ab", "ab", "ab")),
-    "a key of something else is refused": lambda made: (
+    "key of another append is refused": lambda made: (
         made.append("a", id=1, key="k"), made.refused("b", key="k"), made.disks("a", "a", "a")),
-    "at the same time in any order": lambda made: (
+    "concurrent appends in any order": lambda made: (
         made.append("a", id=2, invoked=1, returned=4),
         made.append("b", id=1, invoked=2, returned=3), made.at(4), made.disks("ba", "ba", "ba")),
-    "read while it was appended": lambda made: (
+    "read concurrent with an append": lambda made: (
         made.append("a", id=1, invoked=1, returned=9), made.at(2), made.read("", M),
         made.read("a", M), made.read("", S1), made.at(9), made.disks("a", "a", "a")),
-    "without a master a secondary shows less": lambda made: (
+    "secondary without a master lags": lambda made: (
         made.append("a", id=1, w=3), made.read("", S1, has_master=False),
         made.disks("a", "a", "a")),
-    "a secondary that was not asked for lags": lambda made: (
+    "secondary outside the write concern lags": lambda made: (
         made.append("a", id=1, w=2), made.read("", S1), made.read("", S2),
         made.disks("a", "a", "a")),
-    "a page ends early": lambda made: (
+    "page ends early": lambda made: (
         made.append("a", "b", id=1), made.read("ab", M), made.read("a", M, is_whole=False),
         made.read("", M, first=9), made.disks("ab", "ab", "ab")),
-    "after a power cut a secondary shows less": lambda made: (
+    "secondary serves less after a power loss": lambda made: (
         made.append("a", id=1, w=2), made.read("a", S1), made.fault("lost-power"),
         made.read("", S1), made.disks("a", "a", "a")),
-    "a wiped secondary shows and holds nothing": lambda made: (
+    "wiped secondary is empty": lambda made: (
         made.append("a", id=1, w=3), made.read("a", S1), made.fault("wiped", S1),
         made.read("", S1), made.disks("a", "", "a", snapshot="cut"), made.disks("a", "a", "a")),
-    "a secondary wiped while an append waited": lambda made: (
+    "secondary is wiped during an append": lambda made: (
         made.append("a", id=1, w=3, invoked=1, returned=3), made.at(1), made.fault("wiped", S1),
         made.at(3), made.disks("a", "", "a", snapshot="cut"), made.disks("a", "a", "a")),
-    "rot hides what comes behind it until it is repaired": lambda made: (
+    "corruption hides later entries until repaired": lambda made: (
         made.append("a", id=1), made.fault("rotted", S1), made.append("b", id=2),
         made.read("ab", S1), made.disks("ab", "", "ab", snapshot="cut"), made.read("", S1),
         made.fault("repaired", S1), made.read("ab", S1), made.disks("ab", "ab", "ab")),
-    "a wiped master lost what it alone held": lambda made: (
+    "wiped master loses its unreplicated entries": lambda made: (
         made.append("a", id=1, w=2), made.append("b", id=2, w=1),
         made.append("k", id=3, w=1, key="k"), made.read("abk", M), made.fault("wiped", M),
         made.fault("restored", M), made.read("a", M), made.append("c", id=2, w=3),
         made.append("k", id=3, w=3, key="k"), made.read("ack", M), made.disks("ack", "ack", "ack")),
-    "ids of a wiped master are given again": lambda made: (
+    "wiped master reuses ids": lambda made: (
         made.append("a", id=1), made.append("b", id=2, w=1), made.read("ab", M),
         made.fault("wiped", M), made.append("c", id=2), made.read("ac", S1)),
-    "a key is stored anew behind others by a wiped master": lambda made: (
+    "wiped master stores a key again at a later id": lambda made: (
         made.append("a", id=1, w=1), made.append("b", id=2, w=1, key="k"), made.read("ab", M),
         made.fault("wiped", M), made.append("c", "d", id=1), made.append("b", id=3, key="k"),
         made.disks("cdb", "cdb", "cdb")),
-    "a secondary of a wiped master shows less": lambda made: (
+    "secondary of a wiped master serves less": lambda made: (
         made.append("a", id=1, w=1), made.read("a", S1), made.fault("wiped", M),
         made.read("", S1), made.disks("", "", "")),
-    "one copy was wiped and the other rotten": lambda made: (
+    "one copy wiped and the other corrupt": lambda made: (
         made.append("a", id=1, w=2), made.fault("rotted", S1), made.fault("wiped", M),
         made.fault("repaired", S1), made.disks("", "", "")),
-    "a rotten disk holds anything": lambda made: (
+    "corrupt disk may hold anything": lambda made: (
         made.append("a", id=1), made.fault("rotted"), made.disks("x", "x", "", snapshot="cut"),
         made.fault("repaired"), made.read("a", M)),
-    "a secondary held what never counted": lambda made: (
+    "secondary holds an uncommitted entry": lambda made: (
         made.unknown("a"), made.disks("", "a", None, snapshot="cut"), made.append("b", id=1),
         made.disks("b", "b", "b")),
-    "a snapshot of one disk": lambda made: (
+    "snapshot of one disk": lambda made: (
         made.append("a", id=1, w=2), made.disks(None, "", None, snapshot="stopped"),
         made.disks("a", "a", "a")),
-    "hashes stand for messages": lambda made: (
+    "hashes instead of messages": lambda made: (
         made.append("a", id=1), made.append(ODD, id=2),
         [made.read(None, S1, first=first, is_whole=last == 2, last=last,
                    sha256=digest(["a", ODD][first - 1 : last], first))
          for first, last in ((1, 2), (1, 1), (2, 2), (3, 2))],
         made.disks(["a", ODD], ["a", ODD], ["a", ODD])),
-    "no disk was looked at": lambda made: (
+    "no disk snapshot": lambda made: (
         made.append("a", id=1), made.pending("b", id=2), made.unknown("c"), made.read("ab", S1),
         made.append("d", id=4)),
-    "pages were read in any order": lambda made: (
+    "pages read in any order": lambda made: (
         [made.append(message, id=place, w=1) for place, message in enumerate("abcd", 1)],
         [made.read(*page) for node in (M, S1) for page in (("bcd", node, 2), ("d", node, 4))],
         made.read("ab", M, is_whole=False)),
-    "an id was told and nobody knows whether it is stored": lambda made: (
+    "id returned with an unknown outcome": lambda made: (
         made.unknown("a", first_id=1), made.append("b", id=1), made.disks("b", "b", "b")),
-    "an id was told at which another was answered": lambda made: (
+    "provisional id is used by another append": lambda made: (
         made.unknown("a", first_id=1), made.append("b", id=1)),
-    "a page ends within a batch": lambda made: (
+    "page ends within a batch": lambda made: (
         made.unknown("a", "b", "c"), made.read("ab", M, is_whole=False)),
-    "nobody read and no disk was looked at": lambda made: (
+    "no reads and no disk snapshot": lambda made: (
         made.append("a", id=1), made.append("b", id=5, key="k"), made.append("b", id=5, key="k")),
-    "answered in time when all was well": lambda made: (
+    "acknowledged in time after healing": lambda made: (
         made.unknown("a", given_up=9.5), made.at(3), made.fault("healed", within_s=4),
         made.unknown("b"), made.append("c", id=1), made.at(10), made.pending("d", id=2),
         made.refused("e", key="of another"), made.disks("cd", "cd", "cd")),
-    "the next fault came too soon": lambda made: (
+    "next fault comes before the deadline": lambda made: (
         made.fault("healed", within_s=5), made.unknown("a", given_up=9.0), made.fault("kill", M),
         made.disks("", "", "")),
-    "refused for what it asked": lambda made: (
+    "refused for an invalid request": lambda made: (
         made.fault("healed", within_s=2), made.append("a", id=1), made.at(10),
         made.append("b", w=4, outcome="refused"), made.disks("a", "a", "a")),
 }
@@ -136,34 +136,34 @@ PLANTED = {
     "one key stored for two": (Kind.DUPLICATE, lambda made: (
         made.append("a", id=1, key="k"), made.append("b", id=2, key="k"),
         made.disks("ab", "ab", "ab"))),
-    "never asked for": (Kind.PHANTOM, lambda made: (
+    "entry that no client sent": (Kind.PHANTOM, lambda made: (
         made.append("a", id=1), made.disks("ax", "ax", "ax"))),
-    "never asked for and gone again": (Kind.PHANTOM, lambda made: (
+    "unsent entry that later disappears": (Kind.PHANTOM, lambda made: (
         made.append("a", id=1), made.read("ax", S1), made.disks("a", "a", "a"))),
-    "never asked for on one disk": (Kind.PHANTOM, lambda made: (
+    "unsent entry on one disk": (Kind.PHANTOM, lambda made: (
         made.append("a", id=1), made.disks("a", "ax", "a", snapshot="middle"),
         made.disks("a", "a", "a"))),
     "stored though refused": (Kind.PHANTOM, lambda made: (
         made.refused("a"), made.disks("a", "a", "a"))),
-    "shown before it was asked for": (Kind.PHANTOM, lambda made: (
+    "read before it was sent": (Kind.PHANTOM, lambda made: (
         made.read("a"), made.append("a", id=1), made.disks("a", "a", "a"))),
-    "on a disk before it was asked for": (Kind.PHANTOM, lambda made: (
+    "on a disk before it was sent": (Kind.PHANTOM, lambda made: (
         made.disks("a", "", "", snapshot="middle"), made.append("a", id=1),
         made.disks("a", "a", "a"))),
     "half a batch": (Kind.TORN, lambda made: (made.unknown("a", "b"), made.disks("a", "a", "a"))),
-    "a batch with another between": (Kind.TORN, lambda made: (
+    "batch interleaved with another append": (Kind.TORN, lambda made: (
         made.unknown("a", "b"), made.unknown("c"), made.disks("acb", "acb", "acb"))),
-    "told another id": (Kind.INCONSISTENT_ID, lambda made: (
+    "wrong id returned": (Kind.INCONSISTENT_ID, lambda made: (
         made.append("a", id=1), made.append("b", id=3), made.disks("ab", "ab", "ab"))),
-    "told two ids": (Kind.INCONSISTENT_ID, lambda made: (
+    "two ids returned for one append": (Kind.INCONSISTENT_ID, lambda made: (
         made.append("a", id=1, key="k"), made.append("a", id=2, key="k"),
         made.disks("a", "a", "a"))),
-    "told one id twice": (Kind.INCONSISTENT_ID, lambda made: (
+    "one id returned for two appends": (Kind.INCONSISTENT_ID, lambda made: (
         made.append("a", id=1), made.append("b", id=1), made.read("a", S2))),
-    "behind what came later": (Kind.OUT_OF_ORDER, lambda made: (
+    "stored after a later append": (Kind.OUT_OF_ORDER, lambda made: (
         made.append("a", id=2, invoked=1, returned=2),
         made.append("b", id=1, invoked=3, returned=4), made.at(4), made.disks("ba", "ba", "ba"))),
-    "an unknown one before what was answered": (Kind.OUT_OF_ORDER, lambda made: (
+    "unacknowledged append stored before an earlier one": (Kind.OUT_OF_ORDER, lambda made: (
         made.append("a", id=2), made.unknown("b"), made.disks("ba", "ba", "ba"))),
     "a gap": (Kind.NOT_A_PREFIX, lambda made: (
         [made.append(message, id=place, w=1) for place, message in enumerate("abcd", 1)],
@@ -173,7 +173,7 @@ PLANTED = {
         made.disks("ab", "ab", "ab"))),
     "entries in another order": (Kind.NOT_A_PREFIX, lambda made: (
         made.unknown("a"), made.unknown("b"), made.read("ba", S1), made.disks("ab", "ab", "ab"))),
-    "a hash of others": (Kind.NOT_A_PREFIX, lambda made: (
+    "hash of other entries": (Kind.NOT_A_PREFIX, lambda made: (
         made.append("a", id=1), made.read(None, S1, last=1, sha256=digest("b")),
         made.disks("a", "a", "a"))),
     "read and gone": (Kind.TAKEN_BACK, lambda made: (
@@ -182,10 +182,10 @@ PLANTED = {
         made.unknown("a"), made.read("a", S1), made.append("b", id=1), made.disks("b", "b", "b"))),
     "on the master's disk and gone": (Kind.TAKEN_BACK, lambda made: (
         made.unknown("a"), made.disks("a", None, None, snapshot="middle"), made.disks("", "", ""))),
-    "less than before": (Kind.WENT_BACKWARDS, lambda made: (
+    "read returns less than before": (Kind.WENT_BACKWARDS, lambda made: (
         made.append("a", id=1, w=2), made.read("a", S1), made.read("", S1),
         made.disks("a", "a", "a"))),
-    "less than another client was shown": (Kind.WENT_BACKWARDS, lambda made: (
+    "read returns less than another client saw": (Kind.WENT_BACKWARDS, lambda made: (
         made.append("a", id=1, w=2), made.read("a", S1), made.read("", S1, client=7),
         made.disks("a", "a", "a"))),
     "less after a kill": (Kind.WENT_BACKWARDS, lambda made: (
@@ -194,16 +194,16 @@ PLANTED = {
     "less at the master after a power cut": (Kind.WENT_BACKWARDS, lambda made: (
         made.unknown("a"), made.read("a", M), made.fault("lost-power"), made.read("", M),
         made.disks("a", "a", "a"))),
-    "answered and not at the master": (Kind.STALE, lambda made: (
+    "acknowledged but not served by the master": (Kind.STALE, lambda made: (
         made.append("a", id=1, w=1), made.read("", M), made.disks("a", "a", "a"))),
-    "answered at all and not at a secondary": (Kind.STALE, lambda made: (
+    "acknowledged by all but not served by a secondary": (Kind.STALE, lambda made: (
         made.append("a", id=1, w=3), made.read("", S2), made.disks("a", "a", "a"))),
-    "shown at a secondary and not at the master": (Kind.STALE, lambda made: (
+    "served by a secondary but not by the master": (Kind.STALE, lambda made: (
         made.unknown("a"), made.read("a", S1), made.read("", M), made.disks("a", "a", "a"))),
     "on too few disks": (Kind.TOO_FEW_DISKS, lambda made: (
         made.append("a", id=1, w=2), made.disks("a", "", "", snapshot="cut"),
         made.disks("a", "a", "a"))),
-    "not on the master's": (Kind.TOO_FEW_DISKS, lambda made: (
+    "not on the master's disk": (Kind.TOO_FEW_DISKS, lambda made: (
         made.append("a", id=1, w=2), made.disks("", "a", "a", snapshot="cut"),
         made.disks("a", "a", "a"))),
     "pending and on no disk": (Kind.TOO_FEW_DISKS, lambda made: (
@@ -215,46 +215,46 @@ PLANTED = {
     "on too few after one was wiped": (Kind.TOO_FEW_DISKS, lambda made: (
         made.append("a", id=1, w=3), made.fault("wiped", S1), made.append("b", id=2, w=3),
         made.disks("ab", "", "ab", snapshot="cut"), made.disks("ab", "ab", "ab"))),
-    "one shorter at the end": (Kind.DIVERGED, lambda made: (
+    "one disk is shorter at the end": (Kind.DIVERGED, lambda made: (
         made.append("a", id=1, w=2), made.disks("a", "a", ""))),
-    "one other at the end": (Kind.DIVERGED, lambda made: (
+    "one disk differs at the end": (Kind.DIVERGED, lambda made: (
         made.append("a", id=1, w=2), made.unknown("b"), made.disks("a", "a", "b"))),
-    "no answer when all was well": (Kind.NOT_LIVE, lambda made: (
+    "no response after healing": (Kind.NOT_LIVE, lambda made: (
         made.fault("healed", within_s=1.5), made.unknown("a", given_up=9.0), made.at(10),
         made.disks("", "", ""))),
-    "an answer too late": (Kind.NOT_LIVE, lambda made: (
+    "response too late": (Kind.NOT_LIVE, lambda made: (
         made.fault("healed", within_s=2), made.append("a", id=1, returned=8), made.at(10),
         made.disks("a", "a", "a"))),
-    "refused long after all was well": (Kind.NOT_LIVE, lambda made: (
+    "refused long after healing": (Kind.NOT_LIVE, lambda made: (
         made.fault("healed", within_s=2), made.append("a", id=1), made.at(10), made.refused("b"),
         made.disks("a", "a", "a"))),
 }
 
 APPENDS_TOO_LATE = {
-    "stuck since before all was well": lambda made: (
+    "stuck since before healing": lambda made: (
         made.unknown("b", given_up=99.0, invoked=5),
         made.append("c", id=1, invoked=11, returned=11.5)),
-    "stuck since soon after": lambda made: (
+    "stuck since soon after healing": lambda made: (
         made.append("b", id=1), made.unknown("c", given_up=99.0, invoked=11.5)),
-    "stuck until another came": lambda made: (
+    "stuck until another append came": lambda made: (
         made.append("b", id=1), made.append("c", id=2, invoked=11.5, returned=50.5),
         made.append("d", id=3, invoked=50, returned=50.5)),
     "stuck when the next fault came": lambda made: (
         made.append("b", id=1), made.unknown("c", given_up=99.0), made.at(50), made.fault("kill")),
     "stored and never on enough nodes": lambda made: (
         [made.pending(message, id=place) for place, message in enumerate("bcd", 1)],),
-    "refused though no client sent before": lambda made: (made.at(50), made.refused("b")),
+    "refused with no earlier append": lambda made: (made.at(50), made.refused("b")),
 }
 """Histories in which an append waits too long after the faults have healed."""
 
 APPENDS_IN_TIME = {
-    "no client sent": lambda made: (made.at(50),),
+    "no appends": lambda made: (made.at(50),),
     "given up at once": lambda made: (
         made.unknown("b", given_up=10.01, invoked=9),
         made.append("c", id=1, invoked=50, returned=51)),
     "refused for its key": lambda made: (
         made.refused("b", key="of another"), made.at(50), made.refused("c", key="of another")),
-    "not on enough nodes in its own time": lambda made: (
+    "pending at its own timeout": lambda made: (
         made.append("b", id=1), made.append("c", id=2, returned=50, outcome="pending")),
     "waited only while a node was down": lambda made: (
         made.append("b", id=1), made.fault("kill"), made.unknown("c", given_up=99.0)),
@@ -263,34 +263,34 @@ APPENDS_IN_TIME = {
 READS_IN_VAIN = {
     "every read refused": lambda made: (
         made.read("ab", M), made.refused_read(S1), made.refused_read(S1, first=2)),
-    "no read answered": lambda made: (made.unanswered_read(S2),),
-    "a read broken off": lambda made: (made.unanswered_read(M, returned=17, given_up=None),),
+    "no read gets a response": lambda made: (made.unanswered_read(S2),),
+    "read is interrupted": lambda made: (made.unanswered_read(M, returned=17, given_up=None),),
     "all refused until the next fault": lambda made: (
         made.refused_read(S1), made.fault("kill", S1), made.fault("start", S1),
         made.read("ab", S1)),
-    "all refused but what began in time": lambda made: (
+    "all refused except those sent before the deadline": lambda made: (
         made.read("ab", S1, invoked=6), made.refused_read(S1)),
-    "refused once all was well again": lambda made: (
+    "refused after healing": lambda made: (
         made.fault("kill", S1), made.fault("healed", within_s=2), made.append("c", id=3),
         made.at(30), made.refused_read(S1), made.append("d", id=4)),
 }
 """Histories in which a node serves no read long after the faults have healed."""
 
 READS_IN_TIME = {
-    "refused and unanswered in time": lambda made: (
+    "refused or unanswered before the deadline": lambda made: (
         made.refused_read(S1, invoked=6), made.unanswered_read(S2, invoked=6)),
-    "one answered among others": lambda made: (
+    "one success among failures": lambda made: (
         made.refused_read(S1), made.unanswered_read(S1), made.read("ab", S1),
         made.refused_read(S1)),
-    "one answered after the next fault": lambda made: (
+    "one success after the next fault": lambda made: (
         made.refused_read(S1), made.read("ab", S1, returned=99), made.fault("kill", S1)),
-    "refused for what was asked": lambda made: (
+    "refused for an invalid request": lambda made: (
         made.refused_read(S1, is_conditional=True), made.unanswered_read(S1, is_conditional=True),
         made.refused_read(S1, first=3)),
-    "not over when the next fault came": lambda made: (
+    "still running at the next fault": lambda made: (
         made.refused_read(S1, returned=90), made.unanswered_read(S2, given_up=90),
         made.unanswered_read(M, given_up=None), made.fault("kill"), made.refused_read(S1)),
-    "not over when disks were looked at": lambda made: (
+    "still running at the disk snapshot": lambda made: (
         made.refused_read(S1, returned=90), made.disks("ab", "ab", "ab", snapshot="middle"),
         made.refused_read(S2)),
     "refused by a node that was killed": lambda made: (
@@ -357,7 +357,7 @@ def test_only_the_slow_operation_is_reported_and_only_once(begin, late, in_time)
 
 
 def test_liveness_findings_give_the_operation_and_the_delay():
-    APPENDS_TOO_LATE["stuck since before all was well"](made := appended_before_healing())
+    APPENDS_TOO_LATE["stuck since before healing"](made := appended_before_healing())
     assert found(made) == [
         "not-live: line 4: an append waited for 87.000 s after the recovery deadline"
     ]

@@ -56,12 +56,12 @@ class FaultyFilesystem:
         self.calls = []
         self.failed = 0
 
-    def said(self):
+    def take_calls(self):
         """Return the recorded calls as text, and clear the record."""
         calls, self.calls = self.calls, []
         return [str(call) for call in calls]
 
-    def ask(self, name, path):
+    def intercept(self, name, path):
         error = self.choose_read(Call(name, os.path.basename(path)))
         if error:
             raise OSError(error, os.strerror(error), path)
@@ -77,7 +77,7 @@ class FaultyFilesystem:
     def open(self, path, *, writable, create=False):
         if create:
             self.note("create", path)
-        self.ask("open", path)
+        self.intercept("open", path)
         return FaultyFile(self, self.inner.open(path, writable=writable, create=create), path)
 
     def exists(self, path):
@@ -118,7 +118,7 @@ class FaultyFile:
         self._path = path
 
     def read_at(self, offset, size):
-        self._filesystem.ask("read", self._path)
+        self._filesystem.intercept("read", self._path)
         return self._inner.read_at(offset, size)
 
     def write_at(self, offset, data):

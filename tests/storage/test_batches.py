@@ -144,23 +144,23 @@ def in_turns(payload, at, flips, turn_bytes):
     changed = payload[:at] + bytes([payload[at] ^ flips]) + payload[at + 1 :]
     walk = BatchWalker(changed, BEGINNING, log_id=LOG)
     stop = -1
-    while walk.go_on(turn_bytes):
+    while walk.verify_next(turn_bytes):
         assert walk.stop > stop, "each turn takes a batch at least"
         stop = walk.stop
     assert walk.run() == scan(changed)
-    assert not walk.go_on(turn_bytes), "nothing is behind its end"
+    assert not walk.verify_next(turn_bytes), "nothing is left to verify"
 
 
 def test_verification_step_respects_its_size_but_covers_at_least_one_batch():
     payload, heads = make([Append((text,)) for text in ("a", "b", "c" * 1000, "d")])
     walk = BatchWalker(payload, BEGINNING, log_id=LOG)
-    assert walk.go_on(1000)
+    assert walk.verify_next(1000)
     assert walk.run().stop.head == heads[2]
     assert not walk.has_batch_within(1000)
     assert walk.has_batch_within(1100)
-    assert walk.go_on(1000)
+    assert walk.verify_next(1000)
     assert walk.run().stop.head == heads[3]
-    assert not walk.go_on(1000)
+    assert not walk.verify_next(1000)
     assert walk.run().stop.head == heads[4]
 
 
@@ -293,9 +293,9 @@ def test_any_flipped_bit_is_detected_in_the_batch_that_contains_it():
     batches = verify(payload).batches
     for bit in some(range(8 * len(payload)), 500):
         hit = next(span for span in batches if span.start <= bit // 8 < span.stop)
-        rotten = bytearray(payload)
-        rotten[bit // 8] ^= 1 << bit % 8
-        found = scan(bytes(rotten))
+        corrupt = bytearray(payload)
+        corrupt[bit // 8] ^= 1 << bit % 8
+        found = scan(bytes(corrupt))
         assert found.bad is not None, bit
         assert found.bad.offset == hit.start, bit
         assert found.batches == batches[: batches.index(hit)], bit

@@ -29,7 +29,7 @@ from tests.storage.logs import (
 MAILER = Consumer(EntryId(1), "5-12", "cron", {1: "ValueError: no number"})
 
 
-def tell(log, *texts, members=None, **consumers):
+def append_changes(log, *texts, members=None, **consumers):
     """Append a batch with consumer changes. Without texts, it repeats the membership."""
     number = log.members.number + 1 if log.members else 1
     log.append(
@@ -50,9 +50,11 @@ def lines_of(disk, kind):
 
 def test_trailer_stores_only_changed_consumers_and_changed_failure_lists():
     disk, log = new_log()
-    tell(log, "a", mailer=MAILER)
-    tell(log, "b", mailer=replace(MAILER, handled_id=EntryId(2)), other=Consumer(EntryId(0)))
-    tell(log, mailer=replace(MAILER, handled_id=EntryId(2), failed={}), other=None)
+    append_changes(log, "a", mailer=MAILER)
+    append_changes(
+        log, "b", mailer=replace(MAILER, handled_id=EntryId(2)), other=Consumer(EntryId(0))
+    )
+    append_changes(log, mailer=replace(MAILER, handled_id=EntryId(2), failed={}), other=None)
     written = {"lease": "5-12", "holder": "cron", "handled": 1}
     assert [line["consumers"] for line in lines_of(disk, "batch")] == [
         {"mailer": {**written, "failed": {"1": "ValueError: no number"}}},
@@ -74,8 +76,8 @@ def test_header_snapshot_lets_a_restart_read_only_the_last_segment():
     disk, log = new_log()
     fill(disk, log, 2)
     assert all(line["consumers"] == {} for line in lines_of(disk, "segment"))
-    tell(log, "a", mailer=MAILER, gone=Consumer(EntryId(1)))
-    tell(log, "b", gone=None)
+    append_changes(log, "a", mailer=MAILER, gone=Consumer(EntryId(1)))
+    append_changes(log, "b", gone=None)
     fill(disk, log, 2)
     for path in sorted(files_of(disk))[:-1]:
         disk.remove(path)
@@ -84,9 +86,9 @@ def test_header_snapshot_lets_a_restart_read_only_the_last_segment():
 
 def test_deleted_consumer_does_not_reappear_from_an_older_header():
     disk, log = new_log()
-    tell(log, "a", mailer=MAILER)
+    append_changes(log, "a", mailer=MAILER)
     fill(disk, log, 2)
-    tell(log, "b", mailer=None)
+    append_changes(log, "b", mailer=None)
     fill(disk, log, 2)
     assert lines_of(disk, "segment")[-1]["consumers"] == {}
     assert open_log(disk).consumers.all == {}
@@ -94,9 +96,9 @@ def test_deleted_consumer_does_not_reappear_from_an_older_header():
 
 def test_newest_snapshot_is_used_when_an_older_release_wrote_later_headers(monkeypatch):
     disk, log = new_log()
-    tell(log, "a", mailer=MAILER)
+    append_changes(log, "a", mailer=MAILER)
     fill(disk, log, 2)
-    tell(log, "b", mailer=replace(MAILER, handled_id=EntryId(5)))
+    append_changes(log, "b", mailer=replace(MAILER, handled_id=EntryId(5)))
     with monkeypatch.context() as patched:
         patched.setattr(StoredConsumers, "header_member", b"")
         fill(disk, log, 3)
@@ -113,7 +115,7 @@ def test_the_first_consumer_survives_a_release_that_omits_it_from_headers(
     with monkeypatch.context() as patched:
         patched.setattr(StoredConsumers, "header_member", b"")
         fill(disk, log, 3)
-        tell(log, "a", mailer=MAILER)
+        append_changes(log, "a", mailer=MAILER)
     for _ in range(entries_before_rollback):
         append(log, "x" * 100)
     with monkeypatch.context() as patched:
@@ -127,10 +129,10 @@ def test_secondary_tracks_consumers_through_replication_and_truncation():
     disk, log = new_log()
     _, copy = new_log()
     assert copy.consumers.all == {}
-    tell(log, "a", mailer=MAILER)
+    append_changes(log, "a", mailer=MAILER)
     head = log.head
     fill(disk, log, 2)
-    tell(log, "b", mailer=None)
+    append_changes(log, "b", mailer=None)
     copy.append_batches(stream(log))
     copy.sync()
     assert copy.consumers.all == {}
@@ -147,9 +149,9 @@ def test_consumer_field_in_an_unknown_form_is_ignored():
 
 def test_restored_log_keeps_consumer_offsets_and_drops_leases():
     disk, log = new_log()
-    tell(log, "a", mailer=MAILER)
+    append_changes(log, "a", mailer=MAILER)
     fill(disk, log, 2)
-    tell(log, mailer=replace(MAILER, handled_id=EntryId(3)), other=Consumer(EntryId(2)))
+    append_changes(log, mailer=replace(MAILER, handled_id=EntryId(3)), other=Consumer(EntryId(2)))
     renewal = BackupRewriter(DataFiles(disk, DIRECTORY), LOG_ID, LogId("new"), RestorePoint())
     restored = Log.open(SimFilesystem(Random(0)), DIRECTORY, log_id=LogId("new"))
     for batches in renewal.batches():
@@ -163,5 +165,5 @@ def test_restored_log_keeps_consumer_offsets_and_drops_leases():
 def test_owner_and_requested_retries_survive_a_restart():
     disk, log = new_log()
     owned = replace(MAILER, owner="shop", actions={1: FailedAction.RETRY})
-    tell(log, "a", mailer=owned)
+    append_changes(log, "a", mailer=owned)
     assert open_log(disk).consumers.all == {"mailer": owned}

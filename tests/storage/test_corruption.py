@@ -314,7 +314,7 @@ def test_unreadable_range_is_repaired_even_if_it_becomes_readable_again(*, gives
     filesystem.choose_read = lambda call: (
         always("read", errno.EIO)(call) * (disk.find(SECOND.path) is was and not gives_again)
     )
-    filesystem.said()
+    filesystem.take_calls()
     payload = ORIGINAL.payload(damage.before, damage.last_id)
     assert log.repair(damage, payload) == ORIGINAL.head
     assert log.damage == ()
@@ -455,7 +455,7 @@ def test_batch_written_while_damage_is_found_reappears_after_the_repair():
 
     filesystem.choose = find
     written = log.append([b'"next"'], epoch=ORIGINAL.head.epoch, committed_id=NOTHING, time_ms=0)
-    assert log.head == SECOND.before, "what is shown ends before the damage"
+    assert log.head == SECOND.before, "the head is before the damage"
     assert log.sync() == written.head, "though what is counted is below the damage"
     assert log.durable == SECOND.before
     (damage,) = log.damage

@@ -190,9 +190,11 @@ def test_repair_restores_a_damaged_membership():
     original = Original(everything(disk))
     lost = next(each for each in original.batches if b'"number":3' in original.content(each))
     content = original.files[lost.path]
-    rotten = changed(original.files, lost.path, content.replace(b'"number":3', b'"number":4'))
-    assert open_log(disk_with(rotten)).members == THREE, "the next file says it"
-    until_there = {path: rotten[path] for path in rotten if path <= lost.path or "seg" not in path}
+    corrupt = changed(original.files, lost.path, content.replace(b'"number":3', b'"number":4'))
+    assert open_log(disk_with(corrupt)).members == THREE, "the next header repeats it"
+    until_there = {
+        path: corrupt[path] for path in corrupt if path <= lost.path or "seg" not in path
+    }
     again = open_log(disk_with(until_there))
     assert (again.members, again.head) == (TWO, lost.before)
     while again.damage:

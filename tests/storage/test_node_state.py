@@ -90,20 +90,20 @@ def test_write_torn_at_any_byte_leaves_the_previous_mark(path, marks, rounds):
 
 
 def test_only_intact_slot_is_never_overwritten(path):
-    for rotten in module._DURABLE_BLOCKS:
+    for corrupt in module._DURABLE_BLOCKS:
         marks = Marks.create(DISK, str(path))
         marks.note_durable(mark(1))
         marks.note_durable(mark(2))
         marks.close()
         data = bytearray(path.read_bytes())
-        data[rotten * BLOCK_BYTES + 30] ^= 1
+        data[corrupt * BLOCK_BYTES + 30] ^= 1
         path.write_bytes(data)
         marks = Marks.open(DISK, str(path))
         survivor = marks.durable
         assert survivor in (mark(1), mark(2))
         marks.note_durable(mark(3))
         marks.close()
-        torn = rotten * BLOCK_BYTES + 100
+        torn = corrupt * BLOCK_BYTES + 100
         path.write_bytes(path.read_bytes()[:torn] + data[torn:])
         assert known(path)[0] == survivor
 
@@ -134,9 +134,9 @@ def test_flipped_bit_in_a_slot_is_detected(path, marks):
     data = path.read_bytes()
     for block, used, left in ((0, 260, (NO_MARK, 5)), (2, 70, (mark(1), 0))):
         for bit in [*some(range(8 * used), 120), 8 * BLOCK_BYTES - 9, 8 * BLOCK_BYTES - 1]:
-            rotten = bytearray(data)
-            rotten[block * BLOCK_BYTES + bit // 8] ^= 1 << bit % 8
-            path.write_bytes(rotten)
+            corrupt = bytearray(data)
+            corrupt[block * BLOCK_BYTES + bit // 8] ^= 1 << bit % 8
+            path.write_bytes(corrupt)
             assert known(path) == left, bit
 
 
@@ -210,7 +210,7 @@ def test_node_state_is_plain_json_that_older_versions_can_read(json_path):
         '{\n  "format": 1,\n  "log_id": "0190-log",\n  "node_id": "0190-node",\n'
         '  "role": "master",\n  "epoch": 7,\n  "epoch_owner": "0190-node",\n'
     )
-    assert list(json.loads(text))[-2:] == ["is_loss_unsettled", "check"], "what is so, and no more"
+    assert list(json.loads(text))[-2:] == ["is_loss_unsettled", "check"], "only fields that are set"
     json_path.write_text('{"format": 2, "something": "else"}')
     with pytest.raises(FormatError, match=r"node\.json says format 2.*newer version"):
         load(json_path)
@@ -221,9 +221,9 @@ def test_altered_or_shortened_node_state_is_rejected(json_path):
     store_node_state(DISK, str(json_path), STATE)
     data = json_path.read_bytes()
     for bit in some(range(8 * len(data)), 300):
-        rotten = bytearray(data)
-        rotten[bit // 8] ^= 1 << bit % 8
-        json_path.write_bytes(rotten)
+        corrupt = bytearray(data)
+        corrupt[bit // 8] ^= 1 << bit % 8
+        json_path.write_bytes(corrupt)
         with pytest.raises(StorageError, match=r"node\.json"):
             load(json_path)
     json_path.write_bytes(data.replace(b'"epoch": 7', b'"epoch": 6'))

@@ -152,9 +152,9 @@ def test_active_segment_keeps_its_index_when_others_are_evicted(monkeypatch):
     assert not log._contents.segments[-1].is_sealed
     read(log, 1, 1)
     read(log, last, last)
-    assert at_hand(log, 1) is None, "it made room for the last"
+    assert at_hand(log, 1) is None, "its index was evicted"
     read(log, 1, 1)
-    assert at_hand(log, last) is not None, "nobody would verify it anew while it grows"
+    assert at_hand(log, last) is not None, "the active segment must keep its index"
 
 
 # --- the cache of open files --------------------------------------------------------------
@@ -248,9 +248,9 @@ def test_time_lookup_never_trusts_corrupt_data():
     path = original.segments[2]
     batch = next(b for b in original.batches if b.path == path and b.span.time > format_time(0))
     at = original.files[path].index(b'"time"', batch.span.start) + 10
-    rotten = bytearray(original.files[path])
-    rotten[at] ^= 1
-    log = open_log(disk_with({**original.files, path: bytes(rotten)}))
+    corrupt = bytearray(original.files[path])
+    corrupt[at] ^= 1
+    log = open_log(disk_with({**original.files, path: bytes(corrupt)}))
     asked = parse_time(batch.span.time)
     with pytest.raises(DamagedLogError):
         log.first_since(asked)

@@ -97,9 +97,9 @@ def spoiled():
     for path in paths:
         content = files[path]
         for offset in some(range(len(content)), 8):
-            rotten = bytearray(content)
-            rotten[offset] ^= 1 << (offset % 8)
-            add("bit flip", path, bytes(rotten))
+            corrupt = bytearray(content)
+            corrupt[offset] ^= 1 << (offset % 8)
+            add("bit flip", path, bytes(corrupt))
         ends = [batch.span.stop for batch in ORIGINAL.batches if batch.path == path]
         for stop in sorted({0, *some(range(len(content)), 3), *ends[:-1]}):
             add("cut off", path, content[:stop])
@@ -371,13 +371,13 @@ def test_adjacent_damaged_ranges_are_repaired_together_once_the_disk_has_space()
         log.repair(log.damage[0], payload_for(log.damage[0]))
     (damage,) = log.damage
     assert damage.before == before == log.head
-    rotten = files_of(disk)
+    corrupt = files_of(disk)
     for kind in ("create", "write"):
         for number in range(1, 5):
             filesystem.choose = nth(kind, number, errno.ENOSPC)
             with pytest.raises(DiskFullError):
                 log.repair(damage, payload_for(damage))
-            assert files_of(disk) == rotten
+            assert files_of(disk) == corrupt
             assert files_of(disk, QUARANTINE) == {}, "no copies are left"
     filesystem.choose = never
     repaired(log)

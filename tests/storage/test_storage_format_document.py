@@ -138,8 +138,8 @@ def test_the_verifier_refuses_every_flipped_bit_and_a_torn_end(verify):
     for cut in (1, 2, 68, 100, 250):
         assert "from id 8 on" in verify({**files, last: good[:-cut]})
     second = list(files)[1]
-    rotten = files[second].replace(b'"message"', b'"massage"', 1)
-    assert f"{second}: the batch from id 4 on" in verify({**files, second: rotten})
+    corrupt = files[second].replace(b'"message"', b'"massage"', 1)
+    assert f"{second}: the batch from id 4 on" in verify({**files, second: corrupt})
 
 
 # --- shell commands -----------------------------------------------------------------------

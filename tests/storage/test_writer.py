@@ -39,7 +39,7 @@ def faulty():
     disk = SimFilesystem(Random(0))
     filesystem = FaultyFilesystem(disk)
     log = open_log(filesystem)
-    filesystem.said()
+    filesystem.take_calls()
     return disk, filesystem, log
 
 
@@ -48,9 +48,9 @@ def faulty():
 
 def test_data_is_synced_before_anything_that_depends_on_it():
     _, filesystem, log = faulty()
-    said = filesystem.said
+    take_calls = filesystem.take_calls
     append_durably(log, *ALL_TEXTS[0])
-    assert said() == [
+    assert take_calls() == [
         f"create {FIRST}",
         f"write {FIRST}",
         f"sync {FIRST}",
@@ -59,29 +59,39 @@ def test_data_is_synced_before_anything_that_depends_on_it():
         "sync marks",
     ]
     append(log, *ALL_TEXTS[1])
-    assert said() == [f"write {FIRST}"]
+    assert take_calls() == [f"write {FIRST}"]
     log.sync()
-    assert said() == [f"sync {FIRST}"]
+    assert take_calls() == [f"sync {FIRST}"]
     log.sync()
-    assert said() == []
+    assert take_calls() == []
     log.note_commit(EntryId(1))
     log.note_commit(EntryId(1))
-    assert said() == ["write marks"], "a note without a sync"
+    assert take_calls() == ["write marks"], "the commit mark is not synced"
     append_durably(log, *ALL_TEXTS[2])
-    said()
+    take_calls()
     append(log, *ALL_TEXTS[3])  # seals
     append(log, *ALL_TEXTS[4])
-    assert said() == [f"write {FIRST}", f"sync {FIRST}", f"create {SECOND}", f"write {SECOND}"]
+    assert take_calls() == [
+        f"write {FIRST}",
+        f"sync {FIRST}",
+        f"create {SECOND}",
+        f"write {SECOND}",
+    ]
     log.sync()
-    assert said()[:2] == [f"sync {SECOND}", "sync_directory segments"]
+    assert take_calls()[:2] == [f"sync {SECOND}", "sync_directory segments"]
 
 
 def test_durable_mark_is_written_at_a_seal():
     _, filesystem, log = faulty()
     for messages in ALL_TEXTS[:4]:
-        filesystem.said()
+        filesystem.take_calls()
         append_durably(log, *messages)
-    assert filesystem.said() == [f"write {FIRST}", f"sync {FIRST}", "write marks", "sync marks"]
+    assert filesystem.take_calls() == [
+        f"write {FIRST}",
+        f"sync {FIRST}",
+        "write marks",
+        "sync marks",
+    ]
 
 
 @pytest.mark.parametrize("is_closed", [False, True], ids=["noted", "closed"])
@@ -110,7 +120,7 @@ def test_replicated_batches_of_one_segment_need_one_write_and_one_sync():
     _, filesystem, log = faulty()
     log.append_batches(stream(source, size_max=1)[:4])
     log.sync()
-    assert filesystem.said()[:3] == [f"create {FIRST}", f"write {FIRST}", f"sync {FIRST}"]
+    assert filesystem.take_calls()[:3] == [f"create {FIRST}", f"write {FIRST}", f"sync {FIRST}"]
 
 
 def test_recovery_rewrites_and_syncs_valid_data_after_the_mark():
@@ -120,11 +130,11 @@ def test_recovery_rewrites_and_syncs_valid_data_after_the_mark():
     filesystem = FaultyFilesystem(disk)
     log = open_log(filesystem)
     assert log.durable.last_id == 2
-    said = filesystem.said()
+    take_calls = filesystem.take_calls()
     of_marks = ["write marks", "sync marks"]
     of_segment = [f"{call} {FIRST}" for call in ("truncate", "write", "sync")]
     again = [*of_marks, "sync_directory segments", *of_segment, *of_marks]
-    assert [call for call in said if call in again] == again
+    assert [call for call in take_calls if call in again] == again
     inode = dict(disk.cached_files(SEGMENTS))[FIRST]
     assert inode.rewrites == 1  # only the data after the mark
 
@@ -226,7 +236,7 @@ def test_io_error_while_creating_a_segment_is_fatal():
 
 def nothing_more_is_done(filesystem, log):
     filesystem.choose = never
-    filesystem.said()
+    filesystem.take_calls()
     attempts = [
         lambda: append(log, "more"),
         lambda: log.append_batches([]),
@@ -239,7 +249,7 @@ def nothing_more_is_done(filesystem, log):
         with pytest.raises(SyncFailedError):
             attempt()
     log.close()
-    assert filesystem.said() == []
+    assert filesystem.take_calls() == []
 
 
 def test_disk_full_error_at_sync_advises_freeing_space():

@@ -255,7 +255,7 @@ def received(data):
             is_good = False
         return True
 
-    connection = Connection(FakeTransport(), b"", is_stranger=False)
+    connection = Connection(FakeTransport(), b"", is_unidentified=False)
     connection.offer_to(take)
     connection.data_received(data)
     return messages
@@ -282,4 +282,4 @@ async def test_corrupt_stream_yields_only_a_prefix_of_the_sent_messages(side):
         assert told == expected[: len(told)], f"bit {place % 8} of byte {place}"
         harmless += len(told) == len(said)
     payload = sum(len(each.payload) for each in said if isinstance(each, Batches))
-    assert harmless <= payload, "but for a payload, all end it"
+    assert harmless <= payload, "any fault outside a payload ends it"

@@ -30,10 +30,10 @@ from tests.support.waiting import DEADLINE_S
 from tests.transport.linking import FakeTransport, linked
 
 
-def fed(*pieces, is_stranger=False):
+def fed(*pieces, is_unidentified=False):
     """Return a connection that has received `pieces` in order."""
     transport = FakeTransport()
-    connection = Connection(transport, b"", is_stranger=is_stranger)
+    connection = Connection(transport, b"", is_unidentified=is_unidentified)
     for piece in pieces:
         connection.data_received(piece)
     return connection, transport
@@ -214,7 +214,7 @@ async def test_send_waits_for_a_peer_that_does_not_read():
             await master.send(b"ox")
         sending = asyncio.ensure_future(send_for_ever(master, frame))
         await until(lambda: not master.try_send(b"onot now"), "there is no room")
-        assert master.try_send(b"pbeat"), "what may pass is small and seldom"
+        assert master.try_send(b"pbeat"), "passing frames are small and rare"
         assert not sending.done()
         secondary.abort()
         with pytest.raises(ConnectionLostError, match="the connection broke off"):
@@ -237,14 +237,14 @@ async def send_for_ever(connection, frame):
     ],
 )
 async def test_unidentified_peer_is_dropped_when_it_exceeds_the_handshake_limits(data):
-    connection, transport = fed(data, is_stranger=True)
+    connection, transport = fed(data, is_unidentified=True)
     assert transport.is_aborted
     assert len(connection._frames) < READ_AHEAD_FRAMES + 2
 
 
 async def test_unidentified_peer_may_send_a_normal_handshake():
     long = b"o" + bytes(GREETING_FRAME_BYTES_MAX - 1)
-    connection, transport = fed(sent(long, *[b"pbeat"] * 10), is_stranger=True)
+    connection, transport = fed(sent(long, *[b"pbeat"] * 10), is_unidentified=True)
     assert not transport.is_aborted
     assert [await connection.receive() for _ in range(2)] == [long, b"pbeat"]
 

@@ -227,7 +227,7 @@ async def test_frame_is_delivered_immediately_while_the_link_is_idle():
     assert not take(scene.connection.peer.encode(Probe(EntryId(2)))), (
         "the node wants to wait for it"
     )
-    assert not take(b"garbage"), "whoever receives it tells"
+    assert not take(b"garbage"), "the receive task reports it"
     assert scene.owner.told == ["opened"]
     scene.owner.takes_now = True
     scene.link.close("the end")

@@ -102,9 +102,9 @@ class AppendIndex:
                         "key may repeat a message"
                     )
 
-    def find(self, places: dict[str, int]) -> None:
+    def find(self, ids_by_message: dict[str, int]) -> None:
         """Set each append's `log_position` from the first of its messages that is in the log."""
-        get = places.get
+        get = ids_by_message.get
         for logical in self.each:
             messages = logical.messages
             log_position = get(messages[0], 0)

@@ -15,7 +15,7 @@ from replog.history.records import Append
 from replog.history.reference_log import ReferenceLog
 
 
-def judge_appends(
+def check_appends(
     history: History, log: ReferenceLog, appends: AppendIndex, losses: Losses
 ) -> Iterator[Finding]:
     """Yield the anomalies between append responses and the log. Call `AppendIndex.find` first."""
@@ -48,10 +48,11 @@ def _is_contiguous(logical: LogicalAppend, log: ReferenceLog) -> bool:
 def _duplicates(
     log: ReferenceLog, appends: AppendIndex, number: Callable[[Append], int]
 ) -> Iterator[Finding]:
-    for message, entry_id in log.doubles():
+    for message, entry_id in log.duplicates():
         logical = appends.of.get(message)
         line = number(logical.attempts[-1]) if logical is not None else 0
-        text = f"{quoted(message)} is stored at id {log.places[message]} and again at id {entry_id}"
+        first_id = log.ids_by_message[message]
+        text = f"{quoted(message)} is stored at id {first_id} and again at id {entry_id}"
         yield Finding(Kind.DUPLICATE, line, text)
     by_key: dict[str, LogicalAppend] = {}
     for logical in appends.each:
@@ -69,7 +70,7 @@ def _phantoms(
     log: ReferenceLog, appends: AppendIndex, number: Callable[[Append], int]
 ) -> Iterator[Finding]:
     of = appends.of
-    for message, entry_id in log.places.items():
+    for message, entry_id in log.ids_by_message.items():
         logical = of.get(message)
         if logical is None:
             text = f"{quoted(message)} is stored at id {entry_id}, but no client sent it"

@@ -17,7 +17,7 @@ from replog.history.records import Disk
 from replog.history.reference_log import END, ReferenceLog
 
 
-def judge_disks(
+def check_disks(
     history: History,
     log: ReferenceLog,
     appends: AppendIndex,
@@ -64,9 +64,9 @@ def _check_contents(
     only entries that no client sent are an anomaly there. Corrupted disks are skipped.
     """
     for disk in disks:
-        if not is_end and losses.is_rotten(disk.node, disk.at):
+        if not is_end and losses.is_corrupt(disk.node, disk.at):
             continue
-        finding = observations.judge_disk(disk)
+        finding = observations.check_disk(disk)
         if finding is None and (early := observations.too_early(disk)) is not None:
             yield early
         if is_end:

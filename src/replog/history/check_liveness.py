@@ -17,7 +17,7 @@ from replog.history.records import Append, Fault, Read
 from replog.history.reference_log import ReferenceLog
 
 
-def judge_liveness(history: History, log: ReferenceLog) -> Iterator[Finding]:
+def check_liveness(history: History, log: ReferenceLog) -> Iterator[Finding]:
     """Yield findings for each "healed" record whose `within_s` deadline was missed.
 
     Each check covers the time until the next fault or disk snapshot, which stops the nodes.

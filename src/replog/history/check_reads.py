@@ -60,14 +60,14 @@ class Observations:
             "line gives its message; include the messages in a read or disk record"
         )
 
-    def judge_reads(self) -> Iterator[Finding]:
+    def check_reads(self) -> Iterator[Finding]:
         """Yield a finding for each read that differs from the log or returns an entry too early."""
         for read in self.reads:
             finding = self._compare(read) or self.too_early(read)
             if finding is not None:
                 yield finding
 
-    def judge_disk(self, disk: Disk) -> Finding | None:
+    def check_disk(self, disk: Disk) -> Finding | None:
         """Return a finding if a disk's contents differ from the log."""
         return self._compare(disk)
 
@@ -136,8 +136,8 @@ class Observations:
             return Kind.PHANTOM, f"{text}, but no client sent it"
         if self._may_be_gone(observation):
             return None
-        if message in self._log.places:
-            proper = self._log.places[message]
+        if message in self._log.ids_by_message:
+            proper = self._log.ids_by_message[message]
             return Kind.NOT_A_PREFIX, f"{text}, but it is stored at id {proper}, and {actual}"
         return Kind.TAKEN_BACK, f"{text}, but it is no longer in the log, and {actual}"
 
@@ -162,7 +162,7 @@ def _id_range(observation: Disk | Read) -> tuple[int, int]:
     return first_of(observation), last_of(observation)
 
 
-def judge_freshness(
+def check_freshness(
     history: History, appends: AppendIndex, reads: Sequence[Read], shown: Losses, held: Losses
 ) -> Iterator[Finding]:
     """Yield a finding for each read that lacks entries which its node was required to return.

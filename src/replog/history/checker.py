@@ -10,10 +10,10 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 
 from replog.history.appends import AppendIndex
-from replog.history.check_appends import judge_appends
-from replog.history.check_durability import judge_disks
-from replog.history.check_liveness import judge_liveness
-from replog.history.check_reads import Observations, judge_freshness
+from replog.history.check_appends import check_appends
+from replog.history.check_durability import check_disks
+from replog.history.check_liveness import check_liveness
+from replog.history.check_reads import Observations, check_freshness
 from replog.history.disk_losses import Losses
 from replog.history.findings import Finding, Kind
 from replog.history.parser import History, read_history
@@ -46,18 +46,18 @@ def judge(source: Iterable[bytes]) -> Verdict:
     appends = AppendIndex(history)
     held = Losses(history.faults, history.nodes)
     log = log_of(history, held)
-    appends.find(log.places)
+    appends.find(log.ids_by_message)
     shown = _visibility_losses(history)
     observations = Observations(
         history, log, appends, master_wiped_at=held.wiped_at(history.nodes[0])
     )
 
     def findings() -> Iterator[Finding]:
-        yield from judge_appends(history, log, appends, held)
-        yield from observations.judge_reads()
-        yield from judge_freshness(history, appends, observations.reads, shown=shown, held=held)
-        yield from judge_disks(history, log, appends, observations, held)
-        yield from judge_liveness(history, log)
+        yield from check_appends(history, log, appends, held)
+        yield from observations.check_reads()
+        yield from check_freshness(history, appends, observations.reads, shown=shown, held=held)
+        yield from check_disks(history, log, appends, observations, held)
+        yield from check_liveness(history, log)
 
     found = sorted(findings(), key=lambda finding: (_ORDER[finding.kind], finding.line))
     return Verdict(tuple(found), _counts(history, len(log)))

@@ -30,17 +30,17 @@ class Losses:
         self._times: dict[str, list[float]] = {node: [] for node in nodes}
         self._since: dict[str, list[float]] = {node: [-inf] for node in nodes}
         self._wiped: dict[str, float] = {}
-        is_rotten = dict.fromkeys(nodes, False)
+        is_corrupt = dict.fromkeys(nodes, False)
         for fault in sorted(faults, key=lambda fault: fault.at):
             for node in nodes if fault.node is None else (fault.node,):
                 if fault.what == "rotted":
-                    since, is_rotten[node] = inf, True
-                elif fault.what in REPAIRED and is_rotten[node]:
-                    since, is_rotten[node] = fault.at, False
+                    since, is_corrupt[node] = inf, True
+                elif fault.what in REPAIRED and is_corrupt[node]:
+                    since, is_corrupt[node] = fault.at, False
                 elif fault.what == "wiped":
-                    since, is_rotten[node] = fault.at, False  # a new disk has no corruption
+                    since, is_corrupt[node] = fault.at, False  # a new disk has no corruption
                     self._wiped[node] = fault.at
-                elif fault.what == "lost-power" and node in powered and not is_rotten[node]:
+                elif fault.what == "lost-power" and node in powered and not is_corrupt[node]:
                     since = fault.at
                 else:
                     continue
@@ -71,7 +71,7 @@ class Losses:
         ]
         return len(gone) >= (append.w if append.outcome == "ok" else 1)
 
-    def is_rotten(self, node: str, at: float) -> bool:
+    def is_corrupt(self, node: str, at: float) -> bool:
         return self.since(node, at) == inf
 
     def since(self, node: str, at: float) -> float:

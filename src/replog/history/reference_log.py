@@ -24,13 +24,13 @@ class ReferenceLog:
 
     Attributes:
         is_final: the log comes from the final disk snapshot, so no entries exist beyond it.
-        places: maps each message to the first id at which it occurs.
+        ids_by_message: maps each message to the first id at which it occurs.
     """
 
     def __init__(self, messages: list[str | None], *, is_final: bool) -> None:
         self.messages = messages
         self.is_final = is_final
-        self.places: dict[str, int] = {
+        self.ids_by_message: dict[str, int] = {
             message: entry_id
             for entry_id, message in zip(
                 range(len(messages), 0, -1), reversed(messages), strict=True
@@ -57,11 +57,11 @@ class ReferenceLog:
         same = next(differing, len(section))
         return first + same if same < len(messages) else None
 
-    def doubles(self) -> Iterator[tuple[str, int]]:
+    def duplicates(self) -> Iterator[tuple[str, int]]:
         """Yield each repeated occurrence of a message, with its id."""
-        if len(self.places) < len(self.messages):
+        if len(self.ids_by_message) < len(self.messages):
             for entry_id, message in enumerate(self.messages, 1):
-                if message is not None and self.places[message] != entry_id:
+                if message is not None and self.ids_by_message[message] != entry_id:
                     yield message, entry_id
 
     def digests(self, ranges: Iterable[tuple[int, int]]) -> dict[tuple[int, int], str]:
@@ -105,7 +105,7 @@ def log_of(history: History, losses: Losses) -> ReferenceLog:
         return ReferenceLog(list(fullest.messages or ()), is_final=True)
     master_wiped_at = losses.wiped_at(master)
     disks = [disk for disk in history.disks if disk.at > master_wiped_at]
-    disks = [disk for disk in disks if not losses.is_rotten(disk.node, disk.at)]
+    disks = [disk for disk in disks if not losses.is_corrupt(disk.node, disk.at)]
     reads = [read for read in history.reads if read.invoked > master_wiped_at]
     observations: list[tuple[float, Disk | Read]] = [
         *((disk.at, disk) for disk in disks if disk.node == master),

@@ -258,7 +258,7 @@ class BatchVerifier:
             BadBatch, FormatError: it must not be stored.
         """
         walk = self._walk(batches, log_id)
-        walk.go_on(len(batches.payload))
+        walk.verify_next(len(batches.payload))
         self._keep(walk, batches)
 
     async def verify(self, batches: Batches, *, log_id: LogId | None, threads: Executor) -> None:
@@ -272,10 +272,10 @@ class BatchVerifier:
         has_more = True
         while has_more:
             if walk.has_batch_within(LONG_BYTES):
-                has_more = walk.go_on(TURN_BYTES)
+                has_more = walk.verify_next(TURN_BYTES)
                 await asyncio.sleep(0)
             else:
-                has_more = await loop.run_in_executor(threads, walk.go_on, 1)
+                has_more = await loop.run_in_executor(threads, walk.verify_next, 1)
         self._keep(walk, batches)
 
     def _walk(self, batches: Batches, log_id: LogId | None) -> BatchWalker:

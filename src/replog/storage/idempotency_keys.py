@@ -141,13 +141,13 @@ def _keys_of_segment(
     size = _WINDOW_BYTES
     while offset < segment.stop.offset:
         window = opened.read(offset, offset + size)
-        whole = window.rfind(b"\n") + 1
-        if not whole:
+        lines_end = window.rfind(b"\n") + 1
+        if not lines_end:
             if offset + size >= segment.stop.offset:
                 raise opened.corruption_error()  # the segment's last line has lost its newline
             size *= 2
             continue
-        at = window.find(_KEYS, 0, whole)
+        at = window.find(_KEYS, 0, lines_end)
         while at != -1:
             plain = _PLAIN_KEYS.match(window, at + len(_KEYS) - 1)
             if plain is not None:
@@ -158,8 +158,8 @@ def _keys_of_segment(
                     yield parse_trailer(window[start:stop]).keys
                 except LineError as error:
                     raise opened.corruption_error() from error
-            at = window.find(_KEYS, at + 1, whole)
-        offset += whole
+            at = window.find(_KEYS, at + 1, lines_end)
+        offset += lines_end
         size = _WINDOW_BYTES
 
 

@@ -78,7 +78,7 @@ CREATE TABLE topics (name TEXT PRIMARY KEY, count INTEGER, last_id INTEGER, piec
 CREATE TABLE pieces (first INTEGER, topic TEXT, before INTEGER, entries BLOB,
     PRIMARY KEY (first, topic)) WITHOUT ROWID;
 """
-"""`place` records which part of the log is indexed. A row of `pieces` has one topic's ids in the
+"""`position` records which part of the log is indexed. A row of `pieces` has one topic's ids in the
 piece that starts at id `first`, and `before` links to that topic's previous piece. With this key,
 rows are always inserted at the end of the table, however many topics there are.
 """
@@ -143,16 +143,16 @@ def first_with_topic(contents: SegmentSet) -> EntryId:
 
     def search(segment: Segment) -> EntryId:
         with OpenSegment(contents, segment) as opened:
-            place = segment.start
-            while place.offset < segment.stop.offset:
-                payload, end = batches_from(opened, place, STEP_BYTES)
+            position = segment.start
+            while position.offset < segment.stop.offset:
+                payload, end = batches_from(opened, position, STEP_BYTES)
                 if payload.startswith(HEADER_BEGINNING):
                     header = parse_header(payload[: payload.find(b"\n") + 1])
                     if header.topics_from:
                         return header.topics_from
                 for _, topics in _with_topics(payload):
                     return min(ids[0] for ids in topics.values())
-                place = end
+                position = end
         return NO_ENTRY
 
     return retry_if_replaced(
@@ -443,22 +443,22 @@ class TopicIndex:
         first_id = max(since, log_from)
         with ExitStack() as stack:
             database = _connect(self._path, stack)
-            place = _indexed_range(database)
+            position = _indexed_range(database)
             is_known = (
-                place is not None
-                and place.log_id == contents.log_id
-                and place.first_id <= first_id
-                and contains(contents, place.end)
+                position is not None
+                and position.log_id == contents.log_id
+                and position.first_id <= first_id
+                and contains(contents, position.end)
             )
-            if place is None or not is_known:
+            if position is None or not is_known:
                 stack.close()
                 self._remove()
                 database = _connect(self._path, stack)
                 database.executescript(_SCHEMA)
                 end = Head(Epoch(0), EntryId(first_id - 1), GENESIS.hash)
-                place = _IndexedRange(contents.log_id, first_id, end)
+                position = _IndexedRange(contents.log_id, first_id, end)
             stack.pop_all()
-        self._first_id, known = place.first_id, place.end
+        self._first_id, known = position.first_id, position.end
         self._log_from, self._known = NO_ENTRY, known
         self._piece = self._next_id = EntryId(known.last_id + 1)
         return database
@@ -519,9 +519,9 @@ class TopicIndex:
         with database:
             for start in range(0, len(newer), _ROWS):
                 _write_rows(database, first, newer[start : start + _ROWS])
-            place = self._contents.log_id, self._first_id, known.last_id, known.hash
+            position = self._contents.log_id, self._first_id, known.last_id, known.hash
             database.execute("DELETE FROM place")
-            database.execute("INSERT INTO place VALUES (?, ?, ?, ?)", place)
+            database.execute("INSERT INTO place VALUES (?, ?, ?, ?)", position)
         self._memory_piece, self._piece = _MemoryPiece(), EntryId(known.last_id + 1)
         self._cache.clear()
 
@@ -588,7 +588,7 @@ def _connect(path: str, stack: ExitStack) -> sqlite3.Connection:
 
 
 class _IndexedRange(NamedTuple):
-    """The row of the `place` table: which range of which log is indexed."""
+    """The row of the `position` table: which range of which log is indexed."""
 
     log_id: LogId | None
     first_id: EntryId

@@ -97,7 +97,7 @@ class Connection(asyncio.Protocol):
         received_bytes: the total bytes received, including those of incomplete frames.
     """
 
-    def __init__(self, transport: asyncio.Transport, rest: bytes, *, is_stranger: bool) -> None:
+    def __init__(self, transport: asyncio.Transport, rest: bytes, *, is_unidentified: bool) -> None:
         """Take ownership of `transport`. `rest` is any data received after the HTTP upgrade."""
         self.received_bytes = 0
         self._transport = transport
@@ -113,8 +113,8 @@ class Connection(asyncio.Protocol):
         self._loop = asyncio.get_running_loop()
         self._parts: list[memoryview] = []
         self._parts_bytes = 0
-        self._is_unidentified = is_stranger
-        self._frame_bytes_max = GREETING_FRAME_BYTES_MAX if is_stranger else FRAME_BYTES_MAX
+        self._is_unidentified = is_unidentified
+        self._frame_bytes_max = GREETING_FRAME_BYTES_MAX if is_unidentified else FRAME_BYTES_MAX
         self._is_reading = True
         self._is_silent = False
         self._close_reason: str | None = None
@@ -124,7 +124,7 @@ class Connection(asyncio.Protocol):
         self._has_room = asyncio.Event()
         self._has_room.set()
         self._disconnected = asyncio.Event()
-        if not is_stranger:
+        if not is_unidentified:
             transport.set_write_buffer_limits(SEND_BUFFER_BYTES)
         transport.set_protocol(self)
         if rest:
@@ -367,7 +367,7 @@ def accept(transport: asyncio.Transport, headers: Headers, rest: bytes) -> Conne
     requested = asked_for(headers)
     if requested == PROTOCOL:
         transport.write(_UPGRADE_RESPONSE)
-        return Connection(transport, rest, is_stranger=True)
+        return Connection(transport, rest, is_unidentified=True)
     if requested == b"websocket":
         transport.write(_WEBSOCKET_RESPONSE)
         transport.close()
@@ -435,7 +435,7 @@ class _UpgradeClient(asyncio.Protocol):
             return
         why = _upgrade_refusal(head)
         if why is None:
-            self.connected.set_result(Connection(self._transport, rest, is_stranger=False))
+            self.connected.set_result(Connection(self._transport, rest, is_unidentified=False))
         else:
             self.connected.set_exception(ConnectionLostError(why))
 

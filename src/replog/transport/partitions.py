@@ -1,7 +1,7 @@
 """Simulated network partitions, for the lesson of `replog up --lab`.
 
 A partitioned connection silently drops all data. Each node applies this to the connections that it
-opened. Both sides of a partition are told about it, so that covers every connection.
+opened. The lesson notifies both sides of a partition, so that covers every connection.
 """
 
 from __future__ import annotations
