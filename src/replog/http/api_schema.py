@@ -1,6 +1,6 @@
-"""What a route takes and answers, said once: the parser and the OpenAPI document read the same.
+"""Declare a route's parameters and responses once, for both parsing and the OpenAPI document.
 
-PURE. A parameter is declared with its meaning and its bounds. Calling it reads it:
+PURE. A parameter is declared with a description and bounds, and is called to get its value:
 
     LIMIT = whole_number("limit", "How many entries at the most.")
     LEVEL = one_word("level", "What the read is checked against.", ("committed", "master"))
@@ -9,19 +9,19 @@ PURE. A parameter is declared with its meaning and its bounds. Calling it reads 
     given = PARAMETERS.parse(scope["query_string"])  # refuses what is not declared
     limit = LIMIT(given)                             # int | None; refuses what is out of bounds
 
-A header is declared in the same way, and read by `LAST_EVENT_ID.in_headers(headers)`; a part of the
-path by `ID.read(text)`. Other kinds of parameters are a `Parameter` with a function that reads it.
+Read a header with `LAST_EVENT_ID.in_headers(headers)`, and a path parameter with `ID.read(text)`.
+For other types, create a `Parameter` with a parse function.
 
-JSON that is taken or answered is a struct whose fields say what they are, by `node.status.says`;
-`components` makes the schemas of such types, `reference(Entry)` names one of them, and
-`read_object` reads a small body into one:
+A JSON request or response is a struct whose fields are described with `node.status.says`.
+`components` builds the schemas, `reference(Entry)` refers to one, and `read_object` parses a small
+body into a struct:
 
     class Entry(msgspec.Struct):
         '''One message of the log.'''
 
         id: Annotated[int, says("Its place: 1, 2, 3 …", minimum=1)]
 
-All that a route does is then an operation, which stands beside the function that answers it:
+A plain ASGI route is described by an operation, which is defined next to its handler:
 
     READ = operation(
         "read_log",
@@ -31,9 +31,10 @@ All that a route does is then an operation, which stands beside the function tha
         answers=responses(answer("The entry.", Entry), "trimmed", "damaged"),
     )
 
-FastAPI's own parameters would have pydantic read again what is read here, and name no way out.
-`openapi.LOG_PATHS` has it in the document. Routes of FastAPI give `responses` and
-`openapi_extra={"parameters": PARAMETERS.described}` to their decorator instead.
+`openapi.LOG_PATHS` adds these operations to the document. FastAPI routes instead pass `responses`
+and `openapi_extra={"parameters": PARAMETERS.described}` to their decorator. FastAPI's own
+parameters are not used, because pydantic would parse each value again and its errors suggest no
+fix.
 """
 
 from __future__ import annotations
@@ -54,13 +55,13 @@ from replog.http.problems import PROBLEMS, ProblemError, ProblemType, refusal, t
 Schema = dict[str, object]
 
 Responses = dict[int | str, Schema]
-"""By status."""
+"""OpenAPI response objects by status code."""
 
 NUMBER_MAX = 10**15 - 1
 """The largest id or count that a parameter may give."""
 
 QUERY_BYTES_MAX = 8 * 1024
-"""More than all parameters together can need. Reading a query takes up to 190 bytes a byte."""
+"""Enough for all parameters together. Parsing needs up to 190 bytes of memory per query byte."""
 
 _WHOLE = re.compile(r"0|[1-9][0-9]{0,14}")
 _NUMBER = re.compile(r"(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?")
@@ -77,11 +78,12 @@ class Parameter(Generic[_Value_co]):
     """One parameter in the query, in the path, or in a header.
 
     Attributes:
-        meaning: for the document.
-        parse: returns the value of a text; None where it is none. It may refuse it itself.
-        must_be: what a value is, for the problem of a wrong one.
+        meaning: The description in the OpenAPI document.
+        parse: Converts the text to a value. For invalid text it returns None or raises
+            ProblemError.
+        must_be: Describes valid values. It completes "must be …" in the error message.
         place: "query", "path" or "header".
-        key: the name as requests have it where it is a header.
+        key: The lower-case name, as it appears in ASGI headers.
     """
 
     name: str
@@ -96,7 +98,10 @@ class Parameter(Generic[_Value_co]):
         object.__setattr__(self, "key", self.name.lower().encode())
 
     def __call__(self, given: Mapping[str, str]) -> _Value_co | None:
-        """Return the value in a parsed query; None where it is not given. Raises: ProblemError."""
+        """Return the value from a parsed query, or None if absent.
+
+        Raise ProblemError if invalid.
+        """
         text = given.get(self.name)
         return None if text is None else self.read(text)
 
@@ -125,7 +130,7 @@ class Parameter(Generic[_Value_co]):
         return value
 
     def refusal(self, what: str) -> ProblemError:
-        """Return the problem of a parameter of which `what` is true."""
+        """Return an error whose message is the parameter's name followed by `what`."""
         if self.place == "header":
             return refusal("bad-header", f"The header {self.name} {what}", header=self.name)
         return refusal("bad-parameter", f"The parameter {self.name} {what}", parameter=self.name)
@@ -194,7 +199,7 @@ def _with_default(schema: Schema, default: object) -> Schema:
 
 
 def number(text: str) -> float | None:
-    """Return a number of JSON that is not negative; None where `text` is none, or beyond floats."""
+    """Parse a non-negative JSON number. Return None if it is invalid or overflows a float."""
     if _NUMBER.fullmatch(text) is None:
         return None
     value = float(text)
@@ -202,14 +207,14 @@ def number(text: str) -> float | None:
 
 
 class Parameters:
-    """All that a route takes beside its body, in the order of the document."""
+    """The query, path and header parameters of a route, in documentation order."""
 
     def __init__(self, *parameters: Parameter[object]) -> None:
         self.described = [one.described for one in parameters]
         self.names = tuple(one.name for one in parameters if one.place == "query")
 
     def parse(self, query: bytes) -> Mapping[str, str]:
-        """Return what `query` gives. Raises: ProblemError: see `parse_query`."""
+        """Return the query parameters by name. See `parse_query` for the errors."""
         return parse_query(query, known=self.names) if query else {}
 
 
@@ -248,11 +253,11 @@ def parse_query(query: bytes, *, known: Collection[str]) -> dict[str, str]:
     return given
 
 
-# --- JSON that is taken or answered --------------------------------------------------------
+# --- JSON requests and responses -----------------------------------------------------------
 
 
 def reference(kind: type | str) -> Schema:
-    """Return a reference to the schema of a type, or to one that is written out under a name."""
+    """Return a `$ref` to a component schema, given its type or its name."""
     name = kind if isinstance(kind, str) else kind.__name__
     return {"$ref": f"#/components/schemas/{name}"}
 
@@ -262,7 +267,7 @@ def either(*kinds: type | str) -> Schema:
 
 
 def or_null(schema: Schema) -> Schema:
-    """Return the schema of an optional member, of which `null` says as much as leaving it out."""
+    """Return `schema` extended to allow `null`, which is the same as omitting the field."""
     kinds, null = schema.get("type"), {"type": "null"}
     if isinstance(kinds, str):
         return {**schema, "type": [kinds, "null"]}
@@ -274,16 +279,18 @@ def or_null(schema: Schema) -> Schema:
 
 
 def components(kinds: Iterable[type]) -> dict[str, Schema]:
-    """Return the schemas of `kinds`, and of the types in them, by name.
+    """Return the schemas of `kinds` and their nested types, by name.
 
-    A type that forbids unknown fields is one that a route takes: what has a default in it may be
-    left out. Any other one is answered, with all of its members.
+    A struct that forbids unknown fields is a request, and its fields with defaults are optional.
+    Any other struct is a response, and all its fields are required.
     """
     _, schemas = msgspec.json.schema_components(kinds, ref_template="#/components/schemas/{name}")
     for schema in schemas.values():
         del schema["title"]
         schema["description"] = " ".join(schema["description"].partition("\n\n")[0].split())
-        members = {name: _plain(one) for name, one in schema.get("properties", {}).items()}
+        members = {
+            name: _simplify_field_schema(one) for name, one in schema.get("properties", {}).items()
+        }
         if "additionalProperties" in schema:
             needed = schema.get("required", ())
             members = {
@@ -296,22 +303,22 @@ def components(kinds: Iterable[type]) -> dict[str, Schema]:
     return schemas
 
 
-def _plain(member: Schema) -> Schema:
-    """Return the schema of a member as a person would write it. No number here is negative."""
+def _simplify_field_schema(member: Schema) -> Schema:
+    """Simplify a generated field schema: drop the default, inline `null`, add a minimum of 0."""
     member = {word: says for word, says in member.items() if word != "default"}
     either_or = member.get("anyOf")
     if isinstance(either_or, list) and either_or[1:] == [{"type": "null"}]:
         [schema, _] = either_or
         if "type" in schema:
             del member["anyOf"]
-            member = {**_plain(schema), **member, "type": [schema["type"], "null"]}
+            member = {**_simplify_field_schema(schema), **member, "type": [schema["type"], "null"]}
     if member.get("type") in ("integer", "number"):
         member.setdefault("minimum", 0)
     return member
 
 
 def read_object(body: bytes, kind: type[_Struct], example: str) -> _Struct:
-    """Return the strict JSON object in a small `body` as a `kind`, whose bounds are checked.
+    """Parse a small body as strict JSON, and validate it as a `kind`.
 
     Raises:
         ProblemError: malformed-json, bad-field.
@@ -336,9 +343,9 @@ def read_object(body: bytes, kind: type[_Struct], example: str) -> _Struct:
         raise refusal("bad-field", f'The field "{name}" {what}.', field=name) from error
 
 
-@cache  # it reads the annotations, which takes longer than all the rest
+@cache  # Inspecting the annotations is slower than parsing a body.
 def _fields(kind: type[msgspec.Struct]) -> Mapping[str, bool]:
-    """Return the names of a type's members, and whether each is required."""
+    """Return whether each field of `kind` is required, by its JSON name."""
     return {field.encode_name: field.required for field in msgspec.structs.fields(kind)}
 
 
@@ -346,10 +353,10 @@ def _must_be(kind: type, name: str) -> str:
     members = components([kind])[kind.__name__]["properties"]
     assert isinstance(members, dict)
     schema = members[name]
-    return " or ".join(filter(None, map(_noun, schema.get("anyOf", [schema]))))
+    return " or ".join(filter(None, map(_describe_type, schema.get("anyOf", [schema]))))
 
 
-def _noun(schema: Schema) -> str:
+def _describe_type(schema: Schema) -> str:
     nouns = {"string": "a string", "boolean": "true or false", "object": "an object", "null": ""}
     kind = schema["type"][0] if isinstance(schema["type"], list) else str(schema["type"])
     if kind in nouns:
@@ -403,10 +410,10 @@ def responses(success: Schema, *names: str, has_body: bool = True) -> Responses:
     """Return the responses of an operation: `success`, the problems `names`, and `EVERYWHERE`.
 
     Args:
-        has_body: False for HEAD, whose problems are a status and headers.
+        has_body: False for HEAD, whose error responses have no body.
     """
     of_status: dict[int, list[ProblemType]] = {}
-    for kind in PROBLEMS.values():  # in the order of the status
+    for kind in PROBLEMS.values():  # in table order
         if kind.name in names or kind.name in EVERYWHERE:
             of_status.setdefault(kind.status, []).append(kind)
     described: Responses = {200: success}
@@ -418,7 +425,7 @@ def responses(success: Schema, *names: str, has_body: bool = True) -> Responses:
 
 
 def problem_response(kinds: Collection[ProblemType]) -> Schema:
-    """Return the response of the problems `kinds`, which share a status."""
+    """Return the OpenAPI response object for problem types that share a status code."""
     [status] = {kind.status for kind in kinds}
     headers: dict[str, str] = {}
     if status == 405:
@@ -442,7 +449,7 @@ def answer(
     headers: Mapping[str, str] | None = None,
     examples: Mapping[str, object] | None = None,
 ) -> Schema:
-    """Return a successful response that holds JSON, such as the `examples`, by what they show."""
+    """Return the OpenAPI object for a successful JSON response, with `examples` by title."""
     content: Schema = {"schema": reference(schema) if isinstance(schema, type) else schema}
     if examples:
         content["examples"] = {
@@ -457,12 +464,12 @@ def answer(
 
 
 def text_answer(description: str) -> Schema:
-    """Return a successful response that is text."""
+    """Return the OpenAPI object for a successful plain-text response."""
     return {"description": description, "content": {"text/plain": {"schema": {"type": "string"}}}}
 
 
 def headers_of(meanings: Mapping[str, str]) -> Schema:
-    """Return the headers of an answer by name, from what they mean."""
+    """Return OpenAPI header objects, given the description of each header."""
     return {
         name: {"description": meaning, "schema": {"type": "string"}}
         for name, meaning in meanings.items()
@@ -494,7 +501,7 @@ def json_body(kind: type, example: str) -> dict[str, Schema]:
 
 
 def text_body(schema: Schema) -> Schema:
-    """Return the media type of JSON that is sent under the name of a form."""
+    """Return the OpenAPI media type object for JSON that is labelled as a form, as by `curl -d`."""
     return {
         "schema": {
             "type": "string",

@@ -1,7 +1,7 @@
-"""Taking the body of a request off the connection: its size, and the room for it.
+"""Read request bodies within a size limit and a shared memory budget (backpressure).
 
-NETWORK. Half of the room is kept for bodies that are here: clients whose bodies never end cannot
-keep out those that send theirs. Among bodies of which more is to come, the slow ones make room.
+Incomplete bodies may use only half of the budget, so clients that never finish uploading cannot
+lock out the others. When that half is full, slow uploads are evicted.
 """
 
 from __future__ import annotations
@@ -23,22 +23,21 @@ log = logging.getLogger("replog.http")
 SMALL_BODY_BYTES_MAX: Final = 64 * 1024
 
 PATIENCE_S: Final = 10.0
-"""A body that is younger does not make room: it may have had to wait for others."""
+"""An upload younger than this is never evicted, because it may have been waiting for others."""
 
 SLOW_BYTES_PER_S: Final = 16 * 1024
-"""A body that comes at less than this, since it began, makes room."""
+"""An upload whose average rate is below this may be evicted."""
 
 
 class ClientGone(Exception):
-    """The client hung up: there is nobody to answer."""
+    """The client disconnected, so no response can be sent."""
 
 
 class BytesInFlight:
-    """The bytes of all bodies that are held.
+    """The memory budget for request bodies.
 
-    Invariant: `held` is the sum of what every request took and did not give back, `arriving` the
-    part of it that belongs to bodies of which more is to come. `_arriving` has these, the oldest
-    first.
+    Invariant: `held` is the total that requests have taken and not given back. `arriving` is the
+    part of `held` that belongs to incomplete bodies, which `_arriving` lists, oldest first.
     """
 
     __slots__ = ("_arriving", "arriving", "held", "limit")
@@ -47,7 +46,7 @@ class BytesInFlight:
         self.held = 0
         self.arriving = 0
         self.limit = limit
-        self._arriving: dict[_Arriving, None] = {}
+        self._arriving: dict[_Upload, None] = {}
 
     def take(self, size: int) -> None:
         """Count `size` more bytes.
@@ -64,7 +63,7 @@ class BytesInFlight:
         assert self.held >= 0, self.held
 
     async def read_rest(self, receive: Receive, body: bytearray, size_max: int) -> None:
-        """Add to `body` what is still to come of it; its bytes are counted as by `take`.
+        """Receive the rest of the request into `body`, and charge all of it to the budget.
 
         Raises:
             ProblemError: too-large, overloaded; nothing is counted.
@@ -73,7 +72,7 @@ class BytesInFlight:
         has_ended = False
         try:
             async with asyncio.timeout(None) as timeout:
-                one = _Arriving(timeout, asyncio.get_running_loop().time())
+                one = _Upload(timeout, asyncio.get_running_loop().time())
                 self._arriving[one] = None
                 try:
                     while not has_ended:
@@ -89,8 +88,8 @@ class BytesInFlight:
             ) from error
         self.take(len(body))
 
-    def _grow(self, one: _Arriving, more: int) -> None:
-        """Count `more` bytes of `one`; others that are slow make room where there is none."""
+    def _grow(self, one: _Upload, more: int) -> None:
+        """Charge `more` bytes to an upload, evicting slow uploads if the budget is full."""
         now = asyncio.get_running_loop().time()
         if not self._has_room(one, more):
             for other in list(self._arriving):
@@ -107,11 +106,11 @@ class BytesInFlight:
         self.arriving += more
         one.size += more
 
-    def _has_room(self, one: _Arriving, more: int) -> bool:
+    def _has_room(self, one: _Upload, more: int) -> bool:
         is_alone = self.arriving == one.size
         return is_alone or self.arriving + more <= self.limit // 2
 
-    def _drop(self, one: _Arriving) -> None:
+    def _drop(self, one: _Upload) -> None:
         if one in self._arriving:
             del self._arriving[one]
             self.arriving -= one.size
@@ -119,8 +118,8 @@ class BytesInFlight:
 
 
 @dataclass(eq=False, slots=True)
-class _Arriving:
-    """A body of which more is to come; `size` is how much of it is counted."""
+class _Upload:
+    """An incomplete body. `size` is the number of bytes charged to the budget so far."""
 
     timeout: asyncio.Timeout
     began_at: float
@@ -130,9 +129,9 @@ class _Arriving:
 async def read_body(
     receive: Receive, fields: Mapping[bytes, bytes], size_max: int, *, budget: BytesInFlight
 ) -> bytes:
-    """Return the whole body, counted in `budget`: the caller gives its length back.
+    """Return the complete body, charged to `budget`. The caller must give back its length.
 
-    A byte order mark at its beginning is left out.
+    A leading byte order mark is removed.
 
     Raises:
         ProblemError: too-large as soon as that is known, or overloaded; nothing is counted.
@@ -140,7 +139,7 @@ async def read_body(
     """
     if int(fields.get(b"content-length", b"0")) > size_max:
         raise _too_large(size_max)
-    body = bytearray()  # it grows, and is held once (P10)
+    body = bytearray()  # Grows in place, so the body is in memory only once.
     if await _receive_into(body, receive, size_max):
         budget.take(len(body))
     else:
@@ -152,14 +151,14 @@ async def read_body(
 
 
 async def read_small_body(receive: Receive, headers: Iterable[tuple[bytes, bytes]]) -> bytes:
-    """Return the body of a request that asks for a change, sent as JSON. Raises: ProblemError."""
+    """Return the JSON body of an administrative request. Raise ProblemError if it is too large."""
     fields = require_json(headers)
     budget = BytesInFlight(SMALL_BODY_BYTES_MAX)
     return await read_body(receive, fields, SMALL_BODY_BYTES_MAX, budget=budget)
 
 
 async def read_nothing(receive: Receive) -> None:
-    """Take a request without a body, or throw its body away: `receive` then waits for its end.
+    """Discard the request body, so that the next `receive` waits for the client to disconnect.
 
     Raises:
         ClientGone: the client hung up before the end.
@@ -173,7 +172,7 @@ async def read_nothing(receive: Receive) -> None:
 
 
 async def _receive_into(body: bytearray, receive: Receive, size_max: int) -> bool:
-    """Take what comes next; return whether it was the end. Nothing else holds it afterwards."""
+    """Append the next chunk to `body`, and return whether it was the last one."""
     event = await receive()
     if event["type"] != "http.request":
         raise ClientGone

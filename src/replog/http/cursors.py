@@ -1,7 +1,8 @@
-"""Places to keep: an id and its log, as `43-1f3a9c2b`, wherever a request names an entry.
+"""Cursors such as `43-1f3a9c2b`, which combine an entry id with a prefix of the log id.
 
-NETWORK. After a restore the same ids are other entries, and bare ones cannot tell. A place of
-another log is refused; one of this log becomes its bare id here, before a route reads the request.
+After a restore, the same ids can refer to different entries, and a plain id cannot reveal that. A
+cursor from another log is rejected. A cursor from this log is replaced by its plain id before the
+route parses the request.
 """
 
 from __future__ import annotations
@@ -16,27 +17,30 @@ from replog.http.problems import refusal
 from replog.http.responses import BELOW_LOGS
 
 LOG_DIGITS: Final = 8
-"""Of the log's id: enough to tell logs apart, and short enough to type."""
+"""The number of log id digits in a cursor: enough to tell logs apart, and short enough to type."""
 
 BY_PLACE: Final = "replog.by_place"
-"""Stands in the scope of a request that named a place, with its log: it is answered with places."""
+"""The ASGI scope key that holds the log prefix if the request used a cursor.
 
-_PLACE: Final = rf"([0-9]{{1,15}})-([0-9a-f]{{{LOG_DIGITS}}})"
-_IN_PATH: Final = re.compile(rf"^({BELOW_LOGS}){_PLACE}(?=/|$)".encode())
+The response then uses cursors too.
+"""
+
+_CURSOR: Final = rf"([0-9]{{1,15}})-([0-9a-f]{{{LOG_DIGITS}}})"
+_IN_PATH: Final = re.compile(rf"^({BELOW_LOGS}){_CURSOR}(?=/|$)".encode())
 _IN_QUERY: Final = re.compile(
-    rf"((?:^|&)(?:from=|min_id=|expect=(?:[^&]*(?::|%3[Aa]))?)){_PLACE}(?=&|$)".encode()
+    rf"((?:^|&)(?:from=|min_id=|expect=(?:[^&]*(?::|%3[Aa]))?)){_CURSOR}(?=&|$)".encode()
 )
-_IN_HEADER: Final = re.compile(rf'^("?){_PLACE}(?="?$)'.encode())
+_IN_HEADER: Final = re.compile(rf'^("?){_CURSOR}(?="?$)'.encode())
 _HEADERS: Final = frozenset({b"last-event-id", b"if-match"})
 
 
 def place_of(entry_id: int, log_id: LogId) -> bytes:
-    """Return the place of an entry, which may be still to come."""
+    """Return the cursor for an entry, which does not have to exist yet."""
     return b"%d-%b" % (entry_id, log_id[:LOG_DIGITS].encode())
 
 
 def with_bare_ids(scope: Scope, log_id: LogId | None) -> Scope:
-    """Return a request to a node that holds the log `log_id`, with ids in place of places.
+    """Check the request's cursors against `log_id`, and return the scope with plain ids instead.
 
     Raises:
         ProblemError: other-log, not-ready.

@@ -43,7 +43,7 @@ _BRACKET_STEPS = bytes.maketrans(b"[{]}", b"\x01\x01\xff\xff")  # +1 and -1 as s
 _NOT_STRUCTURE = bytes(byte for byte in range(256) if byte not in b'[]{}"')
 
 
-# --- its type ------------------------------------------------------------------------------
+# --- media type ----------------------------------------------------------------------------
 
 _FORM = b"application/x-www-form-urlencoded"
 _JSON = b"application/json"
@@ -51,7 +51,7 @@ _TEXT = b"text/plain"
 
 
 class BodyKind(Enum):
-    """In which form the body of a request is to be read."""
+    """The format of a request body."""
 
     JSON = auto()
     LINES = auto()
@@ -69,7 +69,7 @@ _KINDS = {
 
 _ONLY_JSON = frozenset({BodyKind.JSON})
 APPEND_KINDS = frozenset(BodyKind)
-"""What an append may be sent as."""
+"""The body formats that an append accepts."""
 
 _HOW_TO_SEND = {
     _ONLY_JSON: "Send JSON in UTF-8 with the header Content-Type: application/json.",
@@ -79,7 +79,7 @@ _HOW_TO_SEND = {
 
 
 def require_json(headers: Iterable[tuple[bytes, bytes]]) -> Mapping[bytes, bytes]:
-    """Return the headers by name, after making sure that the body may be taken as JSON.
+    """Check that the body may be parsed as JSON, and return the headers by name.
 
     Raises:
         ProblemError: unsupported-media-type.
@@ -90,11 +90,11 @@ def require_json(headers: Iterable[tuple[bytes, bytes]]) -> Mapping[bytes, bytes
 
 
 def kind_of_body(fields: Mapping[bytes, bytes], taken: frozenset[BodyKind]) -> BodyKind:
-    """Return how the body under the headers `fields` is to be read: one of `taken`.
+    """Return the body format that the headers `fields` declare, which must be one of `taken`.
 
-    `curl -d` sends a form's type by itself, and other clients none at all: both are taken as
-    JSON, unless a browser says that a page sent the request. A page of a foreign site can
-    send these two and plain text without asking, and must not be able to append.
+    `curl -d` sends the form content type by default, and some clients send none. Both are treated
+    as JSON, unless the request comes from a browser page. A cross-site page can send those two and
+    plain text without a CORS preflight, so accepting them would allow request forgery.
 
     Raises:
         ProblemError: unsupported-media-type.
@@ -106,12 +106,14 @@ def kind_of_body(fields: Mapping[bytes, bytes], taken: frozenset[BodyKind]) -> B
         media_type = media_type.strip().lower()
         known = _KINDS.get(media_type)
         if known is None or known not in taken:
-            raise _unsupported(f"The content type is {_shown(media_type)}.", taken)
+            raise _unsupported(f"The content type is {_printable_value(media_type)}.", taken)
         for parameter in parameters.split(b";"):
             name, _, value = parameter.partition(b"=")
             charset = value.strip(b' \t"').lower()
             if name.strip().lower() == b"charset" and charset not in (b"utf-8", b"utf8"):
-                raise _unsupported(f"The charset is {_shown(charset)}; only UTF-8 is taken.", taken)
+                raise _unsupported(
+                    f"The charset is {_printable_value(charset)}; only UTF-8 is taken.", taken
+                )
         kind = known
         if media_type in (_FORM, _TEXT):
             content_type = None
@@ -126,7 +128,7 @@ def _unsupported(what: str, taken: frozenset[BodyKind]) -> ProblemError:
     return refusal("unsupported-media-type", f"{what} {_HOW_TO_SEND[taken]}")
 
 
-def _shown(value: bytes) -> str:
+def _printable_value(value: bytes) -> str:
     return value[:60].decode("ascii", "replace") or "empty"
 
 
@@ -134,7 +136,7 @@ def _shown(value: bytes) -> str:
 
 
 from_powershell = "Windows PowerShell sends UTF-8 with -ContentType '{}; charset=utf-8'".format
-"""Return how; given the media type."""
+"""Formats the hint for PowerShell users, given a media type."""
 
 
 class NotStrictError(ValueError):
@@ -174,7 +176,7 @@ def reading_object(body: bytes, example: str) -> Iterator[None]:
         ) from error
     except json.JSONDecodeError as error:
         refuse_utf_16("malformed-json", body)
-        raise _malformed(_where(body, error), example) from error
+        raise _malformed(_describe_syntax_error(body, error), example) from error
     except NotStrictError as error:
         raise _malformed(str(error), example) from error
     except RecursionError as error:
@@ -182,10 +184,11 @@ def reading_object(body: bytes, example: str) -> Iterator[None]:
 
 
 def without_nulls(given: Mapping[str, object], *, of: Collection[str]) -> Mapping[str, object]:
-    """Return the members of an object that say something: `null` is as if one were missing.
+    """Return `given` without the optional fields that are `null`.
 
     Args:
-        of: names of the optional members. An unknown one stays, for the caller to refuse.
+        of: The names of the optional fields. Unknown fields are kept, so the caller can reject
+            them.
     """
     if None not in given.values():
         return given
@@ -193,7 +196,7 @@ def without_nulls(given: Mapping[str, object], *, of: Collection[str]) -> Mappin
 
 
 def refuse_utf_16(name: str, body: bytes) -> None:
-    """Raise the problem `name` where `body` is UTF-16, some of which is UTF-8 as well."""
+    """Raise the problem `name` if `body` is UTF-16, which can also happen to be valid UTF-8."""
     utf_16 = wide_encoding_of(body)
     if utf_16 is not None:
         how = f"Convert it: iconv -f {utf_16} -t UTF-8 FILE"
@@ -320,7 +323,7 @@ def after_spaces(text: str, start: int) -> int:
 
 
 def kind_of(value: object) -> str:
-    """Return what a JSON value is, in JSON's words."""
+    """Return the JSON type of `value` for an error message, such as "an array"."""
     match value:
         case None:
             return "null"
@@ -337,7 +340,7 @@ def kind_of(value: object) -> str:
 
 
 def named(value: object) -> str:
-    """Return a wrong value for a problem's detail: a short number or a string as it was sent."""
+    """Describe an invalid value for an error: strings and short numbers literally, others by type."""
     if isinstance(value, str):
         return quoted(value)
     text = repr(value)
@@ -346,7 +349,7 @@ def named(value: object) -> str:
 
 
 def quoted(text: str) -> str:
-    """Return `text` quoted for a problem's detail: short, and whole UTF-8."""
+    """Quote `text` for an error message, truncating it and replacing lone surrogates."""
     short = text if len(text) <= _NAMED_MAX else text[:_NAMED_MAX] + "…"
     return '"' + short.encode("utf-8", "replace").decode() + '"'
 
@@ -355,7 +358,7 @@ def _malformed(what: str, example: str) -> ProblemError:
     return refusal("malformed-json", f"{what}. Send one JSON object, such as {example}.")
 
 
-def _where(body: bytes, error: json.JSONDecodeError) -> str:
+def _describe_syntax_error(body: bytes, error: json.JSONDecodeError) -> str:
     if body.lstrip().startswith(b"'"):
         return "The body begins with a single quote, which the shell should have taken away"
     if _WITHOUT_QUOTES.match(error.doc):
@@ -396,7 +399,7 @@ def _refuse_constant(name: str) -> object:
 def _whole_number(digits: str) -> int:
     try:
         return int(digits)
-    except ValueError as error:  # the interpreter's bound on digits
+    except ValueError as error:  # Python limits the number of digits.
         raise NotStrictError(f"A number of {len(digits)} digits is too large") from error
 
 

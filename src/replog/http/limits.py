@@ -1,4 +1,4 @@
-"""How much one node takes from its HTTP clients at a time.
+"""Size limits, concurrency limits and timeouts for HTTP clients.
 
 PURE.
 """
@@ -21,24 +21,25 @@ MESSAGE_BYTES_MAX = (BATCH_BYTES_MAX - BODY_SLACK_BYTES) // ESCAPED_BYTES_MAX
 """The highest message limit that can be set: such a message always fits into a batch."""
 
 ENTRY_GROWTH_BYTES = 64
-"""How much longer an entry may be in the log than in the body of a batch. The canonical form
-of a string is never longer than any other, so all that grows is what stands around it:
-`{"id":…,"message":…}` for `{"message":…},` is 22 bytes, and `"…":` for `,"key":` 13 more."""
+"""How many more bytes an entry can need in the log than in the body of a batch.
+
+The canonical form of a string is never longer than another form, so only the framing grows: by 22
+bytes for the id, and by 13 more for a key.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """What is refused before anything is stored.
+    """Limits that are checked before anything is stored.
 
     Attributes:
-        message_bytes_max: one message as UTF-8, decoded (413 beyond it).
-        waiting_appends_max: appends that may wait at one time for the same number of nodes (503
-            beyond it); a batch is one.
-        request_bytes_max: bytes of the bodies that arrive at one time, and of those of the appends
-            that wait for the same number of nodes (503 beyond it).
-        batch_entries_max: entries that one request may bring (413 beyond it).
-        batch_bytes_max: the body of such a request (413 beyond it).
-        followers_max: streams and long polls at one time, together (503 beyond it).
+        message_bytes_max: The size of one decoded message in UTF-8 (413 if exceeded).
+        waiting_appends_max: Pending appends per write concern (503). A batch counts as one.
+        request_bytes_max: The total size of the bodies being received, and separately of the
+            pending appends of each write concern (503).
+        batch_entries_max: Entries per batch (413).
+        batch_bytes_max: The body size of a batch (413).
+        followers_max: Concurrent subscribers, counting both streams and long polls (503).
     """
 
     message_bytes_max: int = 1024 * 1024
@@ -55,7 +56,7 @@ class Limits:
 
     @property
     def batch_body_bytes_max(self) -> int:
-        """The largest body of a batch that is ever taken: all bodies in flight bound it too."""
+        """The largest body of a batch, which must also fit within `request_bytes_max`."""
         return min(self.batch_bytes_max, self.request_bytes_max)
 
     @property
@@ -102,15 +103,15 @@ class Limits:
 
 @dataclass(frozen=True, slots=True)
 class Deadlines:
-    """How long a connection may take over what is its own to do; waiting has no deadline.
+    """Timeouts for slow clients. They do not apply while the client is waiting for the node.
 
     Attributes:
-        headers_s: from the first byte of a request to the end of its headers, and from the
-            opening of a connection to its first request.
-        body_s: from `progress_bytes` of a body to the next ones, or to its end.
-        idle_s: between two requests. Above the 60 s that proxies keep connections for.
-        unread_s: in each such span some of an answer that is on its way must be taken.
-            Streams and large reads have rules of their own beside it.
+        headers_s: Time from the first byte of a request to the end of its headers, and from opening
+            a connection to its first request.
+        body_s: Time to send each `progress_bytes` of a body, or the rest of it.
+        idle_s: Time between requests. It exceeds the 60 s for which proxies keep idle connections.
+        unread_s: The client must read part of a pending response in each such interval. Streams and
+            large reads have additional rules.
     """
 
     headers_s: float = 10.0
@@ -121,10 +122,11 @@ class Deadlines:
 
 
 class WaitingAppends:
-    """Appends that are with the node, unanswered, by the number of nodes that they ask for.
+    """Counts pending appends and their bytes, grouped by the number of nodes that they require.
 
-    Each number has the same two limits for itself: who waits for a lost node keeps out nobody who
-    does not ask for it (P8), and memory is bounded by their sum.
+    The limits apply to each group separately. Otherwise `w=all` appends that wait for an
+    unreachable node would fill the limit and block `w=1` appends. Memory is bounded by the sum over
+    the groups.
     """
 
     __slots__ = ("_bytes_max", "_count_max", "_held")
@@ -140,11 +142,11 @@ class WaitingAppends:
 
     @property
     def size(self) -> int:
-        """Return the bytes of all their bodies: an answer repeats the message."""
+        """The total size of the pending bodies, which are kept because a response repeats them."""
         return sum(size for _, size in self._held.values())
 
     def add(self, copies: int, size: int) -> None:
-        """Take in an append for so many nodes, with a body of `size` bytes.
+        """Count an append that requires `copies` nodes and has a body of `size` bytes.
 
         Raises:
             ProblemError: overloaded; nothing was counted.

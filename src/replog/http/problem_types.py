@@ -1,6 +1,7 @@
-"""Every problem that a node answers: its name, status, cause and fix, in one table.
+"""The table of error types, each with its name, status, cause and fix.
 
-PURE. RFC 9457. `type` is a path at which the node itself serves that as a page.
+PURE. Errors are sent as problem details (RFC 9457). Their `type` is a path at which the node serves
+a page that explains the error.
 """
 
 from __future__ import annotations
@@ -17,13 +18,13 @@ type_path = "/problems/{}".format
 
 @dataclass(frozen=True, slots=True)
 class ProblemType:
-    """One kind of problem.
+    """A type of error response.
 
     Attributes:
-        is_retryable: nothing was stored, and the same request may succeed at this node later
-            without anybody changing it.
-        members: what its answers carry beside the five of every problem.
-        retry_after_s: what `Retry-After` says; None where waiting alone does not help.
+        is_retryable: True if nothing was stored and the same request may succeed on this node
+            later.
+        members: The extension fields that a response may have in addition to the five common ones.
+        retry_after_s: The value of `Retry-After`, or None to omit the header.
     """
 
     name: str
@@ -36,8 +37,7 @@ class ProblemType:
     members: tuple[str, ...] = ()
 
 
-# The one table of statuses: what can go wrong, in the order of the status. The names of
-# `RefusalReason` stand in it as they are, so that no second table maps them.
+# Each `RefusalReason` value is the name of a problem type, so no separate mapping is needed.
 _TYPES = (
     ProblemType(
         "bad-request",
@@ -501,17 +501,17 @@ _TYPES = (
 )
 
 PROBLEMS: Mapping[str, ProblemType] = MappingProxyType({kind.name: kind for kind in _TYPES})
-"""All kinds by name."""
+"""All problem types by name."""
 
 assert all(reason.value in PROBLEMS for reason in RefusalReason)
 
-# --- as pages ------------------------------------------------------------------------------
+# --- pages under /problems -----------------------------------------------------------------
 
 _WIDTH = 88
 
 
 def problem_page(kind: ProblemType) -> str:
-    """Return the page of one problem."""
+    """Return the plain-text page that explains a problem type."""
     retry = (
         "Nothing was stored, and the same request may succeed here later."
         if kind.is_retryable
@@ -535,12 +535,12 @@ def _paragraph(text: str) -> str:
 
 
 def problem_index() -> str:
-    """Return the list of all problems."""
+    """Return the plain-text page that lists all problem types."""
     lines = [f"{kind.status}  {type_path(kind.name):34} {kind.title}" for kind in PROBLEMS.values()]
     return "\n".join(("What this node may answer instead of success:\n", *lines, ""))
 
 
-# --- as a schema ---------------------------------------------------------------------------
+# --- OpenAPI schema ------------------------------------------------------------------------
 
 _MEMBERS: Mapping[str, tuple[object, str]] = MappingProxyType(
     {
@@ -576,13 +576,13 @@ _MEMBERS: Mapping[str, tuple[object, str]] = MappingProxyType(
         ),
     }
 )
-"""What some problems say beside the members that all have: its type, and what it means."""
+"""The JSON type and description of each extension field."""
 
 assert {name for kind in PROBLEMS.values() for name in kind.members} == set(_MEMBERS)
 
 
 def problem_schema() -> dict[str, object]:
-    """Return the schema of every problem."""
+    """Return the JSON schema that covers all problem types."""
     members: dict[str, object] = {
         "type": {
             "type": "string",

@@ -1,6 +1,6 @@
-"""One problem as it is answered: its kind, what happened, and what programs need beside it.
+"""Error responses as problem details (RFC 9457), and the exception that carries them.
 
-PURE. RFC 9457. The kinds stand in `problem_types`.
+PURE. The types are defined in `problem_types`.
 """
 
 from __future__ import annotations
@@ -36,12 +36,12 @@ _NO_MEMBERS: Mapping[str, object] = MappingProxyType({})
 
 @dataclass(frozen=True, slots=True)
 class Problem:
-    """One answer of a kind.
+    """An error response.
 
     Attributes:
-        detail: one sentence or two for a person: what was got, what was expected, what to do.
-        members: what programs need beside it.
-        headers: further headers, `Allow` for one.
+        detail: One or two sentences for a person: what was received, what was expected, what to do.
+        members: Machine-readable extension fields, which must be declared in `kind.members`.
+        headers: Additional response headers, such as `Allow`.
     """
 
     kind: ProblemType
@@ -79,7 +79,7 @@ class Problem:
 
 
 class ProblemError(Exception):
-    """Raised where a request turns out to be wrong; answered at the edge as its problem."""
+    """Aborts a request. The application catches it and sends `problem` as the response."""
 
     def __init__(self, problem: Problem) -> None:
         super().__init__(problem.detail)
@@ -92,7 +92,6 @@ def refusal(name: str, detail: str, **members: object) -> ProblemError:
 
 
 def not_found(path: str) -> Problem:
-    """Return the problem of a path that is none of a node's."""
     return Problem(
         PROBLEMS["not-found"],
         f"There is nothing at {path}. The log is at /logs, all routes are at /docs.",
@@ -100,7 +99,7 @@ def not_found(path: str) -> Problem:
 
 
 def internal_error() -> Problem:
-    """Return the problem of a request that met a defect of the node."""
+    """Return the error response for an unexpected exception."""
     return Problem(
         PROBLEMS["internal-error"],
         "The node made an error, which stands in its log. If this was an append, it may be "
@@ -109,12 +108,12 @@ def internal_error() -> Problem:
 
 
 def unknown_outcome(why: str, key: str | None = None) -> Problem:
-    """Return that an append may be stored, where an id would not tell.
+    """Return the error for an append that may or may not have been stored.
 
-    When another node becomes the master, it may give that to another entry.
+    The error has no entry id, because a new master may assign that id to a different entry.
 
     Args:
-        key: under which it was sent, where its client does not know that.
+        key: The idempotency key that was used, if the client does not know it.
     """
     its_key = "the same Idempotency-Key" if key is None else f"the header Idempotency-Key: {key}"
     return Problem(
@@ -125,13 +124,13 @@ def unknown_outcome(why: str, key: str | None = None) -> Problem:
 
 
 def refuse_trimmed(asked: int, first_id: EntryId) -> None:
-    """Refuse an entry before the first one that is here. Raises: ProblemError."""
+    """Raise the `trimmed` ProblemError if entry `asked` is before the start of the log."""
     if asked < first_id:
         raise unreadable(TrimmedError(first_id))
 
 
 def unreadable(error: StorageError) -> ProblemError:
-    """Return the problem of a read whose entries are missing, do not verify, or are not given."""
+    """Translate a storage error during a read into `trimmed`, `damaged` or `not-ready`."""
     if isinstance(error, TrimmedError):
         return refusal("trimmed", f"{error}.", first=error.first_id)
     if isinstance(error, DamagedLogError):

@@ -1,7 +1,4 @@
-"""`GET /logs/{id}/acks`: which nodes hold an entry, and a wait until enough do (P2).
-
-NETWORK. docs/reference/http.md is the reference.
-"""
+"""`GET /logs/{id}/acks`: report which nodes have an entry, optionally waiting for `w` of them."""
 
 from __future__ import annotations
 
@@ -84,28 +81,31 @@ ACKS_HEAD = operation(
 
 
 class AcksRoute:
-    """The receipts of one node.
+    """Serves acknowledgement queries, forwarding them to the master if necessary.
 
     Attributes:
-        waiting_max: clients that may wait at one time (503 beyond it).
+        waiting_max: The maximum number of clients that may wait at once. Others get 503.
     """
 
     def __init__(self, node: Node, limits: Limits, passing_on: Forwarder) -> None:
         self._node = node
-        self._passing_on = passing_on
+        self._forwarder = passing_on
         self.waiting_max = limits.waiting_appends_max
         self._waiting = 0
 
     async def acks(self, scope: Scope, receive: Receive, send: Send, text: str) -> None:
-        """Answer `GET /logs/{id}/acks`, the id given as `text`; raises as appends do."""
-        is_passed_on = self._node.role is not Role.MASTER
-        if is_passed_on and not self._passing_on.takes(scope["headers"]):
+        """Serve `GET /logs/{id}/acks`, where `text` is the id from the path.
+
+        Raises: ProblemError.
+        """
+        must_forward = self._node.role is not Role.MASTER
+        if must_forward and not self._forwarder.takes(scope["headers"]):
             raise ProblemError(_ask_the_master(self._node.master_url))
         await read_nothing(receive)
         asked_id = EntryId(_ID.read(text))
         given = PARAMETERS.parse(scope["query_string"])
         concern, wait_s = W(given), _WAIT(given) or 0.0
-        if is_passed_on and await self._at_master(scope, send, wait_s):
+        if must_forward and await self._forward_to_master(scope, send, wait_s):
             return
         refuse_trimmed(asked_id, self._node.first_id)
         if self._waiting >= self.waiting_max:
@@ -118,17 +118,19 @@ class AcksRoute:
         finally:
             self._waiting -= 1
         if isinstance(receipt, Refused):
-            is_over = receipt.reason is RefusalReason.SUPERSEDED and self._node.has_failover
-            if is_over and await self._at_master(scope, send, wait_s):
+            has_stepped_down = (
+                receipt.reason is RefusalReason.SUPERSEDED and self._node.has_failover
+            )
+            if has_stepped_down and await self._forward_to_master(scope, send, wait_s):
                 return
             raise ProblemError(self._refused(receipt))
         body = msgspec.json.encode(receipt)
         length = (b"content-length", b"%d" % len(body))
         await send_answer(send, 200, (JSON_HEADER, NO_STORE, length), body)
 
-    async def _at_master(self, scope: Scope, send: Send, wait_s: float) -> bool:
-        """Answer what the master does; False where this node is it by now."""
-        answer = await self._passing_on.receipt(scope, wait_s)
+    async def _forward_to_master(self, scope: Scope, send: Send, wait_s: float) -> bool:
+        """Relay the master's response, or return False if this node has become the master."""
+        answer = await self._forwarder.receipt(scope, wait_s)
         if answer is not None:
             await send_answer(send, answer.status, answer.headers, answer.body)
         return answer is not None

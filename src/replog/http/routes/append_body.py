@@ -45,24 +45,25 @@ from replog.http.routes.append_readers import (
 from replog.node.status import says
 from replog.storage.format import encode_message, encode_messages
 
-_NO_TERMS = AppendOptions()
+_NO_OPTIONS = AppendOptions()
 
 PLAIN_BODY = re.compile(
     rb'[ \t\r\n]*+\{[ \t\r\n]*+"message"[ \t\r\n]*+:[ \t\r\n]*+'
     rb'("[^"\\\x00-\x1f\x80-\xff]*+")[ \t\r\n]*+\}[ \t\r\n]*+'
 )
-"""Nearly every append: one message of ASCII, which stands there as the log holds it."""
+"""Matches the most common body: one ASCII message without escapes, which needs no re-encoding."""
 
 
 class AppendRequest(msgspec.Struct, frozen=True, gc=False):
-    """Messages as JSON strings (encoded, quotes included), and on which terms to store them.
+    """A validated append.
 
     Attributes:
-        concern: None is the default of the node's configuration.
-        timeout_s: 0 answers as soon as it is stored; None waits without limit.
-        keys, expect, topics: as in `replog.core.events.AppendRequested`.
-        is_batch: it was sent as several messages, be it one, and is answered so.
-        author: the name of the token that was shown with it.
+        messages: The messages as encoded JSON strings, including the quotes.
+        concern: The write concern, or None for the node's default.
+        timeout_s: 0 responds as soon as the master has stored the append. None waits forever.
+        keys, expect, topics: See `replog.core.events.AppendRequested`.
+        is_batch: The request was a batch, even of one entry, and gets a batch response.
+        author: The name of the token that authenticated the request.
     """
 
     messages: tuple[bytes, ...]
@@ -124,15 +125,15 @@ def parse_append(
     headers: Iterable[tuple[bytes, bytes]],
     limits: Limits,
 ) -> AppendRequest:
-    """Return what body, query and headers ask for together.
+    """Parse and validate an append from its body, query and headers.
 
     Args:
-        headers: only needed where a term of the append stands in one.
+        headers: May be empty if no header contains an append option.
 
     Raises:
         ProblemError: malformed-json, malformed-text, bad-field, bad-parameter, bad-header,
-            bad-write-concern, too-large; with the member `line` where one entry of a batch is
-            the reason.
+            bad-write-concern or too-large. If one entry of a batch is invalid, `line` identifies
+            it.
     """
     if kind is BodyKind.LINES or (kind is BodyKind.JSON and body.lstrip(SPACE).startswith(b"[")):
         return _parse_batch(BatchBody(body, kind is BodyKind.LINES), query, headers, limits)
@@ -144,17 +145,17 @@ def parse_append(
         text = _message_in(fields)
     message = encode_text(text, limits)
     if len(fields) <= 1 and not query:  # nearly every append
-        terms = terms_of_headers(headers) if headers else _NO_TERMS
+        options = terms_of_headers(headers) if headers else _NO_OPTIONS
     else:
-        terms = agreed_terms(fields, query, headers)
-    return one_append(message, terms)
+        options = agreed_terms(fields, query, headers)
+    return one_append(message, options)
 
 
-def one_append(message: bytes, terms: AppendOptions) -> AppendRequest:
-    """Return the append of one message on these terms."""
-    keys = () if terms.key is None else (terms.key,)
-    topics = () if terms.topic is None else (terms.topic,)
-    given = terms.concern, terms.timeout_s, keys, terms.expect
+def one_append(message: bytes, options: AppendOptions) -> AppendRequest:
+    """Return the request that appends a single encoded message."""
+    keys = () if options.key is None else (options.key,)
+    topics = () if options.topic is None else (options.topic,)
+    given = options.concern, options.timeout_s, keys, options.expect
     return AppendRequest((message,), *given, topics=topics)
 
 
@@ -179,7 +180,10 @@ def _read_text(body: bytes) -> str:
 
 
 def _message_in(fields: Mapping[str, object]) -> str:
-    """Return the message, a string, of an object that has no other fields than an append takes."""
+    """Return the message from a parsed body.
+
+    Raise ProblemError if a field is unknown or missing.
+    """
     text = fields.get("message")
     if isinstance(text, str) and len(fields) == 1:
         return text
@@ -191,21 +195,22 @@ def _message_in(fields: Mapping[str, object]) -> str:
                 field=quoted(name)[1:-1],
             )
     if not isinstance(text, str):
-        agreed_terms(fields, b"")  # another field may be why no more was read
+        # Parsing may have stopped at another invalid field, so report that one first.
+        agreed_terms(fields, b"")
         what = f"is missing. Send it as in {EXAMPLE}"
         raise refusal("bad-field", f'The field "message" {what}.', field="message")
     return text
 
 
 def encode_text(text: str, limits: Limits) -> bytes:
-    """Return `text` as the log holds it.
+    """Encode `text` as the JSON string that is stored in the log.
 
     Raises:
         ProblemError: malformed-json for a lone surrogate, too-large.
     """
     try:
         message = encode_message(text)
-        size = len(message) - 2  # never less than the message's own UTF-8
+        size = len(message) - 2  # an upper bound on the UTF-8 size of the text
         if size > limits.message_bytes_max:
             size = len(text.encode())
     except UnicodeEncodeError as error:
@@ -231,12 +236,12 @@ def _parse_batch(
     if len(batch.body) > size_max:
         what = f"The body is larger than {size_max} bytes, which is the limit of a batch. Split it."
         raise refusal("too-large", what, limit=size_max)
-    terms = agreed_terms({}, query, headers)
+    options = agreed_terms({}, query, headers)
     fields = read_batch_fast(batch, limits.batch_entries_max) or read_batch_strict(batch, limits)
     messages = _encoded(batch, fields.messages, limits)
-    keys = _keys(batch, fields.keys, terms.key)
-    topics = _topics(batch, fields.topics, terms.topic)
-    if isinstance(terms.expect, int) and len(set(topics)) > 1:
+    keys = _keys(batch, fields.keys, options.key)
+    topics = _topics(batch, fields.topics, options.topic)
+    if isinstance(options.expect, int) and len(set(topics)) > 1:
         raise refusal(
             "bad-parameter",
             "With an id alone, expect requires all entries of a batch to have one topic, or none. "
@@ -245,17 +250,17 @@ def _parse_batch(
         )
     return AppendRequest(
         messages,
-        terms.concern,
-        terms.timeout_s,
+        options.concern,
+        options.timeout_s,
         keys,
-        terms.expect,
+        options.expect,
         is_batch=True,
         topics=topics,
     )
 
 
 def _encoded(batch: BatchBody, texts: list[str], limits: Limits) -> tuple[bytes, ...]:
-    """Return the messages as the log holds them, each within its limit."""
+    """Encode the messages for the log. Raise ProblemError for the first invalid one."""
     try:
         messages = encode_messages(texts)
     except UnicodeEncodeError:
@@ -276,11 +281,11 @@ def _encode_with_line(batch: BatchBody, line: int, text: str, limits: Limits) ->
 def _topics(
     batch: BatchBody, own: list[str | None], of_batch: str | None
 ) -> tuple[str | None, ...]:
-    """Return the topics as `AppendRequested.topics` holds them."""
+    """Validate the topics, and return them in the format of `AppendRequested.topics`."""
     if own.count(None) == len(own):
         return () if of_batch is None else (of_batch,) * len(own)
     names = [topic for topic in own if topic is not None]
-    if of_batch is None and are_plain_topics(names):  # nearly each batch
+    if of_batch is None and are_plain_topics(names):  # the common case
         return tuple(own)
     for line, topic in enumerate(own, start=1):
         if topic is None:
@@ -294,15 +299,15 @@ def _topics(
 
 
 def keys_of_batch(key: str, count: int) -> tuple[str | None, ...]:
-    """Return one key of `count` messages together as `AppendRequested.keys` holds it (P6)."""
+    """Return the `AppendRequested.keys` for one key that covers a batch of `count` messages."""
     return (key,) if count == 1 else (key, *[None] * (count - 2), key)
 
 
 def _keys(batch: BatchBody, own: list[str | None], of_batch: str | None) -> tuple[str | None, ...]:
-    """Return the keys as `AppendRequested.keys` holds them (P6).
+    """Validate the keys, and return them in the format of `AppendRequested.keys`.
 
-    Each entry has one, or none has: of an entry without a key nobody could tell later whether
-    it came with its neighbours, or is another client's with the same message.
+    Either every entry has a key or none does. On a retry, an entry without a key could not be told
+    apart from another client's entry with the same message.
     """
     if own.count(None) == len(own):
         if of_batch is None:

@@ -1,7 +1,7 @@
-"""What an append says beside its messages: for how many nodes, how long, under which key, if.
+"""Parse the options of an append: write concern, timeout, idempotency key, condition and topic.
 
-PURE. Each may stand in the JSON object, in the query, or (key and condition) in a header. Where
-several say it, they say the same.
+PURE. An option may be given in the JSON body or the query, and the key and condition also in a
+header. An option that is given in several places must have the same value in each.
 """
 
 from __future__ import annotations
@@ -36,14 +36,14 @@ _Value = TypeVar("_Value")
 
 
 class AppendOptions(msgspec.Struct, frozen=True, gc=False):
-    """What an append asks for beside its messages.
+    """The options of an append.
 
     Attributes:
-        concern: None is the default of the node's configuration.
-        timeout_s: 0 answers as soon as it is stored; None waits without limit.
-        key: of all its messages together (P6).
-        expect: the last id that the log must have; with a topic see `AppendRequested.expect`.
-        topic: of all its messages.
+        concern: The write concern, or None for the node's default.
+        timeout_s: 0 responds as soon as the master has stored the append. None waits forever.
+        key: The idempotency key for the append as a whole.
+        expect: The id at which the log must end. For topics, see `AppendRequested.expect`.
+        topic: The topic of all messages in the append.
     """
 
     concern: WriteConcern | None = None
@@ -55,11 +55,11 @@ class AppendOptions(msgspec.Struct, frozen=True, gc=False):
 
 @dataclass(frozen=True, slots=True)
 class _Option(Generic[_Value]):
-    """One of them, wherever it may stand.
+    """An option that may be given in the body, the query or a header.
 
     Attributes:
-        of_field: returns the value of a member of the JSON object. Raises: ProblemError.
-        shown: how a value is named in a problem.
+        of_field: Parses the value of the JSON field, or raises ProblemError.
+        shown: Formats a value for an error message.
     """
 
     parameter: Parameter[_Value]
@@ -73,7 +73,7 @@ class _Option(Generic[_Value]):
         given: Mapping[str, str],
         headers: Iterable[tuple[bytes, bytes]],
     ) -> _Value | None:
-        """Return what body, query and headers say together; None where they do not.
+        """Return the option's value, or None if it is absent. Conflicting values are an error.
 
         Raises:
             ProblemError: bad-field, bad-parameter, bad-header.
@@ -120,13 +120,13 @@ def _concern_of_parameter(text: str, name: str) -> WriteConcern:
     if _WHOLE_NUMBER.fullmatch(text) is None:
         raise _bad_concern(
             f"The parameter {name} is {quoted(text)}, and must be {_NODES}, majority or all"
-            f"{_without_quotes(text)}."
+            f"{_unquote_hint(text)}."
         )
     return int(text)
 
 
 def _concern_of_field(value: object, name: str) -> WriteConcern:
-    if type(value) is int and value >= 1:  # not a boolean, which is an int to isinstance
+    if type(value) is int and value >= 1:  # `isinstance` would also accept a boolean.
         return value
     if value == "all":
         return "all"
@@ -137,12 +137,12 @@ def _concern_of_field(value: object, name: str) -> WriteConcern:
         got = str(value)[:60]
     raise _bad_concern(
         f'The field "{name}" is {got}, and must be {_NODES}, "majority" or "all"'
-        f"{_without_quotes(got)}."
+        f"{_unquote_hint(got)}."
     )
 
 
-def _without_quotes(given: str) -> str:
-    """Return the advice for what would be a number, had it no quotes around it."""
+def _unquote_hint(given: str) -> str:
+    """Return a hint to remove the quotes if `given` is a quoted number, or else ""."""
     number_in_quotes = _QUOTED_NUMBER.fullmatch(given)
     return f": {number_in_quotes[1]} without quotes" if number_in_quotes else ""
 
@@ -151,15 +151,15 @@ def _bad_concern(detail: str) -> ProblemError:
     return refusal("bad-write-concern", detail)
 
 
-def _spelling(name: str, meaning: str) -> Parameter[WriteConcern]:
+def _concern_parameter(name: str, meaning: str) -> Parameter[WriteConcern]:
     return Parameter(name, meaning, reference("Concern"), partial(_concern_of_parameter, name=name))
 
 
-W = _spelling("w", "How many nodes must hold it on disk before the answer.")
+W = _concern_parameter("w", "How many nodes must hold it on disk before the answer.")
 SPELLINGS = (
     W,
-    _spelling("write_concern", "Another spelling of w. Only one may be used."),
-    _spelling("writeConcern", "Another spelling of w. Only one may be used."),
+    _concern_parameter("write_concern", "Another spelling of w. Only one may be used."),
+    _concern_parameter("writeConcern", "Another spelling of w. Only one may be used."),
 )
 
 
@@ -186,10 +186,10 @@ def agreed_concern(fields: Mapping[str, object], given: Mapping[str, str]) -> Wr
 # --- timeout -------------------------------------------------------------------------------
 
 TIMEOUT_S_MAX = 1e9
-"""About 31 years; a longer one is the same to whoever waits, and would overflow ticks."""
+"""About 31 years. Longer timeouts are capped, because they would overflow the tick counter."""
 
 
-def _bounded(seconds: object) -> float | None:
+def _valid_timeout_s(seconds: object) -> float | None:
     if not isinstance(seconds, int | float) or isinstance(seconds, bool):
         return None
     is_valid = 0 <= seconds < math.inf
@@ -201,13 +201,13 @@ _TIMEOUT = Parameter(
     "Seconds after which a waiting append is answered 202; 0 answers as soon as the master has "
     "stored it. Without it there is no limit, unless the node is configured with one.",
     {"type": "number", "minimum": 0},
-    lambda text: _bounded(number(text)),
+    lambda text: _valid_timeout_s(number(text)),
     "a number of seconds from 0 on, such as timeout=1.5; leave it out to wait without limit",
 )
 
 
 def _timeout_of_field(value: object) -> float:
-    seconds = _bounded(value)
+    seconds = _valid_timeout_s(value)
     if seconds is None:
         must_be = _TIMEOUT.must_be.replace("timeout=", "")
         text = f'The field "timeout" is {named(value)}, and must be {must_be}.'
@@ -215,24 +215,24 @@ def _timeout_of_field(value: object) -> float:
     return seconds
 
 
-_TIMEOUT_TERM = _Option(_TIMEOUT, _timeout_of_field, shown="{:g}".format)
+_TIMEOUT_OPTION = _Option(_TIMEOUT, _timeout_of_field, shown="{:g}".format)
 
 
 # --- idempotency key -----------------------------------------------------------------------
 
 _QUOTED_KEY = re.compile(r'"((?:[^"\\]|\\["\\])*)"')
 _QUOTED_KEY_MAX = 2 * KEY_BYTES_MAX + 2
-"""A longer one is no key: it is not matched, which takes 160 bytes of memory a byte."""
+"""Longer headers are rejected before matching, which needs 160 bytes of memory per byte."""
 _ESCAPED = re.compile(r"\\(.)")
 
 
 def key_fault(value: object) -> str | None:
-    """Return what is wrong with an idempotency key, None where nothing is (P6)."""
+    """Return why `value` is not a valid idempotency key, or None if it is valid."""
     if not isinstance(value, str):
         return f"is {kind_of(value)}, and must be a string"
     if not value:
         return "is empty"
-    if value.isascii() and len(value) <= KEY_BYTES_MAX:  # nearly each
+    if value.isascii() and len(value) <= KEY_BYTES_MAX:  # the common case
         return None
     try:
         size = len(value.encode())
@@ -296,14 +296,14 @@ KEY_HEADER = Parameter(
     place="header",
 )
 
-_KEY_TERM = _Option(KEY, _key_of_field, KEY_HEADER, quoted)
+_KEY_OPTION = _Option(KEY, _key_of_field, KEY_HEADER, quoted)
 
 
 # --- condition -----------------------------------------------------------------------------
 
 _IF_MATCH = re.compile(r'"(0|[1-9][0-9]{0,14})"|(0|[1-9][0-9]{0,14})')
 _ETAG = re.compile(r'"([0-9a-f]{32})\.[0-9]+-([1-9][0-9]{0,14})\.[0-9a-f]{32}\.[a-z.]+"')
-"""Of a page or an entry: which log, its first and last id, the hash there, and the form."""
+"""Matches the ETag of a read: log id, first and last entry id, hash, and format."""
 
 
 def _expect_of_field(value: object) -> int:
@@ -327,7 +327,7 @@ def _expect_of_header(text: str) -> int | None:
 
 
 def is_of_another_log(condition: bytes, log_id: LogId | None) -> bool:
-    """Return whether `If-Match` is an `ETag` that no read of the log `log_id` was answered with."""
+    """Return whether the `If-Match` value is an ETag from a log other than `log_id`."""
     tag = _ETAG.fullmatch(condition.decode("latin-1"))
     return tag is not None and tag[1] != log_id
 
@@ -349,24 +349,24 @@ EXPECT_HEADER = Parameter(
     "header",
 )
 
-_EXPECT_TERM = _Option(_EXPECT, _expect_of_field, EXPECT_HEADER)
+_EXPECT_OPTION = _Option(_EXPECT, _expect_of_field, EXPECT_HEADER)
 
 
 # --- topic ---------------------------------------------------------------------------------
 
-_UNFIT_IN_TOPIC = re.compile(r"[\x00-\x1f\x7f-\x9f*]")
+_FORBIDDEN_IN_TOPIC = re.compile(r"[\x00-\x1f\x7f-\x9f*]")
 
 
 def topic_fault(value: object) -> str | None:
-    """Return what is wrong with the name of a topic, None where nothing is."""
+    """Return why `value` is not a valid topic name, or None if it is valid."""
     if not isinstance(value, str):
         return f"is {kind_of(value)}, and must be a string"
     if not value:
         return "is empty; leave it out for an entry without a topic"
-    if value.isascii() and value.isprintable() and "*" not in value:  # nearly each
+    if value.isascii() and value.isprintable() and "*" not in value:  # the common case
         size = len(value)
     else:
-        if _UNFIT_IN_TOPIC.search(value):
+        if _FORBIDDEN_IN_TOPIC.search(value):
             return "holds a control character or *, which no topic may have"
         try:
             size = len(value.encode())
@@ -378,7 +378,10 @@ def topic_fault(value: object) -> str | None:
 
 
 def are_plain_topics(names: Collection[str]) -> bool:
-    """Return whether it is sure at a glance that nothing is wrong with any of `names`."""
+    """Return True if all `names` are valid ASCII topics.
+
+    If False, check each with `topic_fault`.
+    """
     text = "".join(names)
     is_plain = text.isascii() and text.isprintable() and "*" not in text and "" not in names
     return is_plain and max(map(len, names)) <= TOPIC_BYTES_MAX
@@ -407,7 +410,7 @@ TOPIC = Parameter(
     _topic_of_parameter,
 )
 
-_TOPIC_TERM = _Option(TOPIC, _topic_of_field, shown=quoted)
+_TOPIC_OPTION = _Option(TOPIC, _topic_of_field, shown=quoted)
 
 
 # --- conditions on several topics ----------------------------------------------------------
@@ -445,16 +448,16 @@ def _take_topic_conditions(query: bytes) -> tuple[TopicConditions, bytes]:
     return conditions, b"&".join(others)
 
 
-# --- all of them ---------------------------------------------------------------------------
+# --- all options together ------------------------------------------------------------------
 
 TERMS = (W, _TIMEOUT, KEY, _EXPECT, TOPIC, *SPELLINGS[1:])
-"""What may stand in the query, and in the JSON object beside its message."""
+"""The options that are allowed in the query, and in the JSON body next to the message."""
 
 _IN_QUERY = Parameters(*TERMS)
 
 
 def terms_of_headers(headers: Iterable[tuple[bytes, bytes]]) -> AppendOptions:
-    """Return what the headers ask for, where neither body nor query does. Raises: ProblemError."""
+    """Return the options of an append that has them only in headers. Raises: ProblemError."""
     expect = EXPECT_HEADER.in_headers(headers)
     key = KEY_HEADER.in_headers(headers)
     return AppendOptions(key=key, expect=None if expect is None else EntryId(expect))
@@ -463,20 +466,20 @@ def terms_of_headers(headers: Iterable[tuple[bytes, bytes]]) -> AppendOptions:
 def agreed_terms(
     fields: Mapping[str, object], query: bytes, headers: Iterable[tuple[bytes, bytes]] = ()
 ) -> AppendOptions:
-    """Return what body, query and headers ask for together.
+    """Return the options from the body, the query and the headers, which must not conflict.
 
     Raises:
         ProblemError: bad-field, bad-parameter, bad-header, bad-write-concern.
     """
     conditions, query = _take_topic_conditions(query)
     given = _IN_QUERY.parse(query)
-    expect = _EXPECT_TERM.agreed(fields, given, headers)
+    expect = _EXPECT_OPTION.agreed(fields, given, headers)
     if conditions and expect is not None:
         raise _EXPECT.refusal("is given both as TOPIC:ID and as an id alone; use one form.")
     return AppendOptions(
         agreed_concern(fields, given),
-        _TIMEOUT_TERM.agreed(fields, given, headers),
-        _KEY_TERM.agreed(fields, given, headers),
+        _TIMEOUT_OPTION.agreed(fields, given, headers),
+        _KEY_OPTION.agreed(fields, given, headers),
         (conditions or None) if expect is None else EntryId(expect),
-        _TOPIC_TERM.agreed(fields, given, headers),
+        _TOPIC_OPTION.agreed(fields, given, headers),
     )

@@ -1,7 +1,4 @@
-"""How a node is: `GET /health`, probes, the delay of a secondary, and what `/replication` is.
-
-NETWORK.
-"""
+"""The routes `/health`, `/livez`, `/readyz` and `/delay`, and the error for `/replication`."""
 
 from __future__ import annotations
 
@@ -49,7 +46,7 @@ from replog.transport.connection import LINK_PATH, PROTOCOL, UPGRADE_ALL
 
 # --- health --------------------------------------------------------------------------------
 
-_ABOUT_ONE_REQUEST = {
+_PER_REQUEST_REASONS = {
     RefusalReason.BAD_WRITE_CONCERN,
     RefusalReason.UNKNOWN_ID,
     RefusalReason.PRECONDITION_FAILED,
@@ -63,7 +60,7 @@ STATUSES: Final = {
     Role.MASTER: (
         "ok",
         STARTING,
-        *(reason.value for reason in RefusalReason if reason not in _ABOUT_ONE_REQUEST),
+        *(reason.value for reason in RefusalReason if reason not in _PER_REQUEST_REASONS),
         DISK_HANGS,
         OUT_OF_FILES,
     ),
@@ -77,17 +74,17 @@ STATUSES: Final = {
         STOPPING,
     ),
 }
-"""Every `status` of a node."""
+"""The possible values of `status` for each role."""
 
-_OF_SECONDARY: Final = ("delay_s", "master", "members")
-"""Members that only a secondary has."""
+_SECONDARY_ONLY_FIELDS: Final = ("delay_s", "master", "members")
+"""The fields of `GET /health` that only a secondary has."""
 
 
 def health_members(health: Health) -> dict[str, object]:
-    """Return the members of `GET /health`, in the documented order."""
+    """Return the fields of `GET /health`, in the documented order."""
     members: dict[str, object] = msgspec.to_builtins(health)
     if health.role is Role.MASTER:
-        for name in _OF_SECONDARY:
+        for name in _SECONDARY_ONLY_FIELDS:
             del members[name]
     return members
 
@@ -103,7 +100,7 @@ def health_schemas() -> dict[str, Schema]:
         members["role"] = {"type": "string", "const": role.value}
         members["status"] = {**members["status"], "enum": list(STATUSES[role])}
         if role is Role.MASTER:
-            for name in _OF_SECONDARY:
+            for name in _SECONDARY_ONLY_FIELDS:
                 del members[name]
         schemas[f"HealthOf{role.value.title()}"] = {
             **health,
@@ -130,12 +127,12 @@ _CAUGHT_UP: Final = one_word(
     "Ready only once the node has had all of its master's log since its start.",
     ("1",),
 )
-_OF_READYZ: Final = Parameters(_CAUGHT_UP)
+_READYZ_PARAMETERS: Final = Parameters(_CAUGHT_UP)
 
 # --- delay ---------------------------------------------------------------------------------
 
 DELAY_PATH: Final = "/delay"
-_PASSED_ON_WITHIN_S: Final = 5.0
+_FORWARD_TIMEOUT_S: Final = 5.0
 _EXAMPLE: Final = '{"seconds": 2.0}'
 
 _Seconds = Annotated[float, Meta(ge=0, le=DELAY_S_MAX)]
@@ -172,10 +169,10 @@ _PARAMETERS = Parameters(_NODE, PASS_ON)
 # --- the routes ----------------------------------------------------------------------------
 
 
-def health_router(node: Node, passing_on: Forwarder, access: Access) -> APIRouter:
-    """Return the routes, served from `node`, which has others answer by `passing_on`.
+def health_router(node: Node, forwarder: Forwarder, access: Access) -> APIRouter:
+    """Return the health, probe and delay routes.
 
-    Why the node is not ready is for those that `access` knows.
+    The reasons why a node is not ready are shown only to clients that `access` authenticates.
     """
     router = APIRouter(tags=["cluster"])
 
@@ -212,12 +209,12 @@ def health_router(node: Node, passing_on: Forwarder, access: Access) -> APIRoute
     @router.get(
         "/readyz",
         responses=responses(answer("The node serves in full.", Readiness), "not-ready"),
-        openapi_extra={"parameters": _OF_READYZ.described},
+        openapi_extra={"parameters": _READYZ_PARAMETERS.described},
         summary="Does the node serve in full?",
     )
     async def readyz(request: Request) -> Response:
         """503 with its `reasons` while it does not; for a balancer that routes to it."""
-        given = _OF_READYZ.parse(request.scope["query_string"])
+        given = _READYZ_PARAMETERS.parse(request.scope["query_string"])
         reasons = node.readiness(needs_caught_up=_CAUGHT_UP(given) is not None)
         if reasons and not access.is_known(request.scope["headers"]):
             raise refusal("not-ready", "The node is not ready. A token lets it say why.")
@@ -228,7 +225,7 @@ def health_router(node: Node, passing_on: Forwarder, access: Access) -> APIRoute
         return json_response(Readiness())
 
     _add_link(router)
-    _add_delay(router, node, passing_on)
+    _add_delay(router, node, forwarder)
     return router
 
 
@@ -245,7 +242,7 @@ def _add_link(router: APIRouter) -> None:
         )
 
 
-def _add_delay(router: APIRouter, node: Node, passing_on: Forwarder) -> None:
+def _add_delay(router: APIRouter, node: Node, forwarder: Forwarder) -> None:
     @router.get(
         DELAY_PATH,
         responses=responses(answer("The delay of this secondary.", Delay), "not-a-secondary"),
@@ -280,10 +277,10 @@ def _add_delay(router: APIRouter, node: Node, passing_on: Forwarder) -> None:
             raise _NODE.refusal(f"is {quoted(url)}, and must be one of {', '.join(node.members)}.")
         body = await read_small_body(request.receive, headers)
         if url is not None and url != node.url:
-            told = await passing_on.to(
-                url, "PUT", DELAY_PATH, headers=headers, body=body, within_s=_PASSED_ON_WITHIN_S
+            forwarded = await forwarder.to(
+                url, "PUT", DELAY_PATH, headers=headers, body=body, within_s=_FORWARD_TIMEOUT_S
             )
-            return response_of(told)
+            return response_of(forwarded)
         _require_secondary(node)
         change = read_object(body, DelayChange, _EXAMPLE)
         seconds = change.seconds + 0.0  # -0.0 becomes 0.0

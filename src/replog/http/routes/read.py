@@ -1,6 +1,6 @@
 """Serve `GET` and `HEAD` of `/logs` and `/logs/{id}`.
 
-NETWORK. `read_request.py` parses the request.
+`read_request.py` parses the request.
 
     request --> wait for consistency --> choose the range --+--> small: one response
                                                             +--> large: stream it from disk
@@ -54,21 +54,29 @@ from replog.storage.topic_index import EVERY_ENTRY
 log = logging.getLogger("replog.http")
 
 GZIP_FROM_BYTES: Final = 1024
-"""A shorter body fits into one packet as it is."""
+"""Smaller bodies are not compressed, because they already fit into one packet."""
 
 GZIP_INLINE_BYTES_MAX: Final = 32 * 1024
-"""Up to here the event loop compresses by itself: 0.1 ms, about what another thread costs."""
+"""Bodies up to this size are compressed on the event loop.
+
+That takes 0.1 ms, about as long as handing them to a thread.
+"""
 
 GZIP_LEVEL: Final = 1
 """On short messages it takes a sixth of the time of level 6, and the result is a third larger."""
 
 BEGINNINGS_MAX: Final = 2
-"""Reads that wait for their first piece, which tells how long they are. Of a hundred that ask at
-once, more would hold up the appends of others; the pieces of a thousand would take 150 MiB."""
+"""The number of reads that may fetch their first chunk from disk at once.
+
+A burst of reads would otherwise delay appends, and the first chunks of a thousand reads would need
+150 MiB.
+"""
 
 AHEAD_MAX: Final = 16
-"""Long answers of which the next piece is read while their client still takes the one before. Of
-more, each would hold two: clients that take nothing are many."""
+"""The number of streamed responses up to which the next chunk is read ahead.
+
+Read-ahead keeps two chunks in memory per response, which is too much when many clients stall.
+"""
 
 _GZIP_WINDOW_BITS = 31
 
@@ -78,20 +86,21 @@ _NO_CACHE = (b"cache-control", b"no-cache")
 _VARY = (b"vary", b"Accept, Accept-Encoding")
 
 WaitUntilVisible = Callable[[EntryId, float], Awaitable[None]]
-"""Returns when the entry is visible, or after so many seconds."""
+"""Returns when the entry is visible, or after the given seconds."""
 
 WaitForTopic = Callable[[str, EntryId, float], Awaitable[None]]
 """Returns when an entry from the id on matches the topic filter, or after the given seconds."""
 
 _Pieces = AsyncGenerator[tuple[bytes, bool], None]
-"""Pieces of one answer, each with "this is the last one"."""
+"""The chunks of a response body, each with a flag that marks the last one."""
 
 
 def first_from(asked: EntryId, node: Node) -> EntryId:
-    """Return the entry to begin with: 1 is the beginning, though older ones were trimmed.
+    """Return the id at which to start reading. 1 means the log start, even after a trim.
 
     Raises:
-        ProblemError: trimmed: the entry is not here, or a node may have it that lost no files.
+        ProblemError: trimmed, if `asked` is before the log start. This includes 1 if the node has
+            lost segment files, because another node may still have those entries.
     """
     if asked == 1 and not node.lacks_files:
         return node.first_id
@@ -99,12 +108,12 @@ def first_from(asked: EntryId, node: Node) -> EntryId:
     return asked
 
 
-class _Part(msgspec.Struct, frozen=True, gc=False):
-    """The entries `first` to `last` in one form; none where `last` is below `first`.
+class _Selection(msgspec.Struct, frozen=True, gc=False):
+    """The id range and format of a response. The range is empty if `last` is below `first`.
 
     Attributes:
-        is_one: it is an entry alone, and no list.
-        is_fixed: it is the same for as long as the log is the same.
+        is_one: The response is a single entry rather than a list.
+        is_fixed: The response never changes for this log, so it gets an ETag.
     """
 
     first: EntryId
@@ -114,10 +123,10 @@ class _Part(msgspec.Struct, frozen=True, gc=False):
     is_fixed: bool
 
     def text(self, lines: bytes, *, is_first: bool = True, is_last: bool = True) -> bytes:
-        """Return some entry lines as they stand in the answer.
+        """Convert entry lines into a chunk of the response body.
 
-        A newline never stands inside an entry line (JSON escapes it), so that every one of them
-        becomes the comma between two elements.
+        JSON escapes newlines within an entry, so each newline can be replaced with the comma
+        between two array elements.
         """
         if self.form is ResponseFormat.LINES:
             return lines
@@ -130,9 +139,9 @@ class _Part(msgspec.Struct, frozen=True, gc=False):
 
 
 class _Body(msgspec.Struct, frozen=True, gc=False):
-    """A whole body that is not compressed yet, and the hash of the log behind its last entry."""
+    """A complete, uncompressed body, and the hash of the log after its last entry."""
 
-    part: _Part
+    part: _Selection
     text: bytes
     hash: bytes
 
@@ -164,12 +173,12 @@ async def _search_range(
     return _Range(start, *await search.page(start, end, request.limit))
 
 
-def _packs_long(body: _Body, wish: ReadHeaders) -> bool:
-    return wish.may_gzip and len(body.text) > GZIP_INLINE_BYTES_MAX
+def _needs_gzip_thread(body: _Body, read_headers: ReadHeaders) -> bool:
+    return read_headers.may_gzip and len(body.text) > GZIP_INLINE_BYTES_MAX
 
 
 class ReadRoutes:
-    """The reads of one node."""
+    """Serves reads of the log from memory or from disk."""
 
     def __init__(
         self, node: Node, wait_until_visible: WaitUntilVisible, wait_for_topic: WaitForTopic
@@ -177,55 +186,59 @@ class ReadRoutes:
         self._node = node
         self._wait_until_visible = wait_until_visible
         self._wait_for_topic = wait_for_topic
-        self._beginnings = asyncio.Semaphore(BEGINNINGS_MAX)
-        self._long_answers = 0
+        self._first_chunk_slots = asyncio.Semaphore(BEGINNINGS_MAX)
+        self._streamed_responses = 0
 
     def now(self, head: RequestHead) -> WholeAnswer | None:
-        """Return what `read` answers a GET, where that is at hand; None leaves it to `read`."""
+        """Return the response to a GET if it needs no waiting or disk I/O, or None to use `read`."""
         try:
-            request, wish = parse_request(head.path, head.query), parse_wish(head.headers)
+            request, read_headers = parse_request(head.path, head.query), parse_wish(head.headers)
             point = self._node.read_point_now() if request.waits_for_nothing else None
             if point is None:
                 return None
             first = self._first_now(request, point.committed_id)
-            part, headers = self._part(request, wish.form, point, first, point.committed_id)
+            part, headers = self._part(request, read_headers.form, point, first, point.committed_id)
         except ProblemError:
             return None
-        body = self._body_at_hand(part)
-        return None if body is None or _packs_long(body, wish) else self._whole(body, headers, wish)
+        body = self._body_from_memory(part)
+        return (
+            None
+            if body is None or _needs_gzip_thread(body, read_headers)
+            else self._complete_response(body, headers, read_headers)
+        )
 
     async def read(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Answer `/logs` or `/logs/{id}`; raises as `AppendRoutes.append` does."""
+        """Serve `/logs` or `/logs/{id}`. Raises ProblemError or ClientGone before responding."""
         request = parse_request(scope["path"], scope["query_string"])
-        wish = parse_wish(scope["headers"])
+        read_headers = parse_wish(scope["headers"])
         await read_nothing(receive)
         if request.search is not None or request.topic not in {None, EVERY_ENTRY}:
-            await self._read_filtered(request, wish, scope, send)
+            await self._read_filtered(request, read_headers, scope, send)
             return
         if request.wait_s is not None:
             await self._wait_until_visible(request.first or self._node.first_id, request.wait_s)
-        point = await self._point(request.freshness)
+        point = await self._wait_for_read_point(request.freshness)
         last = await self._last(request, point.committed_id)
         first = await self._first(request, last)
-        part, headers = self._part(request, wish.form, point, first, last)
-        body = self._body_at_hand(part, request.topic)
+        part, headers = self._part(request, read_headers.form, point, first, last)
+        body = self._body_from_memory(part, request.topic)
         if body is None:
             chunks = self._entries(part, request)
-            await self._send_from_disk(part, headers, wish, scope, send, chunks=chunks)
+            await self._send_from_disk(part, headers, read_headers, scope, send, chunks=chunks)
             return
-        if _packs_long(body, wish):
-            answer = await asyncio.to_thread(self._whole, body, headers, wish)
+        if _needs_gzip_thread(body, read_headers):
+            answer = await asyncio.to_thread(self._complete_response, body, headers, read_headers)
         else:
-            answer = self._whole(body, headers, wish)
+            answer = self._complete_response(body, headers, read_headers)
         await send_answer(send, answer.status, answer.headers, answer.body)
 
-    def _entries(self, part: _Part, request: ReadRequest) -> AsyncGenerator[bytes, None]:
+    def _entries(self, part: _Selection, request: ReadRequest) -> AsyncGenerator[bytes, None]:
         if request.topic is None:
             return self._node.entries(part.first, part.last)
         return self._node.topics.entries(request.topic, part.first, part.last, request.wanted)
 
     async def _read_filtered(
-        self, request: ReadRequest, wish: ReadHeaders, scope: Scope, send: Send
+        self, request: ReadRequest, read_headers: ReadHeaders, scope: Scope, send: Send
     ) -> None:
         """Serve a read with a topic filter or search terms. Raises: ProblemError."""
         topics, topic = self._node.topics, request.topic or EVERY_ENTRY
@@ -235,7 +248,7 @@ class ReadRoutes:
                 await self._wait_for_topic(
                     topic, request.first or self._node.first_id, request.wait_s
                 )
-            point = await self._point(request.freshness)
+            point = await self._wait_for_read_point(request.freshness)
             committed = await self._last(request, point.committed_id)
             first = await self._first(replace(request, last=None), committed)
             # Clients send last=0 to learn where the log ends. That must not wait for the index.
@@ -249,19 +262,19 @@ class ReadRoutes:
             raise unreadable(error) from error
         except ReadInterruptedError as error:
             raise ProblemError(Problem(PROBLEMS["stopping"], str(error))) from error
-        part = _Part(first, last, wish.form, is_one=False, is_fixed=False)
+        part = _Selection(first, last, read_headers.form, is_one=False, is_fixed=False)
         headers = self._headers(
-            request, wish.form, point, next_id or max(request.first or 1, committed + 1)
+            request, read_headers.form, point, next_id or max(request.first or 1, committed + 1)
         )
         if request.limit and next_id is not None:
             headers.append((b"link", request.next_link(next_id)))
-        body = self._body_at_hand(part, topic)
+        body = self._body_from_memory(part, topic)
         if body is None:
             entries = partial(topics.entries, topic) if search is None else search.entries
             chunks = entries(first, last, request.wanted)
-            await self._send_from_disk(part, headers, wish, scope, send, chunks=chunks)
+            await self._send_from_disk(part, headers, read_headers, scope, send, chunks=chunks)
         else:
-            answer = self._whole(body, headers, wish)
+            answer = self._complete_response(body, headers, read_headers)
             await send_answer(send, answer.status, answer.headers, answer.body)
 
     async def _topic_range(
@@ -277,11 +290,11 @@ class ReadRoutes:
             return _Range(first, last, None)
         return _Range(first, *await topics.page(topic, first, last, request.limit))
 
-    async def _point(self, freshness: Freshness) -> ReadPoint:
-        """Return where the read ends, when this node is as fresh as it asks.
+    async def _wait_for_read_point(self, freshness: Freshness) -> ReadPoint:
+        """Wait until the read's consistency requirements are met, and return its read point.
 
         Raises:
-            ProblemError: not-fresh, no-master or too-far-behind.
+            ProblemError: not-fresh, no-master or too-far-first_later_id.
         """
         point = await self._node.read_point(freshness)
         if point.is_met:
@@ -306,7 +319,7 @@ class ReadRoutes:
         lag_ms = None if lag_s is None else round(lag_s * 1000)
         since = "not since it started" if lag_ms is None else f"{lag_ms} ms ago"
         raise refusal(
-            "too-far-behind",
+            "too-far-first_later_id",
             f"This node was last level with its master {since}, which is longer than the read "
             "allows.",
             committed=committed,
@@ -314,14 +327,14 @@ class ReadRoutes:
         )
 
     async def _last(self, request: ReadRequest, committed: EntryId) -> EntryId:
-        """Return the last committed entry that was stored before the time that is asked for."""
+        """Return the last committed id that was stored before the request's `until` time, if any."""
         if request.until_ms is None:
             return committed
         try:
-            behind = await self._node.first_since(request.until_ms)
+            first_later_id = await self._node.first_since(request.until_ms)
         except StorageError as error:
             raise unreadable(error) from error
-        return EntryId(min(committed, behind - 1))
+        return EntryId(min(committed, first_later_id - 1))
 
     async def _first(self, request: ReadRequest, committed: EntryId) -> EntryId:
         if request.since_ms is None:
@@ -349,8 +362,8 @@ class ReadRoutes:
         point: ReadPoint,
         first: EntryId,
         end: EntryId,
-    ) -> tuple[_Part, Headers]:
-        """Return which entries are sent, up to `end`, and what the headers say of them and the log.
+    ) -> tuple[_Selection, Headers]:
+        """Return the range to send, which stops at `end` or earlier, and the response headers.
 
         Raises:
             ProblemError: unknown-id.
@@ -368,12 +381,12 @@ class ReadRoutes:
         headers = self._headers(request, form, point, max(first, last + 1))
         if limit and last < end and not request.is_one:
             headers.append((b"link", request.next_link(last + 1)))
-        return _Part(first, last, form, request.is_one, is_fixed), headers
+        return _Selection(first, last, form, request.is_one, is_fixed), headers
 
     def _headers(
         self, request: ReadRequest, form: ResponseFormat, point: ReadPoint, next_id: int
     ) -> Headers:
-        """Return what the headers say of the log, and where to go on: with entry `next_id`."""
+        """Return the `Log-*` headers, with a `Log-Next` cursor that points at `next_id`."""
         committed, head = point.committed_id, self._node.head
         headers = [
             (b"content-type", form.value[1]),
@@ -392,8 +405,8 @@ class ReadRoutes:
             headers.append(_MASTER_UNREACHABLE)
         return headers
 
-    def _body_at_hand(self, part: _Part, topic: str | None = None) -> _Body | None:
-        """Return the body of the answer; None where it has to be read from the disk."""
+    def _body_from_memory(self, part: _Selection, topic: str | None = None) -> _Body | None:
+        """Return the response body from memory, or None if it must be read from disk."""
         if part.last < part.first:
             return _Body(part, b"[]" if part.form is ResponseFormat.JSON else b"", b"")
         if topic is not None:
@@ -401,11 +414,13 @@ class ReadRoutes:
         page = self._node.page_at_hand(part.first, part.last)
         return None if page is None else _Body(part, part.text(page.lines), page.hash)
 
-    def _whole(self, body: _Body, headers: Headers, wish: ReadHeaders) -> WholeAnswer:
-        """Return the whole answer, compressed where that is worth it."""
+    def _complete_response(
+        self, body: _Body, headers: Headers, read_headers: ReadHeaders
+    ) -> WholeAnswer:
+        """Return the complete response, compressed if it is large enough to benefit."""
         text = body.text
-        is_gzip = wish.may_gzip and len(text) >= GZIP_FROM_BYTES
-        if self._has_client_it(body.part, headers, wish, body.hash, is_gzip=is_gzip):
+        is_gzip = read_headers.may_gzip and len(text) >= GZIP_FROM_BYTES
+        if self._check_not_modified(body.part, headers, read_headers, body.hash, is_gzip=is_gzip):
             return WholeAnswer(304, headers[1:], b"")
         if is_gzip:
             headers.append(_GZIP)
@@ -413,35 +428,40 @@ class ReadRoutes:
         headers.append((b"content-length", b"%d" % len(text)))
         return WholeAnswer(200, headers, text)
 
-    def _has_client_it(
-        self, part: _Part, headers: Headers, wish: ReadHeaders, hash_: bytes, *, is_gzip: bool
+    def _check_not_modified(
+        self,
+        part: _Selection,
+        headers: Headers,
+        read_headers: ReadHeaders,
+        hash_: bytes,
+        *,
+        is_gzip: bool,
     ) -> bool:
-        """Add what caches are told to `headers`; say whether the client has the answer already.
+        """Add the cache headers to `headers`, and return whether to respond with 304.
 
-        If it takes gzip, it has the answer in either coding, else only as it is
-        (RFC 9110, section 13.1.2).
+        If the client accepts gzip, the ETag of either coding matches (RFC 9110, section 13.1.2).
         """
-        is_any = wish.known == ANY_TAG
+        is_any = read_headers.known == ANY_TAG
         if not part.is_fixed:
             headers.append(NO_STORE)
             return is_any
-        tag = self._tag(part, hash_, is_gzip=is_gzip)
-        is_known = is_any or tag in wish.known
-        if wish.known and wish.may_gzip and not is_known:
-            other = self._tag(part, hash_, is_gzip=not is_gzip)
-            if other in wish.known:
+        tag = self._etag(part, hash_, is_gzip=is_gzip)
+        is_known = is_any or tag in read_headers.known
+        if read_headers.known and read_headers.may_gzip and not is_known:
+            other = self._etag(part, hash_, is_gzip=not is_gzip)
+            if other in read_headers.known:
                 tag, is_known = other, True
         headers += _NO_CACHE, (b"etag", tag)
         return is_known
 
-    def _tag(self, part: _Part, hash_: bytes, *, is_gzip: bool) -> bytes:
+    def _etag(self, part: _Selection, hash_: bytes, *, is_gzip: bool) -> bytes:
         """Return the strong entity tag of `part` (RFC 9110, section 8.8.3).
 
-        A hash of the log covers every byte before it, so that the id of the log, the range and
-        the hash at its end name the entries, whatever became of the log since.
+        The hash covers all earlier bytes of the log. The log id, the range and the hash therefore
+        identify the entries, whatever happens to the log later.
 
         Args:
-            hash_: of the log at the end of the batch that holds the last entry.
+            hash_: The hash of the log at the end of the batch that contains the last entry.
         """
         form = part.form.value[0] + (".entry" if part.is_one else "") + (".gzip" if is_gzip else "")
         range_ = f"{part.first}-{part.last}"
@@ -451,30 +471,33 @@ class ReadRoutes:
 
     async def _send_from_disk(
         self,
-        part: _Part,
+        part: _Selection,
         headers: Headers,
-        wish: ReadHeaders,
+        read_headers: ReadHeaders,
         scope: Scope,
         send: Send,
         *,
         chunks: AsyncGenerator[bytes, None],
     ) -> None:
-        """Send all entries, or break the connection off: never a shorter answer that is valid.
+        """Stream the entries. On failure, close the connection so the response cannot look
+        complete.
 
         Args:
-            chunks: their lines; see `_pieces`.
+            chunks: The entry lines, as described in `_pieces`.
 
         Raises:
-            ProblemError: nothing could be read, so that nothing was sent.
+            ProblemError: The first chunk could not be read, and nothing was sent.
         """
         try:
             hash_ = await self._node.hash_at(part.last) if part.is_fixed else b""
-            if self._has_client_it(part, headers, wish, hash_, is_gzip=wish.may_gzip):
+            if self._check_not_modified(
+                part, headers, read_headers, hash_, is_gzip=read_headers.may_gzip
+            ):
                 await send_answer(send, 304, headers[1:], b"")
                 return
-            if wish.may_gzip:
+            if read_headers.may_gzip:
                 headers.append(_GZIP)
-            async with aclosing(_pieces(part, chunks, is_gzip=wish.may_gzip)) as pieces:
+            async with aclosing(_pieces(part, chunks, is_gzip=read_headers.may_gzip)) as pieces:
                 await self._send_pieces(pieces, headers, scope, send)
         except StorageError as error:
             raise unreadable(error) from error
@@ -484,40 +507,44 @@ class ReadRoutes:
     async def _send_pieces(
         self, pieces: _Pieces, headers: Headers, scope: Scope, send: Send
     ) -> None:
-        """Send one piece after the other, as their client takes them."""
-        async with self._beginnings:
+        """Send the chunks at the rate at which the client reads them."""
+        async with self._first_chunk_slots:
             piece, is_last = await anext(pieces)
         if is_last:
             headers.append((b"content-length", b"%d" % len(piece)))
         await send({"type": "http.response.start", "status": 200, "headers": headers})
-        self._long_answers += 1
+        self._streamed_responses += 1
         try:
             while not is_last and scope["method"] != "HEAD":
                 await send({"type": "http.response.body", "body": piece, "more_body": True})
                 piece = b""
-                if self._long_answers > AHEAD_MAX:  # return when the client has taken most of it
+                # An empty send waits until the client has read most of the chunk.
+                if self._streamed_responses > AHEAD_MAX:
                     await send({"type": "http.response.body", "body": piece, "more_body": True})
                 piece, is_last = await anext(pieces)
-        except ReplogError as error:  # R13: without an end the server cuts the connection
+        # The response has no end, so the server closes the connection.
+        except ReplogError as error:
             level = logging.INFO if isinstance(error, ReadInterruptedError) else logging.ERROR
             log.log(level, "a read was broken off in the middle: %s", error)
         else:
             await send({"type": "http.response.body", "body": piece})
         finally:
-            self._long_answers -= 1
+            self._streamed_responses -= 1
 
 
-async def _pieces(part: _Part, chunks: AsyncGenerator[bytes, None], *, is_gzip: bool) -> _Pieces:
-    """Yield the body of the answer in pieces.
+async def _pieces(
+    part: _Selection, chunks: AsyncGenerator[bytes, None], *, is_gzip: bool
+) -> _Pieces:
+    """Yield the response body in chunks.
 
-    Where it raises, what was yielded has no valid end: nobody takes it for whole.
+    If this raises, the output so far is unterminated, so a client cannot mistake it for complete.
 
     Args:
-        chunks: whole entry lines without a gap, each with its newline, at least one line a
-            chunk. They are closed with this generator, so that no file waits for the collector.
+        chunks: Consecutive, complete entry lines, at least one per chunk. This generator closes
+            them, so that files do not stay open until garbage collection.
 
     Raises:
-        DamagedLogError: from `chunks`, or because they end early.
+        DamagedLogError: `chunks` raised it, or ended early.
     """
     compressor = zlib.compressobj(GZIP_LEVEL, zlib.DEFLATED, _GZIP_WINDOW_BITS) if is_gzip else None
     seen, is_last = part.first - 1, False
@@ -528,7 +555,7 @@ async def _pieces(part: _Part, chunks: AsyncGenerator[bytes, None], *, is_gzip: 
             assert seen <= part.last, (seen, part.last)
             is_last = seen == part.last
             piece = part.text(lines, is_first=is_first, is_last=is_last)
-            del lines  # nothing is held here, however long the client takes, or the next read
+            del lines  # Free the memory before waiting for the client or the disk.
             if compressor is not None:
                 piece = await asyncio.to_thread(compressor.compress, piece)
                 if is_last:

@@ -1,7 +1,4 @@
-"""The OpenAPI description of `GET` and `HEAD` of `/logs` and `/logs/{id}`.
-
-NETWORK.
-"""
+"""The OpenAPI description of `GET` and `HEAD` for `/logs` and `/logs/{id}`."""
 
 from __future__ import annotations
 
@@ -57,10 +54,10 @@ _PROBLEMS = (
 )
 
 
-def _answers(
+def _read_responses(
     description: str, *names: str, entries: Schema | None = None, headers: Mapping[str, str]
 ) -> Responses:
-    """Return the responses of a read; of HEAD where there are no `entries`."""
+    """Return the OpenAPI responses of a read. Without `entries`, they describe a HEAD request."""
     success: Schema = {"description": description, "headers": headers_of({**headers, **_CODING})}
     if entries is not None:
         lines = {"schema": _LINES, "example": '{"id":1,"message":"This is a test log entry."}\n'}
@@ -80,7 +77,7 @@ READ = operation(
     "Where the disk turns out damaged in the middle, the connection breaks off: the array never "
     "ends early and valid.",
     takes=PARAMETERS,
-    answers=_answers(
+    answers=_read_responses(
         "The entries; `[]` where there are none.",
         "overloaded",
         entries={
@@ -96,7 +93,7 @@ HEAD = operation(
     "How far the log goes",
     "The headers of GET /logs with the same parameters.",
     takes=PARAMETERS,
-    answers=_answers("The headers.", "overloaded", headers={**_HEADERS, **_LINK}),
+    answers=_read_responses("The headers.", "overloaded", headers={**_HEADERS, **_LINK}),
 )
 
 READ_ENTRY = operation(
@@ -104,7 +101,7 @@ READ_ENTRY = operation(
     "Read one entry",
     "One committed entry by its id. It never changes: it has an ETag.",
     takes=ENTRY_PARAMETERS,
-    answers=_answers(
+    answers=_read_responses(
         "The entry.",
         "unknown-id",
         entries={"schema": reference(Entry), "example": _EXAMPLE},
@@ -117,5 +114,5 @@ HEAD_ENTRY = operation(
     "Whether an entry is here",
     "The headers of GET /logs/{id}.",
     takes=ENTRY_PARAMETERS,
-    answers=_answers("The headers.", "unknown-id", headers=_HEADERS),
+    answers=_read_responses("The headers.", "unknown-id", headers=_HEADERS),
 )

@@ -1,6 +1,6 @@
 """Parse the path, query and headers of a read: `GET /logs` and `GET /logs/{id}`.
 
-NETWORK. `read.py` serves the parsed request, and `read_openapi.py` documents the parameters.
+`read.py` serves the parsed request, and `read_openapi.py` documents the parameters.
 """
 
 from __future__ import annotations
@@ -34,18 +34,18 @@ from replog.storage.search import SearchTerms
 from replog.storage.topic_index import EVERY_ENTRY
 
 FRESH_WITHIN_S = 10
-"""How long a read waits to be as fresh as it asks, unless it says."""
+"""The default time that a read waits for its consistency requirements."""
 
 SEARCH_BYTES_MAX = 1024
 """Limit of `by` and `contains`, which are repeated in the Link header."""
 
 WISH_BYTES_MAX = 1024
-"""A longer `Accept` or `Accept-Encoding` counts as none. Browsers send 150 bytes."""
+"""A longer `Accept` or `Accept-Encoding` header is ignored. Browsers send about 150 bytes."""
 
 _ETAG = re.compile(rb'(?:W/)?("[^"]*")')
 ANY_TAG = (b"*",)
 _QUALITY = re.compile(r"0(?:\.[0-9]{0,3})?|1(?:\.0{0,3})?")
-_MOMENT = re.compile(
+_TIMESTAMP = re.compile(
     r"([0-9]{4}-[0-9]{2}-[0-9]{2})"
     r"(?:[Tt ]([0-9]{2}:[0-9]{2})(?:(:[0-9]{2})(?:\.([0-9]{1,18}))?)?"
     r"(?:[Zz]|([+ -])([0-9]{2}):?([0-9]{2})))?"
@@ -56,14 +56,14 @@ _UNIX_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 # --- parameters -----------------------------------------------------------------------------
 
 
-def _milliseconds(text: str) -> int | None:
-    """Return a time of RFC 3339 in whole milliseconds since 1970; None where it is none.
+def _parse_time_ms(text: str) -> int | None:
+    """Parse an RFC 3339 time into Unix milliseconds, or return None if it is invalid.
 
-    The seconds and the colon of the offset may be missing; a day alone is its beginning in UTC.
-    A part of a millisecond counts as a whole one: nothing is between them. A plus sign that
-    was not percent-encoded arrives as a space, and is taken for what was meant.
+    The seconds and the colon in the offset are optional, and a date without a time means midnight
+    UTC. Fractions of a millisecond are rounded up. A space is accepted as the offset's sign,
+    because a plus sign that was not percent-encoded arrives as a space.
     """
-    match = _MOMENT.fullmatch(text)
+    match = _TIMESTAMP.fullmatch(text)
     if match is None:
         return None
     day, time, second, fraction, sign, hours, minutes = match.groups(default="")
@@ -94,7 +94,7 @@ _SINCE = Parameter(
     "What was stored at or after this time, by the master's clock; without from and wait. A day "
     "alone, such as 2026-11-22, begins in UTC.",
     {"type": "string", "format": "date-time", "example": "2026-11-22T22:10:00Z"},
-    _milliseconds,
+    _parse_time_ms,
     "a time of RFC 3339 with its offset, such as since=2026-11-22T22:10:00Z, or a day, which "
     "begins in UTC",
 )
@@ -165,7 +165,7 @@ _CASE = one_word(
 )
 
 
-def _details(text: str) -> MetadataFields | None:
+def _parse_metadata_fields(text: str) -> MetadataFields | None:
     names = {*text.split(",")}
     if names == {"leaf"}:
         return LEAF
@@ -182,7 +182,7 @@ WITH = Parameter(
     "entry has not is left out. With `json` a message that is an array or an object comes as one. "
     "`leaf` alone is the form that a notary signs, which never changes.",
     {"type": "string", "example": "time,by"},
-    _details,
+    _parse_metadata_fields,
     "some of topic, time, by, json and all, with commas between them, or leaf alone",
 )
 
@@ -190,7 +190,7 @@ WITH = Parameter(
 def shown_with(
     topic: str | None, wanted: MetadataFields | None
 ) -> tuple[str | None, MetadataFields]:
-    """Return whose entries are read, and with what; None is all, without anything."""
+    """Return the topic filter and the metadata fields. A filter of None means a plain read."""
     if wanted is None:
         return topic, TOPICS
     return topic or EVERY_ENTRY, wanted if topic is None else replace_in(wanted, topic=True)
@@ -214,11 +214,11 @@ _KEPT_IN_LINKS = tuple(
 )
 
 
-# --- what a read asks for -------------------------------------------------------------------
+# --- parsed requests ------------------------------------------------------------------------
 
 
 class ResponseFormat(Enum):
-    """In which form entries are sent: the name in an ETag, and the media type."""
+    """A response format, as its name in an ETag and its media type."""
 
     JSON = ("json", b"application/json")
     LINES = ("lines", b"application/x-ndjson")
@@ -234,11 +234,11 @@ _FORMS = {
 
 @dataclass(frozen=True, slots=True)
 class ReadHeaders:
-    """What the headers say.
+    """The content negotiation and conditional headers of a read.
 
     Attributes:
-        may_gzip: the client takes gzip, and likes it no less than what is not compressed.
-        known: entity tags of what the client has already; b"*" alone is any.
+        may_gzip: The client accepts gzip and does not prefer an uncompressed response.
+        known: The entity tags from `If-None-Match`, or `ANY_TAG` for `*`.
     """
 
     form: ResponseFormat
@@ -251,20 +251,20 @@ PLAIN = ReadHeaders(ResponseFormat.JSON, may_gzip=False, known=())
 
 @dataclass(frozen=True, slots=True)
 class ReadRequest:
-    """Which entries, from the path and the query.
+    """The entries that a read selects with its path and query.
 
     Attributes:
-        first: None where it follows from `last` or `since_ms`, or is the first one there is.
-        limit: entries at the most.
-        last: so many at the end.
-        since_ms: those stored at or after it.
-        until_ms: those stored before it.
-        wait_s: how long to wait for the first one.
-        kept: parameters that belong into the link to the next page, percent-encoded.
-        is_one: it asks for the entry `first` alone, which is no list.
-        topic: the entries of this one alone; "*" is all.
-        wanted: what they are shown with, where `topic` is given.
-        search: the conditions on author and text, if there are any.
+        first: The first id, or None to derive it from `last`, `since_ms` or the log start.
+        limit: The maximum number of entries.
+        last: The number of entries to read from the end of the log.
+        since_ms: Selects entries stored at or after this time.
+        until_ms: Selects entries stored before this time.
+        wait_s: How long to wait for the first entry.
+        kept: The percent-encoded parameters to repeat in the link to the next page.
+        is_one: The response is the single entry `first` rather than a list.
+        topic: The topic filter. "*" matches all entries.
+        wanted: The metadata fields to include. They apply only if `topic` is set.
+        search: The conditions on author and text, if there are any.
     """
 
     first: EntryId | None = None
@@ -282,7 +282,7 @@ class ReadRequest:
 
     @property
     def is_repeatable(self) -> bool:
-        """Whether it asks for a page that is the same whenever it is full."""
+        """Whether a full page for this request never changes, and so can have an ETag."""
         return bool(self.limit) and self.last is None and self.wait_s is None
 
     @property
@@ -291,9 +291,9 @@ class ReadRequest:
         return self.freshness is ANY and others == (None, None, None, None, None)
 
     def next_link(self, first: int) -> bytes:
-        """Return the Link to the page that begins with `first` (RFC 8288).
+        """Return the `Link` header (RFC 8288) for the page that starts at `first`.
 
-        It is relative to the URL that was asked, so that it leads on behind a proxy's path prefix.
+        The URL is relative, so that it also works behind a proxy that adds a path prefix.
         """
         return f'<logs?from={first}&limit={self.limit}{self.kept}>; rel="next"'.encode()
 
@@ -302,15 +302,15 @@ EVERYTHING = ReadRequest()
 
 
 def parse_request(path: str, query: bytes) -> ReadRequest:
-    """Return what is asked for at `/logs` or `/logs/{id}`. Raises: ProblemError."""
+    """Parse a request for `/logs` or `/logs/{id}`. Raises: ProblemError."""
     if path == LOGS_PATH:
         return parse_read(query)
     return parse_entry(EntryId(_ID.read(path.removeprefix(BELOW_LOGS))), query)
 
 
 def parse_entry(entry: EntryId, query: bytes) -> ReadRequest:
-    """Return what the query of `GET /logs/{id}` asks for. Raises: ProblemError."""
-    if not query:  # as of nearly every read
+    """Parse the query of `GET /logs/{id}`. Raises: ProblemError."""
+    if not query:  # the common case
         return ReadRequest(entry, limit=1, is_one=True)
     given = ENTRY_PARAMETERS.parse(query)
     topic, wanted = shown_with(None, WITH(given))
@@ -320,7 +320,7 @@ def parse_entry(entry: EntryId, query: bytes) -> ReadRequest:
 
 
 def parse_read(query: bytes) -> ReadRequest:
-    """Return what the query of `GET /logs` asks for.
+    """Parse the query of `GET /logs`.
 
     Raises:
         ProblemError: bad-parameter.
@@ -351,7 +351,7 @@ def parse_read(query: bytes) -> ReadRequest:
 
 
 def _freshness(given: Mapping[str, str]) -> Freshness:
-    if _FRESHNESS_NAMES.isdisjoint(given):  # as of nearly every read
+    if _FRESHNESS_NAMES.isdisjoint(given):  # the common case
         return ANY
     min_id, max_lag_ms, timeout_s = _MIN_ID(given), _MAX_LAG_MS(given), _TIMEOUT(given)
     is_linearizable = _LEVEL(given) == "master"
@@ -378,7 +378,7 @@ def _refuse_together(
 
 
 def parse_wish(headers: Iterable[tuple[bytes, bytes]]) -> ReadHeaders:
-    """Return what the headers of a request, names in lower case, wish for.
+    """Parse `Accept`, `Accept-Encoding` and `If-None-Match`. Header names must be lower case.
 
     Raises:
         ProblemError: not-acceptable.
@@ -406,10 +406,10 @@ def parse_wish(headers: Iterable[tuple[bytes, bytes]]) -> ReadHeaders:
 
 
 def preferred(accept: bytes | None, offered: Sequence[str]) -> str | None:
-    """Return the one of `offered` that `accept` likes best; None where it takes none of them.
+    """Return the media type in `offered` that `accept` prefers, or None if none is acceptable.
 
-    RFC 9110, section 12.5.1. The first offered wins among equals, so that it is also the answer
-    to `*/*` and to no header at all. A range that is not well-formed counts for nothing.
+    This follows RFC 9110, section 12.5.1. Ties go to the first type offered, which is therefore
+    also the result for `*/*` or a missing header. Malformed ranges are ignored.
 
     Args:
         offered: media types in lower case, without parameters.
@@ -419,7 +419,7 @@ def preferred(accept: bytes | None, offered: Sequence[str]) -> str | None:
     weights = _weights(accept)
 
     def weight(media_type: str) -> float:
-        """The most specific range counts."""
+        """Return the weight of the most specific range that matches."""
         ranges = (media_type, f"{media_type.partition('/')[0]}/*", "*/*")
         return next((weights[name] for name in ranges if name in weights), 0.0)
 
@@ -428,7 +428,7 @@ def preferred(accept: bytes | None, offered: Sequence[str]) -> str | None:
 
 
 def _may_gzip(accept_encoding: bytes) -> bool:
-    """Say whether gzip may be sent, by RFC 9110, section 12.5.3."""
+    """Return whether the client accepts gzip (RFC 9110, section 12.5.3)."""
     if not accept_encoding or len(accept_encoding) > WISH_BYTES_MAX:
         return False
     weights = _weights(accept_encoding)
@@ -437,7 +437,7 @@ def _may_gzip(accept_encoding: bytes) -> bool:
 
 
 def _weights(accept: bytes) -> dict[str, float]:
-    """Return what a header takes, in lower case, with the weight of each: 0 is "not this"."""
+    """Return the weight of each lower-cased item in an Accept-style header. 0 means rejected."""
     weights: dict[str, float] = {}
     for part in accept.decode("latin-1").lower().split(","):
         name, *parameters = (piece.strip() for piece in part.split(";"))
@@ -446,7 +446,7 @@ def _weights(accept: bytes) -> dict[str, float]:
 
 
 def _quality(parameters: Iterable[str]) -> float:
-    """Return the weight that the first `q` gives, 1 without one, 0 where it is not well-formed."""
+    """Return the value of the first `q` parameter: 1 if there is none, and 0 if it is malformed."""
     for parameter in parameters:
         key, _, value = parameter.partition("=")
         if key.strip() == "q":

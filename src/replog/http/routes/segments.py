@@ -1,6 +1,6 @@
-"""`GET /segments` and `GET /segments/{id}`: the files of the log, as far as they are committed.
+"""`GET /segments` and `GET /segments/{id}`: download the committed part of the segment files.
 
-NETWORK. Their bytes are the same on all nodes, so that whoever copied some goes on at any other.
+The bytes are identical on all nodes, so a client can resume a download from any node.
 """
 
 from __future__ import annotations
@@ -77,7 +77,6 @@ class SegmentsView(msgspec.Struct, frozen=True):
 
 
 def segments_router(node: Node) -> APIRouter:
-    """Return the routes, served from `node`."""
     router = APIRouter(tags=["log"])
 
     @router.get(
@@ -91,7 +90,7 @@ def segments_router(node: Node) -> APIRouter:
 
     @router.get(
         SEGMENTS_PATH + "/{id}",
-        responses=_SEGMENT_ANSWERS,
+        responses=_SEGMENT_RESPONSES,
         openapi_extra={"parameters": [_ID.described, _RANGE.described]},
         summary="One file of the log",
     )
@@ -121,7 +120,7 @@ def segments_router(node: Node) -> APIRouter:
             raise unreadable(error) from error
         except ReadInterruptedError as error:
             raise ProblemError(Problem(PROBLEMS["stopping"], str(error))) from error
-        return _Pieces(206 if is_part else 200, headers, first, pieces)
+        return _SegmentResponse(206 if is_part else 200, headers, first, pieces)
 
     return router
 
@@ -150,9 +149,9 @@ def _view(log_id: LogId | None, found: tuple[CommittedSegment, ...]) -> Segments
 
 
 def range_of(header: str, size: int) -> tuple[int, int]:
-    """Return which bytes `[start, stop)` of `size` a request asks for (RFC 9110, section 14.2).
+    """Return the byte range `[start, stop)` that a Range header selects (RFC 9110, section 14.2).
 
-    All of them where the header is none that is understood here.
+    A missing or unsupported header selects all `size` bytes.
 
     Raises:
         ProblemError: range-not-satisfiable.
@@ -177,8 +176,8 @@ def range_of(header: str, size: int) -> tuple[int, int]:
     return start, stop
 
 
-class _Pieces(Response):
-    """Sends one piece after the other, as their client takes them."""
+class _SegmentResponse(Response):
+    """A response that streams chunks at the rate at which the client reads them."""
 
     def __init__(
         self, status: int, headers: Headers, first: bytes, rest: AsyncGenerator[bytes, None]
@@ -196,7 +195,8 @@ class _Pieces(Response):
             async with aclosing(self._rest):
                 async for piece in self._rest:
                     await send({"type": "http.response.body", "body": piece, "more_body": True})
-        except ReplogError as error:  # without an end the server cuts the connection
+        # The response has no end, so the server closes the connection.
+        except ReplogError as error:
             log.warning("a copy of a segment was broken off in the middle: %s", error)
         else:
             await send({"type": "http.response.body", "body": b""})
@@ -212,7 +212,7 @@ _BYTES: Schema = {
     }
 }
 _HEADERS = {"Accept-Ranges": "`bytes`."}
-_SEGMENT_ANSWERS: Responses = {
+_SEGMENT_RESPONSES: Responses = {
     **responses(
         {
             "description": "All that is committed of it.",

@@ -1,8 +1,8 @@
 """Wake only those subscribers whose topic filter a new entry matches.
 
-NETWORK. One task reads the topics of each new batch once, however many subscribers there are. It
-hands out ids only. Subscribers read the entries themselves, and ask the topic index for any range
-that the router does not know, so a failure here costs time but never skips an entry.
+One task reads the topics of each new batch once, however many subscribers there are. It hands out
+ids only. Subscribers read the entries themselves, and ask the topic index for any range that the
+router does not know, so a failure here costs time but never skips an entry.
 """
 
 from __future__ import annotations

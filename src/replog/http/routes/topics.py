@@ -1,6 +1,6 @@
-"""`GET /topics`: which topics there are.
+"""`GET /topics`: list the topics of the log.
 
-NETWORK. The entries of one are read at `/logs?topic=…`: see `read` and `follow`.
+The entries of a topic are read with `/logs?topic=…`, which `read.py` serves.
 """
 
 from __future__ import annotations
@@ -47,7 +47,6 @@ _NEXT = {"Link": 'Where more follow by name: `<topics?after=…>; rel="next"`.'}
 
 
 def topics_router(node: Node) -> APIRouter:
-    """Return the route, served from `node`."""
     router = APIRouter(tags=["log"])
     listed: Schema = {"type": "array", "items": reference(Topic)}
     examples = {"one of two entries": [{"topic": "order-17", "count": 2, "last_id": 5}]}

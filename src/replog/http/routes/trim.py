@@ -1,6 +1,6 @@
-"""`POST /trim`: lets the log begin later, on all nodes.
+"""`POST /trim`: delete the oldest segments on all nodes.
 
-NETWORK. The master alone can; every other node passes it on.
+Only the master can trim, so other nodes forward the request to it.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ TRIM_PATH: Final = "/trim"
 
 PASSED_ON_WITHIN_S: Final = 10.0
 DONE_WITHIN_S: Final = 2.0
-"""What takes longer is answered 202."""
+"""If the trim takes longer than this, the response is 202."""
 PAUSE_S: Final = 0.05
 
 _EXAMPLE = '{"to": 25}'
@@ -48,7 +48,6 @@ class TrimmedView(msgspec.Struct, frozen=True):
 
 
 def trim_router(node: Node, passing_on: Forwarder) -> APIRouter:
-    """Return the route, served from `node`."""
     router = APIRouter(tags=["cluster"])
 
     @router.post(
