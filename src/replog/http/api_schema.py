@@ -2,8 +2,8 @@
 
 PURE. A parameter is declared with a description and bounds, and is called to get its value:
 
-    LIMIT = whole_number("limit", "How many entries at the most.")
-    LEVEL = one_word("level", "What the read is checked against.", ("committed", "master"))
+    LIMIT = whole_number("limit", "The maximum number of entries.")
+    LEVEL = one_word("level", "The read consistency level.", ("committed", "master"))
     PARAMETERS = Parameters(LIMIT, LEVEL)
 
     given = PARAMETERS.parse(scope["query_string"])  # refuses what is not declared
@@ -19,7 +19,7 @@ body into a struct:
     class Entry(msgspec.Struct):
         '''One message of the log.'''
 
-        id: Annotated[int, says("Its place: 1, 2, 3 …", minimum=1)]
+        id: Annotated[int, says("The position in the log.", minimum=1)]
 
 A plain ASGI route is described by an operation, which is defined next to its handler:
 
@@ -226,7 +226,7 @@ def parse_query(query: bytes, *, known: Collection[str]) -> dict[str, str]:
     """
     if len(query) > QUERY_BYTES_MAX:
         raise refusal(
-            "bad-parameter", f"The query is {len(query)} bytes, and may have {QUERY_BYTES_MAX}."
+            "bad-parameter", f"The query is {len(query)} bytes, but the limit is {QUERY_BYTES_MAX}."
         )
     try:
         pairs = parse_qsl(query.decode("ascii"), keep_blank_values=True, errors="strict")
@@ -429,11 +429,11 @@ def problem_response(kinds: Collection[ProblemType]) -> Schema:
     [status] = {kind.status for kind in kinds}
     headers: dict[str, str] = {}
     if status == 405:
-        headers["Allow"] = "The methods that the path takes at this node."
+        headers["Allow"] = "The methods that this node supports for the path."
     if status == 416:
-        headers["Content-Range"] = "How many bytes there are: `bytes */2000`."
+        headers["Content-Range"] = "The number of bytes available, as in `bytes */2000`."
     if any(kind.retry_after_s is not None for kind in kinds):
-        headers["Retry-After"] = "Seconds to wait, where waiting helps."
+        headers["Retry-After"] = "Seconds to wait before retrying. Sent only if a retry may help."
     types = {"type": {"enum": [type_path(one.name) for one in kinds]}, "status": {"const": status}}
     schema = {**reference("Problem"), "properties": types}  # With allOf, generators lose the type.
     return {
@@ -477,10 +477,9 @@ def headers_of(meanings: Mapping[str, str]) -> Schema:
 
 
 JSON_TEXT = (
-    "JSON in UTF-8, not compressed. A charset may be given, and is UTF-8. No content type at all, "
-    "and the one that `curl -d` sends by itself (`application/x-www-form-urlencoded`), are taken "
-    "for the same JSON text, but not from a browser page: with `Origin` or `Sec-Fetch-Site` they "
-    "are refused."
+    "Uncompressed JSON in UTF-8. A missing content type and the default type of `curl -d` "
+    "(`application/x-www-form-urlencoded`) are also treated as JSON, except in requests from a "
+    "browser page, which have an `Origin` or `Sec-Fetch-Site` header."
 )
 
 
@@ -506,7 +505,7 @@ def text_body(schema: Schema) -> Schema:
         "schema": {
             "type": "string",
             "minLength": 1,
-            "description": "The JSON text as it is, not a form.",
+            "description": "Raw JSON text, not form-encoded.",
             "contentMediaType": "application/json",
             "contentSchema": schema,
         }

@@ -83,8 +83,8 @@ class BytesInFlight:
         except TimeoutError as error:
             raise refusal(
                 "overloaded",
-                f"The body came at less than {SLOW_BYTES_PER_S} bytes a second, and had to make "
-                "room for others. Nothing of it was stored: wait, then send it again.",
+                f"The body arrived at less than {SLOW_BYTES_PER_S} bytes per second and was "
+                "dropped to free memory for other requests. Nothing was stored. Wait, then retry.",
             ) from error
         self.take(len(body))
 
@@ -97,7 +97,7 @@ class BytesInFlight:
                 if age_s < PATIENCE_S or self._has_room(one, more):
                     break
                 if other is not one and other.size < SLOW_BYTES_PER_S * age_s:
-                    log.warning("a slow body makes room for others")
+                    log.warning("dropped a slow upload to free memory for other requests")
                     self._drop(other)
                     other.timeout.reschedule(now)
             if not self._has_room(one, more):
@@ -186,8 +186,8 @@ async def _receive_into(body: bytearray, receive: Receive, size_max: int) -> boo
 def _too_large(size_max: int) -> ProblemError:
     return refusal(
         "too-large",
-        f"The body is larger than {size_max} bytes, which nothing within the limits takes. "
-        "Split the message, or the batch.",
+        f"The body is larger than {size_max} bytes, which is the limit. Split the message or the "
+        "batch.",
         limit=size_max,
     )
 
@@ -195,6 +195,6 @@ def _too_large(size_max: int) -> ProblemError:
 def _overloaded(limit: int) -> ProblemError:
     return refusal(
         "overloaded",
-        f"The bodies of the requests in flight have reached the limit of {limit} bytes. "
-        "Nothing of this one was stored: wait, then send it again.",
+        f"The bodies of the requests in flight have reached the limit of {limit} bytes. Nothing "
+        "was stored. Wait, then retry.",
     )

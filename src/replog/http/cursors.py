@@ -60,13 +60,14 @@ def with_bare_ids(scope: Scope, log_id: LogId | None) -> Scope:
     if not logs:
         return scope
     if log_id is None:
-        raise refusal("not-ready", "This node has no log yet. Ask again, or ask another node.")
+        raise refusal("not-ready", "This node has no log yet. Retry later, or use another node.")
     own = log_id[:LOG_DIGITS]
     if logs != {own.encode()}:
         raise refusal(
             "other-log",
-            f"This is a place in another log; here is {own}, whose ids are other entries. After "
-            f"`replog restore`, go on with the place that it printed. 1-{own} is the beginning.",
+            f"The cursor belongs to another log. This node has log {own}, in which the same ids "
+            "may be different entries. After `replog restore`, continue from the cursor that it "
+            f"printed, or start from 1-{own}.",
             log=own,
         )
     asked = {"path": path.decode(), "query_string": query, "headers": headers}

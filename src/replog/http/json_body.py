@@ -112,15 +112,16 @@ def kind_of_body(fields: Mapping[bytes, bytes], taken: frozenset[BodyKind]) -> B
             charset = value.strip(b' \t"').lower()
             if name.strip().lower() == b"charset" and charset not in (b"utf-8", b"utf8"):
                 raise _unsupported(
-                    f"The charset is {_printable_value(charset)}; only UTF-8 is taken.", taken
+                    f"The charset is {_printable_value(charset)}, but only UTF-8 is accepted.",
+                    taken,
                 )
         kind = known
         if media_type in (_FORM, _TEXT):
             content_type = None
     if content_type is None and (b"origin" in fields or b"sec-fetch-site" in fields):
-        raise _unsupported("A browser page sent this without the content type of JSON.", taken)
+        raise _unsupported("Requests from a browser page must have a JSON content type.", taken)
     if fields.get(b"content-encoding", b"identity").lower() != b"identity":
-        raise _unsupported("The body is compressed; send it as it is.", taken)
+        raise _unsupported("The body is compressed, which this route does not support.", taken)
     return kind
 
 
@@ -318,7 +319,7 @@ def scan_scalar(text: str, start: int) -> tuple[object, int]:
 
 def after_spaces(text: str, start: int) -> int:
     spaces = _SPACES.match(text, start)
-    assert spaces is not None, "no spaces are spaces too"
+    assert spaces is not None, "the pattern also matches the empty string"
     return spaces.end()
 
 
@@ -360,19 +361,20 @@ def _malformed(what: str, example: str) -> ProblemError:
 
 def _describe_syntax_error(body: bytes, error: json.JSONDecodeError) -> str:
     if body.lstrip().startswith(b"'"):
-        return "The body begins with a single quote, which the shell should have taken away"
+        return "The body begins with a single quote, which the shell should have removed"
     if _WITHOUT_QUOTES.match(error.doc):
         return (
-            "The body is not JSON: its quotes are missing, which a shell takes away. Bash leaves "
-            "what stands in single quotes; from PowerShell send text, which needs none: "
-            "`curl.exe -H Content-Type:text/plain -d hello http://127.0.0.1:8000/logs`"
+            "The body is not JSON: its quotes are missing, probably because the shell removed "
+            "them. In Bash, put the JSON in single quotes. In PowerShell, send plain text "
+            "instead: `curl.exe -H Content-Type:text/plain -d hello http://127.0.0.1:8000/logs`"
         )
     what = error.msg.removesuffix(" at")
     what = f"The body is not JSON: {what} at line {error.lineno}, column {error.colno}"
     if error.msg == "Extra data" and error.doc.startswith("{", error.pos):
         what += (
-            ", where another object begins. Several lines are a batch, and take the header "
-            "Content-Type: application/x-ndjson (curl keeps line ends with --data-binary)"
+            ", where another object begins. To send one entry per line as a batch, set "
+            "Content-Type: application/x-ndjson (with curl, use --data-binary to keep the "
+            "newlines)"
         )
     return what
 

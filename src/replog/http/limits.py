@@ -68,12 +68,12 @@ class Limits:
         if not 1 <= self.message_bytes_max <= MESSAGE_BYTES_MAX:
             raise ConfigurationError(
                 f"The message limit is {self.message_bytes_max} bytes, and must be from 1 to "
-                f"{MESSAGE_BYTES_MAX}: a batch of the format holds no more."
+                f"{MESSAGE_BYTES_MAX}, the most that the storage format allows."
             )
         if self.request_bytes_max < self.body_bytes_max:
             raise ConfigurationError(
                 f"The limit of request bytes in flight is {self.request_bytes_max}, and must be "
-                f"at least {self.body_bytes_max}: one message of the largest size."
+                f"at least {self.body_bytes_max} to fit one message of the maximum size."
             )
         if self.waiting_appends_max < 1:
             raise ConfigurationError(
@@ -96,8 +96,9 @@ class Limits:
         if stored + BODY_SLACK_BYTES > BATCH_BYTES_MAX:
             raise ConfigurationError(
                 f"The limits of a batch are {self.batch_entries_max} entries and "
-                f"{self.batch_bytes_max} bytes, which may become {stored} bytes in the log; a "
-                f"batch of the format holds no more than {BATCH_BYTES_MAX}. Lower one of them."
+                f"{self.batch_bytes_max} bytes, which may need {stored} bytes in the log. The "
+                f"storage format allows at most {BATCH_BYTES_MAX} per batch. Lower one of the "
+                "limits."
             )
 
 
@@ -156,9 +157,9 @@ class WaitingAppends:
             nodes = "1 node" if copies == 1 else f"{copies} nodes"
             raise refusal(
                 "overloaded",
-                f"{count} appends with {held} bytes wait to be on {nodes}, and the limits are "
-                f"{self._count_max} appends and {self._bytes_max} bytes. Nothing of this one was "
-                "stored: wait for answers, then send it again, or ask for fewer nodes.",
+                f"{count} appends with {held} bytes are waiting to be stored on {nodes}, and the "
+                f"limits are {self._count_max} appends and {self._bytes_max} bytes. Nothing was "
+                "stored. Retry after earlier appends complete, or use a lower write concern.",
             )
         self._held[copies] = (count + 1, held + size)
 

@@ -42,18 +42,18 @@ _TYPES = (
     ProblemType(
         "bad-request",
         400,
-        "Not an HTTP request",
-        "What arrived on the connection is not HTTP/1.1, so the node cannot know where the next "
-        "request begins, and closes the connection.",
+        "Invalid HTTP request",
+        "The data received is not valid HTTP/1.1. The node cannot tell where the next request "
+        "starts, so it closes the connection.",
         "Send HTTP/1.1. A URL with spaces or raw non-ASCII characters must be percent-encoded.",
     ),
     ProblemType(
         "malformed-json",
         400,
-        "The body is not strict JSON",
-        "The body is empty, not UTF-8, not JSON, or JSON that cannot be written back strictly: "
-        "NaN, Infinity, a lone surrogate, a key given twice. In a batch one such line is enough, "
-        "and the member `line` names it. Nothing was stored.",
+        "Invalid JSON body",
+        "The body is empty, is not UTF-8, is not JSON, or contains NaN, Infinity, a lone "
+        "surrogate or a duplicate key. One invalid line rejects a whole batch, and the `line` "
+        "field identifies it. Nothing was stored.",
         'Send one JSON object in UTF-8, such as {"message": "hello"}. In a shell, put it in '
         'single quotes: curl -d \'{"message": "hello"}\' …',
         members=("line",),
@@ -61,64 +61,64 @@ _TYPES = (
     ProblemType(
         "malformed-text",
         400,
-        "The body is no text",
-        "The body was sent as text/plain, and is empty or not UTF-8. Nothing was stored.",
-        "Send text in UTF-8. An empty message, and any other characters, can be sent as JSON.",
+        "Invalid text body",
+        "The body was sent as text/plain, but it is empty or not UTF-8. Nothing was stored.",
+        "Send the text in UTF-8. To append an empty message, send it as JSON.",
     ),
     ProblemType(
         "bad-field",
         400,
-        "A field of the body is wrong",
-        "A field is missing, unknown, or has the wrong type or value. Unknown fields are refused "
-        "by name, so that a misspelt write concern is never ignored.",
-        'POST /logs takes "message" (a string), and may take "w", "timeout", "key" and "expect"; '
-        'an entry of a batch takes "message" and "key". PUT /delay takes "seconds" (a number), '
-        'and may take "for".',
+        "Invalid field in the body",
+        "A field is missing, unknown, or has the wrong type or value. Unknown fields are rejected "
+        "so that a misspelled write concern is never ignored.",
+        'POST /logs requires "message" and accepts "w", "timeout", "key", "expect" and "topic". '
+        'An entry of a batch accepts "message", "key" and "topic". PUT /delay requires "seconds" '
+        '(a number) and accepts "for".',
         members=("field", "line"),
     ),
     ProblemType(
         "bad-parameter",
         400,
-        "A query parameter is wrong",
-        "A parameter is unknown, given twice, or has a value that it cannot have. Unknown "
-        "parameters are refused by name, so that a misspelt one is never ignored.",
-        "docs/reference/http.md and /docs list the parameters of each call.",
+        "Invalid query parameter",
+        "A parameter is unknown, is given twice, or has an invalid value. Unknown parameters are "
+        "rejected so that a misspelled one is never ignored.",
+        "See /docs or docs/reference/http.md for the parameters of each route.",
         members=("parameter",),
     ),
     ProblemType(
         "bad-header",
         400,
-        "A header is wrong",
-        "A header that this call reads has a value that it cannot have, is given twice, or "
-        "contradicts what the body or the query says.",
-        'Idempotency-Key takes 1 to 255 bytes of printable text, If-Match an id such as "7". Say '
-        "each of them once.",
+        "Invalid header",
+        "A header has an invalid value, is given twice, or contradicts the body or the query.",
+        "Idempotency-Key accepts 1 to 255 bytes of printable text, and If-Match accepts an id "
+        'such as "7". Send each header only once.',
         members=("header",),
     ),
     ProblemType(
         RefusalReason.BAD_WRITE_CONCERN.value,
         400,
-        "The write concern cannot be met",
-        "`w` says how many nodes must hold the entry on disk before the answer: 1 (the master) "
-        'to n (all configured nodes, those that are down included), "majority" or "all". '
-        "Something else was given, or w was given twice. Nothing was stored.",
-        'Give w once, as 1 … n, "majority" or "all", or leave it out for the default. '
-        "GET /health lists the configured nodes.",
+        "Invalid write concern",
+        "`w` is invalid or was given twice. It sets how many nodes must have the entry on disk "
+        "before the response is sent: 1 (the master) to n (all configured nodes, including those "
+        'that are down), "majority" or "all". Nothing was stored.',
+        'Give w once, as 1 to n, "majority" or "all", or omit it to use the default. GET /health '
+        "lists the configured nodes.",
     ),
     ProblemType(
         RefusalReason.UNKNOWN_ID.value,
         404,
-        "There is no such entry",
-        "The id is not in the log, or this node does not show it yet.",
-        "GET /logs?last=1 shows the last entry; min_id waits for one that is on its way.",
+        "Entry not found",
+        "The id is not in the log, or the entry is not yet visible on this node.",
+        "GET /logs?last=1 returns the last entry. Use min_id to wait for an entry that is still "
+        "being replicated.",
         members=("committed",),
     ),
     ProblemType(
         "unknown-node",
         404,
-        "There is no such node",
-        "The URL or node_id is that of none of the nodes that share this log.",
-        "GET /members lists them, and so does `replog members`.",
+        "Node not found",
+        "No member of the cluster has this URL or node_id.",
+        "List the members with GET /members or `replog members`.",
     ),
     ProblemType(
         "unknown-consumer",
@@ -138,55 +138,58 @@ _TYPES = (
     ProblemType(
         "unauthorized",
         401,
-        "A token is needed",
-        "This node takes requests with a token alone, and none came, or one that does not count "
-        "(any more). Nothing was stored.",
-        "Send the header `Authorization: Bearer TOKEN`, or the token as a password: curl -u "
-        ":TOKEN. `replog` and its Python client take it from REPLOG_TOKEN.",
+        "Authentication required",
+        "Authentication is enabled on this node, and the token is missing, invalid or revoked. "
+        "Nothing was stored.",
+        "Send the header `Authorization: Bearer TOKEN`, or use the token as a password: curl -u "
+        ":TOKEN. The `replog` command and the Python client read the token from REPLOG_TOKEN.",
     ),
     ProblemType(
         "forbidden",
         403,
-        "The token is not good for this",
-        "The token counts, and has not the role that the request asks for. Nothing was stored.",
-        "Use a token with the role that `role` names; `replog token FILE NAME ROLES` makes one.",
+        "Permission denied",
+        "The token is valid but does not have the role that the request requires. Nothing was "
+        "stored.",
+        "Use a token that has the role in the `role` field. Create one with `replog token FILE "
+        "NAME ROLES`.",
         members=("role", "topic"),
     ),
     ProblemType(
         "not-found",
         404,
-        "Nothing is there",
-        "The path is none of this node's.",
-        "The log is at /logs, all routes are described at /docs.",
+        "Path not found",
+        "This node has no resource at the requested path.",
+        "The log is at /logs. See /docs for all routes.",
     ),
     ProblemType(
         "method-not-allowed",
         405,
-        "The path does not take this method",
-        "The path exists, and the method is none of those that it takes.",
-        "Use a method of the Allow header.",
+        "Method not allowed",
+        "The path exists but does not support this method.",
+        "Use one of the methods in the Allow header.",
     ),
     ProblemType(
         "not-the-master",
         405,
-        "Only the master takes appends",
-        "This node is a secondary: it follows the master's log and serves reads.",
-        "Append at the URL in the member `master`. It is null as long as this secondary has not "
-        "been found by its master.",
+        "Append sent to a secondary",
+        "Only the master accepts appends. This node is a secondary, which replicates the master's "
+        "log and serves reads.",
+        "Send the append to the URL in the `master` field. The field is null until the master has "
+        "connected to this secondary.",
         members=("master",),
     ),
     ProblemType(
         "not-acceptable",
         406,
-        "No form of the answer is acceptable",
-        "The header Accept takes none of the media types that the path answers with.",
-        "Leave Accept out, or name application/json or application/x-ndjson for GET /logs, "
-        "text/event-stream or application/x-ndjson for GET /logs/stream.",
+        "No acceptable response format",
+        "The Accept header excludes every media type that this path can return.",
+        "Omit Accept, or request application/json or application/x-ndjson from GET /logs, and "
+        "text/event-stream or application/x-ndjson from GET /logs/stream.",
     ),
     ProblemType(
         "request-timeout",
         408,
-        "The request did not arrive in time",
+        "Request timeout",
         "The headers or the body of the request stopped arriving, and the connection was closed. "
         "Nothing was stored.",
         "Send the request again, without pauses.",
@@ -195,263 +198,267 @@ _TYPES = (
     ProblemType(
         "not-a-secondary",
         409,
-        "Only a secondary has a delay",
-        "An injected delay is held at a secondary, before it stores what it received; this node "
-        "is the master.",
+        "Delay requested on the master",
+        "Only a secondary can have an injected delay, which it applies before storing replicated "
+        "entries. This node is the master.",
         "Send the request to a secondary. GET /health lists them.",
     ),
     ProblemType(
         "fixed-master",
         409,
-        "The master is fixed",
-        "Nodes join, leave and take over while appends go on only where they elect their master; "
-        "this log has a fixed one.",
-        "Start the master again with --failover on and two secondaries or more. Or, to go on with "
-        "a fixed one, start it again with other --secondary options.",
+        "Failover is disabled",
+        "Adding nodes, removing nodes and transferring leadership at runtime require failover. "
+        "This cluster has a fixed master.",
+        "Restart the master with --failover on and at least two secondaries. To keep a fixed "
+        "master, restart it with different --secondary options instead.",
     ),
     ProblemType(
         "change-refused",
         409,
-        "The nodes cannot be changed like this",
-        "A node that is to join is there already, does not answer, or has another log; one that is "
-        "to lead cannot; or without the one that is to leave, too few voters would answer to store "
-        "anything. Nothing was changed.",
-        "The detail says which it is, and what to do first. GET /members shows all nodes.",
+        "Membership change refused",
+        "The node to add is already a member, is unreachable or has a different log; or the "
+        "chosen node cannot become the master; or removing the node would leave too few reachable "
+        "voters for a quorum. Nothing was changed.",
+        "The `detail` field gives the reason and the next step. GET /members lists all nodes.",
     ),
     ProblemType(
         "other-log",
         409,
-        "This place is in another log",
-        "The request names an entry by its id and its log, as in 43-1f3a9c2b, and this node has "
-        "another log, the one in the member `log`. A restore from a backup makes a new log: behind "
-        "its last entry the same ids are other entries.",
-        "Go on with the place that `replog restore` printed: 11-77aa0011 where it kept ten "
-        "entries. Or begin with the first entry, 1-77aa0011.",
+        "Cursor from a different log",
+        "A cursor such as 43-1f3a9c2b names an entry and its log, but this node has a different "
+        "log (see the `log` field). Restoring a backup creates a new log, in which ids after the "
+        "last restored entry refer to different entries.",
+        "Continue from the cursor that `replog restore` printed, such as 11-77aa0011 if it "
+        "restored ten entries, or start from the first entry, 1-77aa0011.",
         members=("log",),
     ),
     ProblemType(
         "consumer-held",
         409,
-        "Another process runs this consumer",
-        "One process at a time runs a consumer: `holder`, which was heard `heard_s` seconds ago.",
-        "Wait for it to end. If it is dead, the name is free 10 s after its last word. To have two "
-        "consumers, give each its own name.",
+        "Consumer already running",
+        "Only one process can run a consumer at a time. The process in `holder` has the lease, "
+        "and last renewed it `heard_s` seconds ago.",
+        "Wait for that process to exit. If it has crashed, its lease expires 10 s after the last "
+        "renewal. To run two consumers, give each its own name.",
         retry_after_s=3,
         members=("holder", "heard_s"),
     ),
     ProblemType(
         "lease-over",
         409,
-        "This process runs the consumer no more",
-        "Another process, `holder`, has the name by now, or its place was set by hand, or the "
-        "consumer was deleted. The place was not moved.",
-        "Ask for the consumer again with POST, and go on behind the place that it answers.",
+        "Consumer lease lost",
+        "Another process (`holder`) now has the lease, the offset was set manually, or the "
+        "consumer was deleted. The offset was not changed.",
+        "Acquire the lease again with POST, and resume after the offset in the response.",
         members=("holder",),
     ),
     ProblemType(
         "too-many-consumers",
         409,
-        "There is no room for more consumers",
-        "There are 1,000, or their failed entries take 1 MiB, and none makes room: a consumer does "
-        "that whose next entry has waited for 30 days, if nobody runs it.",
-        "Delete those that nobody needs: `replog consumers` lists them.",
+        "Too many consumers",
+        "There are already 1,000 consumers, or their failed entries use 1 MiB, and none can be "
+        "evicted. A consumer is evicted only if it is not running and its next entry has waited "
+        "for 30 days.",
+        "Delete the consumers that you no longer need. `replog consumers` lists them.",
         members=("limit",),
     ),
     ProblemType(
         "trimmed",
         410,
-        "The log begins later",
-        "What stood before the first entry of this node's log is not here: its oldest segments "
-        "were removed. Everything from `first` on is whole.",
-        "Read on from `first`. Another node may have the older entries; one that is linked gives "
-        "them back by itself.",
+        "Entries were trimmed",
+        "The requested entries are older than the first entry on this node, because its oldest "
+        "segments were removed. All entries from `first` onward are available.",
+        "Continue reading from the id in the `first` field. Another node may still have the older "
+        "entries. If the segments were lost rather than trimmed, a connected node restores them "
+        "automatically.",
         members=("first",),
     ),
     ProblemType(
         RefusalReason.PRECONDITION_FAILED.value,
         412,
-        "The log has moved on",
-        "The append was to be stored only behind a certain entry (`If-Match` or `expect`), and the "
-        "log does not end there. Nothing was stored.",
-        "Read what came since, and append again with the id in the member `last_id`.",
+        "Append condition not met",
+        "The append was conditional on the id of the last entry (`If-Match` or `expect`), and the "
+        "log or topic ends at a different id. Nothing was stored.",
+        "Read the newer entries, then append again with the id in the `last_id` field.",
         members=("last_id", "topics"),
     ),
     ProblemType(
         "too-large",
         413,
-        "The message or the batch is too large",
-        "A message is limited to 1 MiB of UTF-8 by default, and a body to what such a message "
-        "can take as JSON; a batch to 10,000 entries and a body of 16 MiB. Nothing was stored.",
-        "Split the message, or store it elsewhere and append its address; send several batches. "
-        "The operator sets the limits.",
+        "Message or batch too large",
+        "By default, a message is limited to 1 MiB of UTF-8, and a batch to 10,000 entries and 16 "
+        "MiB. The body of a single append is limited to the size that the largest message can "
+        "have as JSON. Nothing was stored.",
+        "Split the message or the batch, or store the data elsewhere and append a reference to "
+        "it. The operator can change the limits.",
         members=("limit", "line"),
     ),
     ProblemType(
         "unsupported-media-type",
         415,
-        "The body is not sent as JSON or text",
-        "The body's content type is none that this call takes, or the body is compressed. The "
-        "type that `curl -d` sends by itself, and no type at all, are taken as JSON. These and "
-        "text/plain are not taken from a browser page: a form on a foreign site must not be able "
-        "to append.",
-        "Send the header Content-Type: application/json; for a batch of lines "
-        "application/x-ndjson, for a message as it is text/plain.",
+        "Unsupported content type",
+        "The route does not accept this content type, or the body is compressed. A missing "
+        "content type and the default type of `curl -d` are treated as JSON. Those two and "
+        "text/plain are rejected from browser pages, to prevent cross-site request forgery.",
+        "Send Content-Type: application/json. Use application/x-ndjson for a batch with one entry "
+        "per line, or text/plain for a plain-text message.",
     ),
     ProblemType(
         "range-not-satisfiable",
         416,
-        "So much is not there",
-        "The header Range asks for bytes of a segment behind the last committed one.",
-        "Nothing new is there yet. GET /segments says how much of each segment is committed.",
+        "Range not satisfiable",
+        "The Range header starts after the last committed byte of the segment.",
+        "Retry when more entries are committed. GET /segments returns the committed size of each "
+        "segment.",
     ),
     ProblemType(
         "foreign-name",
         421,
-        "A browser asked under a foreign name",
-        "The node listens on this machine alone and wants no tokens. So it answers browsers only "
-        "under names of this machine and of its own URL: a foreign page, whose name points here, "
-        "would read the log.",
-        "Use http://127.0.0.1 with the node's port. Behind a proxy that passes its own name on, "
-        "start the node with --tokens, or with that name in --advertise-url.",
+        "Host name not allowed",
+        "The node listens only on loopback and has authentication disabled. To prevent DNS "
+        "rebinding attacks, it serves browsers only under local host names and the name in its "
+        "own URL.",
+        "Use http://127.0.0.1 with the node's port. Behind a proxy that forwards its own host "
+        "name, start the node with --tokens, or put that name in --advertise-url.",
     ),
     ProblemType(
         "ask-the-master",
         421,
-        "Only the master knows that",
-        "Which nodes hold an entry is counted by the master; this node is a secondary.",
-        "Ask at the URL in the member `master`. It is null as long as this secondary has not "
-        "been found by its master.",
+        "Request must go to the master",
+        "Only the master tracks which nodes have an entry, and this node is a secondary.",
+        "Send the request to the URL in the `master` field. The field is null until the master "
+        "has connected to this secondary.",
         members=("master",),
     ),
     ProblemType(
         RefusalReason.KEY_REUSED.value,
         422,
-        "The idempotency key was used for something else",
-        "An entry with this key is stored, and it is not the one that was sent: another message, "
-        "or not the same entries together. Nothing was stored.",
-        "Send the same request again only as it was, and a new one under a new key. The member "
-        "`id` is the entry that has the key.",
+        "Idempotency key reused",
+        "The key was already used for a different message or a different batch. Nothing was "
+        "stored.",
+        "Retry a request unchanged, and use a new key for a new request. The `id` field "
+        "identifies the entry that has the key.",
         members=("id",),
     ),
     ProblemType(
         "upgrade-required",
         426,
-        "This path is for nodes",
-        "Other nodes open their links to this one here; it is not for clients.",
-        "Use GET /logs to read, GET /health to see links.",
+        "Path reserved for replication",
+        "Other nodes open their replication connections at this path. It is not for clients.",
+        "Use GET /logs to read the log, or GET /health to see the replication connections.",
     ),
     ProblemType(
         "headers-too-large",
         431,
-        "The headers are too large",
-        "There may be 100 headers, of 16 KiB together with the request line.",
-        "Send fewer or shorter headers; cookies of the host are a common cause.",
+        "Request headers too large",
+        "A request may have at most 100 headers, totalling 16 KiB including the request line.",
+        "Send fewer or shorter headers. Cookies for the host are a common cause.",
     ),
     ProblemType(
         "unknown-transfer-coding",
         501,
-        "The transfer coding is unknown",
-        "The header Transfer-Encoding may say chunked, and nothing else.",
-        "Send the body in chunks, or as a whole with its Content-Length.",
+        "Unsupported transfer coding",
+        "The only supported value of Transfer-Encoding is chunked.",
+        "Send the body with chunked encoding, or with a Content-Length header.",
     ),
     ProblemType(
         "internal-error",
         500,
-        "The node made an error",
-        "This is a defect of the node, and stands in its log with a traceback. If the request "
-        "was an append, it may be stored.",
-        "Look with GET /logs before you append again, and report the defect.",
+        "Internal server error",
+        "The request hit a bug in the node, which logged a traceback. If the request was an "
+        "append, it may have been stored.",
+        "Check GET /logs before you append again, and report the bug.",
     ),
     ProblemType(
         "outcome-unknown",
         500,
-        "It is unknown whether the append was stored",
-        "While the append was being stored, the master's disk failed, and the node ends; or it did "
-        "not answer until the timeout had passed. Or another master took over before enough nodes "
-        "had it, or no majority of the nodes had it in time. It may be in the log or not.",
-        "When there is a master again, look there with GET /logs before you append again, or send "
-        "it again under the same idempotency key.",
+        "Append outcome unknown",
+        "The append may or may not be in the log. While it was being stored, the master's disk "
+        "failed or did not respond before the timeout, another master took over, or the entry did "
+        "not reach a majority of the nodes in time.",
+        "When a master is available, retry with the same idempotency key. Without a key, check "
+        "GET /logs before you append again.",
         members=("id",),
     ),
     ProblemType(
         "no-answer",
         502,
-        "Another node did not answer",
-        "The request asked this node to pass it on (`Replog-Pass-On`), and the node that it is for "
-        "cannot be reached, or broke off. An append may be stored.",
-        "Look with GET /logs before you append again, or give an idempotency key and send it "
-        "again. GET /cluster shows which nodes answer.",
+        "No response from another node",
+        "This node forwarded the request (`Replog-Pass-On`), but the target node is unreachable "
+        "or closed the connection. If the request was an append, it may have been stored.",
+        "Retry with the same idempotency key. Without a key, check GET /logs before you append "
+        "again. GET /cluster shows which nodes are reachable.",
     ),
     ProblemType(
         RefusalReason.NO_QUORUM.value,
         503,
-        "The master cannot reach enough nodes",
-        "The master is configured with a quorum and does not hear that many nodes, so it refuses "
-        "appends before it stores anything. It recovers by itself. Reads go on.",
-        "Wait and send it again; GET /health shows which nodes are not heard.",
+        "No quorum",
+        "The master cannot reach its configured quorum of nodes, so it rejects appends without "
+        "storing them. It still serves reads, and recovers automatically.",
+        "Wait and retry. GET /health shows which nodes are unreachable.",
         is_retryable=True,
         retry_after_s=1,
     ),
     ProblemType(
         RefusalReason.SUPERSEDED.value,
         503,
-        "Another master reigns",
-        "This master heard of an epoch that another one opened, so it takes no appends: two "
-        "masters must never order one log.",
-        "Append at the other master. If this one is to reign, stop the other one and start this "
-        "one with --take-over.",
+        "Master was replaced",
+        "This master learned that another master has started an epoch. It rejects appends, "
+        "because two masters must never write to the same log.",
+        "Send appends to the other master. To make this node the master instead, stop the other "
+        "one and restart this one with --take-over.",
     ),
     ProblemType(
         RefusalReason.LOG_FOUND_ELSEWHERE.value,
         503,
-        "A secondary holds the log that this master lacks",
-        "This master started with an empty directory while another node holds a log; or it gave "
-        "ids again, as after an old backup was put back, and a secondary knows the first entries "
-        "under them to be committed. It does not go on over them.",
-        "Stop the master, move its directory away, run `replog restore --from URL DATA_DIR`, and "
-        "start it again. The detail names other ways out.",
+        "Master is missing entries that a secondary has",
+        "This master started with an empty data directory while another node has a log, or it "
+        "reused ids that a secondary knows to be committed, for example after an old backup was "
+        "copied back. It rejects appends so that those entries are not overwritten.",
+        "Stop the master, move its data directory aside, run `replog restore --from URL "
+        "DATA_DIR`, and restart it. The `detail` field lists other options.",
     ),
     ProblemType(
         RefusalReason.DAMAGED.value,
         503,
-        "Part of the log does not verify",
-        "Bytes of the log on this node's disk are not what was written. They are never served. "
-        "A master takes no appends until the range is repaired from a secondary, which it asks "
-        "by itself.",
-        "GET /health and `replog verify` name segment, id and byte offset. Start a secondary "
-        "that holds the range, or read at another node meanwhile.",
+        "Log is corrupt",
+        "Part of the log on this node's disk fails verification, and is never served. A master "
+        "rejects appends until it has repaired the range, which it does automatically from a "
+        "secondary.",
+        "GET /health and `replog verify` report the segment, id and byte offset. Start a "
+        "secondary that has the range, and read from another node in the meantime.",
         is_retryable=True,
         retry_after_s=5,
     ),
     ProblemType(
         RefusalReason.OVERLOADED.value,
         503,
-        "Too much is waiting",
-        "One of the node's limits is reached: of appends that wait, of clients that wait for a "
-        "receipt, of the bytes of requests in flight, of large reads on their way, or of clients "
-        "that follow the log. Nothing was stored.",
-        "Wait for the Retry-After seconds and send it again; wait for answers before sending more. "
-        "Read and follow at another node, and read pages with limit.",
+        "Node overloaded",
+        "The node has reached its limit on pending appends, clients waiting for acknowledgements, "
+        "request bytes in flight, large reads, or subscribers. Nothing was stored.",
+        "Retry after the number of seconds in Retry-After, and wait for responses before sending "
+        "more requests. Move readers and subscribers to another node, and use `limit` to read in "
+        "pages.",
         is_retryable=True,
         retry_after_s=1,
     ),
     ProblemType(
         RefusalReason.STOPPING.value,
         503,
-        "The node is stopping",
-        "The node was told to stop. Nothing of this request was stored.",
-        "Send it again when the node is back.",
+        "Node is stopping",
+        "The node is shutting down. Nothing from this request was stored.",
+        "Retry after the node has restarted.",
         is_retryable=True,
         retry_after_s=2,
     ),
     ProblemType(
         RefusalReason.NOT_READY.value,
         503,
-        "The node is not ready",
-        "The node runs, and does not serve in full, or its cluster has no master now. The member "
-        "`reasons`, or else the detail, "
-        "says why. Nothing of this request was stored.",
-        "Wait, or do what the reasons say. GET /livez says whether the process itself is well.",
+        "Node is not ready",
+        "The node is running but cannot serve this request, or the cluster currently has no "
+        "master. The `reasons` or `detail` field says why. Nothing from this request was stored.",
+        "Wait and retry, or fix the reported cause. GET /livez reports whether the process is "
+        "alive.",
         is_retryable=True,
         retry_after_s=1,
         members=("reasons",),
@@ -459,10 +466,10 @@ _TYPES = (
     ProblemType(
         "too-far-behind",
         503,
-        "This node is further behind than max_lag_ms allows",
-        "This node was last level with its master longer ago than the read allows, or has no "
-        "master now.",
-        "Read at another node, allow more, or wait until it has caught up.",
+        "Replication lag exceeds max_lag_ms",
+        "This node has not been caught up with the master within the last max_lag_ms "
+        "milliseconds, or it currently has no master.",
+        "Read from another node, raise max_lag_ms, or wait until this node has caught up.",
         is_retryable=True,
         retry_after_s=1,
         members=("committed", "lag_ms"),
@@ -470,10 +477,10 @@ _TYPES = (
     ProblemType(
         "no-master",
         503,
-        "This node cannot ask its master",
-        "The read is to be checked with the master (`level=master`), and there is none that "
-        "answers: the link is down, or another master reigns.",
-        "Read with level=committed, or at the master itself.",
+        "Master unreachable",
+        "A read with `level=master` must be confirmed with the master, but the replication "
+        "connection is down or the master was replaced.",
+        "Read with level=committed, or read directly from the master.",
         is_retryable=True,
         retry_after_s=1,
         members=("committed",),
@@ -481,19 +488,19 @@ _TYPES = (
     ProblemType(
         "not-fresh",
         504,
-        "The entry did not get here in time",
-        "The read was to wait until this node shows a certain entry (`min_id`), and the timeout "
-        "passed.",
-        "Wait longer, or read at another node; the member `committed` is what this node shows.",
+        "Timeout waiting for min_id",
+        "The entry given as `min_id` did not become visible on this node before the timeout.",
+        "Raise `timeout`, or read from another node. The `committed` field is the last id that is "
+        "visible on this node.",
         is_retryable=True,
         members=("committed",),
     ),
     ProblemType(
         RefusalReason.DISK_FULL.value,
         507,
-        "The disk is full",
-        "The write found no space and left nothing behind. The node goes on serving reads, and "
-        "takes appends again by itself when there is space.",
+        "Disk full",
+        "The disk has no space for the append, and nothing was stored. The node still serves "
+        "reads, and accepts appends again as soon as there is space.",
         "Free some space on the master's disk.",
         is_retryable=True,
         retry_after_s=5,
@@ -515,7 +522,7 @@ def problem_page(kind: ProblemType) -> str:
     retry = (
         "Nothing was stored, and the same request may succeed here later."
         if kind.is_retryable
-        else "The same request will not succeed here by itself: something must change first."
+        else "Retrying alone will not help. Apply the fix first."
     )
     return "\n\n".join(
         (
@@ -537,42 +544,43 @@ def _paragraph(text: str) -> str:
 def problem_index() -> str:
     """Return the plain-text page that lists all problem types."""
     lines = [f"{kind.status}  {type_path(kind.name):34} {kind.title}" for kind in PROBLEMS.values()]
-    return "\n".join(("What this node may answer instead of success:\n", *lines, ""))
+    return "\n".join(("Errors that this node can return:\n", *lines, ""))
 
 
 # --- OpenAPI schema ------------------------------------------------------------------------
 
 _MEMBERS: Mapping[str, tuple[object, str]] = MappingProxyType(
     {
-        "field": ("string", "The field of the body that is wrong, shortened."),
+        "field": ("string", "The invalid field of the body, truncated if it is long."),
         "parameter": (
             "string",
-            "The parameter that is wrong, shortened; missing where the query is no UTF-8.",
+            "The invalid parameter, truncated if it is long. Absent if the query is not UTF-8.",
         ),
-        "header": ("string", "The header that is wrong."),
+        "header": ("string", "The invalid header."),
         "role": ("string", "The role that the token lacks."),
         "topic": (["string", "null"], "The first topic that the token may not append to."),
-        "limit": ("integer", "The limit: bytes, or entries where a batch has too many."),
-        "holder": (["string", "null"], "The process that runs the consumer; null for none."),
-        "heard_s": ("number", "How many seconds ago it was heard."),
+        "limit": ("integer", "The limit that was exceeded: a size in bytes, or a count."),
+        "holder": (["string", "null"], "The lease holder, or null if there is none."),
+        "heard_s": ("number", "Seconds since the holder last renewed its lease."),
         "master": (
             ["string", "null"],
-            "Where to append; null while this secondary does not know it.",
+            "The URL of the master, or null if this secondary does not know it yet.",
         ),
         "reasons": ("array", "Why the node is not ready."),
         "line": (
             "integer",
-            "The line of the batch that is wrong, or the place in its array, from 1.",
+            "The number of the invalid line or array element of the batch, starting at 1.",
         ),
         "id": ("integer", "The entry that has the key."),
-        "log": ("string", "The log that is here."),
-        "first": ("integer", "The first entry that is here."),
+        "log": ("string", "The id of this node's log."),
+        "first": ("integer", "The id of the first entry on this node."),
         "last_id": ("integer", "The id of the last entry of the log; 0 is an empty log."),
         "topics": ("object", "The last id of each topic whose `expect=TOPIC:ID` failed."),
-        "committed": ("integer", "This node shows everything up to this id."),
+        "committed": ("integer", "The last id that is visible on this node."),
         "lag_ms": (
             ["integer", "null"],
-            "Since this node was level with its master; null: not yet.",
+            "Milliseconds since this node was last caught up with the master, or null if it has "
+            "not caught up yet.",
         ),
     }
 )
@@ -587,15 +595,15 @@ def problem_schema() -> dict[str, object]:
         "type": {
             "type": "string",
             "enum": [type_path(name) for name in PROBLEMS],
-            "description": "A path of this node: cause and fix.",
+            "description": "The path of a page on this node that explains the cause and the fix.",
         },
-        "title": {"type": "string", "description": "The type in words."},
+        "title": {"type": "string", "description": "A short summary of the error type."},
         "status": {
             "type": "integer",
             "enum": sorted({kind.status for kind in PROBLEMS.values()}),
-            "description": "The status of the answer.",
+            "description": "The HTTP status code.",
         },
-        "detail": {"type": "string", "description": "What was got, and what to do."},
+        "detail": {"type": "string", "description": "What went wrong, and what to do."},
         "retryable": {
             "type": "boolean",
             "description": "Nothing was stored, and the same request may succeed here later.",
@@ -608,7 +616,7 @@ def problem_schema() -> dict[str, object]:
         members[name] = {**member, "items": {"type": "string"}} if type_ == "array" else member
     return {
         "type": "object",
-        "description": "Why a request was refused (RFC 9457).",
+        "description": "An error response, as problem details (RFC 9457).",
         "required": always,
         "properties": members,
     }

@@ -94,7 +94,7 @@ def refusal(name: str, detail: str, **members: object) -> ProblemError:
 def not_found(path: str) -> Problem:
     return Problem(
         PROBLEMS["not-found"],
-        f"There is nothing at {path}. The log is at /logs, all routes are at /docs.",
+        f"There is nothing at {path}. The log is at /logs, and /docs lists all routes.",
     )
 
 
@@ -102,8 +102,8 @@ def internal_error() -> Problem:
     """Return the error response for an unexpected exception."""
     return Problem(
         PROBLEMS["internal-error"],
-        "The node made an error, which stands in its log. If this was an append, it may be "
-        "stored: look with GET /logs before you send it again.",
+        "The node hit an internal error and logged it. If this was an append, it may have been "
+        "stored: check GET /logs before you retry.",
     )
 
 
@@ -118,8 +118,8 @@ def unknown_outcome(why: str, key: str | None = None) -> Problem:
     its_key = "the same Idempotency-Key" if key is None else f"the header Idempotency-Key: {key}"
     return Problem(
         PROBLEMS["outcome-unknown"],
-        f"The append may be stored or not: {why}. Send it again with {its_key}, and it is stored "
-        "once. If it had no key, look with GET /logs first.",
+        f"The append may or may not have been stored: {why}. Retry with {its_key}, and it is "
+        "stored only once. If it had no key, check GET /logs first.",
     )
 
 

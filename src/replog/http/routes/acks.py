@@ -22,7 +22,7 @@ from replog.node.status import BatchOfEntry, Holder, Receipt, Role
 _ID = whole_number("id", "The id of the entry.", minimum=1, place="path")
 _WAIT = seconds(
     "wait",
-    "Seconds to wait for that many at the most; 0, the default, answers at once.",
+    "The maximum number of seconds to wait for `w` acknowledgements. 0 responds immediately.",
     maximum=3600,
     default=0,
 )
@@ -61,22 +61,25 @@ _EXAMPLE = Receipt(
 
 ACKS = operation(
     "read_acks",
-    "Which nodes hold an entry",
-    "With `wait` it answers as soon as `w` nodes hold the entry on disk, or when the time has "
-    "passed: `met` says which. So a client that was answered 202, or never, waits for its entry "
+    "Get the acknowledgements of an entry",
+    "With `wait`, responds as soon as `w` nodes have the entry on disk or the time is up, and "
+    "`met` tells which happened. A client that received 202 can use this to wait for its entry "
     "without appending it again.",
     takes=PARAMETERS,
     answers=responses(
-        answer("The nodes.", Receipt, LOG_MASTER, {"on one of three": _EXAMPLE}), *_PROBLEMS
+        answer(
+            "The nodes that have the entry.", Receipt, LOG_MASTER, {"on one of three": _EXAMPLE}
+        ),
+        *_PROBLEMS,
     ),
 )
 
 ACKS_HEAD = operation(
     "head_acks",
     "The headers of GET /logs/{id}/acks",
-    "200 where the entry is in the log; with `wait` it waits as GET does.",
+    "Returns 200 if the entry is in the log. With `wait`, it waits like GET.",
     takes=PARAMETERS,
-    answers=responses({"description": "The entry is there."}, *_PROBLEMS, has_body=False),
+    answers=responses({"description": "The entry exists."}, *_PROBLEMS, has_body=False),
 )
 
 
@@ -145,8 +148,8 @@ class AcksRoute:
     def _overloaded(self) -> Problem:
         return Problem(
             PROBLEMS["overloaded"],
-            f"{self._waiting} clients wait to hear which nodes hold an entry, which is the limit. "
-            "Wait, then ask again.",
+            f"{self._waiting} clients are waiting for acknowledgements, which is the limit. Wait, "
+            "then retry.",
         )
 
 
@@ -154,7 +157,7 @@ def _ask_the_master(master_url: str | None) -> Problem:
     where = (
         f"Ask the master, at {master_url}."
         if master_url is not None
-        else "Its master has not told its URL yet: ask the node that you started as master."
+        else "It does not know the master's URL yet. Ask the node that you started as master."
     )
     return Problem(
         PROBLEMS["ask-the-master"],

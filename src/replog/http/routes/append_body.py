@@ -86,7 +86,7 @@ _MESSAGE = says(
 
 
 class BatchEntry(msgspec.Struct, forbid_unknown_fields=True, gc=False):
-    """One entry of a batch. What is said of the whole batch stands in the query or in headers."""
+    """One entry of a batch. Options for the whole batch go in the query or the headers."""
 
     message: Annotated[object, _MESSAGE]
     key: Annotated[str | UnsetType, says(KEY.meaning, **or_null(KEY.schema))] = UNSET
@@ -95,7 +95,7 @@ class BatchEntry(msgspec.Struct, forbid_unknown_fields=True, gc=False):
 
 APPEND_SCHEMA: Schema = {
     "type": "object",
-    "description": "One message, and how it is to be stored.",
+    "description": "One message and its append options.",
     "required": ["message"],
     "additionalProperties": False,
     "properties": {
@@ -110,8 +110,10 @@ APPEND_SCHEMA: Schema = {
 
 BATCH_SCHEMA: Schema = {
     "type": "array",
-    "description": "Entries to append together: all or none, with consecutive ids. At most "
-    "10,000 entries and 16 MiB by default. No key stands in it twice.",
+    "description": (
+        "Entries to append atomically, with consecutive ids. By default the limits are 10,000 "
+        "entries and 16 MiB. Keys must be unique within the batch."
+    ),
     "items": reference(BatchEntry),
     "minItems": 1,
     "example": [{"message": "order 17 paid"}, {"message": "order 17 shipped"}],
@@ -244,8 +246,8 @@ def _parse_batch(
     if isinstance(options.expect, int) and len(set(topics)) > 1:
         raise refusal(
             "bad-parameter",
-            "With an id alone, expect requires all entries of a batch to have one topic, or none. "
-            "For several topics, give expect=TOPIC:ID for each.",
+            "An expect without a topic name requires all entries of a batch to have one topic, or "
+            "none. For several topics, give expect=TOPIC:ID for each.",
             parameter="expect",
         )
     return AppendRequest(

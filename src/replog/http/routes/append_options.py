@@ -98,9 +98,11 @@ class _Option(Generic[_Value]):
 # --- write concern -------------------------------------------------------------------------
 
 CONCERN: Schema = {
-    "description": "How many nodes, the master counted, must hold the entry on disk before the "
-    "answer: 1 to n (all configured nodes), majority, or all. The default is all, unless the "
-    "node is configured otherwise.",
+    "description": (
+        "How many nodes, including the master, must have the entry on disk before the response is "
+        "sent: 1 to n (all configured nodes), `majority` or `all`. The default is `all`, unless "
+        "the node is configured otherwise."
+    ),
     "oneOf": [
         {"type": "integer", "minimum": 1},
         {"type": "string", "enum": ["majority", "all"]},
@@ -155,11 +157,11 @@ def _concern_parameter(name: str, meaning: str) -> Parameter[WriteConcern]:
     return Parameter(name, meaning, reference("Concern"), partial(_concern_of_parameter, name=name))
 
 
-W = _concern_parameter("w", "How many nodes must hold it on disk before the answer.")
+W = _concern_parameter("w", "The write concern: how many nodes must have the entry on disk.")
 SPELLINGS = (
     W,
-    _concern_parameter("write_concern", "Another spelling of w. Only one may be used."),
-    _concern_parameter("writeConcern", "Another spelling of w. Only one may be used."),
+    _concern_parameter("write_concern", "An alias of `w`. Use only one spelling."),
+    _concern_parameter("writeConcern", "An alias of `w`. Use only one spelling."),
 )
 
 
@@ -198,11 +200,11 @@ def _valid_timeout_s(seconds: object) -> float | None:
 
 _TIMEOUT = Parameter(
     "timeout",
-    "Seconds after which a waiting append is answered 202; 0 answers as soon as the master has "
-    "stored it. Without it there is no limit, unless the node is configured with one.",
+    "Seconds to wait for the write concern before responding with 202. 0 responds as soon as the "
+    "master has stored the append. By default there is no limit, unless the node configures one.",
     {"type": "number", "minimum": 0},
     lambda text: _valid_timeout_s(number(text)),
-    "a number of seconds from 0 on, such as timeout=1.5; leave it out to wait without limit",
+    "a number of seconds, 0 or more, such as timeout=1.5; omit it to wait without limit",
 )
 
 
@@ -237,9 +239,9 @@ def key_fault(value: object) -> str | None:
     try:
         size = len(value.encode())
     except UnicodeEncodeError:
-        return "holds a lone surrogate, which is no character"
+        return "contains a lone surrogate, which is not a character"
     if size > KEY_BYTES_MAX:
-        return f"is {size} bytes of UTF-8, and may have {KEY_BYTES_MAX}"
+        return f"is {size} bytes of UTF-8, but the limit is {KEY_BYTES_MAX}"
     return None
 
 
@@ -261,7 +263,7 @@ def _key_of_header(text: str) -> str:
     if text.startswith('"'):
         if len(text) > _QUOTED_KEY_MAX:
             raise KEY_HEADER.refusal(
-                f"is {len(text)} bytes with its quotes; a key may have {KEY_BYTES_MAX}."
+                f"is {len(text)} bytes with its quotes, but a key is limited to {KEY_BYTES_MAX}."
             )
         match = _QUOTED_KEY.fullmatch(text)
         if match is None:
@@ -273,7 +275,7 @@ def _key_of_header(text: str) -> str:
             text = _ESCAPED.sub(r"\1", text)
     fault = key_fault(text)
     if fault is None and not text.isprintable():
-        fault = "holds what cannot be printed; send such a key in the body"
+        fault = "contains unprintable characters; send such a key in the body"
     if fault is not None:
         raise KEY_HEADER.refusal(f"{fault}.")
     return text
@@ -281,16 +283,16 @@ def _key_of_header(text: str) -> str:
 
 KEY = Parameter(
     "key",
-    "An idempotency key: the same append sent again with it is stored once, and answered as the "
-    "first time with `Idempotency-Replayed: true`. At most 255 bytes of UTF-8. For a batch it is "
-    "the key of all its entries together.",
+    "An idempotency key of at most 255 bytes of UTF-8. A retry with the same key is not stored "
+    "again, and gets the original response with `Idempotency-Replayed: true`. For a batch, the "
+    "key covers all its entries.",
     {"type": "string", "minLength": 1, "maxLength": KEY_BYTES_MAX},
     _key_of_parameter,
 )
 
 KEY_HEADER = Parameter(
     "Idempotency-Key",
-    "The parameter key as a header: printable text, which may stand in double quotes.",
+    "The same as the `key` parameter. The value is printable text, optionally in double quotes.",
     KEY.schema,
     _key_of_header,
     place="header",
@@ -311,9 +313,9 @@ def _expect_of_field(value: object) -> int:
         return value
     raise refusal(
         "bad-field",
-        f'The field "expect" is {named(value)}, and must be the id that the log is to end with: '
-        "a whole number from 0 (an empty log) on. Conditions on several topics go in the "
-        "query, as expect=TOPIC:ID.",
+        f'The field "expect" is {named(value)}, and must be the expected last id of the log: a '
+        "whole number, where 0 is an empty log. Conditions on several topics go in the query, as "
+        "expect=TOPIC:ID.",
         field="expect",
     )
 
@@ -334,18 +336,18 @@ def is_of_another_log(condition: bytes, log_id: LogId | None) -> bool:
 
 _EXPECT = whole_number(
     "expect",
-    "The id that the log is to end with; 0 is an empty log. Where it ends elsewhere, nothing is "
-    "stored, and the answer is 412. With a topic it is an id behind which that has no entry; 0 is "
-    "a topic without entries.",
+    "Append only if this is the last id of the log, where 0 is an empty log. Otherwise nothing is "
+    "stored and the response is 412. With a topic, the condition is that the topic has no entry "
+    "after this id.",
 )
 
 EXPECT_HEADER = Parameter(
     "If-Match",
-    "The parameter expect as a header, with or without double quotes. An `ETag` that GET /logs "
-    "answered stands for the last entry that came with it, and `*` for any end.",
+    "The same as the `expect` parameter, optionally in double quotes. An `ETag` from GET /logs "
+    "means the last entry of that response, and `*` always matches.",
     {"type": "string", "pattern": rf"^(\*|{_IF_MATCH.pattern}|{_ETAG.pattern})$"},
     _expect_of_header,
-    'the id that the log is to end with, such as "7"; "0" is an empty log',
+    'the expected last id of the log, such as "7"; "0" is an empty log',
     "header",
 )
 
@@ -367,13 +369,13 @@ def topic_fault(value: object) -> str | None:
         size = len(value)
     else:
         if _FORBIDDEN_IN_TOPIC.search(value):
-            return "holds a control character or *, which no topic may have"
+            return "contains a control character or *, which a topic may not contain"
         try:
             size = len(value.encode())
         except UnicodeEncodeError:
-            return "holds a lone surrogate, which is no character"
+            return "contains a lone surrogate, which is not a character"
     if size > TOPIC_BYTES_MAX:
-        return f"is {size} bytes of UTF-8, and may have {TOPIC_BYTES_MAX}"
+        return f"is {size} bytes of UTF-8, but the limit is {TOPIC_BYTES_MAX}"
     return None
 
 
@@ -403,9 +405,9 @@ def _topic_of_field(value: object) -> str:
 
 TOPIC = Parameter(
     "topic",
-    "What the entry belongs to, such as `order-17`: GET /logs?topic=… shows these alone. The first "
-    "entry makes the topic. At most 255 bytes of UTF-8, without control characters and `*`. For a "
-    "batch it is the topic of all its entries.",
+    "The topic of the entry, or of all entries of a batch, such as `order-17`. Read a topic with "
+    "GET /logs?topic=…. A topic is created by its first entry. The name is at most 255 bytes of "
+    "UTF-8, without control characters or `*`.",
     {"type": "string", "minLength": 1, "maxLength": TOPIC_BYTES_MAX},
     _topic_of_parameter,
 )

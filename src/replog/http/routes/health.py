@@ -111,20 +111,21 @@ def health_schemas() -> dict[str, Schema]:
 
 
 class Liveness(msgspec.Struct, frozen=True, tag_field="status", tag="alive"):
-    """The process runs and answers."""
+    """The process is running and responsive."""
 
 
 class Readiness(msgspec.Struct, frozen=True, tag_field="status", tag="ready"):
-    """The node serves in full."""
+    """The node is ready to serve requests."""
 
     reasons: Annotated[
-        tuple[str, ...], says("Empty: with reasons the answer is `not-ready`.", maxItems=0)
+        tuple[str, ...],
+        says("Always empty. A node that is not ready responds with `not-ready`.", maxItems=0),
     ] = ()
 
 
 _CAUGHT_UP: Final = one_word(
     "caught_up",
-    "Ready only once the node has had all of its master's log since its start.",
+    "Report ready only if the node has caught up with the master at least once since it started.",
     ("1",),
 )
 _READYZ_PARAMETERS: Final = Parameters(_CAUGHT_UP)
@@ -145,14 +146,14 @@ class Delay(msgspec.Struct, frozen=True):
 
 
 class DelayChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True, rename={"for_s": "for"}):
-    """A delay, and for how long."""
+    """A new injected delay, and how long it stays in effect."""
 
     seconds: _Seconds
     for_s: Annotated[
         _Seconds | UnsetType,
         says(
-            "Seconds after which the delay is again what it was; without it the delay lasts. Sent "
-            "again, it begins anew.",
+            "Seconds until the previous delay is restored. Without it, the new delay stays. "
+            "Repeating the request restarts the timer.",
             type=["number", "null"],
         ),
     ] = UNSET
@@ -160,7 +161,7 @@ class DelayChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True, renam
 
 _NODE = Parameter(
     "node",
-    "With `Replog-Pass-On`: the URL of the secondary that it is for, as GET /cluster tells it.",
+    "With `Replog-Pass-On`, the URL of the secondary to change, as listed by GET /cluster.",
     {"type": "string"},
     str,
 )
@@ -180,17 +181,17 @@ def health_router(node: Node, forwarder: Forwarder, access: Access) -> APIRouter
         "/health",
         responses=responses(
             answer(
-                "How the node is, and how it sees the others.",
+                "The state of this node and its view of the other nodes.",
                 either("HealthOfMaster", "HealthOfSecondary"),
             )
         ),
-        summary="This node's view of the nodes",
+        summary="Get this node's health",
     )
     async def health() -> Response:
-        """Always 200 while the node runs: `status` and the members say how it is.
+        """Always returns 200 while the node is running. Check `status` to see if it is healthy.
 
-        On a master `secondaries` lists every configured one, in the order of the
-        configuration. `delay_s` and `master` are members of a secondary's answer only.
+        On a master, `secondaries` lists every secondary in the configured order. Only a secondary
+        returns `delay_s` and `master`.
         """
         return json_response(
             health_members(replace(node.health(), tokens_error=access.tokens_error))
@@ -198,26 +199,26 @@ def health_router(node: Node, forwarder: Forwarder, access: Access) -> APIRouter
 
     @router.get(
         "/livez",
-        responses=responses(answer("The process is well.", Liveness)),
+        responses=responses(answer("The process is alive.", Liveness)),
         tags=["operations"],
-        summary="Is the process well?",
+        summary="Liveness probe",
     )
     async def livez() -> Response:
-        """200 as long as the process answers; for a supervisor that restarts it."""
+        """Returns 200 as long as the process responds. Use it to decide when to restart a node."""
         return json_response(Liveness())
 
     @router.get(
         "/readyz",
-        responses=responses(answer("The node serves in full.", Readiness), "not-ready"),
+        responses=responses(answer("The node is ready.", Readiness), "not-ready"),
         openapi_extra={"parameters": _READYZ_PARAMETERS.described},
-        summary="Does the node serve in full?",
+        summary="Readiness probe",
     )
     async def readyz(request: Request) -> Response:
-        """503 with its `reasons` while it does not; for a balancer that routes to it."""
+        """Returns 503 with `reasons` while the node is not ready. Use it for load balancing."""
         given = _READYZ_PARAMETERS.parse(request.scope["query_string"])
         reasons = node.readiness(needs_caught_up=_CAUGHT_UP(given) is not None)
         if reasons and not access.is_known(request.scope["headers"]):
-            raise refusal("not-ready", "The node is not ready. A token lets it say why.")
+            raise refusal("not-ready", "The node is not ready. Send a token to see why.")
         if reasons:
             raise refusal(
                 "not-ready", f"The node is not ready: {'; '.join(reasons)}.", reasons=reasons
@@ -235,8 +236,9 @@ def _add_link(router: APIRouter) -> None:
         raise ProblemError(
             Problem(
                 PROBLEMS["upgrade-required"],
-                f"{LINK_PATH} is where other nodes link to this one, by {PROTOCOL.decode()}. To "
-                f"read the log, GET /logs. If a node of another version asked: {UPGRADE_ALL}.",
+                f"{LINK_PATH} accepts only replication connections that use {PROTOCOL.decode()}. "
+                "To read the log, use GET /logs. If this request came from a node of another "
+                f"version: {UPGRADE_ALL}.",
                 headers=((b"upgrade", PROTOCOL), (b"connection", b"upgrade")),
             )
         )
@@ -246,7 +248,7 @@ def _add_delay(router: APIRouter, node: Node, forwarder: Forwarder) -> None:
     @router.get(
         DELAY_PATH,
         responses=responses(answer("The delay of this secondary.", Delay), "not-a-secondary"),
-        summary="A secondary's injected delay",
+        summary="Get a secondary's injected delay",
     )
     async def delay() -> Response:
         """The latency that this secondary adds before it stores what it received."""
@@ -256,7 +258,7 @@ def _add_delay(router: APIRouter, node: Node, forwarder: Forwarder) -> None:
     @router.put(
         DELAY_PATH,
         responses=responses(
-            answer("The delay from now on.", Delay),
+            answer("The new delay.", Delay),
             "malformed-json",
             "bad-field",
             "not-a-secondary",
@@ -268,11 +270,11 @@ def _add_delay(router: APIRouter, node: Node, forwarder: Forwarder) -> None:
         summary="Change a secondary's injected delay",
     )
     async def set_delay(request: Request) -> Response:
-        """What is held already is held no longer than that; it is not kept over a restart."""
+        """Also limits the wait of entries that are already delayed. A restart resets the delay."""
         headers = request.scope["headers"]
         url = _NODE(_PARAMETERS.parse(request.scope["query_string"]))
         if url is not None and not asks_to_pass_on(headers):
-            raise _NODE.refusal(f"is for requests with the header {PASS_ON.name}: 1.")
+            raise _NODE.refusal(f"requires the header {PASS_ON.name}: 1.")
         if url is not None and url not in (node.url, *node.members):
             raise _NODE.refusal(f"is {quoted(url)}, and must be one of {', '.join(node.members)}.")
         body = await read_small_body(request.receive, headers)

@@ -303,8 +303,8 @@ class ReadRoutes:
         if freshness.min_id > committed:
             raise refusal(
                 "not-fresh",
-                f"Entry {freshness.min_id} did not get here in time: this node shows everything "
-                f"up to {committed}.",
+                f"Entry {freshness.min_id} did not arrive before the timeout. The last visible "
+                f"entry on this node is {committed}.",
                 committed=committed,
             )
         lag_s, allowed_s = point.lag_s, freshness.max_lag_s
@@ -312,16 +312,19 @@ class ReadRoutes:
         if freshness.is_linearizable and not is_late:
             raise refusal(
                 "no-master",
-                "This node did not get in time what the master has committed: its word, or the "
-                "entries themselves.",
+                "This node did not receive the master's confirmation, or the entries that the "
+                "master has committed, before the timeout.",
                 committed=committed,
             )
         lag_ms = None if lag_s is None else round(lag_s * 1000)
-        since = "not since it started" if lag_ms is None else f"{lag_ms} ms ago"
+        since = (
+            ("has not been caught up with the master since it started")
+            if lag_ms is None
+            else f"was last caught up with the master {lag_ms} ms ago"
+        )
         raise refusal(
             "too-far-first_later_id",
-            f"This node was last level with its master {since}, which is longer than the read "
-            "allows.",
+            f"This node {since}, which exceeds max_lag_ms.",
             committed=committed,
             lag_ms=lag_ms,
         )
@@ -372,7 +375,7 @@ class ReadRoutes:
         if request.is_one and first > committed:
             raise refusal(
                 "unknown-id",
-                f"Entry {first} is not here: this node shows everything up to "
+                f"Entry {first} was not found. The last visible entry on this node is "
                 f"{committed}. Give min_id={first} to wait for it.",
                 committed=committed,
             )
@@ -525,7 +528,7 @@ class ReadRoutes:
         # The response has no end, so the server closes the connection.
         except ReplogError as error:
             level = logging.INFO if isinstance(error, ReadInterruptedError) else logging.ERROR
-            log.log(level, "a read was broken off in the middle: %s", error)
+            log.log(level, "a read was aborted partway through the response: %s", error)
         else:
             await send({"type": "http.response.body", "body": piece})
         finally:
@@ -565,4 +568,4 @@ async def _pieces(
             if handed_on[0] or is_last:
                 yield handed_on.pop(), is_last
     if not is_last:
-        raise DamagedLogError(f"entries up to {part.last} were to be read, and they end at {seen}")
+        raise DamagedLogError(f"expected entries up to {part.last}, but they end at {seen}")

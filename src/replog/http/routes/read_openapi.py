@@ -16,28 +16,39 @@ from replog.http.responses import Entry
 from replog.http.routes.read_request import ENTRY_PARAMETERS, PARAMETERS
 
 _HEADERS = {
-    "Log-Committed": "The last id that this answer could show: `1042`.",
-    "Log-Head": "The durable head of this node, and the hash of the log there: `1042;9c2a…`. It "
-    "may be ahead of what is committed.",
+    "Log-Committed": "The last id that was visible to this read, such as `1042`.",
+    "Log-Head": (
+        "The last id on this node's disk and the hash of the log at that id, as in `1042;9c2a…`. "
+        "It may be ahead of the last committed id."
+    ),
     "Log-First": "The first id of the log: `1`.",
-    "Log-Next": "Where to go on behind this answer: the next id, and the log that it is of, as in "
-    "`1043-1f3a9c2b`. Keep it, and give it as `from`; another log refuses it.",
-    "Log-Level": "What the read was checked against: `committed` or `master`.",
-    "Log-Lag": "Seconds since this node was last level with its master; missing where it was not "
-    "since it started. `0.000` on a master.",
-    "Log-Master": "`unreachable` on a secondary that does not hear its master, and on a "
-    "master that was replaced: the answer may lack what was acknowledged elsewhere.",
+    "Log-Next": (
+        "The cursor for the next read, such as `1043-1f3a9c2b`. Save it and pass it as `from`. A "
+        "different log rejects it."
+    ),
+    "Log-Level": "The consistency level of the read: `committed` or `master`.",
+    "Log-Lag": (
+        "Seconds since this node was last caught up with the master, or `0.000` on the master. "
+        "Absent if the node has not caught up since it started."
+    ),
+    "Log-Master": (
+        "`unreachable` on a secondary that has lost contact with the master, and on a master that "
+        "was replaced. The response may then lack acknowledged entries."
+    ),
     "Vary": "`Accept, Accept-Encoding`.",
-    "Cache-Control": "`no-cache` where there is an ETag: keep it, and ask whether it still "
-    "holds. Else `no-store`.",
-    "ETag": "Of what never changes: one entry, and a page of `limit` entries that is full. Names "
-    "the log, the ids, the hash of the log there, the form and the content coding.",
+    "Cache-Control": "`no-cache` if the response has an ETag, otherwise `no-store`.",
+    "ETag": (
+        "Sent for responses that never change: a single entry, or a full page of `limit` entries. "
+        "It identifies the log, the id range, the hash, the format and the content coding."
+    ),
 }
-_LINK = {"Link": 'With limit, where more follows: `<logs?from=…&limit=…>; rel="next"`.'}
-_CODING = {"Content-Encoding": "`gzip`, where Accept-Encoding takes it and it is worth it."}
+_LINK = {"Link": 'The next page, if `limit` left entries out: `<logs?from=…&limit=…>; rel="next"`.'}
+_CODING = {
+    "Content-Encoding": ("`gzip` if the client accepts it and the body is large enough to benefit.")
+}
 _LINES: Schema = {
     "type": "string",
-    "description": "One entry a line, as it stands in the array.",
+    "description": "One entry per line, in the same format as the array elements.",
     "contentMediaType": "application/x-ndjson",
 }
 _EXAMPLE = {"id": 1, "message": "This is a test log entry."}
@@ -64,7 +75,7 @@ def _read_responses(
         success["content"] = {"application/json": entries, "application/x-ndjson": lines}
     described = responses(success, *_PROBLEMS, *names, has_body=entries is not None)
     described[304] = {
-        "description": "If-None-Match names what would be sent: the client has it.",
+        "description": "Not modified: If-None-Match matches the response's ETag.",
         "headers": headers_of(headers),
     }
     return described
@@ -73,12 +84,12 @@ def _read_responses(
 READ = operation(
     "read_log",
     "Read the log",
-    "What was committed when the read began, in order, streamed as one array, or one entry a line. "
-    "Where the disk turns out damaged in the middle, the connection breaks off: the array never "
-    "ends early and valid.",
+    "Returns the entries that were committed when the read started, in order, as a JSON array or "
+    "one entry per line. If corruption is found during the read, the connection is closed, so a "
+    "truncated response never looks complete.",
     takes=PARAMETERS,
     answers=_read_responses(
-        "The entries; `[]` where there are none.",
+        "The entries, or `[]` if there are none.",
         "overloaded",
         entries={
             "schema": {"type": "array", "items": reference(Entry)},
@@ -90,8 +101,8 @@ READ = operation(
 
 HEAD = operation(
     "head_log",
-    "How far the log goes",
-    "The headers of GET /logs with the same parameters.",
+    "Get the range of the log",
+    "Returns only the headers of GET /logs with the same parameters.",
     takes=PARAMETERS,
     answers=_read_responses("The headers.", "overloaded", headers={**_HEADERS, **_LINK}),
 )
@@ -99,7 +110,7 @@ HEAD = operation(
 READ_ENTRY = operation(
     "read_entry",
     "Read one entry",
-    "One committed entry by its id. It never changes: it has an ETag.",
+    "Returns a committed entry by id. Entries never change, so the response has an ETag.",
     takes=ENTRY_PARAMETERS,
     answers=_read_responses(
         "The entry.",
@@ -111,8 +122,8 @@ READ_ENTRY = operation(
 
 HEAD_ENTRY = operation(
     "head_entry",
-    "Whether an entry is here",
-    "The headers of GET /logs/{id}.",
+    "Check whether an entry exists",
+    "Returns only the headers of GET /logs/{id}.",
     takes=ENTRY_PARAMETERS,
     answers=_read_responses("The headers.", "unknown-id", headers=_HEADERS),
 )

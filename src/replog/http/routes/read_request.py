@@ -83,44 +83,53 @@ def _parse_time_ms(text: str) -> int | None:
 _ID = whole_number("id", "The id of the entry.", minimum=1, place="path")
 _FROM = whole_number(
     "from",
-    "The first id to read; 1 is the first entry that is there. Beyond the end the list is empty.",
+    "The first id to read. 1 means the oldest available entry. An id past the end of the log "
+    "returns an empty list.",
     minimum=1,
     default=1,
 )
-_LIMIT = whole_number("limit", "How many entries at the most.")
-_LAST = whole_number("last", "The last so many committed entries; without from, since and wait.")
+_LIMIT = whole_number("limit", "The maximum number of entries to return.")
+_LAST = whole_number(
+    "last",
+    "Return the last N committed entries. Cannot be combined with `from`, `since` or `wait`.",
+)
 _SINCE = Parameter(
     "since",
-    "What was stored at or after this time, by the master's clock; without from and wait. A day "
-    "alone, such as 2026-11-22, begins in UTC.",
+    "Return entries stored at or after this time, by the master's clock. A date such as "
+    "2026-11-22 means midnight UTC. Cannot be combined with `from` or `wait`.",
     {"type": "string", "format": "date-time", "example": "2026-11-22T22:10:00Z"},
     _parse_time_ms,
-    "a time of RFC 3339 with its offset, such as since=2026-11-22T22:10:00Z, or a day, which "
-    "begins in UTC",
+    "an RFC 3339 time with an offset, such as since=2026-11-22T22:10:00Z, or a date, which means "
+    "midnight UTC",
 )
 _UNTIL = replace(
     _SINCE,
     name="until",
-    meaning="What was stored before this time, which is written as since is; without wait.",
+    meaning=(
+        "Return entries stored before this time, in the same format as `since`. Cannot be "
+        "combined with `wait`."
+    ),
     must_be=_SINCE.must_be.replace("since=", "until="),
 )
 _WAIT = seconds(
     "wait",
-    "Seconds to wait until entry `from` is there; then, or when they passed, the answer comes.",
+    "Long polling: the maximum number of seconds to wait for entry `from` to become visible.",
     maximum=300,
 )
 _MIN_ID = whole_number(
     "min_id",
-    "Answer once this node shows this entry: with the id that an append was answered, a client "
-    "reads its own writes on any node.",
+    "Wait until this entry is visible on this node. Pass the id from an append's response to read "
+    "your own writes on any node.",
 )
 _MAX_LAG_MS = whole_number(
-    "max_lag_ms", "How long ago this node may have been level with its master, in monotonic time."
+    "max_lag_ms",
+    "Bounds staleness: this node must have been caught up with the master within this many "
+    "milliseconds.",
 )
 _LEVEL = one_word(
     "level",
-    "`committed`: what this node knows to be committed. `master`: checked with the master now, so "
-    "that the read is linearizable.",
+    "The read consistency level. `committed` returns what this node knows to be committed. "
+    "`master` confirms with the master first, which makes the read linearizable.",
     ("committed", "master"),
     default="committed",
 )
@@ -177,13 +186,13 @@ def _parse_metadata_fields(text: str) -> MetadataFields | None:
 
 WITH = Parameter(
     "with",
-    "What entries show beside id and message, with commas between: `topic`, `time` (when it was "
-    "stored, by the master's clock), `by` (the name of the token that appended), or `all`; what an "
-    "entry has not is left out. With `json` a message that is an array or an object comes as one. "
-    "`leaf` alone is the form that a notary signs, which never changes.",
+    "A comma-separated list of extra fields: `topic`, `time` (when the entry was stored, by the "
+    "master's clock), `by` (the name of the token that appended it), or `all`. Fields that an "
+    "entry does not have are omitted. `json` returns array and object messages as JSON instead of "
+    "strings. `leaf`, used on its own, returns the stable form that a notary signs.",
     {"type": "string", "example": "time,by"},
     _parse_metadata_fields,
-    "some of topic, time, by, json and all, with commas between them, or leaf alone",
+    "a comma-separated list of topic, time, by, json and all, or only leaf",
 )
 
 
@@ -198,7 +207,7 @@ def shown_with(
 
 _TIMEOUT = seconds(
     "timeout",
-    "Seconds to wait for the three above; 0 answers at once.",
+    "Seconds to wait for `min_id`, `max_lag_ms` and `level` to be satisfied. 0 does not wait.",
     maximum=3600,
     default=FRESH_WITHIN_S,
 )
@@ -398,8 +407,8 @@ def parse_wish(headers: Iterable[tuple[bytes, bytes]]) -> ReadHeaders:
     if media_type is None:
         raise refusal(
             "not-acceptable",
-            "Accept takes neither application/json nor application/x-ndjson, and entries have no "
-            "other form. Leave Accept out, or name one of the two.",
+            "The Accept header allows neither application/json nor application/x-ndjson, the only "
+            "formats for entries. Omit Accept, or request one of the two.",
         )
     tags = ANY_TAG if known.strip() == b"*" else tuple(_ETAG.findall(known))
     return ReadHeaders(_FORMS[media_type], _may_gzip(encoding), tags)

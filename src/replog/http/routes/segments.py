@@ -51,8 +51,8 @@ _ONE_RANGE = re.compile(r"bytes=([0-9]{0,15})-([0-9]{0,15})", re.IGNORECASE)
 _ID = whole_number("id", "The first id of the segment.", minimum=1, place="path")
 _RANGE = Parameter(
     "Range",
-    "`bytes=1000-` asks for what stands behind the first 1000 bytes. Several ranges at once are "
-    "answered with the whole.",
+    "`bytes=1000-` skips the first 1000 bytes. A request for several ranges returns the whole "
+    "segment.",
     {"type": "string"},
     str,
     place="header",
@@ -62,18 +62,20 @@ _RANGE = Parameter(
 class SegmentView(msgspec.Struct, frozen=True):
     """The committed part of one segment file."""
 
-    first: Annotated[int, says("Its first entry, which names it.", minimum=1)]
-    last: Annotated[int, says("Its last committed entry.", minimum=1)]
-    bytes: Annotated[int, says("So many of its file are committed.")]
-    hash: Annotated[str, says("Of the log behind `last`.", pattern=HEX)]
-    sealed: Annotated[bool, says("It is whole, and never changes.")]
+    first: Annotated[
+        int, says("The id of the first entry, which identifies the segment.", minimum=1)
+    ]
+    last: Annotated[int, says("The id of the last committed entry in the segment.", minimum=1)]
+    bytes: Annotated[int, says("The number of committed bytes in the file.")]
+    hash: Annotated[str, says("The hash of the log after entry `last`.", pattern=HEX)]
+    sealed: Annotated[bool, says("Whether the segment is complete and will never change.")]
 
 
 class SegmentsView(msgspec.Struct, frozen=True):
-    """The log as files."""
+    """The segment files of the log."""
 
-    log_id: Annotated[str | None, says("Which log it is; null while the node holds none.")]
-    segments: Annotated[tuple[SegmentView, ...], says("In order, without a gap.")]
+    log_id: Annotated[str | None, says("The id of the log, or null if the node has no log yet.")]
+    segments: Annotated[tuple[SegmentView, ...], says("The segments in order, without gaps.")]
 
 
 def segments_router(node: Node) -> APIRouter:
@@ -81,27 +83,29 @@ def segments_router(node: Node) -> APIRouter:
 
     @router.get(
         SEGMENTS_PATH,
-        responses=responses(answer("All that hold committed entries.", SegmentsView), "damaged"),
-        summary="The files of the log",
+        responses=responses(
+            answer("All segments that have committed entries.", SegmentsView), "damaged"
+        ),
+        summary="List segment files",
     )
     async def segments() -> Response:
-        """How much of each is committed: a copy can go on behind what it has, at any node."""
+        """Returns the committed size of each segment, so that a backup can resume on any node."""
         return json_response(_view(node.log_id, await _committed(node)))
 
     @router.get(
         SEGMENTS_PATH + "/{id}",
         responses=_SEGMENT_RESPONSES,
         openapi_extra={"parameters": [_ID.described, _RANGE.described]},
-        summary="One file of the log",
+        summary="Download a segment file",
     )
     async def segment(request: Request) -> Response:
-        """Its committed batches, byte for byte as docs/internals/storage-format.md says."""
+        """Returns the committed batches, in the format of docs/internals/storage-format.md."""
         first_id = EntryId(_ID.read(request.path_params["id"]))
         refuse_trimmed(first_id, node.first_id)
         found = [one for one in await _committed(node) if one.first_id == first_id]
         if not found:
             text = f"No segment with committed entries begins with {first_id}"
-            raise refusal("not-found", f"{text}: GET {SEGMENTS_PATH} lists those that there are.")
+            raise refusal("not-found", f"{text}. GET {SEGMENTS_PATH} lists the segments.")
         size = found[0].end.offset
         start, stop = range_of(request.headers.get("range", ""), size)
         headers = [
@@ -197,7 +201,7 @@ class _SegmentResponse(Response):
                     await send({"type": "http.response.body", "body": piece, "more_body": True})
         # The response has no end, so the server closes the connection.
         except ReplogError as error:
-            log.warning("a copy of a segment was broken off in the middle: %s", error)
+            log.warning("a segment download was aborted partway through: %s", error)
         else:
             await send({"type": "http.response.body", "body": b""})
 
@@ -215,16 +219,19 @@ _HEADERS = {"Accept-Ranges": "`bytes`."}
 _SEGMENT_RESPONSES: Responses = {
     **responses(
         {
-            "description": "All that is committed of it.",
+            "description": "All committed bytes of the segment.",
             "headers": headers_of(_HEADERS),
             "content": _BYTES,
         },
         *("not-found", "trimmed", "range-not-satisfiable", "damaged", "stopping"),
     ),
     206: {
-        "description": "The part that Range names.",
+        "description": "The requested byte range.",
         "headers": headers_of(
-            {**_HEADERS, "Content-Range": "Which bytes, of how many: `bytes 1000-1999/2000`."}
+            {
+                **_HEADERS,
+                "Content-Range": ("The range and the total size, as in `bytes 1000-1999/2000`."),
+            }
         ),
         "content": _BYTES,
     },

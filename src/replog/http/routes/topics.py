@@ -30,35 +30,43 @@ from replog.storage.topic_index import Topic
 TOPICS_PATH: Final = "/topics"
 PAGE_MAX: Final = 1000
 
-_PREFIX = Parameter("prefix", "Those that begin so, such as `order-`.", {"type": "string"}, str)
-_AFTER = Parameter("after", "Those behind this one, in the order of names.", _PREFIX.schema, str)
+_PREFIX = Parameter(
+    "prefix", "List only topics with this prefix, such as `order-`.", {"type": "string"}, str
+)
+_AFTER = Parameter(
+    "after", "List only topics whose names sort after this one.", _PREFIX.schema, str
+)
 _LIMIT = whole_number(
-    "limit", "How many at the most.", minimum=1, maximum=PAGE_MAX, default=PAGE_MAX
+    "limit",
+    "The maximum number of topics to return.",
+    minimum=1,
+    maximum=PAGE_MAX,
+    default=PAGE_MAX,
 )
 _SORT = one_word(
     "sort",
-    "`name`: as the UTF-8 of their names sorts. `count`: those with the most entries, without "
-    "after.",
+    "`name` sorts by the UTF-8 bytes of the name. `count` puts the topics with the most entries "
+    "first, and ignores `after`.",
     ("name", "count"),
     default="name",
 )
 _PARAMETERS = Parameters(_PREFIX, _AFTER, _LIMIT, _SORT)
-_NEXT = {"Link": 'Where more follow by name: `<topics?after=…>; rel="next"`.'}
+_NEXT = {"Link": 'The next page when sorting by name: `<topics?after=…>; rel="next"`.'}
 
 
 def topics_router(node: Node) -> APIRouter:
     router = APIRouter(tags=["log"])
     listed: Schema = {"type": "array", "items": reference(Topic)}
-    examples = {"one of two entries": [{"topic": "order-17", "count": 2, "last_id": 5}]}
+    examples = {"a topic with two entries": [{"topic": "order-17", "count": 2, "last_id": 5}]}
 
     @router.get(
         TOPICS_PATH,
         responses=responses(answer("The topics.", listed, _NEXT, examples), "not-ready", "damaged"),
         openapi_extra={"parameters": _PARAMETERS.described},
-        summary="The topics of the log",
+        summary="List topics",
     )
     async def topics(request: Request) -> Response:
-        """How many committed entries each has, and the last one."""
+        """Returns each topic with its number of committed entries and its last id."""
         given = _PARAMETERS.parse(request.scope["query_string"])
         prefix, after, limit = _PREFIX(given) or "", _AFTER(given) or "", _LIMIT(given) or PAGE_MAX
         try:

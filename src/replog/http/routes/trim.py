@@ -32,19 +32,19 @@ _EXAMPLE = '{"to": 25}'
 
 
 class TrimTo(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Names the entry with which the log is to begin."""
+    """The oldest entry to keep."""
 
     to: Annotated[
         int,
         msgspec.Meta(ge=1, le=2**53 - 1),
-        says("Its segment, and all behind it, stays."),
+        says("The segment that contains this id, and all later segments, are kept."),
     ]
 
 
 class TrimmedView(msgspec.Struct, frozen=True):
-    """Where the log begins."""
+    """The start of the log after trimming."""
 
-    first: Annotated[int, says("Its first entry: the first one of a segment.")]
+    first: Annotated[int, says("The id of the first entry, which always starts a segment.")]
 
 
 def trim_router(node: Node, passing_on: Forwarder) -> APIRouter:
@@ -54,23 +54,25 @@ def trim_router(node: Node, passing_on: Forwarder) -> APIRouter:
         TRIM_PATH,
         responses={
             **responses(
-                answer("The master has deleted what stood before.", TrimmedView),
+                answer("The master has deleted the older segments.", TrimmedView),
                 *("malformed-json", "bad-field", "too-large", "unsupported-media-type"),
                 *("no-answer", "not-ready", "unknown-id"),
             ),
-            202: answer("It will, once a majority of the nodes has heard of it.", TrimmedView),
+            202: answer(
+                "The trim is pending until a majority of the nodes has recorded it.", TrimmedView
+            ),
         },
         openapi_extra=json_body(TrimTo, _EXAMPLE),
         summary="Delete the oldest entries",
     )
     async def trim(request: Request) -> Response:
-        """Whole segments go, for good, on every node. `GET /segments` shows where they begin."""
+        """Permanently deletes whole segments on every node. `GET /segments` lists the segments."""
         headers = request.scope["headers"]
         body = await read_small_body(request.receive, headers)
         to = EntryId(read_object(body, TrimTo, _EXAMPLE).to)
         if node.role is not Role.MASTER:
             if node.master_url is None or not may_pass_on(dict(headers)):
-                raise refusal("not-ready", "This node knows no master now. Ask again.")
+                raise refusal("not-ready", "This node currently knows no master. Retry later.")
             told = await passing_on.to(
                 node.master_url,
                 "POST",
@@ -82,7 +84,7 @@ def trim_router(node: Node, passing_on: Forwarder) -> APIRouter:
             return response_of(told)
         last_id = node.feed.shown_id
         if to > max(1, last_id):
-            text = f"The log ends with entry {last_id}, and not with {to}: nothing was deleted."
+            text = f"The log ends with entry {last_id}, before {to}, so nothing was deleted."
             raise refusal("unknown-id", text, committed=last_id)
         first_id = node.trim(to)
         for _ in range(round(DONE_WITHIN_S / PAUSE_S)):
