@@ -1,7 +1,7 @@
-"""One request to a node of this machine.
+"""A minimal HTTP client for nodes on this machine.
 
-NETWORK. It uses plain sockets because `replog up` must start its nodes quickly: `peer_client`
-imports the server's modules, and an HTTP library takes 0.1 s to import.
+It uses plain sockets because `replog up` must start its nodes quickly: `peer_client` imports the
+server's modules, and an HTTP library takes 0.1 s to import.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ HOST: Final = "127.0.0.1"
 async def request(
     port: int, method: str, path: str, body: object = None, *, within_s: float = 1.0
 ) -> tuple[int, object]:
-    """Return status and content of the answer; 0 where none came in time, None for no JSON."""
+    """Return the status (0 if there is no response in time) and the body (None if not JSON)."""
     try:
         async with asyncio.timeout(within_s):
             answer = await _exchange(port, method, path, body)
@@ -41,7 +41,7 @@ async def _exchange(port: int, method: str, path: str, body: object) -> bytes:
 
 
 def request_bytes(method: str, path: str, body: object) -> bytes:
-    """Return a whole request, after whose answer the node closes the connection."""
+    """Return an HTTP/1.0 request, so that the node closes the connection after responding."""
     sent = b"" if body is None else json.dumps(body).encode()
     fields = f"Host: {HOST}\r\nContent-Type: application/json\r\nContent-Length: {len(sent)}\r\n"
     return f"{method} {path} HTTP/1.0\r\n{fields}\r\n".encode() + sent

@@ -1,6 +1,6 @@
-"""Requests of this node to other nodes of its cluster, and their answers.
+"""The HTTP client that a node uses for requests to other nodes.
 
-NETWORK. A client library would take half a second to import, at the first request that needs it.
+An HTTP library is avoided because importing one would delay the first request by half a second.
 """
 
 from __future__ import annotations
@@ -22,14 +22,17 @@ from replog.transport import partitions
 CONNECT_WITHIN_S: Final = 2.0
 ANSWER_BYTES_MAX: Final = 32 * 1024 * 1024
 KEPT_MAX: Final = 64
-"""Connections to one node that stay open while nothing is asked; a new one takes longer than a
-small append."""
+"""The maximum number of idle connections per node. Connecting takes longer than a small append."""
 KEPT_FOR_S: Final = 30.0
-"""Well below the 75 s after which a node closes an idle connection, maybe as a request leaves."""
+"""How long an idle connection is reused.
+
+It is well below the server's idle timeout of 75 s, so that a request does not race with the server
+closing the connection.
+"""
 
 
 class NoAnswerError(Exception):
-    """The other node cannot be reached, or what came is no answer. The request may have left."""
+    """No valid response arrived. The other node may have received the request."""
 
 
 class NoConnectionError(NoAnswerError):
@@ -37,12 +40,12 @@ class NoConnectionError(NoAnswerError):
 
 
 class PeerClient:
-    """Asks other nodes, and keeps the connections for the next requests."""
+    """Sends requests to other nodes over a pool of keep-alive connections."""
 
     def __init__(self, token: Callable[[], str | None] = lambda: None) -> None:
-        """Args: token: what this node shows to the others."""
+        """`token` returns the bearer token to send, or None if authentication is disabled."""
         self._token = token
-        self._kept: dict[str, list[_Connection]] = {}
+        self._idle: dict[str, list[_Connection]] = {}
         self._is_closed = False
 
     async def __call__(
@@ -55,19 +58,21 @@ class PeerClient:
         body: bytes = b"",
         connect_until: float = inf,
     ) -> WholeAnswer:
-        """Return what the node at `url` answers. A redirect is an answer, and is not followed.
+        """Send a request to the node at `url` and return its response, without following redirects.
+
+        The caller must apply its own timeout.
 
         Args:
-            url: of a node that this one knows, or that is to join; no other that a request names.
-            target: path and query.
-            connect_until: when to give up without a connection, by the clock of the loop.
+            url: A member, or a node that is joining. Never pass any other URL from a request.
+            target: The path and query.
+            connect_until: The deadline for connecting, on the event loop's clock.
 
         Raises:
-            NoAnswerError: the text says why. How long it may take is the caller's to limit.
+            NoAnswerError: The message gives the reason.
         """
         if partitions.is_cut(url):
             raise NoConnectionError("the cable is cut")
-        connection = self._take(url) or await _connect(url, connect_until)
+        connection = self._take_from_pool(url) or await _connect(url, connect_until)
         lines = [f"{method} {target} HTTP/1.1\r\nhost: {connection.host}\r\n".encode("latin-1")]
         lines += [b"%b: %b\r\n" % header for header in headers]
         if (token := self._token()) is not None:
@@ -76,13 +81,13 @@ class PeerClient:
         try:
             answer = await connection.ask(b"".join(lines) + body)
         except BaseException:
-            connection.abort()  # the other node hears that nobody waits any more
+            connection.abort()  # Tells the other node that the request was abandoned.
             raise
-        self._keep(url, connection)
+        self._return_to_pool(url, connection)
         return answer
 
-    def _take(self, url: str) -> _Connection | None:
-        kept = self._kept.get(url, [])
+    def _take_from_pool(self, url: str) -> _Connection | None:
+        kept = self._idle.get(url, [])
         while kept:
             connection = kept.pop()
             if connection.is_fresh:
@@ -90,17 +95,17 @@ class PeerClient:
             connection.abort()
         return None
 
-    def _keep(self, url: str, connection: _Connection) -> None:
-        kept = self._kept.setdefault(url, [])
+    def _return_to_pool(self, url: str, connection: _Connection) -> None:
+        kept = self._idle.setdefault(url, [])
         if self._is_closed or len(kept) >= KEPT_MAX or not connection.is_fresh:
             connection.abort()
         else:
             kept.append(connection)
 
     def close(self) -> None:
-        """Close the connections on which nothing is asked, and keep no more."""
+        """Close the idle connections, and stop pooling the active ones."""
         self._is_closed = True
-        for kept in self._kept.values():
+        for kept in self._idle.values():
             while kept:
                 kept.pop().abort()
 
@@ -111,15 +116,16 @@ async def _connect(url: str, until: float) -> _Connection:
         loop = asyncio.get_running_loop()
         async with asyncio.timeout_at(min(loop.time() + CONNECT_WITHIN_S, until)):
             _, connection = await loop.create_connection(
-                lambda: _Connection(netloc), host, port, ssl=_trusted() if is_tls else None
+                lambda: _Connection(netloc), host, port, ssl=_tls_context() if is_tls else None
             )
-    except (OSError, ValueError) as error:  # what a master tells of its members is any text
+    # A member's URL comes from the master and may be malformed.
+    except (OSError, ValueError) as error:
         raise NoConnectionError(str(error) or "no connection in time") from error
     return connection
 
 
 def _address(url: str) -> tuple[str, str, int, bool]:
-    """Return what the header Host says, host, port, and whether it speaks TLS."""
+    """Return the Host header value, the host, the port, and whether the URL uses TLS."""
     parts = urlsplit(url)
     if parts.hostname is None:
         raise ValueError(f"{url!r} names no host")
@@ -128,33 +134,33 @@ def _address(url: str) -> tuple[str, str, int, bool]:
 
 
 @cache
-def _trusted() -> ssl.SSLContext:
+def _tls_context() -> ssl.SSLContext:
     return ssl.create_default_context()
 
 
 class _Connection(asyncio.Protocol):
-    """One connection, on which one request is asked at a time; the parser calls `on_…`."""
+    """A connection that carries one request at a time. httptools calls the `on_*` methods."""
 
     def __init__(self, host: str) -> None:
         self.host = host
         self._loop = asyncio.get_running_loop()
         self._parser = httptools.HttpResponseParser(self)
-        self._answer: asyncio.Future[WholeAnswer] | None = None
+        self._response: asyncio.Future[WholeAnswer] | None = None
         self._headers: Headers = []
         self._body = bytearray()
-        self._answered_at = self._loop.time()
+        self._idle_since = self._loop.time()
         self._is_open = True
 
     async def ask(self, request: bytes) -> WholeAnswer:
-        """Raises: NoAnswerError."""
-        self._answer = self._loop.create_future()
+        """Send `request` and return the response. Raises: NoAnswerError."""
+        self._response = self._loop.create_future()
         self._transport.write(request)
-        return await self._answer
+        return await self._response
 
     @property
     def is_fresh(self) -> bool:
-        """Whether another request can be asked here."""
-        return self._is_open and self._loop.time() - self._answered_at < KEPT_FOR_S
+        """Whether the connection can be reused for another request."""
+        return self._is_open and self._loop.time() - self._idle_since < KEPT_FOR_S
 
     def abort(self) -> None:
         self._is_open = False
@@ -162,8 +168,8 @@ class _Connection(asyncio.Protocol):
 
     def _fail(self, reason: str) -> None:
         self._is_open = False
-        if self._answer is not None and not self._answer.done():
-            self._answer.set_exception(NoAnswerError(reason))
+        if self._response is not None and not self._response.done():
+            self._response.set_exception(NoAnswerError(reason))
 
     # --- asyncio ----------------------------------------------------------------------------
 
@@ -171,8 +177,8 @@ class _Connection(asyncio.Protocol):
         self._transport = transport
 
     def data_received(self, data: bytes) -> None:
-        if self._answer is None or self._answer.done():
-            self._is_open = False  # nothing was asked
+        if self._response is None or self._response.done():
+            self._is_open = False  # Unsolicited data makes the connection unusable.
         try:
             self._parser.feed_data(data)
         except httptools.HttpParserError as error:
@@ -195,9 +201,9 @@ class _Connection(asyncio.Protocol):
         self._body += body
 
     def on_message_complete(self) -> None:
-        self._answered_at = self._loop.time()
+        self._idle_since = self._loop.time()
         self._is_open = self._is_open and self._parser.should_keep_alive()
         answer = WholeAnswer(self._parser.get_status_code(), self._headers, bytes(self._body))
         self._body.clear()
-        if self._answer is not None and not self._answer.done():
-            self._answer.set_result(answer)
+        if self._response is not None and not self._response.done():
+            self._response.set_result(answer)

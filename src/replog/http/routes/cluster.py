@@ -1,7 +1,7 @@
-"""`GET /cluster`: all nodes in one answer, the same from whichever of them it is asked.
+"""`GET /cluster`: the state of all nodes in one response, available from any node.
 
-NETWORK. Each node tells of itself; the one that is asked asks the others, and puts together what
-they say. What a master sees of its secondaries comes from the master, at one moment.
+The node that receives the request queries the others and merges their reports. The replication
+state of all secondaries comes from a single snapshot on the master.
 """
 
 from __future__ import annotations
@@ -34,10 +34,10 @@ PATH: Final = "/cluster"
 
 ANSWER_WITHIN_S: Final = 1.0
 SILENT_ANSWER_WITHIN_S: Final = 0.1
-"""For a node that did not answer the time before: a hanging one must not slow down every look."""
+"""The timeout for a node that timed out last time, so that it does not slow down every request."""
 
 ROUNDS_MAX: Final = 8
-"""Different questions to the other nodes that are under way together; further ones wait."""
+"""The number of distinct cluster queries that may run at once. Further queries wait."""
 
 CANDIDATE: Final = "candidate"
 
@@ -128,7 +128,7 @@ class ClusterView(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class ClusterQuery:
-    """What is asked of each node; see the parameters."""
+    """The parameters of `GET /cluster`, which are sent on to each node."""
 
     last: int
     cut: int
@@ -138,14 +138,14 @@ class ClusterQuery:
 
     @property
     def target(self) -> str:
-        """How it is asked of one node."""
+        """The path and query that request a single node's own report."""
         given = {"last": self.last, "cut": self.cut, "after": self.after, "after_t": self.after_t}
         more = {} if self.first is None else {"from": self.first}
         return f"{PATH}?{urlencode({**given, **more, 'self': 1})}"
 
 
 def parse_question(given: Mapping[str, str]) -> ClusterQuery:
-    """Raises: ProblemError: bad-parameter."""
+    """Return the query with its defaults applied. Raise ProblemError if a parameter is invalid."""
     last, cut = _LAST(given), _CUT(given)
     return ClusterQuery(
         last=24 if last is None else last,
@@ -157,7 +157,7 @@ def parse_question(given: Mapping[str, str]) -> ClusterQuery:
 
 
 def cluster_router(node: Node, exchange: PeerClient, access: Access) -> APIRouter:
-    """Return the route, served from `node`, which asks the others by `exchange`."""
+    """Return the `/cluster` route. `exchange` queries the other nodes."""
     router = APIRouter(tags=["cluster"])
     cluster = Cluster(node, exchange)
 
@@ -175,16 +175,16 @@ def cluster_router(node: Node, exchange: PeerClient, access: Access) -> APIRoute
         that does not answer within a second has `is_up` false.
         """
         given = _PARAMETERS.parse(request.scope["query_string"])
-        question = parse_question(given)
+        query = parse_question(given)
         asked = cluster.view if _SELF(given) is None else cluster.own_view
         holder = access.holder(dict(request.scope["headers"]))
-        return json_response(view_for(holder, await asked(question)))
+        return json_response(view_for(holder, await asked(query)))
 
     return router
 
 
 def view_for(holder: Holder, view: ClusterView) -> ClusterView:
-    """Return the view with what `holder` may do, and with the entries that he may read."""
+    """Return `view` with the rights of `holder`, and without the entries that it may not read."""
 
     def readable(node: NodeView) -> NodeView:
         entries = (one for one in node.entries or () if holder.may(Right.READ, one.topic))
@@ -194,32 +194,32 @@ def view_for(holder: Holder, view: ClusterView) -> ClusterView:
 
 
 class Cluster:
-    """The nodes of a cluster, asked by one of them."""
+    """Queries all nodes of the cluster on behalf of one node, and merges their reports."""
 
     def __init__(self, node: Node, exchange: PeerClient) -> None:
         self._node = node
         self._exchange = exchange
         self._own_url: str | None = None
-        """As the others know this node, where that is not how it calls itself."""
+        """The URL by which the other nodes know this one, if it differs from `node.url`."""
         self._entries: dict[EntryId, ShownEntry] = {}
-        """Those that were asked for last: long ones are not read again and again."""
-        self._silent: set[str] = set()
+        """The entries of the last query, cached so that polling does not reread large messages."""
+        self._timed_out: set[str] = set()
         self._down: set[str] = set()
-        self._rounds: dict[ClusterQuery, asyncio.Task[ClusterView]] = {}
-        self._turns = asyncio.Semaphore(ROUNDS_MAX)
+        self._running_queries: dict[ClusterQuery, asyncio.Task[ClusterView]] = {}
+        self._query_slots = asyncio.Semaphore(ROUNDS_MAX)
 
-    async def view(self, question: ClusterQuery) -> ClusterView:
-        """Return the view of all nodes; who asks the same meanwhile shares it."""
-        running = self._rounds.get(question)
+    async def view(self, query: ClusterQuery) -> ClusterView:
+        """Return the view of all nodes. Concurrent identical queries share one result."""
+        running = self._running_queries.get(query)
         if running is None:
-            running = asyncio.ensure_future(self._ask_all(question))
-            self._rounds[question] = running
-            running.add_done_callback(lambda _: self._rounds.pop(question))
+            running = asyncio.ensure_future(self._query_all(query))
+            self._running_queries[query] = running
+            running.add_done_callback(lambda _: self._running_queries.pop(query))
         return await asyncio.shield(running)
 
-    async def own_view(self, question: ClusterQuery) -> ClusterView:
-        """Return what this node tells of itself, and sees of the nodes it has links with."""
-        entries = await self._shown_entries(question)
+    async def own_view(self, query: ClusterQuery) -> ClusterView:
+        """Return this node's own report, including its view of the nodes that it is connected to."""
+        entries = await self._shown_entries(query)
         health, timeline = self._node.health(), self._node.timeline
         voting = health.voting
         votes = None if voting is None or voting.votes is None else len(voting.votes)
@@ -244,12 +244,12 @@ class Cluster:
             entries=entries,
         )
         return ClusterView(
-            (own, *self._seen(health)),
-            tuple(timeline.seconds_after(question.after_t)),
-            tuple(timeline.events_after(question.after)),
+            (own, *self._connected_nodes(health)),
+            tuple(timeline.seconds_after(query.after_t)),
+            tuple(timeline.events_after(query.after)),
         )
 
-    def _seen(self, health: Health) -> list[NodeView]:
+    def _connected_nodes(self, health: Health) -> list[NodeView]:
         master = health.master
         if master is not None and master.url is not None:
             return [NodeView(master.url, node_id=master.node_id, role=Role.MASTER)]
@@ -268,16 +268,16 @@ class Cluster:
             for seen in health.secondaries
         ]
 
-    # --- the others ---------------------------------------------------------------------
+    # --- other nodes --------------------------------------------------------------------
 
-    async def _ask_all(self, question: ClusterQuery) -> ClusterView:
-        async with self._turns:
-            own = await self.own_view(question)
+    async def _query_all(self, query: ClusterQuery) -> ClusterView:
+        async with self._query_slots:
+            own = await self.own_view(query)
             urls = self._node.members
             itself = next((url for url in (self._node.url, self._own_url) if url in urls), None)
             others = [url for url in urls if url != itself]
-            told = await asyncio.gather(*(self._ask(url, question) for url in others))
-        views = dict(zip(others, told, strict=True))
+            reported = await asyncio.gather(*(self._query_node(url, query) for url in others))
+        views = dict(zip(others, reported, strict=True))
         if itself is None:
             itself = self._own_url = _url_of(own.nodes[0].node_id, urls, views)
         if itself is None:
@@ -287,34 +287,34 @@ class Cluster:
         nodes = tuple(replace(one, is_down=one.url in self._down) for one in whole.nodes)
         return replace(whole, nodes=nodes)
 
-    async def _ask(self, url: str, question: ClusterQuery) -> ClusterView | None:
-        """Return what the node at `url` tells; None where it does not answer."""
-        within_s = SILENT_ANSWER_WITHIN_S if url in self._silent else ANSWER_WITHIN_S
+    async def _query_node(self, url: str, query: ClusterQuery) -> ClusterView | None:
+        """Return the report of the node at `url`, or None if it does not respond."""
+        within_s = SILENT_ANSWER_WITHIN_S if url in self._timed_out else ANSWER_WITHIN_S
         try:
             async with asyncio.timeout(within_s):
-                told = await self._exchange(self._node.peer_url(url), "GET", question.target)
+                reported = await self._exchange(self._node.peer_url(url), "GET", query.target)
         except (NoAnswerError, TimeoutError) as error:
             if isinstance(error, TimeoutError):
-                self._silent.add(url)
+                self._timed_out.add(url)
             if isinstance(error.__cause__, ConnectionRefusedError):
                 self._down.add(url)
             else:
                 self._down.discard(url)
             return None
-        self._silent.discard(url)
+        self._timed_out.discard(url)
         self._down.discard(url)
         try:
-            return msgspec.json.decode(told.body, type=ClusterView)
+            return msgspec.json.decode(reported.body, type=ClusterView)
         except msgspec.DecodeError:
-            return ClusterView(())  # a node of a version that tells less
+            return ClusterView(())  # The node is up, but its version has no such report.
 
     # --- entries ------------------------------------------------------------------------
 
-    async def _shown_entries(self, question: ClusterQuery) -> tuple[ShownEntry, ...] | None:
-        """Return the entries that are asked for; None where they cannot be read."""
+    async def _shown_entries(self, query: ClusterQuery) -> tuple[ShownEntry, ...] | None:
+        """Return the requested entries, or None if they cannot be read."""
         shown, lowest = self._node.feed.shown_id, self._node.first_id
-        first = question.first or shown - question.last + 1
-        asked = range(max(first, lowest), min(first + question.last - 1, shown) + 1)
+        first = query.first or shown - query.last + 1
+        asked = range(max(first, lowest), min(first + query.last - 1, shown) + 1)
         missing = [EntryId(one) for one in asked if one not in self._entries]
         try:
             read = await self._read(missing[0], missing[-1]) if missing else []
@@ -324,7 +324,7 @@ class Cluster:
         if any(one not in known for one in asked):
             return None
         self._entries = {EntryId(one): known[EntryId(one)] for one in asked}
-        return tuple(one.cut_to(question.cut) for one in self._entries.values())
+        return tuple(one.cut_to(query.cut) for one in self._entries.values())
 
     async def _read(self, first: EntryId, last: EntryId) -> list[ShownEntry]:
         lines = self._node.topics.entries(EVERY_ENTRY, first, last, _SHOWN)
@@ -334,7 +334,7 @@ class Cluster:
 def _url_of(
     node_id: str | None, urls: Sequence[str], views: Mapping[str, ClusterView | None]
 ) -> str | None:
-    """Return the one of `urls` at which a node is, as its own answer or its master's tells."""
+    """Return the URL in `urls` that belongs to `node_id`, according to the nodes' reports."""
     for url, view in views.items():
         for place, row in enumerate(view.nodes if view is not None else ()):
             known_at = row.url if place else url
@@ -346,9 +346,10 @@ def _url_of(
 def put_together(
     urls: Sequence[str], views: Mapping[str, ClusterView | None], *, asked: str
 ) -> ClusterView:
-    """Return the view of all nodes at `urls`, in their order, from what each of them told.
+    """Merge the nodes' reports into one view, in the order of `urls`.
 
-    What one node sees of another gives way to what that tells of itself, but for its link.
+    A node's own report takes precedence, except for its replication state, which the master
+    reports.
     """
     there = [view for url in urls if (view := views.get(url)) is not None and view.nodes]
     masters = [view for view in there if view.nodes[0].role == Role.MASTER]
@@ -363,17 +364,19 @@ def put_together(
     return ClusterView(tuple(nodes), source.seconds, _events(source, views))
 
 
-_OF_ITSELF: Final = frozenset({"disk-full", "election", "elected", "deposed"})
+_LOCAL_EVENT_KINDS: Final = frozenset({"disk-full", "election", "elected", "deposed"})
 
 
 def _events(source: ClusterView, views: Mapping[str, ClusterView | None]) -> tuple[Happening, ...]:
-    """Return the events of `source`, with those that each of the others alone can tell."""
-    told = list(source.events)
+    """Return the events of `source`, plus the other nodes' events that only they can observe."""
+    reported = list(source.events)
     for url, view in views.items():
         if view is not None and view is not source:
-            told += [replace(one, node=url) for one in view.events if one.kind in _OF_ITSELF]
-            told += [one for one in view.events if one.kind == "vote"]
-    return tuple(sorted(told, key=lambda one: one.seq)[-EVENTS_MAX:])
+            reported += [
+                replace(one, node=url) for one in view.events if one.kind in _LOCAL_EVENT_KINDS
+            ]
+            reported += [one for one in view.events if one.kind == "vote"]
+    return tuple(sorted(reported, key=lambda one: one.seq)[-EVENTS_MAX:])
 
 
 def _row(url: str, view: ClusterView | None, seen: NodeView) -> NodeView:

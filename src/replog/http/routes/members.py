@@ -1,6 +1,6 @@
-"""`/members`: the nodes that share the log, and changes of them while appends go on.
+"""`/members`: list the cluster's members, change the membership, and transfer leadership.
 
-NETWORK. The master alone changes them; every other node passes a change on to it.
+Only the master can make these changes, so other nodes forward the requests to it.
 """
 
 from __future__ import annotations
@@ -33,12 +33,12 @@ from replog.node.status import Health, Role, says
 MEMBERS_PATH: Final = "/members"
 LEADING_PATH: Final = "/members/master"
 
-LOOK_WITHIN_S: Final = 1.0
-CHANGE_WITHIN_S: Final = 10.0
-HAND_OVER_WITHIN_S: Final = 1.5
-"""The core gives up after a second, and takes appends again."""
+QUERY_TIMEOUT_S: Final = 1.0
+CHANGE_TIMEOUT_S: Final = 10.0
+TRANSFER_TIMEOUT_S: Final = 1.5
+"""Longer than the second after which the core aborts a leadership transfer and resumes appends."""
 DONE_WITHIN_S: Final = 1.0
-"""What takes longer is answered 202."""
+"""If a change takes longer than this to commit, the response is 202."""
 PAUSE_S: Final = 0.05
 
 _EXAMPLE = '{"node": "http://127.0.0.1:8003"}'
@@ -89,27 +89,29 @@ _NODE = Parameter(
 _PARAMETERS = Parameters(_NODE)
 
 _DONE = answer("The change is committed: the nodes from now on.", MembersView)
-_UNDER_WAY = answer(
+_PENDING = answer(
     "The change is not committed yet, and may end with this master's leadership.", MembersView
 )
 _REFUSED = ("fixed-master", "change-refused", "no-answer", "not-ready")
 _BAD_BODY = ("malformed-json", "bad-field", "too-large", "unsupported-media-type")
 
 _Change = Callable[[Members], Awaitable[bool | None]]
-"""Makes a change of the list at the master. Returns whether it is through; None where the next
-master must be asked."""
+"""Applies a membership change on the master.
+
+Returns whether the change is committed, or None if the request must go to the next master.
+"""
 
 
-class _Newcomer(msgspec.Struct):
-    """What counts of the health of a node that is to join."""
+class _JoiningNodeHealth(msgspec.Struct):
+    """The fields of `GET /health` that decide whether a node may join."""
 
     role: str
     node_id: str
     log_id: str | None
 
 
-def members_router(node: Node, exchange: PeerClient, passing_on: Forwarder) -> APIRouter:
-    """Return the routes, served from `node`, which asks the others by `exchange`."""
+def members_router(node: Node, exchange: PeerClient, forwarder: Forwarder) -> APIRouter:
+    """Return the membership routes. `exchange` checks a new node before it is added."""
     router = APIRouter(tags=["cluster"])
 
     @router.get(
@@ -129,19 +131,19 @@ def members_router(node: Node, exchange: PeerClient, passing_on: Forwarder) -> A
             and may_pass_on(dict(request["headers"]))
         ):
             with suppress(ProblemError):
-                told = await passing_on.to(url, "GET", MEMBERS_PATH, within_s=LOOK_WITHIN_S)
-                if told.status == 200:
-                    return response_of(told)
+                response = await forwarder.to(url, "GET", MEMBERS_PATH, within_s=QUERY_TIMEOUT_S)
+                if response.status == 200:
+                    return response_of(response)
         return json_response(members_view(node))
 
-    _add_changes(router, _Changes(node, exchange, passing_on))
+    _add_changes(router, _Changes(node, exchange, forwarder))
     return router
 
 
 def _add_changes(router: APIRouter, changes: _Changes) -> None:
     @router.post(
         MEMBERS_PATH,
-        responses={**responses(_DONE, *_BAD_BODY, *_REFUSED), 202: _UNDER_WAY},
+        responses={**responses(_DONE, *_BAD_BODY, *_REFUSED), 202: _PENDING},
         openapi_extra=json_body(NodeNamed, _EXAMPLE),
         summary="Let a node join",
     )
@@ -158,14 +160,15 @@ def _add_changes(router: APIRouter, changes: _Changes) -> None:
         MEMBERS_PATH,
         responses={
             **responses(_DONE, "unknown-node", "unsupported-media-type", *_REFUSED),
-            202: _UNDER_WAY,
+            202: _PENDING,
         },
         openapi_extra={"parameters": _PARAMETERS.described},
         summary="Let a node leave",
     )
     async def remove(request: Request) -> Response:
         """A master hands over first, and the next one lets it go."""
-        require_json(request.scope["headers"])  # there is none, but a foreign page cannot say so
+        # There is no body, but this check blocks cross-site requests.
+        require_json(request.scope["headers"])
         name = _NODE(_PARAMETERS.parse(request.scope["query_string"]))
         if not name:
             text = f"Say which node leaves: DELETE {MEMBERS_PATH}?node=http://127.0.0.1:8003"
@@ -186,18 +189,18 @@ def _add_changes(router: APIRouter, changes: _Changes) -> None:
 
 
 class _Changes:
-    """Changes of the nodes: `make` has the master make the others.
+    """Membership changes and leadership transfers. `make` runs one of them on the master.
 
-    Each raises a ProblemError where it would leave the cluster worse, and then changes nothing.
+    A change that is unsafe or impossible raises ProblemError and changes nothing.
     """
 
-    def __init__(self, node: Node, exchange: PeerClient, passing_on: Forwarder) -> None:
+    def __init__(self, node: Node, exchange: PeerClient, forwarder: Forwarder) -> None:
         self._node = node
         self._exchange = exchange
-        self._passing_on = passing_on
+        self._forwarder = forwarder
 
     async def make(self, request: Request, change: _Change, body: bytes = b"") -> Response:
-        """Make the change here or at the master, whichever node that is by then."""
+        """Apply `change` if this node is the master, or else forward the request to the master."""
         node = self._node
 
         async def here() -> Response | None:
@@ -207,12 +210,12 @@ class _Changes:
             return json_response(members_view(node), status=200 if is_done else 202)
 
         if not (node.has_failover or node.will_elect):
-            raise _fixed(node)
+            raise _fixed_master_error(node)
         try:
-            return await self._passing_on.at_master(request, here, body, within_s=CHANGE_WITHIN_S)
+            return await self._forwarder.at_master(request, here, body, within_s=CHANGE_TIMEOUT_S)
         except ProblemError:
             if node.role is Role.MASTER and node.listed is None:
-                raise _not_voting_yet() from None
+                raise _no_membership_error() from None
             raise
 
     async def add(self, url: str, listed: Members) -> bool:
@@ -220,41 +223,43 @@ class _Changes:
         if known is not None:
             vote = "" if known.has_vote else ", and gets its vote once it has the whole log"
             raise refusal("change-refused", f"{url} is one of the nodes already{vote}.")
-        await self._look_at(url, listed)
+        await self._check_joining_node(url, listed)
         self._node.change_members(joins=url)
-        return await self._is_soon(
+        return await self._wait_for_commit(
             lambda now: any(one.has_vote and one.peer_url == url for one in now.nodes)
         )
 
     async def remove(self, name: str, listed: Members) -> bool | None:
         # A node whose removal is not committed yet is still known, so a retry gets 202 again.
-        leaving = _find(name, self._node.committed_members or listed) or _known(name, listed)
+        leaving = _find(name, self._node.committed_members or listed) or _require_member(
+            name, listed
+        )
         health = self._node.health()
         if leaving.has_vote:
             _require_majority_without(leaving, listed, health)
         if leaving.node_id == health.node_id:
-            await self._hand_over(None)
+            await self._transfer_leadership(None)
             return None
         self._node.change_members(leaves=leaving.node_id)
-        return await self._is_soon(lambda now: leaving.node_id not in _ids(now))
+        return await self._wait_for_commit(lambda now: leaving.node_id not in _ids(now))
 
     async def lead(self, name: str, listed: Members) -> bool | None:
-        wanted = _known(name, listed)
+        wanted = _require_member(name, listed)
         health = self._node.health()
         if wanted.node_id == health.node_id:
             return True
         if not wanted.has_vote:
             text = f"{wanted.url} has no vote yet: it gets one once it has the whole log."
             raise refusal("change-refused", text)
-        if wanted.node_id not in _answering(health):
+        if wanted.node_id not in _reachable_ids(health):
             text = f"{wanted.url} is away: the master does not hear it. Start it, and ask again."
             raise refusal("change-refused", text)
-        await self._hand_over(wanted)
+        await self._transfer_leadership(wanted)
         return None
 
-    async def _hand_over(self, to: Member | None) -> None:
-        heir = None if to is None else to.node_id
-        if not await self._node.hand_over(heir, within_s=HAND_OVER_WITHIN_S):
+    async def _transfer_leadership(self, to: Member | None) -> None:
+        transferee = None if to is None else to.node_id
+        if not await self._node.hand_over(transferee, within_s=TRANSFER_TIMEOUT_S):
             what = "No other node took over" if to is None else f"{to.url} did not take over"
             raise refusal(
                 "change-refused",
@@ -262,8 +267,8 @@ class _Changes:
                 "appends. `replog status` shows who is behind: ask again when nobody is.",
             )
 
-    async def _is_soon(self, is_done: Callable[[Members], bool]) -> bool:
-        """Return whether the committed membership is as wanted within `DONE_WITHIN_S`."""
+    async def _wait_for_commit(self, is_done: Callable[[Members], bool]) -> bool:
+        """Return whether the committed membership satisfies `is_done` within `DONE_WITHIN_S`."""
         for _ in range(round(DONE_WITHIN_S / PAUSE_S)):
             committed = self._node.committed_members
             if committed is not None and is_done(committed):
@@ -271,13 +276,13 @@ class _Changes:
             await asyncio.sleep(PAUSE_S)
         return False
 
-    async def _look_at(self, url: str, listed: Members) -> None:
-        """Refuse a node that cannot join."""
+    async def _check_joining_node(self, url: str, listed: Members) -> None:
+        """Raise `change-refused` unless `url` is a reachable, new secondary without another log."""
         start = f"Start it with `replog serve --role secondary` and an empty directory at {url}"
         try:
-            async with asyncio.timeout(LOOK_WITHIN_S):
-                told = await self._exchange(url, "GET", "/health")
-            its = msgspec.json.decode(told.body, type=_Newcomer)
+            async with asyncio.timeout(QUERY_TIMEOUT_S):
+                response = await self._exchange(url, "GET", "/health")
+            its = msgspec.json.decode(response.body, type=_JoiningNodeHealth)
         except (NoAnswerError, TimeoutError) as error:
             reason = str(error) or "it took too long"
             text = f"No node answers the master at {url}: {reason}. {start}, and ask again."
@@ -294,16 +299,16 @@ class _Changes:
             raise refusal("change-refused", text)
 
 
-# --- the nodes as they are shown ------------------------------------------------------------
+# --- the membership view --------------------------------------------------------------------
 
 
 def members_view(node: Node) -> MembersView:
-    """Return all nodes as this one sees them."""
+    """Return the membership as this node sees it."""
     health, listed = node.health(), node.listed
     seen = {key: one for one in health.secondaries for key in (one.url, one.node_id)}
     master_id = _master_id(health)
     rows = []
-    for one in _of_fixed_master(node, health) if listed is None else listed.nodes:
+    for one in _members_without_failover(node, health) if listed is None else listed.nodes:
         is_own = one.node_id == health.node_id
         there = seen.get(one.node_id) or seen.get(one.url)
         lag = there.lag if there is not None else None
@@ -334,8 +339,8 @@ def _master_id(health: Health) -> str | None:
     return None if master is None or master.link == LinkPhase.ALONE else master.node_id
 
 
-def _of_fixed_master(node: Node, health: Health) -> Sequence[Member]:
-    """Return the nodes of a log without a list: its master has the only vote."""
+def _members_without_failover(node: Node, health: Health) -> Sequence[Member]:
+    """Return the members of a cluster without failover, in which only the master is a voter."""
     ids = {one.url: one.node_id for one in health.secondaries}
     ids[node.url] = health.node_id
     if health.master is not None and health.master.url is not None:
@@ -346,10 +351,10 @@ def _of_fixed_master(node: Node, health: Health) -> Sequence[Member]:
     ]
 
 
-# --- what is refused ------------------------------------------------------------------------
+# --- preconditions --------------------------------------------------------------------------
 
 
-def _fixed(node: Node) -> ProblemError:
+def _fixed_master_error(node: Node) -> ProblemError:
     where = node.url if node.role is Role.MASTER else node.master_url
     return refusal(
         "fixed-master",
@@ -359,7 +364,7 @@ def _fixed(node: Node) -> ProblemError:
     )
 
 
-def _not_voting_yet() -> ProblemError:
+def _no_membership_error() -> ProblemError:
     return refusal(
         "not-ready",
         "Nodes can join and leave once all that the master was started with have the whole log and "
@@ -369,23 +374,23 @@ def _not_voting_yet() -> ProblemError:
 
 
 def _require_majority_without(leaving: Member, listed: Members, health: Health) -> None:
-    """Refuse a removal after which nothing could be committed."""
+    """Reject a removal that would leave too few reachable voters to commit anything."""
     left = [one for one in listed.nodes if one.has_vote and one.node_id != leaving.node_id]
     if not left:
         text = f"{leaving.url} is the only node with a vote. Add another one first."
         raise refusal("change-refused", text)
-    silent = [one.url for one in left if one.node_id not in _answering(health)]
+    unreachable = [one.url for one in left if one.node_id not in _reachable_ids(health)]
     needed = majority(len(left))
-    if len(left) - len(silent) < needed:
+    if len(left) - len(unreachable) < needed:
         raise refusal(
             "change-refused",
             f"Without {leaving.url}, appends would need {needed} of {len(left)} voters, and there "
-            f"is no answer from {' and '.join(silent)}. Start that first, or remove it first.",
+            f"is no answer from {' and '.join(unreachable)}. Start that first, or remove it first.",
         )
 
 
-def _answering(health: Health) -> set[str | None]:
-    """Return the node_ids of those that take part, as their master sees it."""
+def _reachable_ids(health: Health) -> set[str | None]:
+    """Return the node ids of the master and its healthy, streaming secondaries."""
     there = (one for one in health.secondaries if one.link == "streaming")
     return {health.node_id, *(one.node_id for one in there if one.health == "HEALTHY")}
 
@@ -395,13 +400,13 @@ def _ids(listed: Members) -> set[NodeId]:
 
 
 def _find(name: str, listed: Members) -> Member | None:
-    """Return the node that has a URL or a node_id."""
+    """Return the member whose URL, peer URL or node_id is `name`, if any."""
     with suppress(ValueError):
         name = node_url(name)
     return next((one for one in listed.nodes if name in (one.url, one.peer_url, one.node_id)), None)
 
 
-def _known(name: str, listed: Members) -> Member:
+def _require_member(name: str, listed: Members) -> Member:
     found = _find(name, listed)
     if found is None:
         there = ", ".join(one.url for one in listed.nodes)

@@ -1,7 +1,7 @@
-"""`GET` and `HEAD /logs/stream`: the log as it grows, entry by entry, without an end.
+"""`GET` and `HEAD /logs/stream`: stream entries to subscribers as they become visible.
 
-NETWORK. See docs/reference/http.md. A follower is a place in the log and a sleeping task,
-without a queue. Followers, and reads that wait for an entry, are woken in rounds: see `Followers`.
+A subscriber is only a position in the log and a sleeping task, so it needs no queue. `Subscribers`
+wakes streams and long polls in rounds.
 """
 
 from __future__ import annotations
@@ -63,41 +63,43 @@ PARAMETERS = Parameters(_FROM, TOPIC, WITH, _LAST_EVENT_ID)
 _EVENT_ID: Final = re.compile(rb"^id: [0-9]+$", re.MULTILINE)
 
 INDEX_PAUSE_S: Final = 1.0
-"""After which a follower of a topic asks again whether the index is made."""
+"""How often a topic subscriber checks whether the topic index has been built."""
 
 RETRY_MS: Final = 1000
-"""After which a browser connects again; a node restarts in less."""
+"""The reconnection delay that browsers are told to use. A node restarts in less time."""
 
 RETRY_REFUSED_MS: Final = 5000
-"""… where the node had no place for it."""
+"""The reconnection delay after the node has rejected a subscriber."""
 
 HEARTBEAT_S: Final = 5.0
-"""A stream is silent for so long at the most."""
+"""The longest time that a stream stays idle before a heartbeat is sent."""
 
 SLOW_S: Final = 30.0
-"""A client that takes longer than that for what it was sent is not waited for."""
+"""A subscriber that takes longer than this to read a chunk is disconnected."""
 
 BYE_S: Final = 1.0
-"""How long a client that is slow may take to make room for a last word."""
+"""How long to wait for a slow subscriber to accept the final `bye` event."""
 
 SENDING_BYTES_MAX: Final = 64 * 1024 * 1024
-"""What all followers together are sent at a time, if each stands at another place: each gets its
-share, and at least one entry."""
+"""The budget for chunks in flight to all subscribers.
+
+Each gets an equal share, and at least one entry.
+"""
 
 STRETCHES_MAX: Final = 4
-"""Stretches that are kept for those who come a little later. Most followers stand at one place."""
+"""The number of recent reads cached for other subscribers. Most subscribers are at the same id."""
 
 SLICE: Final = 16
-"""Followers that are woken together: they take the event loop for less than half a millisecond."""
+"""The number of subscribers woken together, which block the event loop for less than 0.5 ms."""
 
 REST: Final = 6.0
-"""While an append waits, a round rests this many times as long as each slice took."""
+"""While an append is pending, a round pauses after each slice for this multiple of its run time."""
 
 REST_S_MAX: Final = 0.003
-"""… but no longer: a round of 2,000 followers takes half a second even where the loop is busy."""
+"""The longest pause after a slice. It keeps a round of 2,000 subscribers to half a second."""
 
 ROUND_REST_S_MAX: Final = 0.1
-"""While no append waits, a round rests once at its end: as long as it worked, up to this limit."""
+"""With no append pending, a round pauses once at its end, for its run time up to this limit."""
 
 SLICE_READ_WAIT_S: Final = 0.005
 """How long a slice waits for a read that it started. Otherwise the following slices would queue up
@@ -108,14 +110,14 @@ behind that read, and then all run at once."""
 
 
 class StreamForm(Enum):
-    """The ways in which a follower gets entries; the value is the media type."""
+    """A stream format. The value is its media type."""
 
     EVENTS = "text/event-stream"
     LINES = "application/x-ndjson"
 
     @property
     def heartbeat(self) -> bytes:
-        """Says that the node lives: a comment, or an empty line."""
+        """The keep-alive message: an SSE comment, or an empty line."""
         return b": \n\n" if self is StreamForm.EVENTS else b"\n"
 
 
@@ -125,7 +127,7 @@ OFFERED = (
     "application/jsonl",
     "application/ndjson",
 )
-"""Media types that `Accept` may ask for; the last two are other names of lines."""
+"""The media types that `Accept` may request. The last two are aliases for NDJSON."""
 
 
 class StreamEndReason(StrEnum):
@@ -139,10 +141,10 @@ class StreamEndReason(StrEnum):
 
 
 def beginning(first: EntryId, *, retry_ms: int = RETRY_MS) -> bytes:
-    """Return what a stream of events from entry `first` begins with, so that its head leaves.
+    """Return the preamble of an event stream that starts at entry `first`.
 
-    An id without data is no event, and all the same what a browser sends as Last-Event-ID: one
-    that is cut off before its first entry goes on where it began.
+    An id without data is not an event, but it sets the browser's Last-Event-ID. A browser that is
+    disconnected before its first entry therefore resumes at `first`.
     """
     return b"retry: %d\nid: %d\n\n" % (retry_ms, first - 1)
 
@@ -150,8 +152,8 @@ def beginning(first: EntryId, *, retry_ms: int = RETRY_MS) -> bytes:
 def events(lines: bytes) -> bytes:
     """Return entry lines as Server-Sent Events, each with its id.
 
-    An entry line holds no line end but its own (JSON escapes them), so that it is the one data
-    line of its event (https://html.spec.whatwg.org/multipage/server-sent-events.html).
+    JSON escapes newlines within an entry, so each entry fits in a single `data` line
+    (https://html.spec.whatwg.org/multipage/server-sent-events.html).
     """
     start = len(ENTRY_BEGINNING)
     return b"".join(
@@ -163,7 +165,7 @@ def events(lines: bytes) -> bytes:
 
 
 def bye(reason: StreamEndReason, next_id: EntryId) -> bytes:
-    """Return the event that a node ends a stream with: why, and where to go on."""
+    """Return the final event of a stream, with the reason and the id at which to resume."""
     return b'event: bye\ndata: {"reason":"%b","next":%d}\n\n' % (reason.encode(), next_id)
 
 
@@ -178,7 +180,7 @@ class SharedChunk:
         self._events: bytes | None = None
 
     def body(self, form: StreamForm) -> bytes:
-        """Return the entries as `form`; events are made when the first follower asks."""
+        """Return the entries in `form`. The event encoding is computed on first use and cached."""
         if form is StreamForm.LINES:
             return self._lines
         if self._events is None:
@@ -186,7 +188,7 @@ class SharedChunk:
         return self._events
 
 
-# --- who follows ----------------------------------------------------------------------------
+# --- subscribers ----------------------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)
@@ -205,16 +207,17 @@ WHOLE_LOG: Final = Selection()
 
 
 class Subscribers:
-    """The streams and long polls of one node: how many there are, and when they go on.
+    """Counts the streams and long polls of a node, and schedules their wake-ups.
 
-    One follower alone gets each entry at once. Many are woken a slice at a time, with rests that
-    leave most of the event loop to others, and get what came meanwhile some times a second. To wake
-    1,000 of them at each entry would take more than two cores at 100 appends a second.
+    A single subscriber gets each entry immediately. Many subscribers are woken one slice at a time,
+    with pauses that leave most of the event loop free, and so get new entries a few times per
+    second. Waking 1,000 subscribers for every entry would need more than two cores at 100 appends
+    per second.
 
     Attributes:
-        count: streams and long polls that are open.
-        shown_id: what followers are sent ends here, until the next round: so they stand at one
-            place, and share what is read and encoded.
+        count: The number of open streams and long polls.
+        shown_id: The last id to send in the current round. It keeps subscribers at the same
+            position, so that they share reads and encoding.
     """
 
     def __init__(self, node: Node, *, followers_max: int) -> None:
@@ -228,13 +231,13 @@ class Subscribers:
         self.router = TopicRouter(
             node, wait_until_visible=self.wait, wake_in_slices=self._wake_in_slices
         )
-        self._far = asyncio.Lock()
+        self._disk_read_lock = asyncio.Lock()
         self.count = 0
         self.shown_id = NO_ENTRY
 
     @contextmanager
     def place(self) -> Iterator[None]:
-        """Count one more, for as long as the context is open.
+        """Occupy a subscriber slot while the context is open.
 
         Raises:
             ProblemError: overloaded or stopping.
@@ -254,7 +257,10 @@ class Subscribers:
             self.count -= 1
 
     async def wait_until_visible(self, id: EntryId, seconds: float) -> None:
-        """Let a read wait for entry `id`, for `seconds` at the most. Raises: ProblemError."""
+        """Wait at most `seconds` for entry `id` in a long poll.
+
+        Raise ProblemError if overloaded.
+        """
         if id > self._node.feed.shown_id and seconds > 0:
             with self.place():
                 await self.wait(id, seconds)
@@ -280,7 +286,7 @@ class Subscribers:
                         await watch.wait(ends_at - clock())
 
     async def wait(self, id: EntryId, seconds: float) -> None:
-        """Return in a round that shows entry `id`, after `seconds`, or when the node stops."""
+        """Return in the round in which `id` is visible, after `seconds`, or when the node stops."""
         if self._node.stopping.is_set():
             return
         loop = asyncio.get_running_loop()
@@ -302,7 +308,7 @@ class Subscribers:
                 self._node.feed.unsubscribe(self._begin_rounds)
 
     async def _wake_at_stop(self) -> None:
-        """All at once: the server gives them 0.3 s together."""
+        """Wake all subscribers at once on shutdown, because the server waits only 0.3 s for them."""
         await self._node.stopping.wait()
         for woken in self._waiting:
             wake(woken)
@@ -312,7 +318,7 @@ class Subscribers:
             self._rounds = asyncio.get_running_loop().create_task(self._wake_in_rounds())
 
     async def _wake_in_rounds(self) -> None:
-        """Wake all for whom there is something, until there is nobody."""
+        """Run rounds until no waiting subscriber has a visible entry left to receive."""
         while True:
             self.shown_id = self._node.feed.shown_id
             due = [woken for woken, id_ in self._waiting.items() if id_ <= self.shown_id]
@@ -325,7 +331,7 @@ class Subscribers:
         """Wake a slice at a time. Rest between slices while an append waits, else at the end."""
         unrested_s = 0.0
         for start in range(0, len(due), SLICE):
-            began = time.perf_counter()  # The loop's own clock stands still meanwhile.
+            began = time.perf_counter()  # The loop's clock does not advance within a callback.
             self._latest_read = None
             for woken in due[start : start + SLICE]:
                 wake(woken)
@@ -382,13 +388,13 @@ class Subscribers:
         if topic is None:
             lines = await self._read_plain(first, last)
         elif ids is not None:
-            async with self._far:
+            async with self._disk_read_lock:
                 lines, _ = await topics.lines(topic, ids, selection.wanted)
         else:
             chunks = topics.entries(topic, first, last, selection.wanted)
-            async with self._far, aclosing(chunks):
+            async with self._disk_read_lock, aclosing(chunks):
                 lines = await anext(chunks, b"")
-        lines = self._share(lines)
+        lines = self._limit_to_share(lines)
         return SharedChunk(lines, EntryId((id_of_last(lines) if lines else last) + 1))
 
     async def _read_plain(self, first: EntryId, last: EntryId) -> bytes:
@@ -396,55 +402,59 @@ class Subscribers:
         if page is not None:
             lines = page.lines
         else:
-            # One at a time: a hundred that are far behind would keep all reading threads busy,
-            # and with them the interpreter, which appends need too.
-            async with self._far, aclosing(self._node.entries(first, last)) as chunks:
+            # Read from disk one at a time. Otherwise many lagging subscribers would occupy all
+            # reader threads and compete with appends for the GIL.
+            async with self._disk_read_lock, aclosing(self._node.entries(first, last)) as chunks:
                 lines = await anext(chunks, b"")
         if not lines:
             raise DamagedLogError(f"entry {first} was to be read, and nothing came")
         return lines
 
-    def _share(self, lines: bytes) -> bytes:
-        """Return as many lines as one follower may have on its way, one at least."""
+    def _limit_to_share(self, lines: bytes) -> bytes:
+        """Truncate `lines` to one subscriber's share of the send budget, keeping at least one line."""
         share = SENDING_BYTES_MAX // max(1, self.count)
         if len(lines) <= share:
             return lines
         return lines[: lines.rfind(b"\n", 0, share) + 1 or lines.find(b"\n") + 1]
 
 
-# --- from the request to the last entry -----------------------------------------------------
+# --- the route ------------------------------------------------------------------------------
 
 _Parts = AsyncGenerator[tuple[bytes, EntryId], None]
-"""Bytes for one follower, and where its stream goes on behind them."""
+"""Chunks for one subscriber, each with the id at which its stream continues."""
 
 
 class StreamRoutes:
-    """Those who follow the log of one node."""
+    """Serves `/logs/stream`."""
 
     def __init__(self, node: Node, followers: Subscribers) -> None:
         self._node = node
         self.followers = followers
 
     async def follow(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Answer `GET` or `HEAD /logs/stream`; raises as `AppendRoutes.append` does."""
+        """Serve `GET` or `HEAD /logs/stream`.
+
+        Raises ProblemError or ClientGone before responding.
+        """
         given = PARAMETERS.parse(scope["query_string"])
         selection = Selection(*shown_with(TOPIC(given), WITH(given)))
         accept = b",".join(value for name, value in scope["headers"] if name == b"accept")
-        form = _form(accept)
+        form = _negotiate_format(accept)
         if form is StreamForm.EVENTS and BY_PLACE in scope:
-            send = _with_places(send, scope[BY_PLACE])
+            send = _with_cursors(send, scope[BY_PLACE])
         first, resumed = _FROM(given), _LAST_EVENT_ID.in_headers(scope["headers"])
         await read_nothing(receive)
         if resumed is not None:
             first = resumed + 1
-        if first is None:  # not `shown_id`: a node that has just started shows less (R7)
+        # `shown_id` would be too low on a node that has just started, and replay old entries.
+        if first is None:
             first = (await self._node.read_point()).committed_id + 1
         first = first_from(EntryId(first), self._node)
         headers = [
             (b"content-type", form.value.encode()),
             NO_STORE,
             (b"vary", b"accept"),
-            (b"x-accel-buffering", b"no"),  # nginx would hold entries back
+            (b"x-accel-buffering", b"no"),  # Disables buffering in nginx.
             (b"log-committed", b"%d" % self._node.feed.shown_id),
         ]
         if scope["method"] == "HEAD":
@@ -459,7 +469,8 @@ class StreamRoutes:
         except ProblemError as error:
             if StreamForm.EVENTS.value.encode() not in accept:
                 raise
-            # An `EventSource` comes back by itself after a 200 alone, else it gives up for good.
+            # An `EventSource` reconnects only after a 200 response, so report the error as an
+            # event.
             reason, first = StreamEndReason(error.problem.kind.name), EntryId(first)
             body = beginning(first, retry_ms=RETRY_REFUSED_MS) + bye(reason, first)
             await send_answer(send, 200, headers, body)
@@ -467,7 +478,7 @@ class StreamRoutes:
     async def _send_entries(
         self, next_id: EntryId, form: StreamForm, send: Send, selection: Selection
     ) -> None:
-        """Send what is visible from `next_id` on until the node ends it, and then why."""
+        """Send entries from `next_id` on until the node ends the stream, then send the reason."""
         reason = StreamEndReason.STOPPING
         if selection.topic is None or selection.topic == EVERY_ENTRY:
             parts = self._parts(next_id, form, selection)
@@ -478,7 +489,7 @@ class StreamRoutes:
             async with aclosing(parts):
                 async for body, after in parts:
                     await _send_part(send, body)
-                    next_id = after  # not before: `bye` tells it
+                    next_id = after  # Advance only after sending, because `bye` reports it.
         except ReadInterruptedError:
             pass
         except TrimmedError as error:
@@ -496,11 +507,11 @@ class StreamRoutes:
             StreamEndReason.DAMAGED,
             StreamEndReason.TRIMMED,
         }:
-            return  # lines have no word for it: the connection breaks off in their middle (R13)
-        last_word = bye(reason, next_id) if form is StreamForm.EVENTS else b""
-        with suppress(TimeoutError):  # a client that is stuck is cut off
+            return  # NDJSON has no error event, so abort the connection instead.
+        final_chunk = bye(reason, next_id) if form is StreamForm.EVENTS else b""
+        with suppress(TimeoutError):  # A stalled client is disconnected.
             async with asyncio.timeout(BYE_S):
-                await send({"type": "http.response.body", "body": last_word})
+                await send({"type": "http.response.body", "body": final_chunk})
 
     async def _parts(self, next_id: EntryId, form: StreamForm, selection: Selection) -> _Parts:
         """Yield the entries from `next_id` on as they become visible, each time with the next id.
@@ -513,7 +524,7 @@ class StreamRoutes:
             if next_id <= followers.shown_id:
                 stretch = await followers.stretch(next_id, selection)
                 body, next_id = stretch.body(form), stretch.next_id
-                del stretch  # a client that takes nothing must not hold its other form too
+                del stretch  # A stalled client must not keep both encodings in memory.
                 yield body, next_id
             elif not stopping.is_set():
                 yield form.heartbeat, next_id
@@ -554,24 +565,24 @@ class StreamRoutes:
         return SharedChunk(b"", first)
 
 
-def _with_places(send: Send, log: bytes) -> Send:
-    """Return a `send` that names the log behind the id of each event, so that it is a place."""
+def _with_cursors(send: Send, log: bytes) -> Send:
+    """Wrap `send` to turn each event id into a cursor by appending the log id."""
 
-    async def send_places(message: Message) -> None:
+    async def send_with_cursors(message: Message) -> None:
         if "body" in message:
             message = {**message, "body": _EVENT_ID.sub(rb"\g<0>-" + log, message["body"])}
         await send(message)
 
-    return send_places
+    return send_with_cursors
 
 
 async def _send_part(send: Send, body: bytes) -> None:
-    """Raises: TimeoutError: the client is slow."""
+    """Send a chunk. Raise TimeoutError if the client does not read it within `SLOW_S`."""
     async with asyncio.timeout(SLOW_S):
         await send({"type": "http.response.body", "body": body, "more_body": True})
 
 
-def _form(accept: bytes) -> StreamForm:
+def _negotiate_format(accept: bytes) -> StreamForm:
     media_type = preferred(accept, OFFERED)
     if media_type is None:
         raise refusal(
