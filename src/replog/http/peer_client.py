@@ -184,10 +184,10 @@ class _Connection(asyncio.Protocol):
         except httptools.HttpParserError as error:
             self._fail(str(error))
         if len(self._body) > ANSWER_BYTES_MAX:
-            self._fail(f"the answer is longer than {ANSWER_BYTES_MAX} bytes")
+            self._fail(f"the response is larger than {ANSWER_BYTES_MAX} bytes")
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self._fail(str(exc or "the connection ended before the answer did"))
+        self._fail(str(exc or "the connection closed before the response was complete"))
 
     # --- httptools --------------------------------------------------------------------------
 

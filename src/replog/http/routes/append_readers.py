@@ -234,7 +234,7 @@ class _StrictBatchReader:
     def read_lines(self) -> None:
         batch, body = self.batch, self.batch.body.rstrip(SPACE)
         if not body:
-            raise refusal("malformed-json", f"The body holds no entry. {batch.how}")
+            raise refusal("malformed-json", f"The body contains no entries. {batch.how}")
         lines = body.split(b"\n", self.limits.batch_entries_max)
         for raw, line in zip(lines, self._positions(), strict=False):
             try:
@@ -271,7 +271,7 @@ class _StrictBatchReader:
                 break
             at = after_spaces(text, at + 1)
         if not text.startswith("]", at) or after_spaces(text, at + 1) != len(text):
-            what = "neither another entry nor the end of the array and the body follows it"
+            what = "it is not followed by a comma, or by a `]` that ends the body"
             raise batch.refuse("malformed-json", line, f"{what}. {batch.how}")
 
     def _positions(self) -> Iterator[int]:

@@ -46,23 +46,27 @@ CUT_MAX: Final = 1000
 
 _SHOWN = MetadataFields(topic=True, time=True)
 
-_LAST = whole_number("last", "So many entries of each node.", maximum=100, default=24)
-_FROM = whole_number("from", "The entries from this id on, not the newest.", minimum=1)
-_CUT = whole_number("cut", "Characters after which a message is cut.", maximum=CUT_MAX, default=200)
-_AFTER = whole_number("after", "Only events with a higher `seq`.", default=0)
-_AFTER_T = whole_number("after_t", "Only later seconds.", default=0)
-_SELF = one_word("self", "The asked node alone.", ("1",))
+_LAST = whole_number("last", "The number of entries to return per node.", maximum=100, default=24)
+_FROM = whole_number("from", "Return entries from this id instead of the newest.", minimum=1)
+_CUT = whole_number(
+    "cut", "Truncate messages to this many characters.", maximum=CUT_MAX, default=200
+)
+_AFTER = whole_number("after", "Return only events with a higher `seq`.", default=0)
+_AFTER_T = whole_number(
+    "after_t", "Return only the per-second statistics after this time.", default=0
+)
+_SELF = one_word("self", "Report only on the node that receives the request.", ("1",))
 _PARAMETERS = Parameters(_LAST, _FROM, _CUT, _AFTER, _AFTER_T, _SELF)
 
 
 class ShownEntry(msgspec.Struct, frozen=True, gc=False):
-    """An entry whose message may be cut."""
+    """An entry whose message may be truncated."""
 
-    id: Annotated[int, says("Its place in the log.")]
-    message: Annotated[str, says("Its beginning, where it is cut.")]
-    is_cut: Annotated[bool, says("There is more of the message.")] = False
-    topic: Annotated[str | None, says("The topic that it belongs to.")] = None
-    time: Annotated[str | None, says("When it was stored first, RFC 3339.")] = None
+    id: Annotated[int, says("The id of the entry.")]
+    message: Annotated[str, says("The message, or its beginning if it is truncated.")]
+    is_cut: Annotated[bool, says("Whether the message is truncated.")] = False
+    topic: Annotated[str | None, says("The topic of the entry.")] = None
+    time: Annotated[str | None, says("When the master stored the entry (RFC 3339).")] = None
 
     def cut_to(self, size: int) -> ShownEntry:
         if len(self.message) <= size:
@@ -71,58 +75,72 @@ class ShownEntry(msgspec.Struct, frozen=True, gc=False):
 
 
 class NodeView(msgspec.Struct, frozen=True, rename={"is_self": "self"}):
-    """One node; null is not known, or not so for its role."""
+    """The state of a node. A field is null if it is unknown or does not apply to the role."""
 
-    url: Annotated[str, says("As it is configured: where clients reach it.")]
-    node_id: Annotated[str | None, says("Made with the data directory.")] = None
-    is_self: Annotated[bool, says("It is the node that was asked.")] = False
-    is_up: Annotated[bool, says("It answers now.")] = False
-    is_down: Annotated[bool, says("Nothing listens there: its process has ended.")] = False
+    url: Annotated[str, says("The configured URL that clients use.")]
+    node_id: Annotated[str | None, says("The id of the node's data directory.")] = None
+    is_self: Annotated[bool, says("Whether this node served the request.")] = False
+    is_up: Annotated[bool, says("Whether the node responded.")] = False
+    is_down: Annotated[
+        bool, says("Whether the node refused the connection, so its process is not running.")
+    ] = False
     role: Annotated[
         str | None,
-        says("`master`, `secondary`, or `candidate` where it stands for master now."),
+        says("`master`, `secondary`, or `candidate` during an election."),
     ] = None
-    status: Annotated[str | None, says("`ok`, or the first reason why not.")] = None
-    reasons: Annotated[tuple[str, ...] | None, says("Why it is not ready, for people.")] = None
-    epoch: Annotated[int | None, says("The highest epoch that it knows.")] = None
+    status: Annotated[str | None, says("`ok`, or the first reason why the node is unhealthy.")] = (
+        None
+    )
+    reasons: Annotated[
+        tuple[str, ...] | None, says("Human-readable reasons why the node is not ready.")
+    ] = None
+    epoch: Annotated[int | None, says("The highest epoch that the node knows.")] = None
     voted_for: Annotated[
-        str | None, says("node_id of whom it follows, or voted for, in its epoch.")
+        str | None, says("The node_id that this node voted for, or follows, in its epoch.")
     ] = None
-    votes: Annotated[int | None, says("Of a candidate, and of the master that they elected.")] = (
-        None
-    )
-    voters: Annotated[int | None, says("Nodes that elect the master; null where it is fixed.")] = (
-        None
-    )
-    first_id: Annotated[int | None, says("The first entry that it has.")] = None
-    last_id: Annotated[int | None, says("Its last durable id.")] = None
-    committed_id: Annotated[int | None, says("Its readers see everything up to here.")] = None
+    votes: Annotated[
+        int | None, says("The votes received by a candidate or an elected master.")
+    ] = None
+    voters: Annotated[
+        int | None, says("The number of voters, or null if failover is disabled.")
+    ] = None
+    first_id: Annotated[int | None, says("The id of the first entry on the node.")] = None
+    last_id: Annotated[int | None, says("The last id on the node's disk.")] = None
+    committed_id: Annotated[int | None, says("The last id that is visible to readers.")] = None
     head: Annotated[str | None, says("Hash of its log: equal heads mean byte-identical logs.")] = (
         None
     )
     link: Annotated[
-        str | None, says("Of a secondary: how far its link to the master has come.")
+        str | None, says("For a secondary, the state of its replication connection.")
     ] = None
-    delay_s: Annotated[float | None, says("Of a secondary: its injected delay.")] = None
-    lag: Annotated[int | None, says("Of a secondary: entries that it lacks.")] = None
+    delay_s: Annotated[float | None, says("For a secondary, its injected delay in seconds.")] = None
+    lag: Annotated[int | None, says("For a secondary, the number of entries that it lacks.")] = None
     late_ms: Annotated[
-        int | None, says("Of a secondary: for how long it has lacked the first of them.")
+        int | None, says("For a secondary, the age of the oldest entry that it lacks.")
     ] = None
-    heard_ms_ago: Annotated[int | None, says("Of a secondary: since its master heard it.")] = None
-    entries: Annotated[tuple[ShownEntry, ...] | None, says("As asked for, in order.")] = None
+    heard_ms_ago: Annotated[
+        int | None, says("For a secondary, the time since the master last heard from it.")
+    ] = None
+    entries: Annotated[tuple[ShownEntry, ...] | None, says("The requested entries, in order.")] = (
+        None
+    )
 
 
 class ClusterView(msgspec.Struct, frozen=True):
-    """All nodes, and what happened lately.
+    """The state of all nodes, and recent events.
 
-    What one node tells has itself first, then what it sees of the nodes that it has links with.
+    A single node's report lists that node first, followed by the nodes that it is connected to.
     """
 
-    nodes: Annotated[tuple[NodeView, ...], says("The master first, then as configured.")]
-    seconds: Annotated[tuple[Second, ...], says("The last three minutes, the oldest first.")] = ()
-    events: Annotated[tuple[Happening, ...], says("The last 200, the oldest first.")] = ()
+    nodes: Annotated[
+        tuple[NodeView, ...], says("The master first, then the others in configured order.")
+    ]
+    seconds: Annotated[
+        tuple[Second, ...], says("Per-second statistics for the last three minutes, oldest first.")
+    ] = ()
+    events: Annotated[tuple[Happening, ...], says("The last 200 events, oldest first.")] = ()
     rights: Annotated[
-        tuple[str, ...], says("What this request may do: `read`, `append`, `admin` and others.")
+        tuple[str, ...], says("The caller's roles, such as `read`, `append` and `admin`.")
     ] = ()
 
 
@@ -165,14 +183,14 @@ def cluster_router(node: Node, exchange: PeerClient, access: Access) -> APIRoute
         PATH,
         responses=responses(answer("All nodes.", ClusterView)),
         openapi_extra={"parameters": _PARAMETERS.described},
-        summary="All nodes, and what happened lately",
+        summary="Get the state of all nodes",
     )
     async def view(request: Request) -> Response:
-        """The same from every node: the master first, then the secondaries as configured.
+        """Every node returns the same view: the master, then the secondaries in configured order.
 
-        `seconds` and `events` are those of the master; where none answers, those of the first
-        node that does. Each node tells its own full disk, with a `seq` of its own clock. A node
-        that does not answer within a second has `is_up` false.
+        `seconds` and `events` come from the master or, if it is unreachable, from the first node
+        that responds. Each node reports its own disk-full events, with a `seq` from its own clock.
+        A node that does not respond within a second has `is_up` set to false.
         """
         given = _PARAMETERS.parse(request.scope["query_string"])
         query = parse_question(given)

@@ -45,52 +45,56 @@ _EXAMPLE = '{"node": "http://127.0.0.1:8003"}'
 
 
 class NodeNamed(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Names one node."""
+    """Identifies a node."""
 
-    node: Annotated[str, says("Its URL, or the node_id of one that is there.")]
+    node: Annotated[str, says("The node's URL, or the node_id of an existing member.")]
 
 
 class MemberView(msgspec.Struct, frozen=True):
-    """One of the nodes that share a log; null is not known."""
+    """A member of the cluster. Unknown values are null."""
 
-    url: Annotated[str, says("Where clients reach it.")]
+    url: Annotated[str, says("The URL that clients use.")]
     peer_url: Annotated[
-        str | None, says("Where the other nodes do; null where the master is fixed.")
+        str | None, says("The URL that other nodes use, or null if failover is disabled.")
     ]
-    node_id: Annotated[str | None, says("Made with its data directory. The vote belongs to it.")]
-    vote: Annotated[bool, says("It elects the master; else it only copies.")]
-    master: Annotated[bool, says("It is the master now.")]
+    node_id: Annotated[
+        str | None, says("The id of the node's data directory. It identifies the voter.")
+    ]
+    vote: Annotated[bool, says("Whether the node is a voter. Non-voters only replicate the log.")]
+    master: Annotated[bool, says("Whether the node is the current master.")]
     health: Annotated[
         str | None, says("`HEALTHY`, `SUSPECTED` or `UNHEALTHY`, as the master sees it.")
     ]
-    lag: Annotated[int | None, says("Entries that it lacks, as the master knows it.")]
+    lag: Annotated[
+        int | None, says("The number of entries that the node lacks, as seen by the master.")
+    ]
 
 
 class MembersView(msgspec.Struct, frozen=True):
-    """All nodes that share a log."""
+    """The membership of the cluster."""
 
-    number: Annotated[int | None, says("Grows with each change; null where the master is fixed.")]
-    nodes: Annotated[tuple[MemberView, ...], says("Those with a vote, and copies.")]
+    number: Annotated[int | None, says("The membership version, or null if failover is disabled.")]
+    nodes: Annotated[tuple[MemberView, ...], says("All members, both voters and non-voters.")]
     committed: Annotated[
         bool | None,
         says(
-            "Whether a majority has stored this list; until then a new master may undo the last "
-            "change. Null without a master, or where the master is fixed."
+            "Whether a majority has stored this membership. Until then, a new master may undo the "
+            "last change. Null if there is no master or failover is disabled."
         ),
     ] = None
 
 
 _NODE = Parameter(
     "node",
-    "URL or `node_id` of the node that leaves.",
+    "The URL or `node_id` of the node to remove.",
     {"type": "string", "minLength": 1},
     str,
 )
 _PARAMETERS = Parameters(_NODE)
 
-_DONE = answer("The change is committed: the nodes from now on.", MembersView)
+_DONE = answer("The change is committed. The body is the new membership.", MembersView)
 _PENDING = answer(
-    "The change is not committed yet, and may end with this master's leadership.", MembersView
+    "The change is not committed yet, and may be lost if the master changes.", MembersView
 )
 _REFUSED = ("fixed-master", "change-refused", "no-answer", "not-ready")
 _BAD_BODY = ("malformed-json", "bad-field", "too-large", "unsupported-media-type")
@@ -117,12 +121,12 @@ def members_router(node: Node, exchange: PeerClient, forwarder: Forwarder) -> AP
     @router.get(
         MEMBERS_PATH,
         responses=responses(answer("All nodes.", MembersView)),
-        summary="The nodes that share the log",
+        summary="List the members of the cluster",
     )
     async def members(request: Request) -> Response:
-        """The same from every node, as their master sees them.
+        """Every node returns the master's view.
 
-        Without a master it is what the asked node knows, and the lag of the others is null.
+        Without a master, a node returns its own view, in which the lag of other nodes is null.
         """
         url = node.master_url
         if (
@@ -145,12 +149,13 @@ def _add_changes(router: APIRouter, changes: _Changes) -> None:
         MEMBERS_PATH,
         responses={**responses(_DONE, *_BAD_BODY, *_REFUSED), 202: _PENDING},
         openapi_extra=json_body(NodeNamed, _EXAMPLE),
-        summary="Let a node join",
+        summary="Add a node",
     )
     async def add(request: Request) -> Response:
-        """It gets a vote as soon as it has the whole log, which may take a while: 202 until then.
+        """The node becomes a voter when it has caught up. Until then, the response is 202.
 
-        `node` is the URL at which the other nodes reach it. It runs, with an empty directory.
+        `node` is the URL at which the other nodes reach it. The node must already be running, with
+        an empty data directory.
         """
         body = await read_small_body(request.receive, request.scope["headers"])
         url = _url(read_object(body, NodeNamed, _EXAMPLE).node)
@@ -163,15 +168,18 @@ def _add_changes(router: APIRouter, changes: _Changes) -> None:
             202: _PENDING,
         },
         openapi_extra={"parameters": _PARAMETERS.described},
-        summary="Let a node leave",
+        summary="Remove a node",
     )
     async def remove(request: Request) -> Response:
-        """A master hands over first, and the next one lets it go."""
+        """If the node is the master, it transfers leadership first, and the new master removes it."""
         # There is no body, but this check blocks cross-site requests.
         require_json(request.scope["headers"])
         name = _NODE(_PARAMETERS.parse(request.scope["query_string"]))
         if not name:
-            text = f"Say which node leaves: DELETE {MEMBERS_PATH}?node=http://127.0.0.1:8003"
+            text = (
+                "The node parameter is missing. Use DELETE "
+                f"{MEMBERS_PATH}?node=http://127.0.0.1:8003"
+            )
             raise refusal("bad-parameter", text, parameter="node")
         return await changes.make(request, partial(changes.remove, name))
 
@@ -179,10 +187,10 @@ def _add_changes(router: APIRouter, changes: _Changes) -> None:
         LEADING_PATH,
         responses=responses(_DONE, *_BAD_BODY, "unknown-node", *_REFUSED),
         openapi_extra=json_body(NodeNamed, _EXAMPLE),
-        summary="Let a node be the master",
+        summary="Transfer leadership",
     )
     async def lead(request: Request) -> Response:
-        """Appends wait for the moment that it takes."""
+        """Makes the given voter the master. Appends wait briefly during the transfer."""
         body = await read_small_body(request.receive, request.scope["headers"])
         name = read_object(body, NodeNamed, _EXAMPLE).node
         return await changes.make(request, partial(changes.lead, name), body)
@@ -221,8 +229,8 @@ class _Changes:
     async def add(self, url: str, listed: Members) -> bool:
         known = _find(url, listed)
         if known is not None:
-            vote = "" if known.has_vote else ", and gets its vote once it has the whole log"
-            raise refusal("change-refused", f"{url} is one of the nodes already{vote}.")
+            vote = "" if known.has_vote else ", and becomes a voter when it has caught up"
+            raise refusal("change-refused", f"{url} is already a member{vote}.")
         await self._check_joining_node(url, listed)
         self._node.change_members(joins=url)
         return await self._wait_for_commit(
@@ -249,10 +257,10 @@ class _Changes:
         if wanted.node_id == health.node_id:
             return True
         if not wanted.has_vote:
-            text = f"{wanted.url} has no vote yet: it gets one once it has the whole log."
+            text = f"{wanted.url} is not a voter yet. It becomes one when it has caught up."
             raise refusal("change-refused", text)
         if wanted.node_id not in _reachable_ids(health):
-            text = f"{wanted.url} is away: the master does not hear it. Start it, and ask again."
+            text = f"The master cannot reach {wanted.url}. Start that node, then retry."
             raise refusal("change-refused", text)
         await self._transfer_leadership(wanted)
         return None
@@ -263,8 +271,8 @@ class _Changes:
             what = "No other node took over" if to is None else f"{to.url} did not take over"
             raise refusal(
                 "change-refused",
-                f"{what} in time, so {self._node.url} is still the master, and takes "
-                "appends. `replog status` shows who is behind: ask again when nobody is.",
+                f"{what} in time, so {self._node.url} is still the master and accepts appends. "
+                "Retry when `replog status` shows that all nodes have caught up.",
             )
 
     async def _wait_for_commit(self, is_done: Callable[[Members], bool]) -> bool:
@@ -284,18 +292,18 @@ class _Changes:
                 response = await self._exchange(url, "GET", "/health")
             its = msgspec.json.decode(response.body, type=_JoiningNodeHealth)
         except (NoAnswerError, TimeoutError) as error:
-            reason = str(error) or "it took too long"
-            text = f"No node answers the master at {url}: {reason}. {start}, and ask again."
+            reason = str(error) or "the request timed out"
+            text = f"The master cannot reach a node at {url}: {reason}. {start}, then retry."
             raise refusal("change-refused", text) from error
         except msgspec.DecodeError as error:
-            text = f"What answers at {url} is no node. {start}, and ask again."
+            text = f"The server at {url} is not a replog node. {start}, then retry."
             raise refusal("change-refused", text) from error
         known = _find(its.node_id, listed)
         if known is not None:
-            text = f"The node at {url} is one of the nodes already, as {known.url}."
+            text = f"The node at {url} is already a member, as {known.url}."
             raise refusal("change-refused", text)
         if its.role == Role.MASTER or its.log_id not in (None, self._node.log_id):
-            text = f"The node at {url} has a log of its own. {start}, and ask again."
+            text = f"The node at {url} has a log of its own. {start}, then retry."
             raise refusal("change-refused", text)
 
 
@@ -358,8 +366,8 @@ def _fixed_master_error(node: Node) -> ProblemError:
     where = node.url if node.role is Role.MASTER else node.master_url
     return refusal(
         "fixed-master",
-        f"The master of this log is fixed{f': {where}' if where else ''}. Start it again with "
-        "`--failover on` and two secondaries or more: once all of them have the whole log, they "
+        f"The master of this log is fixed{f': {where}' if where else ''}. Restart it with "
+        "`--failover on` and at least two secondaries. When all of them have caught up, they "
         "elect the master, and nodes can join and leave.",
     )
 
@@ -367,9 +375,9 @@ def _fixed_master_error(node: Node) -> ProblemError:
 def _no_membership_error() -> ProblemError:
     return refusal(
         "not-ready",
-        "Nodes can join and leave once all that the master was started with have the whole log and "
-        "reach each other: `replog status` shows who is missing. Start it, and ask again; or start "
-        "the master without it among its --secondary.",
+        "The membership can change only after all initial secondaries have caught up and can "
+        "reach each other. `replog status` shows which node is missing. Start that node and "
+        "retry, or restart the master without its --secondary option.",
     )
 
 
@@ -377,15 +385,16 @@ def _require_majority_without(leaving: Member, listed: Members, health: Health) 
     """Reject a removal that would leave too few reachable voters to commit anything."""
     left = [one for one in listed.nodes if one.has_vote and one.node_id != leaving.node_id]
     if not left:
-        text = f"{leaving.url} is the only node with a vote. Add another one first."
+        text = f"{leaving.url} is the only voter. Add another node first."
         raise refusal("change-refused", text)
     unreachable = [one.url for one in left if one.node_id not in _reachable_ids(health)]
     needed = majority(len(left))
     if len(left) - len(unreachable) < needed:
         raise refusal(
             "change-refused",
-            f"Without {leaving.url}, appends would need {needed} of {len(left)} voters, and there "
-            f"is no answer from {' and '.join(unreachable)}. Start that first, or remove it first.",
+            f"Without {leaving.url}, appends would need {needed} of {len(left)} voters, but the "
+            f"master cannot reach {' and '.join(unreachable)}. Start or remove the unreachable nodes "
+            "first.",
         )
 
 
@@ -410,7 +419,7 @@ def _require_member(name: str, listed: Members) -> Member:
     found = _find(name, listed)
     if found is None:
         there = ", ".join(one.url for one in listed.nodes)
-        raise refusal("unknown-node", f"{quoted(name)} is none of the nodes: {there}.")
+        raise refusal("unknown-node", f"{quoted(name)} is not a member. The members are: {there}.")
     return found
 
 
@@ -419,5 +428,5 @@ def _url(text: str) -> str:
         return node_url(text)
     except ValueError:
         raise refusal(
-            "bad-field", f"{quoted(text)} is no URL of a node. Send {_EXAMPLE}.", field="node"
+            "bad-field", f"{quoted(text)} is not a valid node URL. Send {_EXAMPLE}.", field="node"
         ) from None

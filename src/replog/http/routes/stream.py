@@ -45,15 +45,16 @@ log = logging.getLogger("replog.http")
 
 _FROM = whole_number(
     "from",
-    "The first entry to send, 1 for all that are there; it may be ahead of the log. Without it, "
-    "what becomes visible after the request came.",
+    "The id of the first entry to send. 1 means the oldest available entry, and the id may be "
+    "past the end of the log. By default, only entries that become visible after the request are "
+    "sent.",
     minimum=1,
 )
 _LAST_EVENT_ID = replace(
     whole_number(
         "Last-Event-ID",
-        "The last entry that was received: the stream goes on after it, whatever from says. A "
-        "browser sends it by itself. 0 is none.",
+        "The id of the last entry received, or 0 for none. The stream resumes after it, "
+        "overriding `from`. Browsers send this header automatically when they reconnect.",
         place="header",
     ),
     must_be="the id of the last entry that was received; 0 is none",
@@ -243,12 +244,12 @@ class Subscribers:
             ProblemError: overloaded or stopping.
         """
         if self._node.stopping.is_set():
-            raise refusal("stopping", "The node stops; follow it again when it is back.")
+            raise refusal("stopping", "The node is stopping. Reconnect after it has restarted.")
         if self.count >= self._followers_max:
             raise refusal(
                 "overloaded",
-                f"{self._followers_max} clients follow the log or wait for an entry, which is this "
-                "node's limit. Follow another node, or try again later.",
+                f"This node has reached its limit of {self._followers_max} streams and long "
+                "polls. Use another node, or try again later.",
             )
         self.count += 1
         try:
@@ -407,7 +408,7 @@ class Subscribers:
             async with self._disk_read_lock, aclosing(self._node.entries(first, last)) as chunks:
                 lines = await anext(chunks, b"")
         if not lines:
-            raise DamagedLogError(f"entry {first} was to be read, and nothing came")
+            raise DamagedLogError(f"reading entry {first} returned no data")
         return lines
 
     def _limit_to_share(self, lines: bytes) -> bytes:
@@ -501,7 +502,7 @@ class StreamRoutes:
             )
             reason = StreamEndReason.DAMAGED
         except TimeoutError:
-            log.info("a stream ends at entry %d: its client is slow", next_id)
+            log.info("a stream ends at entry %d: the client reads too slowly", next_id)
             reason = StreamEndReason.SLOW
         if form is StreamForm.LINES and reason in {
             StreamEndReason.DAMAGED,
@@ -587,8 +588,8 @@ def _negotiate_format(accept: bytes) -> StreamForm:
     if media_type is None:
         raise refusal(
             "not-acceptable",
-            f"A stream is {OFFERED[0]} or {OFFERED[1]}, and Accept takes neither. Leave it out, or "
-            "name one of the two.",
+            f"A stream is {OFFERED[0]} or {OFFERED[1]}, and the Accept header allows neither. "
+            "Omit Accept, or request one of the two.",
         )
     return StreamForm.EVENTS if media_type == StreamForm.EVENTS.value else StreamForm.LINES
 
@@ -596,27 +597,29 @@ def _negotiate_format(accept: bytes) -> StreamForm:
 # --- in the OpenAPI document ----------------------------------------------------------------
 
 _SUCCESS: Schema = {
-    "description": "The entries, without an end.",
+    "description": "An endless stream of entries.",
     "headers": headers_of(
         {
-            "Log-Committed": "The last id that this node showed when the stream began: `1042`.",
+            "Log-Committed": "The last visible id when the stream started, such as `1042`.",
             "Vary": "`Accept`.",
-            "X-Accel-Buffering": "`no`: a proxy must not hold entries back.",
+            "X-Accel-Buffering": "`no`, which tells a proxy not to buffer the stream.",
         }
     ),
 }
 
 _EVENTS: Schema = {
     "type": "string",
-    "description": "`id` is the entry's id, `data` the entry as GET /logs has it. The event `bye` "
-    "ends the stream: its data has `reason` (stopping, slow, damaged, trimmed, overloaded) and "
-    "`next`, the id to go on with. A comment is sent where nothing came for 5 seconds.",
+    "description": (
+        "Each event has the entry's id in `id`, and the entry in `data`. A `bye` event ends the "
+        "stream. Its data has the `reason` (stopping, slow, damaged, trimmed or overloaded) and "
+        "`next`, the id at which to resume. A comment is sent as a heartbeat after 5 idle seconds."
+    ),
     "contentMediaType": "text/event-stream",
 }
 
 _LINES: Schema = {
     "type": "string",
-    "description": "One entry a line. An empty line where nothing came for 5 seconds.",
+    "description": "One entry per line. An empty line is sent as a heartbeat after 5 idle seconds.",
     "contentMediaType": "application/x-ndjson",
 }
 
@@ -636,9 +639,10 @@ _PROBLEMS = ("bad-header", "not-acceptable", "not-ready", "other-log", "trimmed"
 
 FOLLOW = operation(
     "follow_log",
-    "Follow the log",
-    "Entries as they become visible on this node, in order, none twice: as Server-Sent Events, or "
-    "one a line. Nothing is lost where a client goes on behind the last entry that it has.",
+    "Stream the log",
+    "Streams entries as they become visible on this node, in order and without duplicates, as "
+    "Server-Sent Events or one entry per line. A client that resumes after its last entry misses "
+    "nothing.",
     takes=PARAMETERS,
     answers=responses({**_SUCCESS, "content": _CONTENT}, *_PROBLEMS, "overloaded", "stopping"),
 )
@@ -646,7 +650,7 @@ FOLLOW = operation(
 HEAD_FOLLOW = operation(
     "head_stream",
     "The headers of GET /logs/stream",
-    "Nothing is followed.",
+    "Returns only the headers, without opening a stream.",
     takes=PARAMETERS,
     answers=responses(_SUCCESS, *_PROBLEMS, has_body=False),
 )
