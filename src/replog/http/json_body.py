@@ -341,7 +341,7 @@ def kind_of(value: object) -> str:
 
 
 def named(value: object) -> str:
-    """Describe an invalid value for an error: strings and short numbers literally, others by type."""
+    """Describe an invalid value for an error: literally if it is short, or else by its type."""
     if isinstance(value, str):
         return quoted(value)
     text = repr(value)

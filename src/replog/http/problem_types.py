@@ -579,8 +579,7 @@ _MEMBERS: Mapping[str, tuple[object, str]] = MappingProxyType(
         "committed": ("integer", "The last id that is visible on this node."),
         "lag_ms": (
             ["integer", "null"],
-            "Milliseconds since this node was last caught up with the master, or null if it has "
-            "not caught up yet.",
+            "Milliseconds since this node was last caught up, or null if it never was.",
         ),
     }
 )

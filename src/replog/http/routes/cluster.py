@@ -236,7 +236,7 @@ class Cluster:
         return await asyncio.shield(running)
 
     async def own_view(self, query: ClusterQuery) -> ClusterView:
-        """Return this node's own report, including its view of the nodes that it is connected to."""
+        """Return this node's own report, including its view of the connected nodes."""
         entries = await self._shown_entries(query)
         health, timeline = self._node.health(), self._node.timeline
         voting = health.voting

@@ -171,7 +171,7 @@ def _add_changes(router: APIRouter, changes: _Changes) -> None:
         summary="Remove a node",
     )
     async def remove(request: Request) -> Response:
-        """If the node is the master, it transfers leadership first, and the new master removes it."""
+        """A master that is to be removed transfers leadership first."""
         # There is no body, but this check blocks cross-site requests.
         require_json(request.scope["headers"])
         name = _NODE(_PARAMETERS.parse(request.scope["query_string"]))
@@ -393,7 +393,7 @@ def _require_majority_without(leaving: Member, listed: Members, health: Health) 
         raise refusal(
             "change-refused",
             f"Without {leaving.url}, appends would need {needed} of {len(left)} voters, but the "
-            f"master cannot reach {' and '.join(unreachable)}. Start or remove the unreachable nodes "
+            f"master cannot reach {' and '.join(unreachable)}. Start or remove those nodes "
             "first.",
         )
 

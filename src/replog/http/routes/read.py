@@ -190,7 +190,7 @@ class ReadRoutes:
         self._streamed_responses = 0
 
     def now(self, head: RequestHead) -> WholeAnswer | None:
-        """Return the response to a GET if it needs no waiting or disk I/O, or None to use `read`."""
+        """Return the response to a GET, or None if it needs `read` for waiting or disk I/O."""
         try:
             request, read_headers = parse_request(head.path, head.query), parse_wish(head.headers)
             point = self._node.read_point_now() if request.waits_for_nothing else None
@@ -330,7 +330,7 @@ class ReadRoutes:
         )
 
     async def _last(self, request: ReadRequest, committed: EntryId) -> EntryId:
-        """Return the last committed id that was stored before the request's `until` time, if any."""
+        """Return the last committed id that was stored before the request's `until` time."""
         if request.until_ms is None:
             return committed
         try:

@@ -309,7 +309,7 @@ class Subscribers:
                 self._node.feed.unsubscribe(self._begin_rounds)
 
     async def _wake_at_stop(self) -> None:
-        """Wake all subscribers at once on shutdown, because the server waits only 0.3 s for them."""
+        """Wake all subscribers at once on shutdown, because the server waits only 0.3 s."""
         await self._node.stopping.wait()
         for woken in self._waiting:
             wake(woken)
@@ -412,7 +412,7 @@ class Subscribers:
         return lines
 
     def _limit_to_share(self, lines: bytes) -> bytes:
-        """Truncate `lines` to one subscriber's share of the send budget, keeping at least one line."""
+        """Truncate `lines` to one subscriber's share of the send budget, but at least one line."""
         share = SENDING_BYTES_MAX // max(1, self.count)
         if len(lines) <= share:
             return lines
