@@ -1,9 +1,11 @@
-"""Requests that a node passes on to the master, or to another member of its cluster.
+"""Forward requests to the master, or to another member of the cluster.
 
-NETWORK. Where masters are elected, every node takes what only the master answers. Elsewhere a
-request is passed on because its header asks for it: a page may speak to the node that it came from
-alone. Three rules keep others from using this: a node asks members of its own cluster alone; what
-it passes on says so, and goes no farther; and nothing is passed on for a page of another site.
+With failover, every node forwards the requests that only the master can serve. Without failover, a
+client must opt in with `Replog-Pass-On`. The console does so, because a page may contact only its
+own origin. Three rules prevent abuse as a proxy:
+- A node forwards only to members of its own cluster.
+- A forwarded request is marked, and is never forwarded again.
+- Cross-site browser requests are never forwarded.
 """
 
 from __future__ import annotations
@@ -45,63 +47,72 @@ PASS_ON: Final = Parameter(
 )
 
 UNDER_WAY_MAX: Final = 1000
-"""For each number of nodes that is asked for. Each holds a connection to the master."""
+"""The limit on forwarded appends per write concern.
+
+Each one occupies a connection to the master.
+"""
 
 MASTER_WITHIN_S: Final = 5.0
-"""How long a request waits for a master. An election takes less than a second, and about two where
-the old master hangs."""
+"""How long a request waits for a master.
+
+An election takes less than a second, or about two if the old master hangs.
+"""
 LATE_S: Final = 0.9
-"""So much later than its timeout an append is answered at the latest: a master that is busy says
-a little earlier that it was stored nowhere."""
+"""The grace period after an append's timeout.
+
+It lets a busy master report, slightly earlier, that the append was not stored.
+"""
 CONNECTED_BEFORE_S: Final = 0.1
-"""So much earlier a connection must be there: without one nothing was sent, nor is in doubt."""
+"""Connecting must finish this long before the deadline.
+
+A timeout while connecting is then known to have sent nothing, instead of having an unknown outcome.
+"""
 PAUSE_S: Final = 0.05
 PAUSE_S_MAX: Final = 0.1
 PAUSE_STEP_S: Final = 0.003
 """The pause between two tries grows by this much, so it is short during a normal election."""
-LOOK_EVERY_S: Final = 0.05
-"""How often a node that waits for the master's answer looks whether that is still the master."""
+MASTER_CHECK_INTERVAL_S: Final = 0.05
+"""How often to check that the target of a forwarded request is still the master."""
 
-_ASKED = frozenset({b"content-type", b"content-encoding", KEY_HEADER.key, AUTHOR, CALLER})
-_ANSWERED = frozenset(
+_REQUEST_HEADERS = frozenset({b"content-type", b"content-encoding", KEY_HEADER.key, AUTHOR, CALLER})
+_RESPONSE_HEADERS = frozenset(
     {b"content-type", b"cache-control", b"retry-after", b"log-acks", b"idempotency-replayed"}
 )
-"""The headers that are passed on; all others are between two ends of a connection."""
+"""The end-to-end headers that are forwarded in requests and responses. All others are dropped."""
 
-_ELSEWHERE = frozenset({"not-the-master", "ask-the-master", "superseded", "stopping"})
-"""Problems of a node that is not the master, or not any more: it has stored nothing."""
+_NOT_MASTER_PROBLEMS = frozenset({"not-the-master", "ask-the-master", "superseded", "stopping"})
+"""Errors from a node that is not, or is no longer, the master. It has stored nothing."""
 
 _UNKNOWN: Final = "outcome-unknown"
-_KEY_LOOKED_FOR = frozenset({"precondition-failed", "idempotency-key-reused"})
-"""Refusals of a master that looked for the key: had an earlier try been stored, it would say so."""
+_PROBLEMS_AFTER_KEY_LOOKUP = frozenset({"precondition-failed", "idempotency-key-reused"})
+"""Errors that a master returns after looking up the key.
+
+They prove that no earlier attempt was stored.
+"""
 
 _PLAIN_KEY = re.compile(r"[!#-~]+")
-"""A key that a header holds as it is."""
+"""Matches an idempotency key that can be sent in a header without quoting."""
 
 Fields = Sequence[tuple[bytes, bytes]]
 
 Here = Callable[[AppendRequest, float | None], Awaitable[WholeAnswer]]
-"""Appends at this node, which is the master, and returns its answer; given the timeout."""
+"""Appends on this node when it is the master, given the timeout, and returns the response."""
 
 
 def asks_to_pass_on(headers: Fields) -> bool:
-    """Return whether a request is to be passed on; one of a foreign page never is."""
+    """Return whether the request opts in to forwarding and may be forwarded."""
     fields = dict(headers)
     return may_pass_on(fields) and fields.get(PASS_ON.key) == b"1"
 
 
 def may_pass_on(fields: Mapping[bytes, bytes]) -> bool:
-    """Return whether a request comes from a client itself, and not from a page of another site.
-
-    Args:
-        fields: its headers by name.
-    """
+    """Return whether the headers show neither a cross-site nor an already forwarded request."""
     is_own = fields.get(b"sec-fetch-site", b"none") in (b"none", b"same-origin")
     return is_own and PASSED_ON[0] not in fields
 
 
 class Forwarder:
-    """Passes on what only the master answers."""
+    """Forwards requests that only the master can serve, and retries them across failovers."""
 
     def __init__(self, node: Node, exchange: PeerClient, limits: Limits) -> None:
         self._node = node
@@ -110,13 +121,14 @@ class Forwarder:
             count_max=min(UNDER_WAY_MAX, limits.waiting_appends_max),
             bytes_max=limits.request_bytes_max,
         )
-        self._asked: dict[asyncio.Timeout, str] = {}
-        """What is under way, with the URL of the master that has it."""
-        self._looking: asyncio.TimerHandle | None = None
+        self._in_flight: dict[asyncio.Timeout, str] = {}
+        """The timeout of each request in flight, mapped to the URL of the master that it went to.
+        """
+        self._master_check_timer: asyncio.TimerHandle | None = None
         self._keys = map(f"{secrets.token_hex(8)}-{{}}".format, count(1))
 
     def takes(self, headers: Fields) -> bool:
-        """Return whether this node passes on what only the master answers."""
+        """Return whether this node should forward a request with these headers to the master."""
         if self._node.has_failover:
             return may_pass_on(dict(headers))
         return self._node.master_url is not None and asks_to_pass_on(headers)
@@ -131,14 +143,14 @@ class Forwarder:
         body: bytes = b"",
         within_s: float | None = None,
     ) -> WholeAnswer:
-        """Return what the member at `url` answers to a request that is sent once.
+        """Send a request once to the member at `url`, and return its response.
 
         Raises:
             ProblemError: no-answer.
         """
         try:
             async with asyncio.timeout(within_s):
-                return await self._ask(url, method, target, headers, body)
+                return await self._send(url, method, target, headers, body)
         except (NoAnswerError, TimeoutError) as error:
             raise refusal(
                 "no-answer",
@@ -155,14 +167,14 @@ class Forwarder:
         *,
         within_s: float,
     ) -> Response:
-        """Answer a request at the master, whichever node that is by then.
+        """Serve a request on the current master, retrying if the master changes.
 
         Args:
-            here: for where it is this node; returns None where the next master must be asked.
-            within_s: how long another one may take.
+            here: Serves the request if this node is the master. It returns None to retry.
+            within_s: The timeout for each forwarded attempt.
 
         Raises:
-            ProblemError: not-ready, no-answer, or one of `here`.
+            ProblemError: not-ready, no-answer, or an error from `here`.
         """
         node, headers = self._node, request.scope["headers"]
         clock = asyncio.get_running_loop().time
@@ -175,7 +187,7 @@ class Forwarder:
                 break
             elif node.master_url is not None:
                 query = request.scope["query_string"].decode("latin-1")
-                told = await self.to(
+                relayed = await self.to(
                     node.master_url,
                     request.method,
                     f"{request.url.path}?{query}".rstrip("?"),
@@ -183,8 +195,8 @@ class Forwarder:
                     body=body,
                     within_s=within_s,
                 )
-                if told.status != 503:
-                    return response_of(told)
+                if relayed.status != 503:
+                    return response_of(relayed)
             await asyncio.sleep(PAUSE_S)
         raise refusal(
             "not-ready",
@@ -192,7 +204,7 @@ class Forwarder:
             "as soon as a majority of them runs: ask again.",
         )
 
-    async def _ask(
+    async def _send(
         self,
         url: str,
         method: str,
@@ -202,11 +214,11 @@ class Forwarder:
         *,
         connect_until: float = inf,
     ) -> WholeAnswer:
-        """Raises: NoAnswerError."""
+        """Send a request with only its end-to-end headers. Raises: NoAnswerError."""
         node = self._node
         assert url in node.members or url == node.master_url, url
-        asked = [PASSED_ON, *(header for header in headers if header[0] in _ASKED)]
-        told = await self._exchange(
+        asked = [PASSED_ON, *(header for header in headers if header[0] in _REQUEST_HEADERS)]
+        relayed = await self._exchange(
             node.peer_url(url),
             method,
             target,
@@ -214,19 +226,19 @@ class Forwarder:
             body=body,
             connect_until=connect_until,
         )
-        answered = [header for header in told.headers if header[0] in _ANSWERED]
-        if told.status != 204:  # RFC 9110, section 8.6
-            answered.append((b"content-length", b"%d" % len(told.body)))
-        return WholeAnswer(told.status, answered, told.body)
+        answered = [header for header in relayed.headers if header[0] in _RESPONSE_HEADERS]
+        if relayed.status != 204:  # RFC 9110, section 8.6
+            answered.append((b"content-length", b"%d" % len(relayed.body)))
+        return WholeAnswer(relayed.status, answered, relayed.body)
 
     # --- appends ------------------------------------------------------------------------------
 
     def is_for_another(self, answer: WholeAnswer, request: AppendRequest) -> bool:
-        """Return whether the next master can take an append that got this answer."""
+        """Return whether an append that got this response can be retried on the next master."""
         if answer.status < 400 or not self._node.has_failover:
             return False
         name = problem_in(answer)
-        return name in _ELSEWHERE or (name == _UNKNOWN and bool(request.keys))
+        return name in _NOT_MASTER_PROBLEMS or (name == _UNKNOWN and bool(request.keys))
 
     async def append(
         self,
@@ -236,15 +248,15 @@ class Forwarder:
         ends_at: float,
         before: WholeAnswer | None = None,
     ) -> WholeAnswer:
-        """Return what the master answers to an append, whichever node that is by then.
+        """Forward an append to the current master, and return its response.
 
         Args:
-            here: for where it is this node.
-            ends_at: when its timeout passes, by the clock of the loop.
-            before: what this node answered, which was the master until now.
+            here: Performs the append if this node becomes the master.
+            ends_at: The append's deadline on the event loop's clock.
+            before: This node's own response, if it was the master when the append arrived.
 
         Raises:
-            ProblemError: it was refused here, or there was no answer.
+            ProblemError: This node rejected the append, or no master responded.
         """
         copies, size = self._node.copies_of(request.concern), sum(map(len, request.messages))
         try:
@@ -252,10 +264,10 @@ class Forwarder:
         except ProblemError:
             if before is None:
                 raise
-            return before  # it may be stored, and must not be told that nothing was
+            return before  # The append may be stored, so `overloaded` would be untrue.
         try:
             if self._node.has_failover:
-                return await self._until_answered(request, here, ends_at, before)
+                return await self._append_with_retries(request, here, ends_at, before)
             url = self._node.master_url
             assert url is not None, "known when the request was taken"
             left_s = _left_s(ends_at)
@@ -265,13 +277,13 @@ class Forwarder:
         finally:
             self._waiting.remove(copies, size)
 
-    async def _until_answered(
+    async def _append_with_retries(
         self, request: AppendRequest, here: Here, ends_at: float, answer: WholeAnswer | None
     ) -> WholeAnswer:
-        """Send it to one master after the other, until one has stored or refused it.
+        """Retry the append on each successive master until one stores or rejects it.
 
-        It is stored once, for it has a key, if only one that is made here. Once a try is in doubt,
-        a refusal says nothing of it unless the master looked for the key.
+        An idempotency key, generated here if the client sent none, prevents duplicates. After an
+        attempt with an unknown outcome, a rejection is final only if the master looked up the key.
         """
         clock = asyncio.get_running_loop().time
         own_key = None if request.keys else next(self._keys)
@@ -279,53 +291,51 @@ class Forwarder:
             keys = keys_of_batch(own_key, len(request.messages))
             request = msgspec.structs.replace(request, keys=keys)
         log_at = self._node.head.last_id
-        search = _Search(ends_at)
+        search = _RetryBudget(ends_at)
         is_in_doubt = False
         while True:
             if answer is not None:
                 name = problem_in(answer)
                 is_in_doubt |= name == _UNKNOWN
-                is_final = not name or name in _KEY_LOOKED_FOR
-                if is_final or not (is_in_doubt or name in _ELSEWHERE):
-                    return answer if own_key is None else _as_first(answer)
+                is_final = not name or name in _PROBLEMS_AFTER_KEY_LOOKUP
+                if is_final or not (is_in_doubt or name in _NOT_MASTER_PROBLEMS):
+                    return answer if own_key is None else _without_replayed_header(answer)
                 if is_in_doubt and clock() >= ends_at:
                     break
             is_forgotten = self._node.head.last_id - log_at >= KEY_WINDOW_ENTRIES // 2
             if self._node.stopping.is_set() or (is_in_doubt and is_forgotten):
                 break
-            if not await search.goes_on():
+            if not await search.wait_for_next_attempt():
                 break
             left_s = _left_s(ends_at)
             if self._node.role is Role.MASTER:
                 answer = await here(request, left_s)
             else:
-                answer = await self._at_master(request, ends_at)
+                answer = await self._append_on_master(request, ends_at)
         if is_in_doubt:
             raise ProblemError(unknown_outcome("no master said so in time", own_key))
         raise self._no_master("Nothing was stored: send it again.")
 
-    async def _at_master(self, request: AppendRequest, ends_at: float) -> WholeAnswer | None:
-        """Return what the other node answers that is the master now; None where there is none."""
+    async def _append_on_master(self, request: AppendRequest, ends_at: float) -> WholeAnswer | None:
+        """Send the append to the current master. Return None if nothing could be sent."""
         target, headers, body = _encoded(request, _left_s(ends_at))
         try:
-            return await self._ask_master("POST", target, headers, body, until=ends_at + LATE_S)
+            return await self._send_to_master("POST", target, headers, body, until=ends_at + LATE_S)
         except NoConnectionError:
             return None
         except NoAnswerError as error:
             return whole_problem(unknown_outcome(str(error)))
 
-    # --- receipts -----------------------------------------------------------------------------
+    # --- acknowledgements ---------------------------------------------------------------------
 
     async def receipt(self, scope: Scope, wait_s: float) -> WholeAnswer | None:
-        """Return what the master answers to a question for a receipt.
-
-        None where this node is the master by now.
+        """Forward an acknowledgement query. Return None if this node has become the master.
 
         Args:
-            wait_s: how long the master may wait itself.
+            wait_s: How long the master may wait before it responds.
 
         Raises:
-            ProblemError: there was no answer.
+            ProblemError: No master responded.
         """
         node = self._node
         target = quote(scope["path"])
@@ -335,13 +345,13 @@ class Forwarder:
             url = node.master_url
             assert url is not None, "known when the request was taken"
             return await self.to(url, "GET", target, within_s=wait_s + MASTER_WITHIN_S)
-        search = _Search(inf)
-        while not node.stopping.is_set() and await search.goes_on():
+        search = _RetryBudget(inf)
+        while not node.stopping.is_set() and await search.wait_for_next_attempt():
             if node.role is Role.MASTER:
                 return None
             with suppress(NoAnswerError):
-                answer = await self._ask_master("GET", target)
-                if answer is not None and problem_in(answer) not in _ELSEWHERE:
+                answer = await self._send_to_master("GET", target)
+                if answer is not None and problem_in(answer) not in _NOT_MASTER_PROBLEMS:
                     return answer
         raise self._no_master("It alone knows: ask again.")
 
@@ -355,7 +365,7 @@ class Forwarder:
         )
         return refusal("not-ready", f"{'; '.join(self._node.readiness()) or why}. {what_now}")
 
-    async def _ask_master(
+    async def _send_to_master(
         self,
         method: str,
         target: str,
@@ -364,63 +374,66 @@ class Forwarder:
         *,
         until: float = inf,
     ) -> WholeAnswer | None:
-        """Return what the master answers, None where there is none now.
+        """Return the master's response, or None if no master is known.
 
         Args:
-            until: how long it may take, by the clock of the loop.
+            until: The deadline on the event loop's clock.
 
         Raises:
-            NoAnswerError: it broke off, the time is up, or another one reigns meanwhile.
+            NoAnswerError: The connection failed, the deadline passed, or the master changed.
         """
         url = self._node.master_url
         if url is None:
             return None
-        if self._looking is None:
-            self._look()
+        if self._master_check_timer is None:
+            self._check_master()
         limit = asyncio.timeout_at(None if until == inf else until)
-        self._asked[limit] = url
+        self._in_flight[limit] = url
         try:
             async with limit:
                 connect_until = until - CONNECTED_BEFORE_S
                 asked = (url, method, target, headers, body)
-                answer = await self._ask(*asked, connect_until=connect_until)
+                answer = await self._send(*asked, connect_until=connect_until)
         except TimeoutError as error:
             is_master = url == self._node.master_url
             why = "it did not answer in time" if is_master else "it is the master no more"
             raise NoAnswerError(why) from error
         finally:
-            self._asked.pop(limit, None)
+            self._in_flight.pop(limit, None)
         answer.headers.append((b"log-master", url.encode()))
         return answer
 
-    def _look(self) -> None:
-        """Wait no more for a node that is not the master any more, now and as long as one is asked.
+    def _check_master(self) -> None:
+        """Time out requests to a former master, and repeat while requests are in flight.
 
-        One that hangs would never say so.
+        A master that hangs would never report that it has been replaced.
         """
         loop, master = asyncio.get_running_loop(), self._node.master_url
-        for limit in [limit for limit, url in self._asked.items() if url != master]:
-            del self._asked[limit]
+        for limit in [limit for limit, url in self._in_flight.items() if url != master]:
+            del self._in_flight[limit]
             limit.reschedule(loop.time())
-        is_needed = self._looking is None or self._asked
-        self._looking = loop.call_later(LOOK_EVERY_S, self._look) if is_needed else None
+        is_needed = self._master_check_timer is None or self._in_flight
+        self._master_check_timer = (
+            loop.call_later(MASTER_CHECK_INTERVAL_S, self._check_master) if is_needed else None
+        )
 
 
-class _Search:
-    """For how long a request looks for a master, and how it pauses between two tries."""
+class _RetryBudget:
+    """The retry budget and backoff of a request that is waiting for a master."""
 
     def __init__(self, ends_at: float) -> None:
-        """Args: ends_at: when the timeout of the request passes."""
+        """`ends_at` is the request's deadline on the event loop's clock."""
         self._clock = asyncio.get_running_loop().time
         self._latest = ends_at + LATE_S
         self._tried_at = self._clock()
         self._gives_up_at = self._tried_at + MASTER_WITHIN_S
         self._pause_s = 0.0
 
-    async def goes_on(self) -> bool:
-        """Pause, but not before the first try; return False where it is to give up."""
+    async def wait_for_next_attempt(self) -> bool:
+        """Wait before each attempt except the first. Return False if the budget is used up."""
         now = self._clock()
-        if now - self._tried_at > 2 * PAUSE_S_MAX:  # a master had it for so long
+        # The last attempt reached a master, so restart the budget.
+        if now - self._tried_at > 2 * PAUSE_S_MAX:
             self._gives_up_at = now + MASTER_WITHIN_S
         if now >= min(self._gives_up_at, self._latest):
             return False
@@ -430,35 +443,35 @@ class _Search:
         return True
 
 
-class _Kind(msgspec.Struct):
+class _ProblemBody(msgspec.Struct):
     type: str = ""
 
 
 def problem_in(answer: WholeAnswer) -> str:
-    """Return the name of the problem that is answered; "" where it is none."""
+    """Return the name of the problem type in a response, or "" if it has none."""
     if answer.status < 400:
         return ""
     try:
-        return msgspec.json.decode(answer.body, type=_Kind).type.rpartition("/")[2]
+        return msgspec.json.decode(answer.body, type=_ProblemBody).type.rpartition("/")[2]
     except msgspec.DecodeError:
         return ""
 
 
-def _as_first(answer: WholeAnswer) -> WholeAnswer:
-    """Return the answer to an append that its client sent once, however often this node did."""
+def _without_replayed_header(answer: WholeAnswer) -> WholeAnswer:
+    """Remove `Idempotency-Replayed`, because only this node retried and the client did not."""
     headers = [header for header in answer.headers if header[0] != b"idempotency-replayed"]
     return WholeAnswer(answer.status, headers, answer.body)
 
 
 def _left_s(ends_at: float) -> float | None:
-    """Return what is left of a timeout, rounded up: heads that are equal are read faster."""
+    """Return the remaining time, rounded up to 10 ms so that the master's head cache can hit."""
     if ends_at == inf:
         return None
     return max(0, ceil(100 * (ends_at - asyncio.get_running_loop().time()))) / 100
 
 
 def _encoded(request: AppendRequest, timeout_s: float | None) -> tuple[str, Fields, bytes]:
-    """Return an append as target, headers and body."""
+    """Encode an append as a request target, headers and body."""
     expect = request.expect
     query: dict[str, str | float | list[str] | None] = {
         "w": request.concern,
@@ -476,7 +489,7 @@ def _encoded(request: AppendRequest, timeout_s: float | None) -> tuple[str, Fiel
     headers = [(b"content-type", kind)]
     if request.author is not None:
         headers.append((AUTHOR, quote(request.author).encode()))
-    if keys and keys[0] == keys[-1]:  # one of all messages together
+    if keys and keys[0] == keys[-1]:  # one key for the whole batch
         assert keys[0] is not None
         if _PLAIN_KEY.fullmatch(keys[0]):
             headers.append((KEY_HEADER.key, keys[0].encode()))

@@ -1,15 +1,15 @@
-"""One HTTP/1.1 connection, from the bytes that arrive to those that leave.
+"""An HTTP/1.1 connection: request framing, pipelining, backpressure and timeouts.
 
-NETWORK. A connection takes one request at a time, once its client has taken most of the answer
-before. A request that is here as a whole is offered to `Serving.direct`, which answers appends and
-small reads without a task; the others go to the ASGI application. What arrives behind a request
-waits as it came, and no more is read until its turn.
+A connection handles one request at a time, and starts the next only when the client has read most
+of the previous response. A complete request is first offered to `ServerState.direct`, which serves
+appends and small reads without a task. Other requests go to the ASGI application. Pipelined
+requests stay unparsed in the input buffer, and reading pauses until their turn.
 
     input ──▶ head ──▶ body ──▶ direct ───────▶ answer ──▶ the next head
                  │       └────▶ application ──▶ answer ──▶ the next head
                  └─ an upgrade: the connection is another protocol's
 
-Deadlines are counted in sweeps over all connections, so that no request sets a timer.
+Timeouts are counted in periodic sweeps over all connections, so no request needs its own timer.
 """
 
 from __future__ import annotations
@@ -56,39 +56,43 @@ if TYPE_CHECKING:
 log = logging.getLogger("replog.http")
 
 FREE_BYTES: Final = 4 * 1024
-"""What each connection may hold uncounted: an ordinary head, and a small body that is arriving."""
+"""Bytes that a connection may buffer outside the shared budget: a typical head and a small body."""
 
 HEAD_FACTOR: Final = 3
-"""How much longer a head is as Python's objects."""
+"""The memory of a parsed head, as a multiple of its size on the wire."""
 
 BODY_BYTES_MAX: Final = 64 * 1024
-"""How much of a body waits for the application; then no more is read."""
+"""Reading pauses when this much of a body is waiting for the application."""
 
 UNSENT_BYTES_MAX: Final = 1024
-"""How much of an answer waits for its client; then the application waits, too."""
+"""The application's `send` blocks when this much of a response is waiting for the client."""
 
 KERNEL_BYTES_MAX: Final = 64 * 1024
-"""… and how much the kernel holds beside it, for a client that has no room for more."""
+"""The limit on unsent bytes in the kernel's socket buffer, per connection."""
 
 UNCOPIED_BYTES: Final = 16 * 1024
-"""A chunk from here on goes to the transport as it is, between its size and its end: thousands
-of stuck followers hold one and the same bytes then, and a long read is copied once less."""
+"""Chunks of this size or more are written without being joined to their framing.
+
+Thousands of stalled subscribers then share one bytes object, and large reads save a copy.
+"""
 
 DISCARDED_BYTES_MAX: Final = 64 * 1024 * 1024
-"""How long a refused body may be that is read and thrown away, so that its client reads the answer:
-where a connection is closed before all came, it is reset."""
+"""How much of a rejected body is read and discarded.
+
+Closing a connection with unread data resets it, and the client may then lose the error response.
+"""
 
 DISCARDED_FOR_S: Final = 5.0
-"""… and for how long, where it may never end."""
+"""How long a rejected body is discarded if it is chunked or too large."""
 
-WORTH_BYTES: Final = 4 * 1024
-"""Less of a body than that waits for more: each piece wakes the application."""
+WAKE_BYTES_MIN: Final = 4 * 1024
+"""Body data is collected up to this size before it wakes the application."""
 
-LIKELY_BYTES_MAX: Final = 16 * 1024 * 1024
-"""A request that says that it has a longer body is begun at once: it may be refused for that."""
+EARLY_START_BYTES: Final = 16 * 1024 * 1024
+"""A request that declares a larger body starts at once, so it can be rejected before the upload."""
 
 HELD_BYTES_MAX: Final = 24 * 1024 * 1024
-"""What all connections may hold together for clients that are slow or send much (P10)."""
+"""The total that all connections may buffer for slow or pipelining clients."""
 
 _STATUS_LINES: Final = {
     int(status): b"HTTP/1.1 %d %b\r\n" % (status, status.phrase.encode()) for status in HTTPStatus
@@ -96,32 +100,35 @@ _STATUS_LINES: Final = {
 _EMPTY_LINES: Final = re.compile(rb"[\r\n]*")
 _DEFECT: Final = "a defect in the program: %s %s"
 _NO_LINGER: Final = struct.pack("ii", 1, 0)
-_GO_ON: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
+_CONTINUE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
 
 Upgrade = Callable[[asyncio.Transport, Headers, bytes], bool]
-"""Takes over, by `transport.set_protocol`, a connection on which another node asks for a link.
+"""Takes over a connection for replication, using `transport.set_protocol`.
 
-It is given the headers of a whole and valid request, and what came behind it, and answers it, the
-101 included. False leaves the request to be answered in HTTP/1.1 (RFC 9110, section 7.8)."""
+It receives the headers of a valid request and any bytes after it, and sends the 101 response
+itself. If it returns False, the request is served as plain HTTP/1.1 (RFC 9110, section 7.8).
+"""
 
 
 class Waiting(Protocol):
-    """A request that is with the node."""
+    """A request whose response is pending."""
 
     def hang_up(self) -> None:
-        """Take word that nobody waits for the answer any more."""
+        """Abandon the request, because the client has disconnected."""
 
 
 Direct = Callable[[RequestHead, bytes, Callable[[WholeAnswer], None]], WholeAnswer | Waiting | None]
-"""Answers a request that is here as a whole, now or later; None leaves it to the application.
+"""The fast path for a complete request, which bypasses ASGI.
 
-A later answer goes to the function that it is given, once, after this has returned."""
+It returns the response, a `Waiting` if the response is pending, or None to use the application. A
+pending response is passed to the callback exactly once, after this function has returned.
+"""
 
 
 class HeldBytes:
-    """What connections hold for their clients: requests that wait, and answers that nobody takes.
+    """The shared budget for pipelined requests and unread responses.
 
-    Beyond the limit the connection ends for which nothing has changed for longest.
+    When it is exceeded, the connection that has been inactive for longest is aborted.
     """
 
     __slots__ = ("_by_connection", "limit", "size")
@@ -132,7 +139,7 @@ class HeldBytes:
         self._by_connection: dict[HttpProtocol, int] = {}
 
     def count(self, connection: HttpProtocol, size: int) -> None:
-        """Take word that `connection` holds `size` bytes now."""
+        """Record that `connection` now buffers `size` bytes, and enforce the limit."""
         self.size += size - self._by_connection.pop(connection, 0)
         if size:
             self._by_connection[connection] = size
@@ -145,11 +152,11 @@ class HeldBytes:
 
 @dataclass(slots=True)
 class ServerState:
-    """What the connections of one server share.
+    """The state that all connections of a server share.
 
     Attributes:
-        links: connections that other nodes have now, with what they asked.
-        date: the header, as a line.
+        links: The connections that were upgraded for replication, each with its upgrade request.
+        date: The encoded `Date` header line, which is refreshed on every sweep.
     """
 
     app: ASGIApp
@@ -170,12 +177,12 @@ class ServerState:
         self.heads = HeadParser(self.access.check)
 
     def linked(self, transport: asyncio.Transport, head: RequestHead) -> None:
-        """Note a link, and forget those that have ended."""
+        """Record a replication connection, and forget those that have closed."""
         self.links = {one: its for one, its in self.links.items() if not one.is_closing()}
         self.links[transport] = head
 
     def check_anew(self) -> None:
-        """Other tokens count now: end what may not go on."""
+        """After the tokens change, close the connections that are no longer authorized."""
         self.heads.forget()
         for transport, head in self.links.items():
             if not self.access.allows(head):
@@ -185,40 +192,60 @@ class ServerState:
 
 
 class HttpProtocol(asyncio.Protocol):
-    """A connection.
+    """The server side of an HTTP/1.1 connection.
 
     Invariants:
-        `_input` is what has arrived from `_start` on, and not been taken.
-        `_running` has the request that is being answered. No other is begun meanwhile.
-        `_receiver` has the request whose body is arriving, which may have been answered already.
-        `_head` is that of a request of whose body too little is here to begin it.
-        `_sweeps` counts those since the client last did what it has to do, which changes `_done`.
-        `_written_bytes` is what was written last: it is held whole until the client has all of it.
+        `_input[_start:]` has been received but not yet consumed.
+        `_running` is the request being served. No other request starts while it is set.
+        `_receiver` is the request whose body is arriving. Its response may already have been sent.
+        `_head` is a parsed head that waits for enough of its body before the request starts.
+        `_sweeps` counts the sweeps since the client last made progress, which changes `_progress`.
+        `_written_bytes` is the size of the last write, which stays in memory until it is all sent.
 
     Attributes:
-        is_last: the connection ends behind the answer to what is being asked.
-        is_shared: what is written here is held for others, too.
+        is_last: The connection closes after the current response.
+        is_shared: The response bytes are shared with other connections, so they are not counted.
     """
 
     __slots__ = (
-        "_body_bytes", "_chunks", "_done", "_drained", "_head", "_head_bytes", "_input",
-        "_is_holding", "_is_in_head", "_is_paused", "_is_resting", "_left", "_receiver",
-        "_requests", "_running", "_serving", "_start", "_sweeps", "_transport", "_written_bytes",
-        "client", "is_last", "is_shared", "server",
+        "_body_bytes",
+        "_chunks",
+        "_drained",
+        "_head",
+        "_head_bytes",
+        "_input",
+        "_is_holding",
+        "_is_in_head",
+        "_is_paused",
+        "_is_yielding",
+        "_left",
+        "_progress",
+        "_receiver",
+        "_requests",
+        "_running",
+        "_server_state",
+        "_start",
+        "_sweeps",
+        "_transport",
+        "_written_bytes",
+        "client",
+        "is_last",
+        "is_shared",
+        "server",
     )  # fmt: skip
 
     def __init__(self, serving: ServerState) -> None:
-        self._serving = serving
+        self._server_state = serving
         self._input = b""
         self._start = self._left = self._body_bytes = self._head_bytes = 0
         self._requests = self._sweeps = self._written_bytes = 0
-        self._done: tuple[int, ...] = ()
+        self._progress: tuple[int, ...] = ()
         self._head: RequestHead | None = None
         self._chunks: ChunkedDecoder | None = None
         self._running: Waiting | None = None
         self._receiver: _Request | None = None
         self._drained: asyncio.Event | None = None
-        self._is_in_head = self._is_paused = self._is_resting = self._is_holding = False
+        self._is_in_head = self._is_paused = self._is_yielding = self._is_holding = False
         self.is_last = self.is_shared = False
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
@@ -226,14 +253,14 @@ class HttpProtocol(asyncio.Protocol):
         self.client: tuple[str, int] | None = _address(transport, "peername")
         self.server: tuple[str, int] | None = _address(transport, "sockname")
         transport.set_write_buffer_limits(high=UNSENT_BYTES_MAX)
-        connections = self._serving.connections
+        connections = self._server_state.connections
         connections[self] = None
-        if len(connections) > self._serving.connections_max:
-            self._make_room()
+        if len(connections) > self._server_state.connections_max:
+            self._evict_idle_connection()
 
-    def _make_room(self) -> None:
-        """Close the oldest connection on which nothing is asked, or else this one."""
-        for other in self._serving.connections:
+    def _evict_idle_connection(self) -> None:
+        """Close the oldest idle connection. If there is none, reject this one."""
+        for other in self._server_state.connections:
             if other is not self and other.is_idle:
                 other.shut_down()
                 return
@@ -241,25 +268,25 @@ class HttpProtocol(asyncio.Protocol):
             Problem(PROBLEMS["overloaded"], "The node has as many connections as it can have.")
         )
 
-    # --- what arrives ------------------------------------------------------------------------
+    # --- receiving requests ------------------------------------------------------------------
 
     @property
     def is_idle(self) -> bool:
-        """Whether nothing is being asked or answered."""
+        """Whether the connection is open and has no request in progress."""
         is_asked = self._running is not None or self._receiver is not None or bool(self._input)
         return not is_asked and not self._transport.is_closing()
 
     def data_received(self, data: bytes) -> None:
         if self.is_last and self._running is not None and self._receiver is None:
-            return  # no more requests are answered here; it is read so that a hang-up is noticed
+            return  # Discard further requests, but keep reading to detect a disconnect.
         if self._input:
             data = self._input[self._start :] + data
         self._input, self._start = data, 0
-        self._go_on()
+        self._process_input()
 
-    def _go_on(self) -> None:
-        """Take a request, or what is here of a body; what is behind it has a turn of its own."""
-        if self._is_resting or self._transport.is_closing():
+    def _process_input(self) -> None:
+        """Consume one request or the available body data, and schedule any remaining input."""
+        if self._is_yielding or self._transport.is_closing():
             return
         has_taken = False
         if self._receiver is not None:
@@ -269,19 +296,19 @@ class HttpProtocol(asyncio.Protocol):
         if self._start == len(self._input):
             self._input, self._start = b"", 0
         elif has_taken:
-            self._is_resting = True
-            asyncio.get_running_loop().call_soon(self._go_on_rested)
+            self._is_yielding = True
+            asyncio.get_running_loop().call_soon(self._resume_processing)
         if self._input or self._is_holding:
-            self._count()
+            self._report_buffered()
         if self._input or self._is_paused or self._receiver is not None:
             self._read_or_pause()
 
-    def _go_on_rested(self) -> None:
-        self._is_resting = False
-        self._go_on()
+    def _resume_processing(self) -> None:
+        self._is_yielding = False
+        self._process_input()
 
     def _take_request(self) -> bool:
-        """Begin the request that is in the input; return False where more of it must come first."""
+        """Start the next request in the input. Return False if more data is needed first."""
         head = self._head or self._take_head()
         if head is None:
             return False
@@ -293,8 +320,8 @@ class HttpProtocol(asyncio.Protocol):
             self._begin(head, data[start : start + size])
             return True
         self._body_bytes = 0
-        has_begun = len(data) - start >= WORTH_BYTES
-        if not (has_begun or head.awaits_continue or size is None or size > LIKELY_BYTES_MAX):
+        has_begun = len(data) - start >= WAKE_BYTES_MIN
+        if not (has_begun or head.awaits_continue or size is None or size > EARLY_START_BYTES):
             self._head = head
             return False
         self._head = None
@@ -304,7 +331,7 @@ class HttpProtocol(asyncio.Protocol):
         return self._take_body(self._receiver)
 
     def _take_head(self) -> RequestHead | None:
-        """Return the head that is in the input; None where it is not whole, or no head."""
+        """Consume the next request head. Return None if it is incomplete, rejected or upgraded."""
         data = self._input
         start = self._start
         if data.startswith((b"\r", b"\n"), start):
@@ -319,69 +346,72 @@ class HttpProtocol(asyncio.Protocol):
         self._start = stop
         self._requests += 1
         try:
-            head = self._serving.heads.parse(data[start:stop])
+            head = self._server_state.heads.parse(data[start:stop])
         except ProblemError as error:
             if isinstance(error, TokenRefusedError):
                 address, _ = self.client or ("somebody", 0)
-                self._serving.access.log_refused(error, address)
+                self._server_state.access.log_refused(error, address)
             self._refuse(error.problem)
             return None
-        return None if head.offers_upgrade and self._hand_over(head) else head
+        return None if head.offers_upgrade and self._try_upgrade(head) else head
 
     def _await_head(self, data: bytes, start: int) -> None:
-        """Let more of the head come, unless what is here of it can be none."""
+        """Wait for the rest of the head, unless it is already too large or clearly not HTTP."""
         if len(data) - start >= HEAD_BYTES_MAX:
             self._refuse(too_large().problem)
-        elif not data[start : start + 1].isalpha():  # a client that speaks TLS, say
+        elif not data[start : start + 1].isalpha():  # for example, a TLS handshake
             self._refuse(Problem(PROBLEMS["bad-request"], "What came is no HTTP. Send HTTP/1.1."))
         else:
             self._is_in_head = True
 
-    def _hand_over(self, head: RequestHead) -> bool:
-        """Let the node have the connection for a link, where it takes it."""
+    def _try_upgrade(self, head: RequestHead) -> bool:
+        """Offer the connection to the node for replication, and return whether it was accepted."""
         if (head.method, head.path, head.body_size) != ("GET", LINK_PATH, 0) or self.is_last:
             return False
-        bound_unread(self._transport.get_extra_info("socket"), after_s=0)  # links have heartbeats
-        if not self._serving.upgrade(self._transport, head.headers, self._input[self._start :]):
+        # Replication detects stalls with its own heartbeats.
+        bound_unread(self._transport.get_extra_info("socket"), after_s=0)
+        if not self._server_state.upgrade(
+            self._transport, head.headers, self._input[self._start :]
+        ):
             return False
-        self._serving.linked(self._transport, head)
+        self._server_state.linked(self._transport, head)
         self._input, self._start = b"", 0
-        self._let_go()
+        self._unregister()
         return True
 
     def _begin(self, head: RequestHead, body: bytes) -> None:
-        """Let a request be answered that is here as a whole."""
-        direct = self._serving.direct
+        """Serve a complete request, on the fast path if possible."""
+        direct = self._server_state.direct
         if direct is None:
             self._run(head, body)
             return
         self.is_last = self.is_last or head.is_last
         try:
-            answer = direct(head, body, self._answer_later)
+            answer = direct(head, body, self._send_pending_response)
         except Exception:
             log.exception(_DEFECT, head.method, head.raw_path.decode())
             answer = whole_problem(internal_error())
         if isinstance(answer, WholeAnswer):
-            self._write_whole(answer)
+            self._write_response(answer)
         elif answer is not None:
             self._running = answer
         else:
             self._run(head, body)
 
     def _run(self, head: RequestHead, body: bytes | None) -> _Request:
-        """Let the application answer; `body` is None where it is still to come."""
+        """Run the ASGI application in a task. `body` is None if it is still arriving."""
         self.is_last = self.is_last or head.is_last
         request = self._running = _Request(self, head, body)
         if head.size > FREE_BYTES:
             self._head_bytes = HEAD_FACTOR * head.size
-            self._count()
-        request.task = asyncio.get_running_loop().create_task(request.run(self._serving.app))
-        self._serving.tasks.add(request.task)
-        request.task.add_done_callback(self._serving.tasks.discard)
+            self._report_buffered()
+        request.task = asyncio.get_running_loop().create_task(request.run(self._server_state.app))
+        self._server_state.tasks.add(request.task)
+        request.task.add_done_callback(self._server_state.tasks.discard)
         return request
 
     def _take_body(self, request: _Request) -> bool:
-        """Give `request` what is here of its body; return whether there was anything."""
+        """Pass the buffered body data to `request`, and return whether any input was consumed."""
         data, start = self._input, self._start
         if self._chunks is None:
             piece = data[start : start + self._left]
@@ -408,16 +438,16 @@ class HttpProtocol(asyncio.Protocol):
                 self._transport.close()
         return self._start > start
 
-    # --- what is held for a client -------------------------------------------------------------
+    # --- backpressure --------------------------------------------------------------------------
 
     def _read_or_pause(self) -> None:
-        """Read on, unless much has to wait: a hang-up is noticed by reading."""
+        """Pause reading only while the buffers are full, since reading detects a disconnect."""
         if self._receiver is not None:
             is_full = self._receiver.waiting_bytes > BODY_BYTES_MAX
         else:
             has_turn = self._running is None and self._drained is None
             is_full = not has_turn and len(self._input) > FREE_BYTES
-        must_pause = self._is_resting or is_full
+        must_pause = self._is_yielding or is_full
         if must_pause is not self._is_paused and not self._transport.is_closing():
             self._is_paused = must_pause
             if must_pause:
@@ -425,45 +455,49 @@ class HttpProtocol(asyncio.Protocol):
             else:
                 self._transport.resume_reading()
 
-    def _count(self) -> None:
-        """Tell the server what is held here for the client, but for a body, which others count."""
+    def _report_buffered(self) -> None:
+        """Report this connection's buffers to `HeldBytes`. Request bodies have their own budget."""
         waits = 0 if self._receiver is not None else len(self._input) - self._start
         size = self._head_bytes + (waits if waits > FREE_BYTES else 0)
         if self._drained is not None and not self.is_shared:
             size += self._written_bytes
         self._is_holding = size > 0
-        self._serving.held.count(self, size)
+        self._server_state.held.count(self, size)
 
-    # --- what is answered ------------------------------------------------------------------
+    # --- sending responses -----------------------------------------------------------------
 
-    def _answer_later(self, answer: WholeAnswer) -> None:
-        """See `Direct`."""
+    def _send_pending_response(self, answer: WholeAnswer) -> None:
+        """Send a response that the fast path has completed asynchronously."""
         if not self._transport.is_closing():
-            self._write_whole(answer)
+            self._write_response(answer)
             if self._input or self._is_holding:
-                self._go_on()
+                self._process_input()
 
-    def _write_whole(self, answer: WholeAnswer) -> None:
+    def _write_response(self, answer: WholeAnswer) -> None:
         headers = [*answer.headers, CLOSE] if self.is_last else answer.headers
         data = self.head_of_answer(answer.status, headers) + answer.body
         self._written_bytes = len(data)
         self._transport.write(data)
-        self._end_answer()
+        self._finish_response()
 
     def head_of_answer(self, status: int, headers: Headers) -> bytes:
-        return b"%b%b%b" % (_STATUS_LINES[status], self._serving.date, _lines_of(tuple(headers)))
+        return b"%b%b%b" % (
+            _STATUS_LINES[status],
+            self._server_state.date,
+            _encode_headers(tuple(headers)),
+        )
 
-    def _end_answer(self) -> None:
-        """Be ready for the next request, or close: an answer has been written as a whole."""
+    def _finish_response(self) -> None:
+        """After a complete response, prepare for the next request or close the connection."""
         self._running = None
         self._head_bytes = 0
         if self._drained is not None:
-            self._count()
+            self._report_buffered()
         if self.is_last and self._receiver is None:
             self._transport.close()
 
     def _refuse(self, problem: Problem) -> None:
-        """Answer what is no request, or does not come in time, and close the connection."""
+        """Send an error for an invalid or late request, and close the connection."""
         if self._transport.is_closing():
             return
         request = self._receiver
@@ -479,15 +513,15 @@ class HttpProtocol(asyncio.Protocol):
         self._transport.close()
 
     def shut_down(self) -> None:
-        """Close the connection, behind the answer to what is being asked."""
+        """Close the connection after the current response, or now if there is none."""
         self.is_last = True
         if self._running is None:
             self._transport.close()
 
-    # --- what an application's request needs -----------------------------------------------------
+    # --- methods for _Request --------------------------------------------------------------------
 
     def read_on(self) -> None:
-        """Take word that the application has taken what was here of a body."""
+        """Resume reading after the application has consumed the buffered body data."""
         self._read_or_pause()
 
     def write(self, *parts: bytes) -> None:
@@ -500,12 +534,12 @@ class HttpProtocol(asyncio.Protocol):
             self._transport.writelines(parts)
 
     async def drain(self) -> None:
-        """Return when the client has taken most of what was written."""
+        """Wait until the client has read most of the written data."""
         while self._drained is not None:
             await self._drained.wait()
 
     def is_last_answer(self, request: _Request) -> bool:
-        """Return whether the connection must end, given what has not come of the body."""
+        """Return whether to close after this response, for example to avoid a large unread body."""
         is_coming = self._receiver is request
         is_too_long = is_coming and self._left > DISCARDED_BYTES_MAX
         return self.is_last or is_too_long or (is_coming and request.must_ask)
@@ -514,54 +548,54 @@ class HttpProtocol(asyncio.Protocol):
         request = self._receiver
         if request is not None and (self._chunks or self._left > DISCARDED_BYTES_MAX):
             loop = asyncio.get_running_loop()
-            loop.call_later(DISCARDED_FOR_S, self._end_endless, request)
-        self._end_answer()
-        self._go_on()
+            loop.call_later(DISCARDED_FOR_S, self._close_if_still_receiving, request)
+        self._finish_response()
+        self._process_input()
 
-    def _end_endless(self, request: _Request) -> None:
-        """Close the connection of a client that still sends a body which was answered."""
+    def _close_if_still_receiving(self, request: _Request) -> None:
+        """Close the connection if the client is still sending the body of a finished request."""
         if self._receiver is request:
             self._transport.close()
 
     def end_broken(self, request: _Request) -> None:
-        """End the connection of a request that the application left without a whole answer."""
+        """Close the connection after the application returned without completing its response."""
         self.is_last = True
         if request.has_begun_answer and request.ends_with_connection:
             self._reset()
         elif request.has_begun_answer:
             self._transport.close()
         else:
-            self._write_whole(whole_problem(internal_error()))
+            self._write_response(whole_problem(internal_error()))
 
     def _reset(self) -> None:
-        """End the connection so that its client does not take an answer for whole."""
+        """Send a TCP reset, so that the client cannot mistake a truncated response for complete."""
         connection = self._transport.get_extra_info("socket")
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _NO_LINGER)
         self._transport.abort()
 
     def check_anew(self) -> None:
-        """End a request that may go on for long, and may not be asked any more."""
+        """Abort the running request, such as a stream, if its token is no longer authorized."""
         running = self._running
-        if isinstance(running, _Request) and not self._serving.access.allows(running.head):
+        if isinstance(running, _Request) and not self._server_state.access.allows(running.head):
             self.abort()
 
     def abort(self) -> None:
-        """End the connection, and hold nothing of it while others are read in the same moment."""
+        """Abort the connection, and free its input now rather than on the next loop iteration."""
         self._input, self._start = b"", 0
         self._transport.abort()
 
-    # --- what the transport says ---------------------------------------------------------------
+    # --- transport callbacks -------------------------------------------------------------------
 
     def pause_writing(self) -> None:
         self._drained = asyncio.Event()
-        self._count()
+        self._report_buffered()
 
     def resume_writing(self) -> None:
         if self._drained is not None:
             self._drained.set()
             self._drained = None
-            self._count()
-            self._go_on()
+            self._report_buffered()
+            self._process_input()
 
     def connection_lost(self, exc: Exception | None) -> None:
         del exc
@@ -570,53 +604,53 @@ class HttpProtocol(asyncio.Protocol):
                 request.hang_up()
         self._running = self._receiver = self._head = None
         self._input, self._start = b"", 0
-        self._let_go()
+        self._unregister()
 
-    def _let_go(self) -> None:
-        """End this protocol's part in the connection."""
-        self._serving.connections.pop(self, None)
+    def _unregister(self) -> None:
+        """Unregister the connection and release its share of the buffer budget."""
+        self._server_state.connections.pop(self, None)
         self._head_bytes = 0
         self.resume_writing()
-        self._count()
+        self._report_buffered()
 
     # --- deadlines -------------------------------------------------------------------------
 
     def sweep(self) -> None:
-        """Count one sweep interval, and end the connection where the client was too slow."""
-        deadlines = self._serving.deadlines
+        """Count one sweep interval, and close the connection if the client has missed a deadline."""
+        deadlines = self._server_state.deadlines
         unsent = self._transport.get_write_buffer_size()
         is_in_body = self._receiver is not None or self._head is not None
         arrived = self._body_bytes + len(self._input) - self._start if is_in_body else 0
         done = (self._requests, self._is_in_head, unsent, arrived // deadlines.progress_bytes)
         is_nodes_turn = self._is_paused or (self._running is not None and not is_in_body)
-        if done != self._done or (is_nodes_turn and not unsent):
-            self._done, self._sweeps = done, 0
+        if done != self._progress or (is_nodes_turn and not unsent):
+            self._progress, self._sweeps = done, 0
             return
         self._sweeps += 1
         if unsent or self._transport.is_closing():
-            if self._is_over(deadlines.unread_s):
+            if self._has_exceeded(deadlines.unread_s):
                 log.info("a client took nothing of its answer for %g s", deadlines.unread_s)
                 self._transport.abort()
         elif is_in_body:
-            if self._is_over(deadlines.body_s):
+            if self._has_exceeded(deadlines.body_s):
                 self._refuse(
-                    _late(
+                    _timeout_problem(
                         f"The body stopped arriving for {deadlines.body_s:g} seconds. Nothing was "
                         "stored: send the request again."
                     )
                 )
         elif self._is_in_head:
-            if self._is_over(deadlines.headers_s):
-                self._refuse(_late("The headers did not arrive in time."))
-        elif self._is_over(deadlines.idle_s if self._requests else deadlines.headers_s):
+            if self._has_exceeded(deadlines.headers_s):
+                self._refuse(_timeout_problem("The headers did not arrive in time."))
+        elif self._has_exceeded(deadlines.idle_s if self._requests else deadlines.headers_s):
             self._transport.close()
 
-    def _is_over(self, seconds: float) -> bool:
-        return self._sweeps > ceil(seconds / self._serving.sweep_interval_s)
+    def _has_exceeded(self, seconds: float) -> bool:
+        return self._sweeps > ceil(seconds / self._server_state.sweep_interval_s)
 
 
 class PlainProtocol(HttpProtocol):
-    """A connection without TLS, where that is spoken: whatever was asked is refused."""
+    """A plaintext connection to a TLS port. It only receives an error response."""
 
     __slots__ = ()
 
@@ -627,8 +661,8 @@ class PlainProtocol(HttpProtocol):
 
 
 @lru_cache(maxsize=256)
-def _lines_of(headers: tuple[tuple[bytes, bytes], ...]) -> bytes:
-    """Return headers as they are sent, with the empty line: many answers have the same ones."""
+def _encode_headers(headers: tuple[tuple[bytes, bytes], ...]) -> bytes:
+    """Encode headers and the final empty line. Many responses have the same headers."""
     lines = b"".join([b"%b: %b\r\n" % header for header in headers])
     assert lines.count(b"\n") == len(headers), (headers, "a header holds a line end")
     return lines + b"\r\n"
@@ -639,12 +673,12 @@ def _is_append(head: RequestHead) -> bool:
 
 
 def _past_empty_lines(data: bytes, start: int) -> int:
-    """Return where in `data` the next request begins: empty lines before one mean nothing."""
+    """Return the index at which the next request starts, skipping empty lines (RFC 9112, 2.2)."""
     found = _EMPTY_LINES.match(data, start)
     return start if found is None else found.end()
 
 
-def _late(detail: str) -> Problem:
+def _timeout_problem(detail: str) -> Problem:
     return Problem(PROBLEMS["request-timeout"], detail)
 
 
@@ -654,11 +688,10 @@ def _address(transport: asyncio.Transport, name: str) -> tuple[str, int] | None:
 
 
 def bound_unread(connection: socket.socket, *, after_s: float) -> None:
-    """Bound what the kernel holds for a client that takes nothing, and for how long; 0 is for ever.
+    """Limit how much unread data the kernel buffers for a client, and for how long (0: forever).
 
-    Some megabytes fit between a node and a client that stopped reading, and until they are full,
-    nothing waits in this process that a sweep could see. Where the system cannot do it (macOS),
-    sweeps see it later.
+    Socket buffers can hold megabytes, and a sweep cannot see a stalled client until they are full.
+    On systems without these options (macOS), stalled clients are detected later.
     """
     if sys.platform == "linux":
         # Some builds of Python, such as conda-forge's, lack these names. The numbers are Linux's.
@@ -670,30 +703,44 @@ def bound_unread(connection: socket.socket, *, after_s: float) -> None:
 
 
 class _Request:
-    """A request that the ASGI application answers, by `receive` and `send`.
+    """Adapts one request to the ASGI `receive` and `send` callables.
 
     Attributes:
-        task: runs the application, and is cancelled once nobody waits for the answer.
-        waiting_bytes: of the body, that have arrived, and the application has not taken.
-        must_ask: the client sends the body once it is told to.
-        has_begun_answer, is_answered: its first and its last byte have been written.
-        is_gone: nobody waits for the answer.
+        task: Runs the application. It is cancelled if the client disconnects.
+        waiting_bytes: Body bytes that have arrived but that the application has not read.
+        must_ask: The client is waiting for `100 Continue` before it sends the body.
+        has_begun_answer: The first byte of the response has been written.
+        is_answered: The last byte of the response has been written.
+        is_gone: The client has disconnected.
     """
 
     __slots__ = (
-        "_connection", "_has_body", "_has_told_end", "_is_chunked", "_is_whole", "_missing",
-        "_news", "_pieces", "_start", "has_begun_answer", "head", "is_answered", "is_gone",
-        "must_ask", "task", "waiting_bytes",
+        "_connection",
+        "_has_body",
+        "_has_delivered_end",
+        "_is_body_complete",
+        "_is_chunked",
+        "_missing",
+        "_pieces",
+        "_receive_event",
+        "_start",
+        "has_begun_answer",
+        "head",
+        "is_answered",
+        "is_gone",
+        "must_ask",
+        "task",
+        "waiting_bytes",
     )  # fmt: skip
 
     def __init__(self, connection: HttpProtocol, head: RequestHead, body: bytes | None) -> None:
         self._connection = connection
         self._pieces = [body] if body else []
-        self._news: asyncio.Event | None = None
+        self._receive_event: asyncio.Event | None = None
         self._start: Message | None = None
         self._missing: int | None = None
-        self._is_whole = body is not None
-        self._has_body = self._has_told_end = self._is_chunked = False
+        self._is_body_complete = body is not None
+        self._has_body = self._has_delivered_end = self._is_chunked = False
         self.task: asyncio.Task[None] | None = None
         self.waiting_bytes = 0
         self.head = head
@@ -701,7 +748,7 @@ class _Request:
         self.has_begun_answer = self.is_answered = self.is_gone = False
 
     async def run(self, app: ASGIApp) -> None:
-        """Have the request answered; without a whole answer the connection ends."""
+        """Run the application, and close the connection if it leaves the response incomplete."""
         try:
             await app(self._scope(), self.receive, self.send)
         except Exception:
@@ -732,15 +779,15 @@ class _Request:
         self._pieces.append(piece)
         self.waiting_bytes += len(piece)
         self.must_ask = False
-        if self.waiting_bytes >= WORTH_BYTES:
-            self._tell()
+        if self.waiting_bytes >= WAKE_BYTES_MIN:
+            self._wake_receiver()
 
     def end_body(self) -> None:
-        self._is_whole = True
-        self._tell()
+        self._is_body_complete = True
+        self._wake_receiver()
 
     def hang_up(self) -> None:
-        """See `Waiting`."""
+        """Cancel the application, because the client has disconnected."""
         if self.is_gone:
             return
         self.is_gone = True
@@ -749,56 +796,56 @@ class _Request:
             self.task.cancel()
 
     def _drop_body(self) -> None:
-        """Hold nothing of the body any more, and end what waits for it."""
+        """Discard the buffered body, and wake a pending `receive`."""
         self._pieces.clear()
         self.waiting_bytes = 0
-        self._tell()
+        self._wake_receiver()
 
-    def _tell(self) -> None:
-        if self._news is not None:
-            self._news.set()
-            self._news = None
+    def _wake_receiver(self) -> None:
+        if self._receive_event is not None:
+            self._receive_event.set()
+            self._receive_event = None
 
     async def receive(self) -> Message:
-        """Return what is here of the body, or wait for more, or for the client to hang up."""
+        """Return the buffered body data, or wait for more data or a disconnect."""
         if self.must_ask and not self.has_begun_answer and not self.is_gone:
             self.must_ask = False
-            self._connection.write(_GO_ON)
-        while not self._has_news():
-            if self._news is None:
-                self._news = asyncio.Event()
-            await self._news.wait()
+            self._connection.write(_CONTINUE)
+        while not self._can_receive():
+            if self._receive_event is None:
+                self._receive_event = asyncio.Event()
+            await self._receive_event.wait()
         if self.is_gone or self.is_answered:
             return {"type": "http.disconnect"}
-        body = b"".join(self._pieces)  # the piece itself where it is one
+        body = b"".join(self._pieces)  # Joining a single piece does not copy it.
         self._pieces.clear()
         self.waiting_bytes = 0
-        self._has_told_end = self._is_whole
+        self._has_delivered_end = self._is_body_complete
         self._connection.read_on()
-        return {"type": "http.request", "body": body, "more_body": not self._is_whole}
+        return {"type": "http.request", "body": body, "more_body": not self._is_body_complete}
 
-    def _has_news(self) -> bool:
-        has_end = self._is_whole and not self._has_told_end
-        is_worth_it = self.waiting_bytes >= WORTH_BYTES
+    def _can_receive(self) -> bool:
+        has_end = self._is_body_complete and not self._has_delivered_end
+        is_worth_it = self.waiting_bytes >= WAKE_BYTES_MIN
         return is_worth_it or has_end or self.is_gone or self.is_answered
 
-    # --- the answer ----------------------------------------------------------------------------
+    # --- the response --------------------------------------------------------------------------
 
     @property
     def ends_with_connection(self) -> bool:
-        """Whether nothing but the end of the connection tells the client that it has all."""
+        """Whether only closing the connection marks the end of the response body."""
         return self._has_body and not self._is_chunked and self._missing is None
 
     async def send(self, message: Message) -> None:
-        """Send a part of the answer, once the client has taken most of what came before it."""
+        """Send part of the response, after the client has read most of the previous part."""
         if message["type"] == "http.response.start":
-            self._start = message  # it leaves with what comes next: one write, one packet
+            self._start = message  # Sent with the first body part, to save a write and a packet.
             return
         await self._connection.drain()
         if self.is_gone or self.is_answered:
             return
         has_more = message.get("more_body", False)
-        parts = [] if self._start is None else [self._begin_answer(self._start)]
+        parts = [] if self._start is None else [self._start_response(self._start)]
         parts += self._framed(message.get("body", b""), has_more=has_more)
         self._start = None
         self.has_begun_answer = True
@@ -809,8 +856,8 @@ class _Request:
             self._drop_body()
             self._connection.end_answer()
 
-    def _begin_answer(self, start: Message) -> bytes:
-        """Return the head of the answer, and settle how its end is told."""
+    def _start_response(self, start: Message) -> bytes:
+        """Return the response head, and choose the framing: length, chunks or connection close."""
         status, headers = start["status"], list(start.get("headers", ()))
         self._connection.is_shared = start.get(IS_SHARED, False)
         fields = dict(headers)
@@ -818,7 +865,7 @@ class _Request:
         self._has_body = self.head.method != "HEAD" and status not in (204, 304)
         if b"content-length" in fields:
             self._missing = int(fields[b"content-length"])
-        elif self.head.version == "1.0":  # it knows no chunks (RFC 9112, section 6.1)
+        elif self.head.version == "1.0":  # HTTP/1.0 has no chunked encoding (RFC 9112, 6.1).
             is_last = True
         elif self._has_body:
             self._is_chunked = True
@@ -830,7 +877,7 @@ class _Request:
         return self._connection.head_of_answer(status, headers)
 
     def _framed(self, body: bytes, *, has_more: bool) -> list[bytes]:
-        """Return a part of the body as it is sent."""
+        """Return the byte strings to write for a part of the body, with any chunk framing."""
         if not self._has_body:
             return []
         if self._is_chunked:

@@ -1,6 +1,6 @@
-"""Listening, serving and stopping: the connections of one node.
+"""Bind the listening sockets, accept connections, and shut down gracefully.
 
-SHELL. An event stops it, in bounded time; signals are the caller's.
+Setting an event stops the server in bounded time. The caller handles signals.
 """
 
 from __future__ import annotations
@@ -32,30 +32,32 @@ log = logging.getLogger("replog.http")
 BACKLOG = 2048
 
 STOP_GRACE_S = 0.3
-"""How long running answers may take after a stop; then they are broken off."""
+"""How long running responses may continue after a stop before they are aborted."""
 
 SWEEP_INTERVAL_S = 1.0
-"""A deadline of a connection is seen at most two of these late."""
+"""A missed deadline is detected at most two intervals late."""
 
 SWEPT_AT_ONCE = 100
 SWEEP_REST_S = 0.002
-"""So many connections are swept at once, and then the loop rests: to close them takes it 15 ms. It
-must rest, for a thread waits up to 5 ms for the interpreter of a loop that only gives way, and each
-sync needs it twice: with 10,000 idle connections honest appends took three times as long."""
+"""The pause after each `SWEPT_AT_ONCE` connections, which can take 15 ms to close.
+
+Yielding is not enough. A thread waits up to 5 ms for the GIL while the loop is busy, and each fsync
+needs the GIL twice, so sweeping 10,000 idle connections would triple append latency.
+"""
 
 FILES_BESIDE: Final = 256
-"""Open files beside the connections of clients: segments, links, reads."""
+"""File descriptors reserved for segments, replication and reads rather than for clients."""
 
 _CLOSE_S = 0.1
-"""How long the requests of dropped connections may take to end."""
+"""How long the requests on aborted connections may take to finish."""
 
 _POLL_S = 0.005
 
 _HANDSHAKE: Final = b"\x16"
 """The first byte of a client that speaks TLS (RFC 8446, section 5.1)."""
 
-_WITHOUT_ROOM: Final = {errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM}
-"""Errors that the next connection would meet as well."""
+_RESOURCE_ERRORS: Final = {errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM}
+"""Resource errors from `accept`, after which retrying immediately would fail too."""
 
 
 class ServedProcess(Protocol):
@@ -68,13 +70,13 @@ class ServedProcess(Protocol):
 
 
 def listen(host: str, port: int) -> list[socket.socket]:
-    """Return sockets that listen at every address of `host`, port 0 being any free one.
+    """Return sockets that listen on every address of `host`. Port 0 selects a free port.
 
-    They listen already: a second process gets its error at once, and clients that come
-    before `serve` wait instead of being refused.
+    The sockets already listen, so a second process fails immediately, and clients that connect
+    before `serve` runs are queued instead of refused.
 
     Raises:
-        ConfigurationError: one line that says what to do.
+        ConfigurationError: The host cannot be resolved, or the port cannot be bound.
     """
     try:
         found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
@@ -92,7 +94,7 @@ def listen(host: str, port: int) -> list[socket.socket]:
         except OSError as error:
             failure = error
             if error.errno not in (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT):
-                break  # an address family that this machine lacks is no failure, the rest is
+                break  # Only an unavailable address or address family is skipped.
     if not listeners or (failure is not None and failure.errno == errno.EADDRINUSE):
         assert failure is not None
         for listener in listeners:
@@ -122,20 +124,19 @@ async def serve(
     sweep_interval_s: float = SWEEP_INTERVAL_S,
     grace_s: float = STOP_GRACE_S,
 ) -> None:
-    """Serve `app` until `stop` is set; return when every connection is gone.
+    """Serve `app` until `stop` is set, and return when all connections have closed.
 
-    On the stop no connection is taken any more, `node.stopping` is set, so that the node
-    answers its waiting appends and reads; what is still running after `grace_s` is broken
-    off. Signals are the caller's.
+    On stop, the server stops accepting connections and sets `node.stopping`, so that the node
+    responds to its pending appends and reads. Requests still running after `grace_s` are aborted.
 
     Args:
-        listeners: from `listen`; without them `host` and `port` are listened at first.
-        on_listening: called once with the port, when requests are answered.
-        access: says who may ask what; everybody everything, if it is not given.
-        certificate: what connections are encrypted with, if they are.
+        listeners: Sockets from `listen`. By default, `host` and `port` are bound here.
+        on_listening: Called once with the port, when the server is ready for requests.
+        access: Authorizes requests. By default, every request is allowed.
+        certificate: Enables TLS.
 
     Raises:
-        ConfigurationError: the port cannot be listened at.
+        ConfigurationError: The port cannot be bound.
     """
     sockets = list(listeners) if listeners is not None else listen(host, port)
     serving = ServerState(
@@ -151,12 +152,13 @@ async def serve(
     version = serving.access.version
     loop = asyncio.get_running_loop()
     servers: list[asyncio.Server] = []
-    securing: list[asyncio.Task[None]] = []
+    tls_acceptors: list[asyncio.Task[None]] = []
     try:
         for listener in sockets:
-            bound_unread(listener, after_s=serving.deadlines.unread_s)  # accepted ones inherit it
+            # Accepted sockets inherit these options.
+            bound_unread(listener, after_s=serving.deadlines.unread_s)
             if certificate is not None:
-                securing.append(loop.create_task(_accept(listener, serving, certificate)))
+                tls_acceptors.append(loop.create_task(_accept(listener, serving, certificate)))
                 continue
             make = partial(HttpProtocol, serving)
             servers.append(await loop.create_server(make, sock=listener, backlog=BACKLOG))
@@ -169,24 +171,24 @@ async def serve(
                 version = serving.access.version
                 serving.check_anew()
             await _sweep(serving, stop)
-            await _rest(stop, due - loop.time())
+            await _sleep_unless_stopped(stop, due - loop.time())
     finally:
         for server in servers:
             server.close()
-        for task in securing:
+        for task in tls_acceptors:
             task.cancel()
         for listener in sockets:
             listener.close()
         node.stopping.set()
-        await _end(serving, grace_s)
+        await _close_connections(serving, grace_s)
         if isinstance(app, App):
             app.close()
 
 
 async def _accept(listener: socket.socket, serving: ServerState, certificate: Certificate) -> None:
-    """Take connections on which TLS is spoken, until this is cancelled.
+    """Accept connections on a TLS listener until cancelled.
 
-    Those that have not come so far as to ask something give way to new ones, the oldest first.
+    At the connection limit, the oldest connection that has not finished its handshake is dropped.
     """
     loop = asyncio.get_running_loop()
     beginning: dict[asyncio.Task[None], None] = {}
@@ -195,28 +197,30 @@ async def _accept(listener: socket.socket, serving: ServerState, certificate: Ce
             try:
                 connection, _ = await loop.sock_accept(listener)
             except OSError as error:
-                await asyncio.sleep(SWEEP_INTERVAL_S if error.errno in _WITHOUT_ROOM else 0)
+                await asyncio.sleep(SWEEP_INTERVAL_S if error.errno in _RESOURCE_ERRORS else 0)
                 continue
             if beginning and len(beginning) + len(serving.connections) >= serving.connections_max:
                 next(iter(beginning)).cancel()
-            task = loop.create_task(_begin(connection, serving, certificate))
+            task = loop.create_task(_start_tls(connection, serving, certificate))
             beginning[task] = None
             task.add_done_callback(beginning.pop)
-            await asyncio.sleep(0)  # many that wait must not hold up the others
+            await asyncio.sleep(0)  # A full backlog must not starve other tasks.
     finally:
         for task in beginning:
             task.cancel()
 
 
-async def _begin(connection: socket.socket, serving: ServerState, certificate: Certificate) -> None:
-    """Begin TLS on a connection, or refuse what comes without."""
+async def _start_tls(
+    connection: socket.socket, serving: ServerState, certificate: Certificate
+) -> None:
+    """Start the TLS handshake, or send an error if the client uses plaintext."""
     loop, within_s = asyncio.get_running_loop(), serving.deadlines.headers_s
-    has_come = asyncio.Event()
-    loop.add_reader(connection, has_come.set)
+    is_readable = asyncio.Event()
+    loop.add_reader(connection, is_readable.set)
     try:
         try:
             async with asyncio.timeout(within_s):
-                await has_come.wait()
+                await is_readable.wait()
         finally:
             loop.remove_reader(connection)
         if connection.recv(1, socket.MSG_PEEK) == _HANDSHAKE:
@@ -224,11 +228,12 @@ async def _begin(connection: socket.socket, serving: ServerState, certificate: C
             await loop.connect_accepted_socket(
                 make, connection, ssl=certificate.context, ssl_handshake_timeout=within_s
             )
-        elif connection.recv(HEAD_BYTES_MAX):  # what is left unread may cost the client its answer
+        # Closing with unread data would reset the connection and lose the error.
+        elif connection.recv(HEAD_BYTES_MAX):
             await loop.connect_accepted_socket(partial(PlainProtocol, serving), connection)
         else:
             connection.close()
-    except OSError:  # the client is gone, too slow, or does not take the certificate
+    except OSError:  # The client disconnected, timed out, or rejected the certificate.
         connection.close()
     except asyncio.CancelledError:
         connection.close()
@@ -236,34 +241,34 @@ async def _begin(connection: socket.socket, serving: ServerState, certificate: C
 
 
 async def _sweep(serving: ServerState, stop: asyncio.Event) -> None:
-    """Sweep all connections, with rests; behind a stop without."""
+    """Check the deadlines of all connections, pausing between groups unless `stop` is set."""
     for number, connection in enumerate(list(serving.connections), start=1):
         if connection in serving.connections:
             connection.sweep()
         if number % SWEPT_AT_ONCE == 0:
-            await _rest(stop, SWEEP_REST_S)
+            await _sleep_unless_stopped(stop, SWEEP_REST_S)
 
 
-async def _rest(stop: asyncio.Event, seconds: float) -> None:
-    """Return after so long, or at the stop."""
+async def _sleep_unless_stopped(stop: asyncio.Event, seconds: float) -> None:
+    """Sleep for `seconds`, or until `stop` is set."""
     with suppress(TimeoutError):
         async with asyncio.timeout(seconds):
             await stop.wait()
 
 
-async def _end(serving: ServerState, grace_s: float) -> None:
-    """End all connections within `grace_s` and a little."""
+async def _close_connections(serving: ServerState, grace_s: float) -> None:
+    """Close all connections, aborting those that are still busy after `grace_s`."""
     for connection in list(serving.connections):
         connection.shut_down()
-    if await _is_quiet_within(grace_s, serving):
+    if await _wait_until_closed(grace_s, serving):
         return
     log.info("stop: breaking off %d connections", len(serving.connections))
     for connection in list(serving.connections):
-        connection.abort()  # its request ends as on any hang-up
-    await _is_quiet_within(_CLOSE_S, serving)
+        connection.abort()  # This cancels the request, like a client disconnect.
+    await _wait_until_closed(_CLOSE_S, serving)
 
 
-async def _is_quiet_within(seconds: float, serving: ServerState) -> bool:
+async def _wait_until_closed(seconds: float, serving: ServerState) -> bool:
     loop = asyncio.get_running_loop()
     end = loop.time() + seconds
     while serving.connections or serving.tasks:
@@ -278,7 +283,7 @@ def _date() -> bytes:
 
 
 def _connections_max() -> int:
-    """Return how many connections leave the node files enough for its log and its links."""
+    """Return the connection limit that leaves enough file descriptors for the node's own use."""
     limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     return sys.maxsize if limit == resource.RLIM_INFINITY else limit - min(limit // 2, FILES_BESIDE)
 
@@ -287,12 +292,12 @@ def _listen_at(family: int, address: tuple[object, ...]) -> socket.socket:
     listener = socket.socket(family, socket.SOCK_STREAM)
     try:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        # Accepted sockets inherit both: answers leave at once, and a host that vanished
-        # without a word is noticed in the end.
+        # Accepted sockets inherit both options. Responses are sent without delay, and a peer that
+        # has vanished is eventually detected.
         listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         if family == socket.AF_INET6:
-            # "::" alone is every address of this machine, those of IPv4 as well.
+            # "::" also accepts IPv4 connections.
             listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, address[0] != "::")
         listener.bind(address)
         listener.listen(BACKLOG)

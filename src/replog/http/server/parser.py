@@ -1,6 +1,6 @@
-"""Requests as they are written in HTTP/1.1: their heads, and bodies in chunks (RFC 9110, RFC 9112).
+"""Parse HTTP/1.1 request heads and chunked bodies (RFC 9110, RFC 9112).
 
-NETWORK. httptools takes heads apart; what HTTP/1.1 asks of a server beyond that is checked here.
+httptools parses the heads. This module adds the other checks that HTTP/1.1 requires of a server.
 """
 
 from __future__ import annotations
@@ -22,33 +22,33 @@ HEAD_BYTES_MAX: Final = 16 * 1024
 
 KNOWN_MAX: Final = 1024
 KNOWN_BYTES_MAX: Final = 1024
-"""Together a bound of some megabytes. Most heads have 60 to 200 bytes."""
+"""These two limits keep the cache of parsed heads to a few MB. Most heads have 60 to 200 bytes."""
 
 END: Final = b"\r\n\r\n"
 
 WHOLE_SERVER: Final = "*"
-"""The path of `OPTIONS *`, which asks about no resource (RFC 9112, section 3.2.4)."""
+"""The target of `OPTIONS *`, which refers to the server as a whole (RFC 9112, section 3.2.4)."""
 
 _HOST: Final = re.compile(
     rb"(?:\[[0-9A-Fa-f:.]+\]|(?:[\w.~!$&'()*+,;=-]|%[0-9A-Fa-f]{2})*)(?::[0-9]*)?", re.ASCII
 )
-"""RFC 3986, sections 3.2.2 and 3.2.3. An empty one is valid."""
+"""A Host header (RFC 3986, sections 3.2.2 and 3.2.3). An empty value is valid."""
 
 Headers = list[tuple[bytes, bytes]]
 
 
 class RequestHead(msgspec.Struct, frozen=True):
-    """The head of one request. Many requests may share it: nobody changes its headers.
+    """A parsed request line and headers. It is cached and shared, so do not modify its headers.
 
     Attributes:
-        path: with its percent-encoding undone, as `raw_path` is not.
-        headers: the names in lower case.
-        fields: the same by name; the last one where a name is given twice.
-        body_size: None where the body comes in chunks.
-        is_last: the connection ends with the answer.
-        awaits_continue: the client sends the body once it is told to.
-        offers_upgrade: the client would rather speak another protocol.
-        notes: what a route has worked out of it, for the next request that brings it.
+        path: The percent-decoded form of `raw_path`.
+        headers: The headers, with lower-case names.
+        fields: The headers by name. If a name is repeated, the last value wins.
+        body_size: The Content-Length, or None if the body is chunked.
+        is_last: The connection closes after the response.
+        awaits_continue: The client waits for `100 Continue` before it sends the body.
+        offers_upgrade: The client asks to switch to another protocol.
+        notes: A cache for what routes derive from this head.
     """
 
     method: str
@@ -67,51 +67,51 @@ class RequestHead(msgspec.Struct, frozen=True):
 
 
 class HeadParser:
-    """Takes heads apart, and remembers: a client sends the same one again and again."""
+    """Parses and authorizes heads, with a cache because clients often repeat the same head."""
 
     def __init__(self, check: Callable[[RequestHead], None] = lambda _: None) -> None:
-        """Args: check: refuses what may not be asked, by a ProblemError."""
+        """`check` authorizes a head, and raises ProblemError to reject it."""
         self._check = check
-        self._known: dict[bytes, RequestHead] = {}
+        self._cache: dict[bytes, RequestHead] = {}
 
     def forget(self) -> None:
-        """Check every head anew: others may ask now."""
-        self._known.clear()
+        """Clear the cache, so that every head is authorized again after the tokens change."""
+        self._cache.clear()
 
     def parse(self, data: bytes) -> RequestHead:
-        """As `parse_head`, and refuse what may not be asked."""
-        head = self._known.get(data)
+        """Parse `data` like `parse_head`, and authorize the request."""
+        head = self._cache.get(data)
         if head is None:
             head = parse_head(data)
             self._check(head)
             if len(data) <= KNOWN_BYTES_MAX:
-                if len(self._known) >= KNOWN_MAX:
-                    self._known.clear()  # what is in use is back at once
-                self._known[data] = head
+                if len(self._cache) >= KNOWN_MAX:
+                    self._cache.clear()  # Heads that are in use are soon cached again.
+                self._cache[data] = head
         return head
 
 
 def parse_head(data: bytes) -> RequestHead:
-    """Return what `data` says, which ends with the first empty line in it.
+    """Parse a request head. `data` must end with its first empty line.
 
     Raises:
-        ProblemError: bad-request, headers-too-large, unknown-transfer-coding. Where the next
-            request begins is unknown then.
+        ProblemError: bad-request, headers-too-large or unknown-transfer-coding. The connection must
+            then be closed, because the start of the next request is unknown.
     """
-    found = _Found()
+    found = _HeadCallbacks()
     parser = httptools.HttpRequestParser(found)
     try:
         parser.feed_data(data)
     except httptools.HttpParserUpgrade:
-        pass  # it leaves to others what follows on the head, and so do we
+        pass  # The head is parsed. The connection handles the upgrade.
     except httptools.HttpParserError as error:
         _check_transfer_coding(found.headers)
-        raise _bad(f"{error}.") from error
+        raise _bad_request(f"{error}.") from error
     method, version = parser.get_method(), parser.get_http_version()
     if version not in ("1.0", "1.1"):
-        raise _bad(f"The version is {version}.")
+        raise _bad_request(f"The version is {version}.")
     if method == b"CONNECT":
-        raise _bad("CONNECT is for proxies.")
+        raise _bad_request("CONNECT is for proxies.")
     headers = found.headers
     if len(headers) > HEADERS_MAX:
         raise too_large()
@@ -121,17 +121,17 @@ def parse_head(data: bytes) -> RequestHead:
     if is_chunked:
         _check_transfer_coding(headers)
         if version == "1.0":
-            raise _bad("HTTP/1.0 has no chunks.")
+            raise _bad_request("HTTP/1.0 has no chunks.")
     try:
         url = httptools.parse_url(found.url)
-        raw_path = url.path or b"/"  # none in `http://host` (RFC 9112, section 3.2.2)
+        raw_path = url.path or b"/"  # `http://host` has no path (RFC 9112, section 3.2.2).
         path = unquote(raw_path.decode("ascii"))
         if not path.startswith("/") and (method, path) != (b"OPTIONS", WHOLE_SERVER):
-            raise _bad("The URL is none.")
+            raise _bad_request("The URL is none.")
     except (httptools.HttpParserError, UnicodeDecodeError) as error:
-        raise _bad("The URL is none.") from error
+        raise _bad_request("The URL is none.") from error
     options = _options(headers) if b"connection" in fields else ()
-    is_new = version == "1.1"
+    is_http_1_1 = version == "1.1"
     return RequestHead(
         method=method.decode("ascii"),
         raw_path=raw_path,
@@ -142,9 +142,9 @@ def parse_head(data: bytes) -> RequestHead:
         fields=fields,
         size=len(data),
         body_size=None if is_chunked else int(fields.get(b"content-length", b"0")),
-        is_last=not is_new or b"close" in options,
-        awaits_continue=is_new and fields.get(b"expect", b"").lower() == b"100-continue",
-        offers_upgrade=is_new and b"upgrade" in options and b"upgrade" in fields,
+        is_last=not is_http_1_1 or b"close" in options,
+        awaits_continue=is_http_1_1 and fields.get(b"expect", b"").lower() == b"100-continue",
+        offers_upgrade=is_http_1_1 and b"upgrade" in options and b"upgrade" in fields,
     )
 
 
@@ -156,8 +156,8 @@ def too_large() -> ProblemError:
     )
 
 
-class _Found:
-    """What the parser found."""
+class _HeadCallbacks:
+    """Collects the URL and headers from the httptools callbacks."""
 
     def __init__(self) -> None:
         self.url = b""
@@ -171,19 +171,19 @@ class _Found:
 
 
 def _check_host(headers: Headers, fields: Mapping[bytes, bytes], version: str) -> None:
-    """RFC 9112, section 3.2."""
+    """Require one valid Host header, which is optional in HTTP/1.0 (RFC 9112, section 3.2)."""
     host = fields.get(b"host")
     if host is None:
         if version == "1.1":
-            raise _bad("The header Host is missing.")
+            raise _bad_request("The header Host is missing.")
     elif _HOST.fullmatch(host) is None:
-        raise _bad("The header Host is no host with or without a port.")
+        raise _bad_request("The header Host is no host with or without a port.")
     elif len(fields) < len(headers) and [name for name, _ in headers].count(b"host") > 1:
-        raise _bad("The header Host is given twice.")
+        raise _bad_request("The header Host is given twice.")
 
 
 def _check_transfer_coding(headers: Headers) -> None:
-    """RFC 9112, section 6.1."""
+    """Reject every transfer coding except chunked (RFC 9112, section 6.1)."""
     codings = [value.lower() for name, value in headers if name == b"transfer-encoding"]
     if codings not in ([], [b"chunked"]):
         raise refusal(
@@ -194,30 +194,30 @@ def _check_transfer_coding(headers: Headers) -> None:
 
 
 def _options(headers: Headers) -> frozenset[bytes]:
-    """Return what the client says of the connection (RFC 9110, section 7.6.1)."""
+    """Return the options in the Connection header (RFC 9110, section 7.6.1)."""
     given = b",".join(value for name, value in headers if name == b"connection")
     return frozenset(option.strip(b" \t").lower() for option in given.split(b","))
 
 
-def _bad(what: str) -> Exception:
+def _bad_request(what: str) -> Exception:
     return refusal("bad-request", f"{what} Send HTTP/1.1, with the URL percent-encoded.")
 
 
-# --- bodies that come in chunks (RFC 9112, section 7.1) -------------------------------------------
+# --- chunked bodies (RFC 9112, section 7.1) -------------------------------------------------------
 
 LINE_BYTES_MAX: Final = 4096
-"""Of the size of a chunk with its extensions, or of one trailer."""
+"""The limit on a chunk-size line with its extensions, and on a trailer line."""
 
 AT_ONCE: Final = 500
-"""Chunks that one call takes, which is half a millisecond: a read may bring fifty thousand."""
+"""Chunks decoded per call, in about 0.5 ms. One socket read can contain 50,000 tiny chunks."""
 
 FRAMING_FACTOR: Final = 3
-"""Bytes around the chunks, and of trailers, for each one in them: chunks of two bytes take 2.5."""
+"""The allowed bytes of framing and trailers per byte of data. Two-byte chunks need 2.5."""
 
 _SIZE: Final = re.compile(rb"([0-9A-Fa-f]{1,15})(?:[ \t]*;[^\r\n\0]*)?")
 
 
-class _Part(Enum):
+class _ChunkState(Enum):
     SIZE = auto()
     DATA = auto()
     END_OF_DATA = auto()
@@ -226,38 +226,38 @@ class _Part(Enum):
 
 
 class ChunkedDecoder:
-    """Takes one body out of its chunks."""
+    """An incremental decoder for one chunked body."""
 
     __slots__ = ("_framing_bytes", "_left", "_part", "_size")
 
     def __init__(self) -> None:
-        self._part = _Part.SIZE
+        self._part = _ChunkState.SIZE
         self._left = self._size = self._framing_bytes = 0
 
     @property
     def has_ended(self) -> bool:
-        return self._part is _Part.NOTHING
+        return self._part is _ChunkState.NOTHING
 
     def take(self, data: bytes, start: int) -> tuple[bytes, int]:
-        """Return what `data` has of the body from `start` on, and where the next call begins.
+        """Decode `data` from `start`, and return the body bytes and the index at which to continue.
 
-        Trailers are dropped. Not all is taken that could be where that is more than `AT_ONCE`.
+        Trailers are discarded. One call decodes at most about `AT_ONCE` chunks.
 
         Raises:
             ProblemError: bad-request.
         """
         pieces: list[bytes] = []
         for _ in range(2 * AT_ONCE):
-            if self._part is _Part.NOTHING or start == len(data):
+            if self._part is _ChunkState.NOTHING or start == len(data):
                 break
-            if self._part is _Part.DATA:
+            if self._part is _ChunkState.DATA:
                 piece = data[start : start + self._left]
                 pieces.append(piece)
                 start += len(piece)
                 self._size += len(piece)
                 self._left -= len(piece)
                 if not self._left:
-                    self._part = _Part.END_OF_DATA
+                    self._part = _ChunkState.END_OF_DATA
                 continue
             stop = data.find(b"\r\n", start, start + LINE_BYTES_MAX)
             if stop < 0:
@@ -272,20 +272,21 @@ class ChunkedDecoder:
 
     def _take_line(self, line: bytes) -> None:
         self._framing_bytes += len(line) + 2
-        if self._part is _Part.SIZE:
+        if self._part is _ChunkState.SIZE:
             found = _SIZE.fullmatch(line)
             if found is None:
                 raise refusal("bad-request", "The size of a chunk of the body is no number.")
             self._left = int(found[1], 16)
-            self._part = _Part.DATA if self._left else _Part.TRAILERS
-        elif self._part is _Part.END_OF_DATA:
+            self._part = _ChunkState.DATA if self._left else _ChunkState.TRAILERS
+        elif self._part is _ChunkState.END_OF_DATA:
             if line:
                 raise refusal("bad-request", "A chunk of the body is longer than it says.")
-            self._part = _Part.SIZE
+            self._part = _ChunkState.SIZE
         elif line:
-            if b"\r" in line or b"\n" in line:  # others may see the end of the body there
+            # A proxy might end the body here (request smuggling).
+            if b"\r" in line or b"\n" in line:
                 raise refusal("bad-request", "A trailer holds half of a line end.")
         else:
-            self._part = _Part.NOTHING
+            self._part = _ChunkState.NOTHING
         if self._framing_bytes > HEAD_BYTES_MAX + FRAMING_FACTOR * self._size:
             raise refusal("bad-request", "The body is nearly all framing; use larger chunks.")
