@@ -39,8 +39,8 @@ from replog.node.status import Role
 
 PASS_ON: Final = Parameter(
     "Replog-Pass-On",
-    "`1` has the asked node pass the request on, where it is for another one; it asks the members "
-    "of its own cluster alone. Any other value asks for nothing.",
+    "`1` lets this node forward the request to the cluster member that must serve it. Any other "
+    "value is ignored.",
     {"type": "string"},
     str,
     place="header",
@@ -154,9 +154,9 @@ class Forwarder:
         except (NoAnswerError, TimeoutError) as error:
             raise refusal(
                 "no-answer",
-                f"This node passed the request on to {url}, and got no answer: "
-                f"{str(error) or 'it took too long'}. If this was an append, it may be stored: "
-                "look with GET /logs before you send it again.",
+                f"This node forwarded the request to {url} and got no response: "
+                f"{str(error) or 'it timed out'}. If this was an append, it may have been stored: "
+                "check GET /logs before you retry.",
             ) from error
 
     async def at_master(
@@ -200,8 +200,8 @@ class Forwarder:
             await asyncio.sleep(PAUSE_S)
         raise refusal(
             "not-ready",
-            "The cluster has no master now, or another one than a moment ago. Its nodes elect one "
-            "as soon as a majority of them runs: ask again.",
+            "The cluster has no master now, or the master has just changed. A master is elected "
+            "as soon as a majority of the nodes is running. Retry shortly.",
         )
 
     async def _send(
@@ -313,7 +313,7 @@ class Forwarder:
             else:
                 answer = await self._append_on_master(request, ends_at)
         if is_in_doubt:
-            raise ProblemError(unknown_outcome("no master said so in time", own_key))
+            raise ProblemError(unknown_outcome("no master confirmed it in time", own_key))
         raise self._no_master("Nothing was stored: send it again.")
 
     async def _append_on_master(self, request: AppendRequest, ends_at: float) -> WholeAnswer | None:
@@ -353,7 +353,7 @@ class Forwarder:
                 answer = await self._send_to_master("GET", target)
                 if answer is not None and problem_in(answer) not in _NOT_MASTER_PROBLEMS:
                     return answer
-        raise self._no_master("It alone knows: ask again.")
+        raise self._no_master("Only the master tracks acknowledgements. Retry shortly.")
 
     # --- the master ---------------------------------------------------------------------------
 
@@ -361,7 +361,8 @@ class Forwarder:
         if self._node.stopping.is_set():
             return refusal("stopping", f"The node is stopping. {what_now}")
         why = (
-            "The cluster has no master now. Its nodes elect one as soon as a majority of them runs"
+            "The cluster has no master now. One is elected as soon as a majority of the nodes is "
+            "running"
         )
         return refusal("not-ready", f"{'; '.join(self._node.readiness()) or why}. {what_now}")
 
@@ -396,7 +397,7 @@ class Forwarder:
                 answer = await self._send(*asked, connect_until=connect_until)
         except TimeoutError as error:
             is_master = url == self._node.master_url
-            why = "it did not answer in time" if is_master else "it is the master no more"
+            why = "the master did not respond in time" if is_master else "the master changed"
             raise NoAnswerError(why) from error
         finally:
             self._in_flight.pop(limit, None)

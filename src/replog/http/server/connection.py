@@ -5,9 +5,9 @@ of the previous response. A complete request is first offered to `ServerState.di
 appends and small reads without a task. Other requests go to the ASGI application. Pipelined
 requests stay unparsed in the input buffer, and reading pauses until their turn.
 
-    input ──▶ head ──▶ body ──▶ direct ───────▶ answer ──▶ the next head
-                 │       └────▶ application ──▶ answer ──▶ the next head
-                 └─ an upgrade: the connection is another protocol's
+    input ──▶ head ──▶ body ──▶ direct ───────▶ response ──▶ next head
+                 │       └────▶ application ──▶ response ──▶ next head
+                 └─ upgrade: the replication protocol takes over the connection
 
 Timeouts are counted in periodic sweeps over all connections, so no request needs its own timer.
 """
@@ -146,7 +146,7 @@ class HeldBytes:
         while self.size > self.limit:
             stuck = next(iter(self._by_connection))
             self.size -= self._by_connection.pop(stuck)
-            log.warning("a connection that holds much for its client makes room for others")
+            log.warning("closed a stalled connection to free buffer memory for other clients")
             stuck.abort()
 
 
@@ -265,7 +265,10 @@ class HttpProtocol(asyncio.Protocol):
                 other.shut_down()
                 return
         self._refuse(
-            Problem(PROBLEMS["overloaded"], "The node has as many connections as it can have.")
+            Problem(
+                PROBLEMS["overloaded"],
+                "The node has reached its connection limit. Try again later.",
+            )
         )
 
     # --- receiving requests ------------------------------------------------------------------
@@ -360,7 +363,9 @@ class HttpProtocol(asyncio.Protocol):
         if len(data) - start >= HEAD_BYTES_MAX:
             self._refuse(too_large().problem)
         elif not data[start : start + 1].isalpha():  # for example, a TLS handshake
-            self._refuse(Problem(PROBLEMS["bad-request"], "What came is no HTTP. Send HTTP/1.1."))
+            self._refuse(
+                Problem(PROBLEMS["bad-request"], "The data received is not HTTP. Send HTTP/1.1.")
+            )
         else:
             self._is_in_head = True
 
@@ -629,7 +634,9 @@ class HttpProtocol(asyncio.Protocol):
         self._sweeps += 1
         if unsent or self._transport.is_closing():
             if self._has_exceeded(deadlines.unread_s):
-                log.info("a client took nothing of its answer for %g s", deadlines.unread_s)
+                log.info(
+                    "closed a connection whose client read nothing for %g s", deadlines.unread_s
+                )
                 self._transport.abort()
         elif is_in_body:
             if self._has_exceeded(deadlines.body_s):
@@ -656,7 +663,7 @@ class PlainProtocol(HttpProtocol):
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         super().connection_made(transport)
-        detail = "This port speaks https, and this came without. Send it to the URL with https://."
+        detail = "This port accepts only HTTPS. Use the URL with https://."
         self._refuse(Problem(PROBLEMS["bad-request"], detail))
 
 
@@ -886,5 +893,7 @@ class _Request:
         if self._missing is not None:
             self._missing -= len(body)
             if self._missing < 0 or (self._missing and not has_more):
-                raise RuntimeError("the body of an answer is not as long as its head says")
+                raise RuntimeError(
+                    "the length of the response body does not match its Content-Length"
+                )
         return [body] if body else []

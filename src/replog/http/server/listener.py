@@ -82,8 +82,8 @@ def listen(host: str, port: int) -> list[socket.socket]:
         found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
     except (socket.gaierror, UnicodeError) as error:
         raise ConfigurationError(
-            f"The host {host!r} is no address of this machine ({error}). Use 127.0.0.1 for this "
-            "machine only, 0.0.0.0 for all networks."
+            f"The host {host!r} is not an address of this machine ({error}). Use 127.0.0.1 for "
+            "local access only, or 0.0.0.0 for all networks."
         ) from error
     listeners: list[socket.socket] = []
     failure: OSError | None = None
@@ -262,7 +262,7 @@ async def _close_connections(serving: ServerState, grace_s: float) -> None:
         connection.shut_down()
     if await _wait_until_closed(grace_s, serving):
         return
-    log.info("stop: breaking off %d connections", len(serving.connections))
+    log.info("stop: aborting %d connections", len(serving.connections))
     for connection in list(serving.connections):
         connection.abort()  # This cancels the request, like a client disconnect.
     await _wait_until_closed(_CLOSE_S, serving)
@@ -317,8 +317,8 @@ def _listen_error(host: str, port: int, failure: OSError) -> ConfigurationError:
             )
         case errno.EACCES:
             return ConfigurationError(
-                f"Port {port} on {host} needs more rights than this user has. Choose a port from "
-                "1024 on with --port."
+                f"This user does not have the rights to bind port {port} on {host}. Choose port "
+                "1024 or higher with --port."
             )
         case _:
             return ConfigurationError(

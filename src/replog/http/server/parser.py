@@ -109,7 +109,7 @@ def parse_head(data: bytes) -> RequestHead:
         raise _bad_request(f"{error}.") from error
     method, version = parser.get_method(), parser.get_http_version()
     if version not in ("1.0", "1.1"):
-        raise _bad_request(f"The version is {version}.")
+        raise _bad_request(f"The HTTP version {version} is not supported.")
     if method == b"CONNECT":
         raise _bad_request("CONNECT is for proxies.")
     headers = found.headers
@@ -121,15 +121,15 @@ def parse_head(data: bytes) -> RequestHead:
     if is_chunked:
         _check_transfer_coding(headers)
         if version == "1.0":
-            raise _bad_request("HTTP/1.0 has no chunks.")
+            raise _bad_request("HTTP/1.0 does not support chunked encoding.")
     try:
         url = httptools.parse_url(found.url)
         raw_path = url.path or b"/"  # `http://host` has no path (RFC 9112, section 3.2.2).
         path = unquote(raw_path.decode("ascii"))
         if not path.startswith("/") and (method, path) != (b"OPTIONS", WHOLE_SERVER):
-            raise _bad_request("The URL is none.")
+            raise _bad_request("The URL is invalid.")
     except (httptools.HttpParserError, UnicodeDecodeError) as error:
-        raise _bad_request("The URL is none.") from error
+        raise _bad_request("The URL is invalid.") from error
     options = _options(headers) if b"connection" in fields else ()
     is_http_1_1 = version == "1.1"
     return RequestHead(
@@ -177,7 +177,7 @@ def _check_host(headers: Headers, fields: Mapping[bytes, bytes], version: str) -
         if version == "1.1":
             raise _bad_request("The header Host is missing.")
     elif _HOST.fullmatch(host) is None:
-        raise _bad_request("The header Host is no host with or without a port.")
+        raise _bad_request("The header Host is not a valid host or host:port.")
     elif len(fields) < len(headers) and [name for name, _ in headers].count(b"host") > 1:
         raise _bad_request("The header Host is given twice.")
 
@@ -188,8 +188,8 @@ def _check_transfer_coding(headers: Headers) -> None:
     if codings not in ([], [b"chunked"]):
         raise refusal(
             "unknown-transfer-coding",
-            "The header Transfer-Encoding names another coding than chunked, the only one that is "
-            "taken. Send the body in chunks, or with its Content-Length.",
+            "The only supported Transfer-Encoding is chunked. Send the body in chunks, or with a "
+            "Content-Length.",
         )
 
 
@@ -263,7 +263,7 @@ class ChunkedDecoder:
             if stop < 0:
                 if len(data) - start >= LINE_BYTES_MAX:
                     raise refusal(
-                        "bad-request", "A line between the chunks of the body has no end."
+                        "bad-request", "A chunk-size or trailer line in the body is too long."
                     )
                 break
             self._take_line(data[start:stop])
@@ -275,17 +275,21 @@ class ChunkedDecoder:
         if self._part is _ChunkState.SIZE:
             found = _SIZE.fullmatch(line)
             if found is None:
-                raise refusal("bad-request", "The size of a chunk of the body is no number.")
+                raise refusal(
+                    "bad-request", "A chunk size in the body is not a hexadecimal number."
+                )
             self._left = int(found[1], 16)
             self._part = _ChunkState.DATA if self._left else _ChunkState.TRAILERS
         elif self._part is _ChunkState.END_OF_DATA:
             if line:
-                raise refusal("bad-request", "A chunk of the body is longer than it says.")
+                raise refusal(
+                    "bad-request", "A chunk of the body is longer than its declared size."
+                )
             self._part = _ChunkState.SIZE
         elif line:
             # A proxy might end the body here (request smuggling).
             if b"\r" in line or b"\n" in line:
-                raise refusal("bad-request", "A trailer holds half of a line end.")
+                raise refusal("bad-request", "A trailer contains a bare CR or LF.")
         else:
             self._part = _ChunkState.NOTHING
         if self._framing_bytes > HEAD_BYTES_MAX + FRAMING_FACTOR * self._size:
