@@ -1,7 +1,4 @@
-"""Sending whole answers, problems among them, over plain ASGI.
-
-NETWORK.
-"""
+"""Build and send complete responses, including error responses, over plain ASGI."""
 
 from __future__ import annotations
 
@@ -51,7 +48,7 @@ class Entry(msgspec.Struct, frozen=True, gc=False, forbid_unknown_fields=True):
 
 
 class WholeAnswer(msgspec.Struct, frozen=True):
-    """A status, the headers with its content-length among them, and the body."""
+    """A complete response. `headers` includes its Content-Length."""
 
     status: int
     headers: Headers
@@ -59,13 +56,13 @@ class WholeAnswer(msgspec.Struct, frozen=True):
 
 
 def response_of(answer: WholeAnswer) -> Response:
-    """Return a whole answer as a route of FastAPI does."""
+    """Convert a complete response into the type that FastAPI routes return."""
     headers = {name.decode(): value.decode("latin-1") for name, value in answer.headers}
     return Response(answer.body, answer.status, headers)
 
 
 def json_response(value: object, *, status: int = 200) -> Response:
-    """Return `value` as JSON that no cache keeps: it describes this moment."""
+    """Return `value` as a JSON response that must not be cached."""
     body = msgspec.json.encode(value)
     length = (b"content-length", b"%d" % len(body))
     return response_of(WholeAnswer(status, [JSON_HEADER, length, NO_STORE], body))
@@ -77,14 +74,15 @@ def whole_problem(problem: Problem) -> WholeAnswer:
 
 
 IS_SHARED = "replog.is_shared"
-"""Stands in the start of an answer whose bytes many clients get: this project's own server does not
-count them for each one that is slow."""
+"""A key in `http.response.start` that marks the body as shared between clients, so that the server
+does not charge it to each slow client's buffer budget.
+"""
 
 
 async def send_answer(
     send: Send, status: int, headers: Sequence[tuple[bytes, bytes]], body: bytes
 ) -> None:
-    """Send a whole answer; `headers` hold its content-length, but to HEAD and in a 304 may not."""
+    """Send a complete response. `headers` must include Content-Length, except for HEAD and 304."""
     await send({"type": "http.response.start", "status": status, "headers": headers})
     await send({"type": "http.response.body", "body": body})
 
@@ -95,12 +93,11 @@ async def send_problem(send: Send, problem: Problem) -> None:
 
 
 def is_append(method: str, path: str) -> bool:
-    """Return whether a request wants something appended."""
     return method == "POST" and path == LOGS_PATH
 
 
 def log_refused_append(client: tuple[str, int] | None, problem: Problem) -> None:
-    """Say that an append was refused before it came to the node, which says its own."""
+    """Log an append that the HTTP layer rejected. The node logs its own rejections."""
     host, port = client or ("unknown", 0)
     log.info(
         "append refused, nothing stored: %s (%d, from %s:%d)",

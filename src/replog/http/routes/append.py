@@ -1,13 +1,13 @@
-"""`POST /logs`: an append from its request to its answer.
+"""`POST /logs`: append one message or a batch, and respond when the write concern is met.
 
-NETWORK. docs/reference/http.md is the reference. `append_body` reads what a request brings.
+`append_body` parses the request.
 
     head, body ──▶ request ──▶ this node, if it is the master ──▶ outcome ──▶ answer
                       │                                              │
                       └──────▶ the master, by `pass_on` ◀────────────┘ if it is not any more
 
-A request that is here as a whole takes this way without a task (`begin_at_once`), and so do nearly
-all. The others (`append`) come in pieces, are refused, or are for another node.
+Nearly all requests arrive complete and are served without a task, by `begin_at_once`. `append`
+handles those that arrive in pieces, are rejected, or must be forwarded.
 """
 
 from __future__ import annotations
@@ -72,17 +72,17 @@ log = logging.getLogger("replog.http")
 
 _OUTCOMES = {200: "ok", 202: "pending"}
 
-_TERM_HEADERS = frozenset({KEY_HEADER.key, EXPECT_HEADER.key})
-_ANY_END = (EXPECT_HEADER.key, b"*")
+_OPTION_HEADERS = frozenset({KEY_HEADER.key, EXPECT_HEADER.key})
+_IF_MATCH_ANY = (EXPECT_HEADER.key, b"*")
 
-# --- the way of an append ------------------------------------------------------------------
+# --- serving an append ---------------------------------------------------------------------
 
 Finish = Callable[[WholeAnswer], None]
-"""Takes an answer, once."""
+"""Receives the response to an append. It is called at most once."""
 
 
 class AppendRoute:
-    """The appends of one node, and the limits that all of them share."""
+    """Serves appends, and enforces the limits that they share."""
 
     def __init__(
         self,
@@ -97,7 +97,8 @@ class AppendRoute:
         self.passing_on = passing_on
         self._limits = limits
         self._body_bytes_max = limits.request_body_bytes_max
-        self._plain_bytes_max = limits.message_bytes_max  # a body is longer than its message
+        # A body is always longer than its message.
+        self._plain_bytes_max = limits.message_bytes_max
         self._default_timeout_s = default_timeout_s
         self.arriving = BytesInFlight(limits.request_bytes_max)
         self.outcomes: Counter[str] = Counter()
@@ -106,7 +107,7 @@ class AppendRoute:
         )
 
     def count(self, answer: WholeAnswer) -> None:
-        """Count an append by what became of it."""
+        """Count an append's outcome for the metrics."""
         self.outcomes[_OUTCOMES.get(answer.status) or problem_in(answer)] += 1
 
     @property
@@ -114,12 +115,12 @@ class AppendRoute:
         return self.arriving.held + self.waiting.size
 
     def begin_at_once(self, head: RequestHead, body: bytes, finish: Finish) -> Append | None:
-        """Begin an append whose body is here; None leaves it to `append`."""
+        """Start an append whose body is complete. Return None if `append` must handle it."""
         if self.node.role is not Role.MASTER or len(body) > self._body_bytes_max:
             return None
         try:
             if "append" not in head.notes:
-                head.notes["append"] = self._asked_in(head)
+                head.notes["append"] = self._parse_head(head)
             asked = head.notes["append"]
             plain = PLAIN_BODY.fullmatch(body)
             if (
@@ -136,20 +137,20 @@ class AppendRoute:
         except ProblemError:
             return None
 
-    def _asked_in(self, head: RequestHead) -> AppendHead | None:
+    def _parse_head(self, head: RequestHead) -> AppendHead | None:
         fields = head.fields
-        is_simple = len(fields) == len(head.headers) and _TERM_HEADERS.isdisjoint(fields)
+        is_simple = len(fields) == len(head.headers) and _OPTION_HEADERS.isdisjoint(fields)
         if not is_simple or kind_of_body(fields, APPEND_KINDS) is not BodyKind.JSON:
             return None
         request = one_append(b'""', agreed_terms({}, head.query))
         return AppendHead(request, may_pass_on(fields), self._access.author(fields))
 
     async def append(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Answer any append.
+        """Serve an append through ASGI.
 
         Raises:
-            ProblemError: it is refused before it comes to a node.
-            ClientGone: there is nobody to answer.
+            ProblemError: The request was rejected before it reached the node.
+            ClientGone: The client disconnected.
         """
         headers = scope["headers"]
         if self.node.role is not Role.MASTER and not self.passing_on.takes(headers):
@@ -158,18 +159,18 @@ class AppendRoute:
                 raise refusal("not-ready", f"{text} Send it again in a moment.")
             raise ProblemError(_not_the_master(self.node.master_url))
         fields = dict(headers)
-        kind_of_body(fields, APPEND_KINDS)  # before all of it has come
+        kind_of_body(fields, APPEND_KINDS)  # Reject a wrong type before reading the body.
         body = await read_body(receive, fields, self._body_bytes_max, budget=self.arriving)
         size = len(body)
         answered: asyncio.Future[WholeAnswer] = asyncio.get_running_loop().create_future()
 
         def finish(answer: WholeAnswer) -> None:
-            if not answered.done():  # the client may have hung up in this turn of the loop
+            if not answered.done():  # The client may have just disconnected.
                 answered.set_result(answer)
 
         try:
             append = self._begin(headers, fields, scope["query_string"], body, finish)
-            del body  # only the messages are kept while it waits
+            del body  # Keep only the parsed messages while waiting.
         finally:
             self.arriving.give_back(size)
         try:
@@ -202,11 +203,11 @@ class AppendRoute:
         body: bytes,
         finish: Finish,
     ) -> Append:
-        """Begin an append. Args: fields: the headers by name. Raises: ProblemError."""
+        """Parse and start an append. `fields` is `headers` by name. Raises: ProblemError."""
         if len(fields) != len(headers):
-            _refuse_two_kinds(headers)
+            _refuse_repeated_content_headers(headers)
         kind = kind_of_body(fields, APPEND_KINDS)
-        terms = () if _TERM_HEADERS.isdisjoint(fields) else self._terms_in(headers)
+        terms = () if _OPTION_HEADERS.isdisjoint(fields) else self._option_headers(headers)
         request = parse_append(body, kind, query, terms, self._limits)
         author = self._access.author(fields)
         return self.begin_parsed(request, len(body), finish, author, may_go_on=may_pass_on(fields))
@@ -221,17 +222,20 @@ class AppendRoute:
         may_go_on: bool,
     ) -> Append:
         if author is not ANYBODY:
-            request = _signed(request, author)
+            request = _authorized(request, author)
         append = Append(self, request, size, finish, may_go_on=may_go_on)
         append.begin(self._default_timeout_s if request.timeout_s is None else request.timeout_s)
         return append
 
-    def _terms_in(self, headers: Headers) -> Headers:
-        """Return those that ask for something: `If-Match: *` is true of any log (RFC 9110, 13.1.1).
+    def _option_headers(self, headers: Headers) -> Headers:
+        """Return the headers that set append options.
 
-        Raises: ProblemError: precondition-failed.
+        `If-Match: *` is dropped, because it matches any log (RFC 9110, section 13.1.1).
+
+        Raises:
+            ProblemError: precondition-failed, if `If-Match` is an ETag from another log.
         """
-        terms = [one for one in headers if one[0] in _TERM_HEADERS and one != _ANY_END]
+        terms = [one for one in headers if one[0] in _OPTION_HEADERS and one != _IF_MATCH_ANY]
         for name, value in terms:
             if name == EXPECT_HEADER.key and is_of_another_log(value, self.node.log_id):
                 text = (
@@ -255,9 +259,9 @@ class AppendRoute:
 
 
 class AppendHead(msgspec.Struct, frozen=True):
-    """What the head of an append says, where neither its body nor the log has a say in it.
+    """The options in a request head, cached so that repeated appends need not parse them again.
 
-    `request` has an empty message.
+    `request` is a template with an empty message.
     """
 
     request: AppendRequest
@@ -265,9 +269,13 @@ class AppendHead(msgspec.Struct, frozen=True):
     author: Holder
 
 
-def _signed(request: AppendRequest, author: Holder) -> AppendRequest:
-    """Return an append with the name of its author. Raises: ProblemError: forbidden."""
-    if not author.may(Right.APPEND, None):  # else to all topics
+def _authorized(request: AppendRequest, author: Holder) -> AppendRequest:
+    """Check that `author` may use the request's topics, and record its name in the request.
+
+    Raises:
+        ProblemError: forbidden.
+    """
+    if not author.may(Right.APPEND, None):  # The token is limited to some topics.
         for topic in dict.fromkeys(request.topics or (None,)):
             if not author.may(Right.APPEND, topic):
                 raise refused_topic(author, topic)
@@ -279,10 +287,17 @@ def _signed(request: AppendRequest, author: Holder) -> AppendRequest:
 
 
 class Append:
-    """An append between its request and its answer. It holds no message once it has ended."""
+    """An append in progress. It releases its messages when it finishes."""
 
     __slots__ = (
-        "_copies", "_ends_at", "_finish", "_id", "_may_go_on", "_passing_on", "_request", "_route",
+        "_copies",
+        "_ends_at",
+        "_finish",
+        "_forwarding_task",
+        "_id",
+        "_may_forward",
+        "_request",
+        "_route",
         "_size",
     )  # fmt: skip
 
@@ -295,10 +310,10 @@ class Append:
         *,
         may_go_on: bool,
     ) -> None:
-        """Count it among those that wait, `size` being that of its body.
+        """Count the append as pending. `size` is the size of its body.
 
         Args:
-            may_go_on: another node may have it, where that is the master.
+            may_go_on: Whether the append may be forwarded if this node is not the master.
 
         Raises:
             ProblemError: overloaded.
@@ -309,19 +324,19 @@ class Append:
         self._request: AppendRequest | None = request
         self._size = size
         self._finish = finish
-        self._may_go_on = may_go_on
+        self._may_forward = may_go_on
         self._ends_at = inf
         self._id: RequestId | None = None
-        self._passing_on: asyncio.Task[None] | None = None
+        self._forwarding_task: asyncio.Task[None] | None = None
 
     def begin(self, timeout_s: float | None) -> None:
-        """Hand the messages to the master, which answers later."""
+        """Submit the append to this node, or forward it. The response is delivered later."""
         request, node = self._request, self._route.node
         assert request is not None, "an append is begun once"
         if timeout_s is not None:
             self._ends_at = asyncio.get_running_loop().time() + timeout_s
         if node.role is not Role.MASTER:
-            self._pass_on(request, None)
+            self._forward(request, None)
             return
         try:
             self._id = node.begin_append(
@@ -332,43 +347,43 @@ class Append:
                 expect=request.expect,
                 topics=request.topics,
                 author=request.author,
-                answered=self._answered,
+                answered=self._handle_outcome,
             )
         except Exception:
             self._end()
             raise
 
     def hang_up(self) -> None:
-        """Take word that nobody waits for the answer any more."""
+        """Abandon the append, because the client has disconnected. It may still be stored."""
         if self._request is None:
             return
         self._end()
-        if self._passing_on is not None:
-            self._passing_on.cancel()
+        if self._forwarding_task is not None:
+            self._forwarding_task.cancel()
         elif self._id is not None:
             self._route.node.abandon(self._id)
 
-    def _answered(self, outcome: AppendOutcome | None) -> None:
+    def _handle_outcome(self, outcome: AppendOutcome | None) -> None:
         request, route = self._request, self._route
         if request is None:
-            return  # nobody is there
-        if outcome is None:  # the node has logged why
+            return  # The client has disconnected.
+        if outcome is None:  # The node failed, and has logged the cause.
             answer = whole_problem(internal_error())
         else:
             answer = answer_of(outcome, request, route.node)
-        is_refused = self._may_go_on and answer.status >= 400
+        is_refused = self._may_forward and answer.status >= 400
         if is_refused and route.passing_on.is_for_another(answer, request):
-            self._pass_on(request, answer)
+            self._forward(request, answer)
         else:
             self._end()
             route.count(answer)
             self._finish(answer)
 
-    def _pass_on(self, request: AppendRequest, before: WholeAnswer | None) -> None:
-        self._passing_on = asyncio.ensure_future(self._at_master(request, before))
+    def _forward(self, request: AppendRequest, before: WholeAnswer | None) -> None:
+        self._forwarding_task = asyncio.ensure_future(self._forward_to_master(request, before))
 
-    async def _at_master(self, request: AppendRequest, before: WholeAnswer | None) -> None:
-        """Answer what the master does, whichever node that is by then."""
+    async def _forward_to_master(self, request: AppendRequest, before: WholeAnswer | None) -> None:
+        """Forward the append to the current master, and deliver its response."""
         route = self._route
         try:
             answer = await route.passing_on.append(
@@ -378,7 +393,7 @@ class Append:
             problem = error.problem
             log.info("append refused: %s", problem.detail, extra={"reason": problem.kind.name})
             answer = whole_problem(problem)
-        except NodeFailedError:  # the node has logged why
+        except NodeFailedError:  # The node has logged the cause.
             answer = whole_problem(internal_error())
         except Exception:
             log.exception("a defect in the program: an append that was passed on")
@@ -392,11 +407,11 @@ class Append:
         self._route.waiting.remove(self._copies, self._size)
 
 
-# --- what is refused before ----------------------------------------------------------------
+# --- early rejections ----------------------------------------------------------------------
 
 
-def _refuse_two_kinds(headers: Headers) -> None:
-    """Raises: ProblemError: bad-header: how the body is to be read is said twice."""
+def _refuse_repeated_content_headers(headers: Headers) -> None:
+    """Raise `bad-header` if Content-Type or Content-Encoding is given twice."""
     names = [name for name, _ in headers]
     for name in ("Content-Type", "Content-Encoding"):
         if names.count(name.lower().encode()) > 1:
@@ -418,7 +433,7 @@ def _not_the_master(master_url: str | None) -> Problem:
     )
 
 
-# --- what is answered ----------------------------------------------------------------------
+# --- responses -----------------------------------------------------------------------------
 
 
 class Appended(msgspec.Struct, frozen=True, gc=False, tag_field="status", tag="success"):
@@ -456,12 +471,12 @@ class PendingBatch(AppendedBatch, frozen=True, gc=False, tag="pending"):
 
 
 def answer_of(outcome: AppendOutcome, request: AppendRequest, node: Node) -> WholeAnswer:
-    """Return what `node` answers to an append."""
+    """Translate the outcome of an append into its HTTP response."""
     if isinstance(outcome, Refused):
         return whole_problem(refused_problem(outcome))
     if isinstance(outcome, effects.Pending) and outcome.doubt is not None:
-        return whole_problem(_doubtful(outcome, outcome.doubt, node))
-    body = msgspec.json.encode(_told(outcome, request))
+        return whole_problem(_unknown_outcome_problem(outcome, outcome.doubt, node))
+    body = msgspec.json.encode(_response_body(outcome, request))
     if isinstance(outcome, effects.Stored):
         acks = outcome.acks, outcome.nodes
         return WholeAnswer(200, _headers(len(body), acks, outcome.is_replayed), body)
@@ -470,7 +485,7 @@ def answer_of(outcome: AppendOutcome, request: AppendRequest, node: Node) -> Who
 
 @lru_cache(maxsize=256)
 def _headers(size: int, acks: tuple[int, int] | None, is_replayed: bool) -> Headers:  # noqa: FBT001
-    """Return those of an answer; many have the same ones."""
+    """Return the headers of an append's response. They are cached because they rarely differ."""
     headers: Headers = [JSON_HEADER, (b"content-length", b"%d" % size)]
     if acks is not None:
         headers.append((b"log-acks", b"%d/%d" % acks))
@@ -479,10 +494,10 @@ def _headers(size: int, acks: tuple[int, int] | None, is_replayed: bool) -> Head
     return headers
 
 
-def _told(
+def _response_body(
     outcome: effects.Stored | effects.Pending, request: AppendRequest
 ) -> Appended | AppendedBatch:
-    """Return what is answered where the entries are stored."""
+    """Return the response body for an append that was stored."""
     first, last = outcome.first_id, outcome.last_id
     if request.is_batch:
         if isinstance(outcome, effects.Stored):
@@ -503,8 +518,8 @@ _WHY_UNKNOWN = {
 }
 
 
-def _doubtful(outcome: effects.Pending, doubt: InDoubtReason, node: Node) -> Problem:
-    """Return that the entries may be stored, and where to look."""
+def _unknown_outcome_problem(outcome: effects.Pending, doubt: InDoubtReason, node: Node) -> Problem:
+    """Return the `outcome-unknown` error, which tells the client how to check the append."""
     if node.has_failover or doubt is InDoubtReason.NOT_COMMITTED:
         return unknown_outcome(_WHY_UNKNOWN[doubt])
     is_one = outcome.first_id == outcome.last_id
@@ -530,7 +545,7 @@ def _doubtful(outcome: effects.Pending, doubt: InDoubtReason, node: Node) -> Pro
 
 
 def refused_problem(outcome: Refused) -> Problem:
-    """Return the problem of what the node refused."""
+    """Translate a refusal by the node into an error response."""
     members: dict[str, object] = {}
     if outcome.last_id is not None:
         members["last_id"] = outcome.last_id
@@ -591,7 +606,7 @@ _BODY: Schema = {
     },
 }
 
-_ANSWERS = responses(
+_RESPONSES = responses(
     answer(
         "Stored on w nodes.",
         either(Appended, AppendedBatch),
@@ -637,7 +652,7 @@ APPEND = operation(
     ),
     body=_BODY,
     answers={
-        **_ANSWERS,
+        **_RESPONSES,
         202: answer(
             "Stored, not yet on w nodes.",
             either(Pending, PendingBatch),

@@ -1,6 +1,6 @@
-"""The OpenAPI document, and the routes that explain the interface.
+"""The OpenAPI document, and the routes `/docs`, `/openapi.json` and `/problems`.
 
-NETWORK. tests/http/routes/test_openapi.py holds the document and the routes together.
+tests/http/routes/test_openapi.py checks that the document matches the routes.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ LOG_PATHS: dict[str, object] = {
     "/logs/{id}/acks": {"get": ACKS, "head": ACKS_HEAD},
     "/ingest/{topic}": {"post": INGEST},
 }
-"""The routes that FastAPI does not know."""
+"""The routes that bypass FastAPI, and so must be added to the document explicitly."""
 
 _OPERATION_IDS = {
     "GET /health": "read_health",
@@ -97,7 +97,7 @@ _TYPES = (
     *(TrimTo, TrimmedView, Topic, Ingested),
     *(ConsumerView, LeasedView, LeaseAsked, PlaceTold),
 )
-"""What routes take and answer, beside what is written out as a schema."""
+"""The request and response types whose schemas are generated."""
 
 
 def schemas() -> dict[str, Schema]:
@@ -122,9 +122,9 @@ def openapi_document(app: FastAPI) -> dict[str, object]:
     for path, item in paths.items():
         for method, operation in item.items():
             operation["operationId"] = _OPERATION_IDS[f"{method.upper()} {path}"]
-            operation["responses"].pop("422", None)  # this API answers 400 and says why
+            operation["responses"].pop("422", None)  # Validation errors are 400 in this API.
     document["paths"] = {**LOG_PATHS, **paths}
-    document["security"] = [{}, {"token": []}, {"password": []}]  # as the node is configured
+    document["security"] = [{}, {"token": []}, {"password": []}]  # Authentication is optional.
     document["components"] = {
         "schemas": schemas(),
         "securitySchemes": {
@@ -149,11 +149,11 @@ _PROBLEM_NAME = Parameter(
     str,
     place="path",
 )
-# Not an argument of its route: for those FastAPI loads pydantic a second time, as version 1.
+# This is not a route argument, because FastAPI would then also import pydantic version 1.
 
 
 def documentation_router(url: str) -> APIRouter:
-    """Return the routes that explain the interface, at a node that clients reach at `url`."""
+    """Return the documentation routes. `url` is the node's address, for use in examples."""
     router = APIRouter(tags=["operations"])
 
     @router.get(
@@ -191,7 +191,7 @@ def documentation_router(url: str) -> APIRouter:
     return router
 
 
-@cache  # made once: it takes 10 ms, in which nobody else is answered
+@cache  # Building it blocks the event loop for 10 ms.
 def _document(app: FastAPI) -> dict[str, object]:
     return openapi_document(app)
 
@@ -202,5 +202,5 @@ def _docs(app: FastAPI, url: str) -> str:
 
 
 def _page(text: str) -> Response:
-    """Return a page as text, which a terminal and a browser show alike."""
+    """Return a plain-text page, which is readable in both a terminal and a browser."""
     return PlainTextResponse(text, headers=PAGE_HEADERS)

@@ -621,7 +621,7 @@ class HttpProtocol(asyncio.Protocol):
     # --- deadlines -------------------------------------------------------------------------
 
     def sweep(self) -> None:
-        """Count one sweep interval, and close the connection if the client has missed a deadline."""
+        """Count one sweep interval, and close the connection if the client missed a deadline."""
         deadlines = self._server_state.deadlines
         unsent = self._transport.get_write_buffer_size()
         is_in_body = self._receiver is not None or self._head is not None
