@@ -29,22 +29,23 @@ CLOSE = (b"connection", b"close")
 
 
 class Entry(msgspec.Struct, frozen=True, gc=False, forbid_unknown_fields=True):
-    """One message of the log."""
+    """An entry of the log."""
 
-    id: Annotated[int, says("Its place: 1, 2, 3 … no gaps.", minimum=1)]
-    message: Annotated[msgspec.Raw, says("As it was appended.", type="string")]
+    id: Annotated[int, says("The position in the log: 1, 2, 3 and so on, without gaps.", minimum=1)]
+    message: Annotated[msgspec.Raw, says("The message as it was appended.", type="string")]
     topic: Annotated[
-        str | UnsetType, says("Where it has one, and topics are asked for, or just given.")
+        str | UnsetType, says("The entry's topic. Reads include it only with `topic` or `with`.")
     ] = UNSET
     time: Annotated[
-        str | UnsetType, says("With `with=time`: when it was stored.", format="date-time")
+        str | UnsetType, says("With `with=time`, when the entry was stored.", format="date-time")
     ] = UNSET
     by: Annotated[
-        str | UnsetType, says("With `with=by`: the name of the token that appended it.")
+        str | UnsetType, says("With `with=by`, the name of the token that appended the entry.")
     ] = UNSET
-    salt: Annotated[str | UnsetType, says("With `with=leaf`: what makes its hash a secret.")] = (
-        UNSET
-    )
+    salt: Annotated[
+        str | UnsetType,
+        says("With `with=leaf`, the salt that keeps the message from being guessed from its hash."),
+    ] = UNSET
 
 
 class WholeAnswer(msgspec.Struct, frozen=True):

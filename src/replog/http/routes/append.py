@@ -2,9 +2,9 @@
 
 `append_body` parses the request.
 
-    head, body ──▶ request ──▶ this node, if it is the master ──▶ outcome ──▶ answer
+    head, body ──▶ request ──▶ this node, if it is the master ──▶ outcome ──▶ response
                       │                                              │
-                      └──────▶ the master, by `pass_on` ◀────────────┘ if it is not any more
+                      └──────▶ the master, by `Forwarder` ◀──────────┘ if it has stepped down
 
 Nearly all requests arrive complete and are served without a task, by `begin_at_once`. `append`
 handles those that arrive in pieces, are rejected, or must be forwarded.
@@ -239,7 +239,8 @@ class AppendRoute:
         for name, value in terms:
             if name == EXPECT_HEADER.key and is_of_another_log(value, self.node.log_id):
                 text = (
-                    "The tag in If-Match is that of another log. Read this one, and decide again."
+                    "The ETag in If-Match is from another log. Read this log, then retry with its "
+                    "ETag."
                 )
                 raise refusal("precondition-failed", text, last_id=self.node.head.last_id)
         return terms
@@ -396,7 +397,7 @@ class Append:
         except NodeFailedError:  # The node has logged the cause.
             answer = whole_problem(internal_error())
         except Exception:
-            log.exception("a defect in the program: an append that was passed on")
+            log.exception("a defect in the program: forwarding an append")
             answer = whole_problem(internal_error())
         self._end()
         route.count(answer)
@@ -423,7 +424,10 @@ def _not_the_master(master_url: str | None) -> Problem:
     where = (
         f"append at {master_url}/logs"
         if master_url is not None
-        else "its master has not told its URL yet, so append at the node that you started as master"
+        else (
+            "it does not know the master's URL yet, so append at the node that you started as "
+            "master"
+        )
     )
     return Problem(
         PROBLEMS["not-the-master"],
@@ -437,34 +441,35 @@ def _not_the_master(master_url: str | None) -> Problem:
 
 
 class Appended(msgspec.Struct, frozen=True, gc=False, tag_field="status", tag="success"):
-    """Stored on w nodes."""
+    """The entry is stored on `w` nodes."""
 
     log: Entry
 
 
 class AppendedBatch(msgspec.Struct, frozen=True, gc=False, tag_field="status", tag="success"):
-    """All stored on w nodes."""
+    """The whole batch is stored on `w` nodes."""
 
     first: Annotated[int, says("The id of the first entry.")]
     last: Annotated[int, says("The id of the last entry; there are no gaps.")]
     count: Annotated[int, says("How many entries were appended.")]
 
 
-_Required = Annotated[int, says("Nodes that w asks for.")]
+_Required = Annotated[int, says("The number of nodes that `w` requires.")]
 _Acks = Annotated[
-    tuple[str, ...], says("URLs of the nodes that hold it on disk, the master's first.")
+    tuple[str, ...],
+    says("The URLs of the nodes that have the append on disk, starting with the master."),
 ]
 
 
 class Pending(Appended, frozen=True, gc=False, tag="pending"):
-    """Stored, not yet on w nodes; it gets there by itself."""
+    """The entry is stored, but not yet on `w` nodes. Replication continues."""
 
     required: _Required
     acks: _Acks
 
 
 class PendingBatch(AppendedBatch, frozen=True, gc=False, tag="pending"):
-    """All stored, not yet on w nodes; they get there by themselves."""
+    """The whole batch is stored, but not yet on `w` nodes. Replication continues."""
 
     required: _Required
     acks: _Acks
@@ -512,9 +517,9 @@ def _response_body(
 
 _WHY_UNKNOWN = {
     InDoubtReason.DISK_FAILED: "the master's disk failed",
-    InDoubtReason.DISK_HANGS: "the master's disk does not answer",
-    InDoubtReason.NOT_COMMITTED: "no majority of the nodes had it on disk yet",
-    InDoubtReason.DEPOSED: "another node becomes the master",
+    InDoubtReason.DISK_HANGS: "the master's disk is not responding",
+    InDoubtReason.NOT_COMMITTED: "it had not reached a majority of the nodes yet",
+    InDoubtReason.DEPOSED: "the master changed",
 }
 
 
@@ -525,21 +530,24 @@ def _unknown_outcome_problem(outcome: effects.Pending, doubt: InDoubtReason, nod
     is_one = outcome.first_id == outcome.last_id
     ids = f"{outcome.first_id}" if is_one else f"{outcome.first_id} to {outcome.last_id}"
     entries = f"entry {ids} was" if is_one else f"entries {ids} were"
-    what = f"The disk failed while {entries} being stored, and the node ends. When it is back, look"
+    what = (
+        f"The disk failed while {entries} being stored, and the node is exiting. When it has "
+        "restarted, look"
+    )
     if doubt is InDoubtReason.DISK_HANGS:
         what = (
-            f"The disk did not answer in time while {entries} being stored, and nobody knows "
-            "whether it still will. When the node is ready again, look"
+            f"The disk did not respond in time while {entries} being stored, and the write may "
+            "still complete. When the node is ready again, look"
         )
     if doubt is InDoubtReason.DEPOSED:
         what = (
-            f"This node is not the log's master any more, and {entries} not on as many nodes as "
-            "asked for: the log may have others in that place. At its master, look"
+            f"This node is no longer the master, and {entries} not on the required number of "
+            "nodes, so the new master may have other entries at those ids. On the new master, look"
         )
     return Problem(
         PROBLEMS["outcome-unknown"],
-        f"{what} at GET /logs/{outcome.first_id} before you append this again; under an "
-        "idempotency key it is safe to send it again.",
+        f"{what} at GET /logs/{outcome.first_id} before you append this again. Retrying with the "
+        "same idempotency key is safe.",
         {"id": outcome.first_id},
     )
 
@@ -564,11 +572,13 @@ _ENTRY = Entry(1, msgspec.Raw(b'"order 17 paid"'))
 _URLS = ("http://127.0.0.1:8000", "http://127.0.0.1:8001")
 
 LOG_MASTER = {
-    "Log-Master": "URL of the master that answers, where another node has passed the request on.",
+    "Log-Master": "The URL of the master, if another node forwarded the request to it.",
 }
 _HEADERS = {
     **LOG_MASTER,
-    "Idempotency-Replayed": "`true` where an earlier append with the same key stored this.",
+    "Idempotency-Replayed": (
+        "`true` if an earlier append with the same key had already stored this."
+    ),
 }
 
 _LINES: Schema = {
@@ -581,7 +591,7 @@ _LINES: Schema = {
 }
 
 _BODY: Schema = {
-    "description": f"{JSON_TEXT} Of the other types only text/plain is refused from there.",
+    "description": f"{JSON_TEXT} Browser pages also cannot send text/plain.",
     "required": True,
     "content": {
         "application/json": {
@@ -599,7 +609,7 @@ _BODY: Schema = {
             "schema": {
                 "type": "string",
                 "minLength": 1,
-                "description": "One message, as it stands, in UTF-8.",
+                "description": "One message as raw UTF-8 text.",
                 "example": "order 17 paid",
             }
         },
@@ -610,7 +620,12 @@ _RESPONSES = responses(
     answer(
         "Stored on w nodes.",
         either(Appended, AppendedBatch),
-        {"Log-Acks": "How many of how many nodes hold it on disk: `3/3`.", **_HEADERS},
+        {
+            "Log-Acks": (
+                "The number of nodes that have the append on disk, out of all nodes: `3/3`."
+            ),
+            **_HEADERS,
+        },
         {"one message": Appended(_ENTRY), "a batch": AppendedBatch(4, 5, 2)},
     ),
     "malformed-json",
@@ -639,11 +654,12 @@ _RESPONSES = responses(
 
 APPEND = operation(
     "append",
-    "Append one message, or several together",
-    "Answers when `w` nodes hold the entries on disk. Three honest outcomes: 200, done; 202, "
-    "stored and not yet at w; a problem, refused and not stored. A batch, sent as a JSON array or "
-    "as lines, is stored whole or not at all, and one bad entry refuses all. Where masters are "
-    "elected, any node takes it and passes it on to the master; else the master does.",
+    "Append a message or a batch",
+    "Responds with 200 when `w` nodes have the entries on disk, or with 202 if they are stored "
+    "but the timeout passed first. An error means that nothing was stored, except for "
+    "`outcome-unknown`, `no-answer` and `internal-error`. A batch, sent as a JSON array or as "
+    "lines, is atomic: one invalid entry rejects all of it. With failover, any node accepts an "
+    "append and forwards it to the master. Otherwise, send it to the master.",
     takes=Parameters(
         *(EXPECT_IN_QUERY if one.name == "expect" else one for one in TERMS),
         KEY_HEADER,

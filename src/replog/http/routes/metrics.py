@@ -66,8 +66,8 @@ def metrics_router(
 
     @router.get(
         "/metrics",
-        responses=responses(text_answer("The snapshot, in the text format 0.0.4.")),
-        summary="This node's snapshot for Prometheus",
+        responses=responses(text_answer("The metrics, in the Prometheus text format 0.0.4.")),
+        summary="Get Prometheus metrics",
     )
     async def metrics() -> Response:
         """Counters reset when the process restarts. See docs/operations/monitoring.md."""
@@ -115,7 +115,9 @@ def _gauges(snapshot: MetricsSnapshot) -> Iterator[Metric]:
     from prometheus_client.core import GaugeMetricFamily  # noqa: PLC0415
 
     health = snapshot.health
-    version = GaugeMetricFamily("replog_build_info", "The version.", labels=["version"])
+    version = GaugeMetricFamily(
+        "replog_build_info", "The version of replog, in the label.", labels=["version"]
+    )
     version.add_metric([__version__], 1)
     yield version
     is_master = health.role is Role.MASTER
@@ -123,21 +125,36 @@ def _gauges(snapshot: MetricsSnapshot) -> Iterator[Metric]:
     disk = os.statvfs(snapshot.data_dir)
     segments = os.scandir(os.path.join(snapshot.data_dir, "segments"))
     for name, meaning, value in (
-        ("is_master", "1 on the master.", is_master),
-        ("has_master", "1 where this node has a master, or is it.", _has_master(health)),
-        ("ready", "1 where the node does all its work.", snapshot.is_ready),
-        ("first_id", "The first entry that is here.", health.first_id),
-        ("last_id", "The last entry on this disk.", health.last_id),
-        ("committed_id", "The last entry that is shown here.", health.committed_id),
-        ("log_bytes", "Size of the log's files.", sum(one.stat().st_size for one in segments)),
-        ("disk_free_bytes", "Room on the disk of the log.", disk.f_bavail * disk.f_frsize),
-        ("waiting_appends", "Appends without an answer.", snapshot.waiting),
-        ("followers", "Streams and long polls.", snapshot.followers),
-        ("damaged_entries", "Entries that do not verify.", max(0, damaged)),
+        ("is_master", "1 if this node is the master, otherwise 0.", is_master),
+        ("has_master", "1 if this node is the master or is connected to one.", _has_master(health)),
+        ("ready", "1 if the node is ready, as reported by /readyz.", snapshot.is_ready),
+        ("first_id", "The id of the first entry on this node.", health.first_id),
+        ("last_id", "The id of the last entry on this node's disk.", health.last_id),
+        (
+            "committed_id",
+            "The id of the last committed entry that this node serves.",
+            health.committed_id,
+        ),
+        (
+            "log_bytes",
+            "The total size of the segment files, in bytes.",
+            sum(one.stat().st_size for one in segments),
+        ),
+        (
+            "disk_free_bytes",
+            "Free space on the disk of the data directory, in bytes.",
+            disk.f_bavail * disk.f_frsize,
+        ),
+        ("waiting_appends", "Appends that are waiting for a response.", snapshot.waiting),
+        ("followers", "Subscribers: open streams and long polls.", snapshot.followers),
+        ("damaged_entries", "Corrupt entries that have not been repaired yet.", max(0, damaged)),
     ):
         yield GaugeMetricFamily(f"replog_{name}", meaning, value=float(value))
     if snapshot.certificate_expires_s is not None:
-        name, meaning = "certificate_expiry_timestamp_seconds", "When the node's certificate ends."
+        name, meaning = (
+            "certificate_expiry_timestamp_seconds",
+            "When the node's TLS certificate expires, as a Unix timestamp.",
+        )
         yield GaugeMetricFamily(f"replog_{name}", meaning, value=snapshot.certificate_expires_s)
 
 
@@ -150,8 +167,14 @@ def _has_master(health: Health) -> bool:
 def _secondary_metrics(health: Health) -> Iterator[Metric]:
     from prometheus_client.core import GaugeMetricFamily  # noqa: PLC0415
 
-    up = GaugeMetricFamily("replog_peer_up", "1 where a secondary takes part.", labels=["peer"])
-    lag = GaugeMetricFamily("replog_peer_lag_entries", "Entries that it lacks.", labels=["peer"])
+    up = GaugeMetricFamily(
+        "replog_peer_up", "1 if the master is replicating to this secondary.", labels=["peer"]
+    )
+    lag = GaugeMetricFamily(
+        "replog_peer_lag_entries",
+        "Entries by which this secondary is behind the master.",
+        labels=["peer"],
+    )
     for seen in health.secondaries:
         up.add_metric([seen.url], float(seen.link == "streaming"))
         if seen.lag is not None:
@@ -163,9 +186,9 @@ def _secondary_metrics(health: Health) -> Iterator[Metric]:
 def _consumer_metrics(consumers: Consumers, committed_id: EntryId) -> Iterator[Metric]:
     from prometheus_client.core import GaugeMetricFamily  # noqa: PLC0415
 
-    labels, meaning = ["consumer"], "Entries that a consumer has not handled."
+    labels, meaning = ["consumer"], "Entries that the consumer has not processed yet."
     lag = GaugeMetricFamily("replog_consumer_lag_entries", meaning, labels=labels)
-    meaning = "Entries that a consumer has set aside."
+    meaning = "Entries on the consumer's dead-letter list."
     failed = GaugeMetricFamily("replog_consumer_failed_entries", meaning, labels=labels)
     for name, one in consumers.items():
         lag.add_metric([name], max(committed_id - one.handled_id, 0))
@@ -180,21 +203,23 @@ def _counters(snapshot: MetricsSnapshot) -> Iterator[Metric]:
         HistogramMetricFamily,
     )
 
-    masters = "Epochs that this node has heard of since its start."
+    masters = "New epochs that this node has seen since it started."
     yield CounterMetricFamily("replog_master_changes", masters, value=snapshot.masters)
-    entries = "Entries that came into this log since its start."
+    entries = "Entries appended to this node's log since it started."
     yield CounterMetricFamily("replog_appended_entries", entries, value=snapshot.entries)
-    size = "Bytes that were written to this log since its start."
+    size = "Bytes written to this node's log since it started."
     yield CounterMetricFamily("replog_appended_bytes", size, value=snapshot.written_bytes)
     cut = "Ingested records that exceeded the message limit."
     yield CounterMetricFamily("replog_truncated_records", cut, value=snapshot.truncated_records)
-    requests = CounterMetricFamily("replog_requests", "Answered appends.", labels=["outcome"])
+    requests = CounterMetricFamily(
+        "replog_requests", "Completed append requests, by outcome.", labels=["outcome"]
+    )
     for outcome, count in sorted(snapshot.outcomes.items()):
         requests.add_metric([outcome], count)
     yield requests
     for name, meaning, durations in (
-        ("append", "From an append to its answer.", snapshot.appends),
-        ("sync", "How long the disk took to sync.", snapshot.syncs),
+        ("append", "Append latency from request to response, in seconds.", snapshot.appends),
+        ("sync", "The duration of each fsync of the log, in seconds.", snapshot.syncs),
     ):
         buckets = [*zip(map(str, BOUNDS_S), durations.up_to(BOUNDS_S), strict=True)]
         buckets.append(("+Inf", durations.count))

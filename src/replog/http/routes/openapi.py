@@ -40,17 +40,17 @@ from replog.node.status import Receipt
 from replog.storage.topic_index import Topic
 
 DESCRIPTION = """\
-A replicated log: append at the master, read the same list at every node.
+A replicated log: append entries on the master, and read the same entries from every node.
 
-Every error is an RFC 9457 problem (`application/problem+json`) whose `detail` says what to do
-and whose `type` is a path that this node serves. Unknown parameters and unknown JSON fields are
-refused by name. Wherever a path, a query or a header names an entry by its id, it may name the log
-too, as in `43-1f3a9c2b`: another log refuses that as `other-log`. GET /logs answers such a place in
-`Log-Next`. Every path that takes GET takes HEAD. A method that a path does not take is answered 405
-`method-not-allowed` with `Allow`, a path that is none 404 `not-found`.
-`/replication` is for links between nodes and not for clients: a plain GET is answered 426
-`upgrade-required`. Nodes may want a token: without one they answer 401 `unauthorized`, and 403
-`forbidden` to one that has not the role for what is asked.
+Errors are RFC 9457 problem details (`application/problem+json`). `detail` says what to do, and
+`type` is the path of a page on this node that explains the error. Unknown parameters and unknown
+JSON fields are rejected. Wherever a path, query or header accepts an entry id, it also accepts a
+cursor such as `43-1f3a9c2b`, which a different log rejects with `other-log`. GET /logs returns the
+next cursor in `Log-Next`. Every path that supports GET also supports HEAD. An unsupported method
+returns 405 `method-not-allowed` with `Allow`, and an unknown path returns 404 `not-found`.
+`/replication` is reserved for connections between nodes, and a plain GET returns 426
+`upgrade-required`. If authentication is enabled, a request without a valid token returns 401
+`unauthorized`, and a token without the required role returns 403 `forbidden`.
 """
 
 LOG_PATHS: dict[str, object] = {
@@ -144,7 +144,7 @@ def openapi_document(app: FastAPI) -> dict[str, object]:
 
 _PROBLEM_NAME = Parameter(
     "name",
-    "The last part of a problem's `type`.",
+    "The last segment of an error's `type`.",
     {"type": "string", "enum": [*PROBLEMS]},
     str,
     place="path",
@@ -159,25 +159,25 @@ def documentation_router(url: str) -> APIRouter:
     @router.get(
         "/problems",
         response_class=PlainTextResponse,
-        responses=responses(text_answer("The list, one problem a line.")),
-        summary="All problems",
+        responses=responses(text_answer("One error type per line.")),
+        summary="List error types",
     )
     async def problems() -> Response:
-        """Every problem that a node answers, with its status."""
+        """Lists every error type that a node can return, with its status code and title."""
         return _page(problem_index())
 
     @router.get(
         "/problems/{name}",
         response_class=PlainTextResponse,
-        responses=responses(text_answer("Its status, cause and fix."), "not-found"),
+        responses=responses(text_answer("The error's status code, cause and fix."), "not-found"),
         openapi_extra={"parameters": [_PROBLEM_NAME.described]},
-        summary="One problem: its cause and its fix",
+        summary="Explain an error type",
     )
     async def problem(request: Request) -> Response:
-        """The page that a problem's `type` points to."""
+        """Returns the page that an error's `type` points to."""
         name = request.path_params["name"]
         if name not in PROBLEMS:
-            raise refusal("not-found", "There is no such problem. GET /problems lists all.")
+            raise refusal("not-found", "There is no such error type. GET /problems lists them all.")
         return _page(problem_page(PROBLEMS[name]))
 
     @router.get("/openapi.json", include_in_schema=False)

@@ -671,7 +671,7 @@ class PlainProtocol(HttpProtocol):
 def _encode_headers(headers: tuple[tuple[bytes, bytes], ...]) -> bytes:
     """Encode headers and the final empty line. Many responses have the same headers."""
     lines = b"".join([b"%b: %b\r\n" % header for header in headers])
-    assert lines.count(b"\n") == len(headers), (headers, "a header holds a line end")
+    assert lines.count(b"\n") == len(headers), (headers, "a header contains a newline")
     return lines + b"\r\n"
 
 
