@@ -55,7 +55,7 @@ def _malformed():
             (b'{"message":"\\x41"}', "not JSON"),
             (b'{"message":"a"}\n{"message":"b"}\n', "Content-Type: application/x-ndjson"),
             (b"{message:hello}", "curl.exe -H Content-Type:text/plain -d hello"),
-            (b"{message:", "which a shell takes away"),
+            (b"{message:", "the shell removed them"),
             (b'{"message":"\xff"}', "byte 0xff at offset 12"),
             (b'{"message":"\xed\xa0\x80"}', "not UTF-8"),
             (b'{"message":"\xc0\x80"}', "not UTF-8"),

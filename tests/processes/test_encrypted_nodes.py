@@ -88,7 +88,7 @@ def test_a_certificate_is_judged_by_clients_and_changed_while_a_follower_reads_o
             with pytest.raises(HTTPError) as refused:
                 urlopen(f"{node.url}/logs", body, timeout=30)
             assert refused.value.code == 400
-            assert "speaks https" in json.load(refused.value)["detail"]
+            assert "accepts only HTTPS" in json.load(refused.value)["detail"]
         alone.stop(MASTER)
 
 

@@ -170,7 +170,7 @@ def test_an_error_of_the_node_is_a_problem_that_does_not_say_failed(master, capl
     master.node.raises = RuntimeError("planted")
     answer = master.append(SEED_BODY)
     assert answer.status == 500
-    assert "may be stored" in str(answer.problem()["detail"])
+    assert "may have been stored" in str(answer.problem()["detail"])
     wait_until(
         lambda: any("planted" in str(record.exc_info) for record in caplog.records),
         "the traceback is logged",
@@ -184,7 +184,7 @@ def test_after_a_defect_whoever_waits_is_told_so_and_the_log_is_not_filled_with_
     with master.connect() as connection:
         answer = connection.append(SEED_BODY)
         assert answer.status == 500
-        assert "may be stored" in str(answer.problem()["detail"])
+        assert "may have been stored" in str(answer.problem()["detail"])
         assert connection.request("GET", "/livez").status == 200, "the connection lives on"
     assert not any(record.exc_info for record in caplog.records)
 

@@ -125,7 +125,7 @@ BAD_ENTRIES = [
     (b'{"message":"x","id":1}', "bad-field", '"id" is unknown'),
     (b'{"message":"x","key":""}', "bad-field", '"key" is empty'),
     (b'{"message":"x","key":7}', "bad-field", '"key" is a number'),
-    (b'{"message":"x","key":"\\ud800"}', "bad-field", '"key" holds a lone surrogate'),
+    (b'{"message":"x","key":"\\ud800"}', "bad-field", '"key" contains a lone surrogate'),
     (b'{"message":"x","key":"' + b"k" * 256 + b'"}', "bad-field", "256 bytes"),
     (b'{"message":"' + b"x" * 61 + b'"}', "too-large", "61 bytes of UTF-8"),
 ]
@@ -150,8 +150,8 @@ def test_one_bad_entry_refuses_all_and_is_named(bad, name, says, line, *, is_lin
     [
         (b"[]", "without entries"),
         (b" [ \n ] ", "without entries"),
-        (b"[" + GOOD, "entry 1: neither another entry nor the end"),
-        (b"[" + GOOD + b"}", "entry 1: neither another entry nor the end"),
+        (b"[" + GOOD, "entry 1: it is not followed by a comma"),
+        (b"[" + GOOD + b"}", "entry 1: it is not followed by a comma"),
         (b"[" + GOOD + b",]", "entry 2: it is not JSON"),
         (b"[" + GOOD + b" " + GOOD + b"]", "entry 1: neither another entry"),
         (b"[" + GOOD + b"] []", "entry 1: neither another entry"),
@@ -168,7 +168,7 @@ def test_an_array_that_is_none_is_refused(body, says):
 
 @each("body", [b"", b"\n", b" \r\n\t\n"])
 def test_lines_without_an_entry_are_refused(body):
-    assert "holds no entry" in refused(body, is_lines=True).problem.detail
+    assert "contains no entries" in refused(body, is_lines=True).problem.detail
 
 
 @each(

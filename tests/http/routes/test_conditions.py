@@ -176,8 +176,8 @@ BAD_KEYS = [
     (Asked(X, headers=key('"k"k"')), "bad-header", "begins with a quote"),
     (Asked(X, headers=key('"k\\k"')), "bad-header", "begins with a quote"),
     (Asked(X, headers=key('"')), "bad-header", "begins with a quote"),
-    (Asked(X, headers=key("k\tk")), "bad-header", "cannot be printed"),
-    (Asked(X, headers=key("k\u202ek")), "bad-header", "cannot be printed"),
+    (Asked(X, headers=key("k\tk")), "bad-header", "unprintable"),
+    (Asked(X, headers=key("k\u202ek")), "bad-header", "unprintable"),
     (Asked(X, headers=key("k" * 256)), "bad-header", "256 bytes"),
     (Asked(X, headers=key("k") | {"idempotency-key": "k"}), "bad-header", "given twice"),
     (Asked(X, "?key=l", key("k")), "bad-header", 'is "k", and "key" is "l"'),
@@ -195,7 +195,7 @@ BAD_EXPECTED += [
     for value in ("-1", "1.0", "", "x", "01", "%2B1", "1" + "0" * 15)
 ]
 BAD_EXPECTED += [
-    (Asked(X, headers=if_match(value)), "bad-header", "must be the id")
+    (Asked(X, headers=if_match(value)), "bad-header", "must be the expected last id")
     for value in ("", 'W/"1"', '"1', '1"', '"1", "2"', "1, 2", "-1", '"x"', "01", "1" + "0" * 15)
 ]
 BAD_EXPECTED += [

@@ -94,9 +94,7 @@ def test_a_node_joins_and_leaves_at_whichever_node_it_is_asked(request, master, 
     asked = request.getfixturevalue(at)
     answer = ask(asked, "POST", node=newcomer.url + "/")
     assert (answer.status, urls(answer)[3:]) == (200, [newcomer.url])
-    assert f"{newcomer.url} is one of the nodes already." in refused(
-        ask(asked, "POST", node=newcomer.url)
-    )
+    assert f"{newcomer.url} is already a member." in refused(ask(asked, "POST", node=newcomer.url))
     answer = ask(asked, "DELETE", f"/members?node={newcomer.url}")
     assert (answer.status, len(urls(answer))) == (200, 3)
     assert master.node.listed.number == 3
@@ -105,7 +103,7 @@ def test_a_node_joins_and_leaves_at_whichever_node_it_is_asked(request, master, 
 def test_what_takes_longer_is_answered_202(master, newcomer):
     master.node.changes_wait = True
     assert ask(master, "POST", node=newcomer.url).status == 202
-    assert "gets its vote" in refused(ask(master, "POST", node=newcomer.url))
+    assert "becomes a voter" in refused(ask(master, "POST", node=newcomer.url))
 
 
 def test_a_removal_is_answered_202_until_it_is_committed(master):
@@ -118,11 +116,13 @@ def test_a_removal_is_answered_202_until_it_is_committed(master):
 
 
 def test_who_cannot_join_is_refused_with_the_reason(master, secondary, newcomer):
-    assert "No node answers" in refused(ask(master, "POST", node="http://127.0.0.1:1"))
+    assert "cannot reach a node" in refused(ask(master, "POST", node="http://127.0.0.1:1"))
     become(newcomer, NEW, log_id=LogId("another"))
     assert "a log of its own" in refused(ask(master, "POST", node=newcomer.url))
     become(newcomer, B)
-    assert f"already, as {secondary.url}" in refused(ask(master, "POST", node=newcomer.url))
+    assert f"already a member, as {secondary.url}" in refused(
+        ask(master, "POST", node=newcomer.url)
+    )
     assert "no URL" in refused(ask(master, "POST", node="somewhere"), "bad-field")
     assert len(master.node.listed.nodes) == 3
 
@@ -131,13 +131,13 @@ def test_a_removal_after_which_nothing_could_be_stored_is_refused(master, second
     lose(master, third.url)
     for leaving in (master, secondary):
         why = refused(ask(master, "DELETE", f"/members?node={leaving.url}"))
-        assert f"no answer from {third.url}" in why
+        assert f"cannot reach {third.url}" in why
     assert urls(ask(master, "DELETE", f"/members?node={C}")) == [master.url, secondary.url]
 
 
 def test_the_last_voter_stays(master):
     master.node.listed = Members(4, master.node.listed.nodes[:1])
-    assert "Add another one first" in refused(ask(master, "DELETE", f"/members?node={A}"))
+    assert "Add another node first" in refused(ask(master, "DELETE", f"/members?node={A}"))
 
 
 def test_a_master_that_leaves_hands_over_and_the_next_one_lets_it_go(master, secondary, third):
@@ -160,7 +160,7 @@ def test_a_master_that_leaves_hands_over_and_the_next_one_lets_it_go(master, sec
 def test_a_node_leads_that_can(master, secondary, third):
     assert ask(master, "PUT", "/members/master", node=master.url).status == 200
     lose(master, third.url)
-    assert "is away" in refused(ask(master, "PUT", "/members/master", node=third.url))
+    assert "cannot reach" in refused(ask(master, "PUT", "/members/master", node=third.url))
     master.node.hands_over = False
     assert "still the master" in refused(ask(master, "PUT", "/members/master", node=secondary.url))
     refused(ask(master, "PUT", "/members/master", node="http://b"), "unknown-node")
@@ -170,7 +170,9 @@ def test_a_change_waits_for_the_first_list(master, monkeypatch):
     node = master.node
     listed, node.listed, node.has_failover, node.will_elect = node.listed, None, False, True
     monkeypatch.setattr("replog.http.forwarding.MASTER_WITHIN_S", 0.2)
-    assert "who is missing" in refused(ask(master, "DELETE", f"/members?node={C}"), "not-ready")
+    assert "which node is missing" in refused(
+        ask(master, "DELETE", f"/members?node={C}"), "not-ready"
+    )
     monkeypatch.undo()
     threading.Timer(0.1, setattr, (node, "listed", listed)).start()
     assert len(urls(ask(master, "DELETE", f"/members?node={C}"))) == 2

@@ -107,7 +107,7 @@ def test_an_array_is_broken_off_and_never_valid_but_shorter(master, what, caplog
     assert not received.endswith(b"0\r\n\r\n")
     assert b"]\r\n" not in received
     wait_until(
-        lambda: any("broken off in the middle" in r.getMessage() for r in caplog.records),
+        lambda: any("aborted partway" in r.getMessage() for r in caplog.records),
         "the break is logged",
     )
     assert not any(r.exc_info for r in caplog.records)

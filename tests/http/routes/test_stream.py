@@ -269,7 +269,7 @@ def test_one_who_takes_nothing_costs_little_and_is_broken_off(master, stalled, m
 def test_one_who_takes_it_late_reads_that_it_was_too_slow(stalled, monkeypatch, caplog):
     caplog.set_level(logging.INFO, "replog.http")
     monkeypatch.setattr(follow, "BYE_S", 30.0)
-    wait_until(lambda: "its client is slow" in caplog.text, "it is to be ended")
+    wait_until(lambda: "the client reads too slowly" in caplog.text, "it is to be ended")
     ids, said = stalled.ids_to_the_bye()
     assert ids == list(range(1, len(ids) + 1))
     assert said == {"reason": "slow", "next": len(ids) + 1}

@@ -294,7 +294,7 @@ class ReadRoutes:
         """Wait until the read's consistency requirements are met, and return its read point.
 
         Raises:
-            ProblemError: not-fresh, no-master or too-far-first_later_id.
+            ProblemError: not-fresh, no-master or too-far-behind.
         """
         point = await self._node.read_point(freshness)
         if point.is_met:
@@ -323,7 +323,7 @@ class ReadRoutes:
             else f"was last caught up with the master {lag_ms} ms ago"
         )
         raise refusal(
-            "too-far-first_later_id",
+            "too-far-behind",
             f"This node {since}, which exceeds max_lag_ms.",
             committed=committed,
             lag_ms=lag_ms,
