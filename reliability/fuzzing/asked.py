@@ -18,8 +18,8 @@ from replog.http.json_body import APPEND_KINDS, BodyKind, kind_of_body
 from replog.http.limits import Limits
 from replog.http.problems import ProblemError
 from replog.http.routes.append_body import parse_append
-from replog.http.routes.append_options import agreed_terms
-from replog.http.routes.read_request import parse_entry, parse_read, parse_wish
+from replog.http.routes.append_options import parse_options
+from replog.http.routes.read_request import parse_entry, parse_read, parse_read_headers
 from replog.http.server.parser import ChunkedDecoder
 from replog.storage.format import encode_messages
 
@@ -74,7 +74,7 @@ def _decode(data: bytes, kind: BodyKind, stores: tuple[str, ...] | None) -> bool
 def decode_query(data: bytes) -> bool:
     """A query of any call: a problem, or what it says."""
     is_good = False
-    for parse in (parse_read, partial(parse_entry, EntryId(1)), partial(agreed_terms, {})):
+    for parse in (parse_read, partial(parse_entry, EntryId(1)), partial(parse_options, {})):
         try:
             parse(data)
         except ProblemError as error:
@@ -96,9 +96,9 @@ def decode_headers(data: bytes) -> bool:
     headers = [(_NAMES[line[0] % len(_NAMES)], line[1:]) for line in lines]
     is_good = True
     try:
-        parse_wish(headers)
+        parse_read_headers(headers)
         kind_of_body(dict(headers), APPEND_KINDS)
-        agreed_terms({}, b"", headers)
+        parse_options({}, b"", headers)
     except ProblemError as error:
         error.problem.body()
         is_good = False

@@ -177,8 +177,8 @@ def test_an_unknown_outcome_names_no_id_and_what_to_do(master):
 
 def test_what_may_be_stored_is_not_refused_as_one_too_many(master):
     master.node.doubt = InDoubtReason.DEPOSED
-    passing_on = master.app.log_routes.appends.passing_on
-    passing_on._waiting = WaitingAppends(count_max=0, bytes_max=0)
+    forwarder = master.app.log_routes.appends.forwarder
+    forwarder._waiting = WaitingAppends(count_max=0, bytes_max=0)
     headers = {**JSON, "Idempotency-Key": "k"}
     answer = master.request("POST", "/logs?timeout=0", HELLO, headers)
     assert answer.problem()["type"] == "/problems/outcome-unknown"

@@ -42,7 +42,7 @@ async def turns(count=5):
 @pytest.fixture
 def _impatient(monkeypatch):
     """Call a body of 600 bytes slow after 40 ms."""
-    monkeypatch.setattr(body, "PATIENCE_S", 0.0)
+    monkeypatch.setattr(body, "EVICTION_AGE_S_MIN", 0.0)
 
 
 async def slow_one(budget, size=600):

@@ -22,7 +22,7 @@ log = logging.getLogger("replog.http")
 
 SMALL_BODY_BYTES_MAX: Final = 64 * 1024
 
-PATIENCE_S: Final = 10.0
+EVICTION_AGE_S_MIN: Final = 10.0
 """An upload younger than this is never evicted, because it may have been waiting for others."""
 
 SLOW_BYTES_PER_S: Final = 16 * 1024
@@ -94,7 +94,7 @@ class BytesInFlight:
         if not self._has_room(one, more):
             for other in list(self._arriving):
                 age_s = now - other.began_at
-                if age_s < PATIENCE_S or self._has_room(one, more):
+                if age_s < EVICTION_AGE_S_MIN or self._has_room(one, more):
                     break
                 if other is not one and other.size < SLOW_BYTES_PER_S * age_s:
                     log.warning("dropped a slow upload to free memory for other requests")

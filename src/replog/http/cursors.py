@@ -19,7 +19,7 @@ from replog.http.responses import BELOW_LOGS
 LOG_DIGITS: Final = 8
 """The number of log id digits in a cursor: enough to tell logs apart, and short enough to type."""
 
-BY_PLACE: Final = "replog.by_place"
+CURSOR_LOG_KEY: Final = "replog.by_place"
 """The ASGI scope key that holds the log prefix if the request used a cursor.
 
 The response then uses cursors too.
@@ -34,7 +34,7 @@ _IN_HEADER: Final = re.compile(rf'^("?){_CURSOR}(?="?$)'.encode())
 _HEADERS: Final = frozenset({b"last-event-id", b"if-match"})
 
 
-def place_of(entry_id: int, log_id: LogId) -> bytes:
+def cursor_of(entry_id: int, log_id: LogId) -> bytes:
     """Return the cursor for an entry, which does not have to exist yet."""
     return b"%d-%b" % (entry_id, log_id[:LOG_DIGITS].encode())
 
@@ -71,4 +71,4 @@ def with_bare_ids(scope: Scope, log_id: LogId | None) -> Scope:
             log=own,
         )
     asked = {"path": path.decode(), "query_string": query, "headers": headers}
-    return {**scope, **asked, BY_PLACE: own.encode()}
+    return {**scope, **asked, CURSOR_LOG_KEY: own.encode()}

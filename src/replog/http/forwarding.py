@@ -99,13 +99,13 @@ Here = Callable[[AppendRequest, float | None], Awaitable[WholeAnswer]]
 """Appends on this node when it is the master, given the timeout, and returns the response."""
 
 
-def asks_to_pass_on(headers: Fields) -> bool:
+def requests_forwarding(headers: Fields) -> bool:
     """Return whether the request opts in to forwarding and may be forwarded."""
     fields = dict(headers)
-    return may_pass_on(fields) and fields.get(PASS_ON.key) == b"1"
+    return can_forward(fields) and fields.get(PASS_ON.key) == b"1"
 
 
-def may_pass_on(fields: Mapping[bytes, bytes]) -> bool:
+def can_forward(fields: Mapping[bytes, bytes]) -> bool:
     """Return whether the headers show neither a cross-site nor an already forwarded request."""
     is_own = fields.get(b"sec-fetch-site", b"none") in (b"none", b"same-origin")
     return is_own and PASSED_ON[0] not in fields
@@ -130,8 +130,8 @@ class Forwarder:
     def takes(self, headers: Fields) -> bool:
         """Return whether this node should forward a request with these headers to the master."""
         if self._node.has_failover:
-            return may_pass_on(dict(headers))
-        return self._node.master_url is not None and asks_to_pass_on(headers)
+            return can_forward(dict(headers))
+        return self._node.master_url is not None and requests_forwarding(headers)
 
     async def to(
         self,
@@ -183,7 +183,7 @@ class Forwarder:
             if node.role is Role.MASTER:
                 if (response := await here()) is not None:
                     return response
-            elif not may_pass_on(dict(headers)):
+            elif not can_forward(dict(headers)):
                 break
             elif node.master_url is not None:
                 query = request.scope["query_string"].decode("latin-1")

@@ -293,7 +293,7 @@ async def test_an_append_that_has_ended_holds_no_message(hangs_up):
     before = sys.getrefcount(request)
     finished = asyncio.Event()
     route = AppendRoute(node, Limits(), None, Forwarder(node, PeerClient(), Limits()), Access())
-    one = Append(route, request, 9, lambda *_: finished.set(), may_go_on=True)
+    one = Append(route, request, 9, lambda *_: finished.set(), may_forward=True)
     assert (route.waiting.count, route.waiting.size) == (1, 9)
     one.begin(None)
     if hangs_up:

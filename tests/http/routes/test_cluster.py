@@ -8,7 +8,7 @@ import threading
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler
 
-from replog.http.routes.cluster import ClusterView, NodeView, ShownEntry, put_together, view_for
+from replog.http.routes.cluster import ClusterView, NodeView, ShownEntry, merge_views, view_for
 from replog.http.routes.openapi import schemas
 from replog.node.status import Happening, Role
 from replog.tokens import Holder, Right
@@ -125,7 +125,7 @@ def test_of_two_masters_the_later_one_tells_of_the_others():
 
     third = ClusterView((NodeView("elsewhere", role=Role.SECONDARY, last_id=7, lag=None),))
     views = {"a": master("a", 1, 100), "b": master("b", 2, 3), "c": third}
-    [*_, copy] = put_together(("b", "a", "c"), views, asked="c").nodes
+    [*_, copy] = merge_views(("b", "a", "c"), views, asked="c").nodes
     assert (copy.url, copy.last_id, copy.lag, copy.is_self) == ("c", 7, 3, True)
 
 
@@ -138,7 +138,7 @@ def test_full_disks_and_elections_of_any_node_are_among_the_events_of_the_master
         "a": told("a", Role.MASTER, (1, "started"), (5, "behind")),
         "b": told("b", Role.SECONDARY, (2, "started"), (3, "elected"), (4, "disk-full")),
     }
-    events = put_together(("a", "b"), views, asked="b").events
+    events = merge_views(("a", "b"), views, asked="b").events
     assert [(one.node, one.kind) for one in events] == [
         ("a to itself", "started"),
         ("b", "elected"),

@@ -6,14 +6,14 @@ import pytest
 
 from replog.core.types import EntryId
 from replog.http.problems import ProblemError
-from replog.http.routes.append_options import agreed_terms
+from replog.http.routes.append_options import parse_options
 from replog.http.routes.read_request import (
     EVERYTHING,
     PLAIN,
     ResponseFormat,
     parse_entry,
     parse_read,
-    parse_wish,
+    parse_read_headers,
     preferred,
 )
 from replog.node.status import ANY, Freshness
@@ -135,13 +135,13 @@ def test_seconds_are_numbers_of_json_for_reads_and_appends_alike(text, value):
     query = f"timeout={text}&min_id=1".encode()
     append = f"timeout={text}".encode()
     if value is None:
-        for refused in (lambda: parse_freshness(query), lambda: agreed_terms({}, append)):
+        for refused in (lambda: parse_freshness(query), lambda: parse_options({}, append)):
             with pytest.raises(ProblemError) as caught:
                 refused()
             assert caught.value.problem.members == {"parameter": "timeout"}
     else:
         assert parse_freshness(query).timeout_s == value
-        assert agreed_terms({}, append).timeout_s == value
+        assert parse_options({}, append).timeout_s == value
 
 
 def test_the_link_to_the_next_page_can_be_asked_for_as_it_is():
@@ -195,7 +195,7 @@ REFUSED = "not-acceptable"
 
 def _form(accept):
     try:
-        return parse_wish([(b"accept", accept.encode())]).form
+        return parse_read_headers([(b"accept", accept.encode())]).form
     except ProblemError as error:
         return error.problem.kind.name
 
@@ -234,11 +234,11 @@ def test_accept_chooses_the_form(accept, form):
     ],
 )  # fmt: skip
 def test_accept_encoding_decides_about_gzip(encoding, may_gzip):
-    assert parse_wish([(b"accept-encoding", encoding.encode())]).may_gzip is may_gzip
+    assert parse_read_headers([(b"accept-encoding", encoding.encode())]).may_gzip is may_gzip
 
 
 def test_headers_may_come_in_several_lines():
-    wish = parse_wish(
+    wish = parse_read_headers(
         [
             (b"accept", b"text/html"),
             (b"accept", b"application/x-ndjson"),
@@ -251,8 +251,8 @@ def test_headers_may_come_in_several_lines():
     assert wish.form is ResponseFormat.LINES
     assert wish.may_gzip
     assert wish.known == (b'"a"', b'"b"', b'"c"')
-    assert parse_wish([(b"if-none-match", b" * ")]).known == (b"*",)
-    assert parse_wish([(b"host", b"x"), (b"accept", b"*/*")]) is PLAIN
+    assert parse_read_headers([(b"if-none-match", b" * ")]).known == (b"*",)
+    assert parse_read_headers([(b"host", b"x"), (b"accept", b"*/*")]) is PLAIN
 
 
 OFFERED = ("application/json", "application/x-ndjson", "text/event-stream")

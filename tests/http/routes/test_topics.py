@@ -12,7 +12,7 @@ from replog.http.json_body import BodyKind
 from replog.http.limits import Limits
 from replog.http.problems import ProblemError
 from replog.http.routes import stream as follow
-from replog.http.routes.append import _signed
+from replog.http.routes.append import _authorized
 from replog.http.routes.append_body import parse_append
 from replog.node import topics as node_topics
 from replog.tokens import Holder, Right
@@ -34,9 +34,9 @@ def parse(body, query=b""):
 def test_condition_on_a_topic_requires_a_right_to_that_topic():
     author = Holder("shop", {Right.APPEND: ("order-",), Right.READ: ("stock-",)})
     query = b"topic=order-1&expect=order-2:0&expect=stock-9:0"
-    assert _signed(parse(b'{"message":"x"}', query), author).author == "shop"
+    assert _authorized(parse(b'{"message":"x"}', query), author).author == "shop"
     with pytest.raises(ProblemError) as caught:
-        _signed(parse(b'{"message":"x"}', query + b"&expect=salary-1:0"), author)
+        _authorized(parse(b'{"message":"x"}', query + b"&expect=salary-1:0"), author)
     assert caught.value.problem.status == 403
 
 

@@ -90,9 +90,9 @@ class AcksRoute:
         waiting_max: The maximum number of clients that may wait at once. Others get 503.
     """
 
-    def __init__(self, node: Node, limits: Limits, passing_on: Forwarder) -> None:
+    def __init__(self, node: Node, limits: Limits, forwarder: Forwarder) -> None:
         self._node = node
-        self._forwarder = passing_on
+        self._forwarder = forwarder
         self.waiting_max = limits.waiting_appends_max
         self._waiting = 0
 

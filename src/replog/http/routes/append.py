@@ -41,7 +41,7 @@ from replog.http.api_schema import (
 )
 from replog.http.auth import Access, refused_for, refused_topic
 from replog.http.body import BytesInFlight, read_body
-from replog.http.forwarding import PASS_ON, Forwarder, may_pass_on, problem_in
+from replog.http.forwarding import PASS_ON, Forwarder, can_forward, problem_in
 from replog.http.json_body import APPEND_KINDS, BodyKind, kind_of_body
 from replog.http.limits import Limits, WaitingAppends
 from replog.http.problems import (
@@ -58,9 +58,9 @@ from replog.http.routes.append_options import (
     EXPECT_HEADER,
     EXPECT_IN_QUERY,
     KEY_HEADER,
-    TERMS,
-    agreed_terms,
+    OPTION_PARAMETERS,
     is_of_another_log,
+    parse_options,
 )
 from replog.http.server.parser import Headers, RequestHead
 from replog.node.node import Node
@@ -89,12 +89,12 @@ class AppendRoute:
         node: Node,
         limits: Limits,
         default_timeout_s: float | None,
-        passing_on: Forwarder,
+        forwarder: Forwarder,
         access: Access,
     ) -> None:
         self.node = node
         self._access = access
-        self.passing_on = passing_on
+        self.forwarder = forwarder
         self._limits = limits
         self._body_bytes_max = limits.request_body_bytes_max
         # A body is always longer than its message.
@@ -132,7 +132,7 @@ class AppendRoute:
                 return self._begin(head.headers, head.fields, head.query, body, finish)
             request = replace(asked.request, messages=(plain[1],))
             return self.begin_parsed(
-                request, len(body), finish, asked.author, may_go_on=asked.may_go_on
+                request, len(body), finish, asked.author, may_forward=asked.may_forward
             )
         except ProblemError:
             return None
@@ -142,8 +142,8 @@ class AppendRoute:
         is_simple = len(fields) == len(head.headers) and _OPTION_HEADERS.isdisjoint(fields)
         if not is_simple or kind_of_body(fields, APPEND_KINDS) is not BodyKind.JSON:
             return None
-        request = one_append(b'""', agreed_terms({}, head.query))
-        return AppendHead(request, may_pass_on(fields), self._access.author(fields))
+        request = one_append(b'""', parse_options({}, head.query))
+        return AppendHead(request, can_forward(fields), self._access.author(fields))
 
     async def append(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Serve an append through ASGI.
@@ -153,7 +153,7 @@ class AppendRoute:
             ClientGone: The client disconnected.
         """
         headers = scope["headers"]
-        if self.node.role is not Role.MASTER and not self.passing_on.takes(headers):
+        if self.node.role is not Role.MASTER and not self.forwarder.takes(headers):
             if self.node.log_id is None:
                 text = "This node is empty, and waits for its master. Nothing was stored."
                 raise refusal("not-ready", f"{text} Send it again in a moment.")
@@ -180,7 +180,7 @@ class AppendRoute:
         await send_answer(send, answer.status, answer.headers, answer.body)
 
     async def submit(
-        self, request: AppendRequest, size: int, author: Holder, *, may_go_on: bool
+        self, request: AppendRequest, size: int, author: Holder, *, may_forward: bool
     ) -> WholeAnswer:
         """Append a request that another route has parsed. Raises: ProblemError."""
         answered: asyncio.Future[WholeAnswer] = asyncio.get_running_loop().create_future()
@@ -189,7 +189,7 @@ class AppendRoute:
             if not answered.done():
                 answered.set_result(answer)
 
-        append = self.begin_parsed(request, size, finish, author, may_go_on=may_go_on)
+        append = self.begin_parsed(request, size, finish, author, may_forward=may_forward)
         try:
             return await answered
         finally:
@@ -207,10 +207,12 @@ class AppendRoute:
         if len(fields) != len(headers):
             _refuse_repeated_content_headers(headers)
         kind = kind_of_body(fields, APPEND_KINDS)
-        terms = () if _OPTION_HEADERS.isdisjoint(fields) else self._option_headers(headers)
-        request = parse_append(body, kind, query, terms, self._limits)
+        options = () if _OPTION_HEADERS.isdisjoint(fields) else self._option_headers(headers)
+        request = parse_append(body, kind, query, options, self._limits)
         author = self._access.author(fields)
-        return self.begin_parsed(request, len(body), finish, author, may_go_on=may_pass_on(fields))
+        return self.begin_parsed(
+            request, len(body), finish, author, may_forward=can_forward(fields)
+        )
 
     def begin_parsed(
         self,
@@ -219,11 +221,11 @@ class AppendRoute:
         finish: Finish,
         author: Holder,
         *,
-        may_go_on: bool,
+        may_forward: bool,
     ) -> Append:
         if author is not ANYBODY:
             request = _authorized(request, author)
-        append = Append(self, request, size, finish, may_go_on=may_go_on)
+        append = Append(self, request, size, finish, may_forward=may_forward)
         append.begin(self._default_timeout_s if request.timeout_s is None else request.timeout_s)
         return append
 
@@ -235,15 +237,15 @@ class AppendRoute:
         Raises:
             ProblemError: precondition-failed, if `If-Match` is an ETag from another log.
         """
-        terms = [one for one in headers if one[0] in _OPTION_HEADERS and one != _IF_MATCH_ANY]
-        for name, value in terms:
+        options = [one for one in headers if one[0] in _OPTION_HEADERS and one != _IF_MATCH_ANY]
+        for name, value in options:
             if name == EXPECT_HEADER.key and is_of_another_log(value, self.node.log_id):
                 text = (
                     "The ETag in If-Match is from another log. Read this log, then retry with its "
                     "ETag."
                 )
                 raise refusal("precondition-failed", text, last_id=self.node.head.last_id)
-        return terms
+        return options
 
     async def append_here(self, request: AppendRequest, timeout_s: float | None) -> WholeAnswer:
         """Append at this node, which is the master."""
@@ -266,7 +268,7 @@ class AppendHead(msgspec.Struct, frozen=True):
     """
 
     request: AppendRequest
-    may_go_on: bool
+    may_forward: bool
     author: Holder
 
 
@@ -309,12 +311,12 @@ class Append:
         size: int,
         finish: Finish,
         *,
-        may_go_on: bool,
+        may_forward: bool,
     ) -> None:
         """Count the append as pending. `size` is the size of its body.
 
         Args:
-            may_go_on: Whether the append may be forwarded if this node is not the master.
+            may_forward: Whether the append may be forwarded if this node is not the master.
 
         Raises:
             ProblemError: overloaded.
@@ -325,7 +327,7 @@ class Append:
         self._request: AppendRequest | None = request
         self._size = size
         self._finish = finish
-        self._may_forward = may_go_on
+        self._may_forward = may_forward
         self._ends_at = inf
         self._id: RequestId | None = None
         self._forwarding_task: asyncio.Task[None] | None = None
@@ -373,7 +375,7 @@ class Append:
         else:
             answer = answer_of(outcome, request, route.node)
         is_refused = self._may_forward and answer.status >= 400
-        if is_refused and route.passing_on.is_for_another(answer, request):
+        if is_refused and route.forwarder.is_for_another(answer, request):
             self._forward(request, answer)
         else:
             self._end()
@@ -387,7 +389,7 @@ class Append:
         """Forward the append to the current master, and deliver its response."""
         route = self._route
         try:
-            answer = await route.passing_on.append(
+            answer = await route.forwarder.append(
                 request, route.append_here, ends_at=self._ends_at, before=before
             )
         except ProblemError as error:
@@ -661,7 +663,7 @@ APPEND = operation(
     "lines, is atomic: one invalid entry rejects all of it. With failover, any node accepts an "
     "append and forwards it to the master. Otherwise, send it to the master.",
     takes=Parameters(
-        *(EXPECT_IN_QUERY if one.name == "expect" else one for one in TERMS),
+        *(EXPECT_IN_QUERY if one.name == "expect" else one for one in OPTION_PARAMETERS),
         KEY_HEADER,
         EXPECT_HEADER,
         PASS_ON,

@@ -22,14 +22,14 @@ from replog.http.limits import Limits
 from replog.http.problems import ProblemError, refusal
 from replog.http.routes.append_options import (
     KEY,
+    OPTION_PARAMETERS,
     SPELLINGS,
-    TERMS,
     TOPIC,
     AppendOptions,
-    agreed_terms,
     are_plain_topics,
     key_fault,
-    terms_of_headers,
+    parse_header_options,
+    parse_options,
     topic_fault,
 )
 from replog.http.routes.append_readers import (
@@ -100,7 +100,10 @@ APPEND_SCHEMA: Schema = {
     "additionalProperties": False,
     "properties": {
         "message": {"description": _MESSAGE.description, **(_MESSAGE.extra_json_schema or {})},
-        **{term.name: {"description": term.meaning, **or_null(term.schema)} for term in TERMS},
+        **{
+            term.name: {"description": term.meaning, **or_null(term.schema)}
+            for term in OPTION_PARAMETERS
+        },
     },
     "not": {
         "anyOf": [{"required": [a.name, b.name]} for a, b in combinations(SPELLINGS, 2)],
@@ -147,9 +150,9 @@ def parse_append(
         text = _message_in(fields)
     message = encode_text(text, limits)
     if len(fields) <= 1 and not query:  # nearly every append
-        options = terms_of_headers(headers) if headers else _NO_OPTIONS
+        options = parse_header_options(headers) if headers else _NO_OPTIONS
     else:
-        options = agreed_terms(fields, query, headers)
+        options = parse_options(fields, query, headers)
     return one_append(message, options)
 
 
@@ -198,7 +201,7 @@ def _message_in(fields: Mapping[str, object]) -> str:
             )
     if not isinstance(text, str):
         # Parsing may have stopped at another invalid field, so report that one first.
-        agreed_terms(fields, b"")
+        parse_options(fields, b"")
         what = f"is missing. Send it as in {EXAMPLE}"
         raise refusal("bad-field", f'The field "message" {what}.', field="message")
     return text
@@ -238,7 +241,7 @@ def _parse_batch(
     if len(batch.body) > size_max:
         what = f"The body is larger than {size_max} bytes, which is the limit of a batch. Split it."
         raise refusal("too-large", what, limit=size_max)
-    options = agreed_terms({}, query, headers)
+    options = parse_options({}, query, headers)
     fields = read_batch_fast(batch, limits.batch_entries_max) or read_batch_strict(batch, limits)
     messages = _encoded(batch, fields.messages, limits)
     keys = _keys(batch, fields.keys, options.key)

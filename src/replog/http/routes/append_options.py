@@ -452,20 +452,20 @@ def _take_topic_conditions(query: bytes) -> tuple[TopicConditions, bytes]:
 
 # --- all options together ------------------------------------------------------------------
 
-TERMS = (W, _TIMEOUT, KEY, _EXPECT, TOPIC, *SPELLINGS[1:])
+OPTION_PARAMETERS = (W, _TIMEOUT, KEY, _EXPECT, TOPIC, *SPELLINGS[1:])
 """The options that are allowed in the query, and in the JSON body next to the message."""
 
-_IN_QUERY = Parameters(*TERMS)
+_IN_QUERY = Parameters(*OPTION_PARAMETERS)
 
 
-def terms_of_headers(headers: Iterable[tuple[bytes, bytes]]) -> AppendOptions:
+def parse_header_options(headers: Iterable[tuple[bytes, bytes]]) -> AppendOptions:
     """Return the options of an append that has them only in headers. Raises: ProblemError."""
     expect = EXPECT_HEADER.in_headers(headers)
     key = KEY_HEADER.in_headers(headers)
     return AppendOptions(key=key, expect=None if expect is None else EntryId(expect))
 
 
-def agreed_terms(
+def parse_options(
     fields: Mapping[str, object], query: bytes, headers: Iterable[tuple[bytes, bytes]] = ()
 ) -> AppendOptions:
     """Return the options from the body, the query and the headers, which must not conflict.

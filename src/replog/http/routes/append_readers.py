@@ -30,12 +30,12 @@ from replog.http.json_body import (
 )
 from replog.http.limits import Limits
 from replog.http.problems import ProblemError, refusal
-from replog.http.routes.append_options import TERMS
+from replog.http.routes.append_options import OPTION_PARAMETERS
 
 EXAMPLE = '{"message": "hello"}'
 SPACE = b" \t\r\n"
 
-_OPTIONAL = tuple(term.name for term in TERMS)
+_OPTIONAL = tuple(term.name for term in OPTION_PARAMETERS)
 FIELDS = ("message", *_OPTIONAL)
 """The fields of a single append."""
 

@@ -162,7 +162,7 @@ class ClusterQuery:
         return f"{PATH}?{urlencode({**given, **more, 'self': 1})}"
 
 
-def parse_question(given: Mapping[str, str]) -> ClusterQuery:
+def parse_cluster_query(given: Mapping[str, str]) -> ClusterQuery:
     """Return the query with its defaults applied. Raise ProblemError if a parameter is invalid."""
     last, cut = _LAST(given), _CUT(given)
     return ClusterQuery(
@@ -193,7 +193,7 @@ def cluster_router(node: Node, exchange: PeerClient, access: Access) -> APIRoute
         A node that does not respond within a second has `is_up` set to false.
         """
         given = _PARAMETERS.parse(request.scope["query_string"])
-        query = parse_question(given)
+        query = parse_cluster_query(given)
         asked = cluster.view if _SELF(given) is None else cluster.own_view
         holder = access.holder(dict(request.scope["headers"]))
         return json_response(view_for(holder, await asked(query)))
@@ -301,7 +301,7 @@ class Cluster:
         if itself is None:
             itself = self._node.url
             urls = (*urls, itself)
-        whole = put_together(urls, {**views, itself: own}, asked=itself)
+        whole = merge_views(urls, {**views, itself: own}, asked=itself)
         nodes = tuple(replace(one, is_down=one.url in self._down) for one in whole.nodes)
         return replace(whole, nodes=nodes)
 
@@ -361,7 +361,7 @@ def _url_of(
     return None
 
 
-def put_together(
+def merge_views(
     urls: Sequence[str], views: Mapping[str, ClusterView | None], *, asked: str
 ) -> ClusterView:
     """Merge the nodes' reports into one view, in the order of `urls`.

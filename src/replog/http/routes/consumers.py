@@ -47,7 +47,7 @@ from replog.http.api_schema import (
 )
 from replog.http.auth import CALLER, Access, caller_header
 from replog.http.body import read_small_body
-from replog.http.forwarding import Forwarder, may_pass_on
+from replog.http.forwarding import Forwarder, can_forward
 from replog.http.json_body import require_json
 from replog.http.problems import (
     PROBLEMS,
@@ -342,7 +342,7 @@ class _MasterProxy:
         """Return the elected master's response, or this node's own if there is none."""
         node = self._node
         is_local = node.role is Role.MASTER or not node.has_failover
-        if not is_local and node.master_url and may_pass_on(dict(request["headers"])):
+        if not is_local and node.master_url and can_forward(dict(request["headers"])):
             with suppress(ProblemError):
                 forwarded = await self._forwarder.to(
                     node.master_url, "GET", request.url.path, within_s=FORWARD_READ_TIMEOUT_S

@@ -26,7 +26,7 @@ from replog.http.api_schema import (
 )
 from replog.http.auth import Access
 from replog.http.body import read_small_body
-from replog.http.forwarding import PASS_ON, Forwarder, asks_to_pass_on
+from replog.http.forwarding import PASS_ON, Forwarder, requests_forwarding
 from replog.http.json_body import quoted
 from replog.http.problems import PROBLEMS, Problem, ProblemError, refusal
 from replog.http.responses import json_response, response_of
@@ -273,7 +273,7 @@ def _add_delay(router: APIRouter, node: Node, forwarder: Forwarder) -> None:
         """Also limits the wait of entries that are already delayed. A restart resets the delay."""
         headers = request.scope["headers"]
         url = _NODE(_PARAMETERS.parse(request.scope["query_string"]))
-        if url is not None and not asks_to_pass_on(headers):
+        if url is not None and not requests_forwarding(headers):
             raise _NODE.refusal(f"requires the header {PASS_ON.name}: 1.")
         if url is not None and url not in (node.url, *node.members):
             raise _NODE.refusal(f"is {quoted(url)}, and must be one of {', '.join(node.members)}.")

@@ -34,7 +34,7 @@ from replog.http.api_schema import (
 )
 from replog.http.auth import Access, refused_for
 from replog.http.body import ClientGone, read_body
-from replog.http.forwarding import may_pass_on, problem_in
+from replog.http.forwarding import can_forward, problem_in
 from replog.http.limits import Limits
 from replog.http.problems import PROBLEMS, Problem, ProblemError, ProblemType, refusal
 from replog.http.responses import (
@@ -165,7 +165,7 @@ class IngestRoute:
                     batch.size,
                     lambda response: finish(stored.add(batch, response) or stored.success()),
                     self._access.author(head.fields),
-                    may_go_on=may_pass_on(head.fields),
+                    may_forward=can_forward(head.fields),
                 )
         return None
 
@@ -232,13 +232,13 @@ class IngestRoute:
 
     async def _append(self, batch: Batch, delivery: Delivery, author: Holder) -> WholeAnswer:
         node = self._appends.node
-        may_forward = may_pass_on(delivery.fields)
-        can_forward = may_forward and (node.has_failover or node.master_url is not None)
+        may_forward = can_forward(delivery.fields)
+        is_forwardable = may_forward and (node.has_failover or node.master_url is not None)
         request = _request(batch, delivery)
-        if node.role is Role.MASTER or can_forward:
+        if node.role is Role.MASTER or is_forwardable:
             try:
                 return await self._appends.submit(
-                    request, batch.size, author, may_go_on=may_forward
+                    request, batch.size, author, may_forward=may_forward
                 )
             except ProblemError as error:
                 problem = error.problem

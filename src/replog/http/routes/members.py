@@ -22,7 +22,7 @@ from replog.core.types import NodeId
 from replog.core.write_concern import majority
 from replog.http.api_schema import Parameter, Parameters, answer, json_body, read_object, responses
 from replog.http.body import read_small_body
-from replog.http.forwarding import Forwarder, may_pass_on
+from replog.http.forwarding import Forwarder, can_forward
 from replog.http.json_body import quoted, require_json
 from replog.http.peer_client import NoAnswerError, PeerClient
 from replog.http.problems import ProblemError, refusal
@@ -132,7 +132,7 @@ def members_router(node: Node, exchange: PeerClient, forwarder: Forwarder) -> AP
         if (
             node.role is not Role.MASTER
             and url is not None
-            and may_pass_on(dict(request["headers"]))
+            and can_forward(dict(request["headers"]))
         ):
             with suppress(ProblemError):
                 response = await forwarder.to(url, "GET", MEMBERS_PATH, within_s=QUERY_TIMEOUT_S)

@@ -25,7 +25,7 @@ from starlette.types import Receive, Scope, Send
 from replog.core.errors import DamagedLogError, ReplogError, StorageError
 from replog.core.types import NO_ENTRY, EntryId
 from replog.http.body import read_nothing
-from replog.http.cursors import place_of
+from replog.http.cursors import cursor_of
 from replog.http.problems import (
     PROBLEMS,
     Problem,
@@ -40,8 +40,8 @@ from replog.http.routes.read_request import (
     ReadHeaders,
     ReadRequest,
     ResponseFormat,
+    parse_read_headers,
     parse_request,
-    parse_wish,
 )
 from replog.http.server.parser import Headers, RequestHead
 from replog.node.node import Node
@@ -192,7 +192,10 @@ class ReadRoutes:
     def now(self, head: RequestHead) -> WholeAnswer | None:
         """Return the response to a GET, or None if it needs `read` for waiting or disk I/O."""
         try:
-            request, read_headers = parse_request(head.path, head.query), parse_wish(head.headers)
+            request, read_headers = (
+                parse_request(head.path, head.query),
+                parse_read_headers(head.headers),
+            )
             point = self._node.read_point_now() if request.waits_for_nothing else None
             if point is None:
                 return None
@@ -210,7 +213,7 @@ class ReadRoutes:
     async def read(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Serve `/logs` or `/logs/{id}`. Raises ProblemError or ClientGone before responding."""
         request = parse_request(scope["path"], scope["query_string"])
-        read_headers = parse_wish(scope["headers"])
+        read_headers = parse_read_headers(scope["headers"])
         await read_nothing(receive)
         if request.search is not None or request.topic not in {None, EVERY_ENTRY}:
             await self._read_filtered(request, read_headers, scope, send)
@@ -401,7 +404,7 @@ class ReadRoutes:
         ]
         log_id = self._node.log_id
         if log_id is not None:
-            headers.append((b"log-next", place_of(next_id, log_id)))
+            headers.append((b"log-next", cursor_of(next_id, log_id)))
         if point.lag_s is not None:
             headers.append((b"log-lag", b"%.3f" % point.lag_s))
         if not point.has_master:

@@ -39,7 +39,7 @@ FRESH_WITHIN_S = 10
 SEARCH_BYTES_MAX = 1024
 """Limit of `by` and `contains`, which are repeated in the Link header."""
 
-WISH_BYTES_MAX = 1024
+ACCEPT_BYTES_MAX = 1024
 """A longer `Accept` or `Accept-Encoding` header is ignored. Browsers send about 150 bytes."""
 
 _ETAG = re.compile(rb'(?:W/)?("[^"]*")')
@@ -386,7 +386,7 @@ def _refuse_together(
             )
 
 
-def parse_wish(headers: Iterable[tuple[bytes, bytes]]) -> ReadHeaders:
+def parse_read_headers(headers: Iterable[tuple[bytes, bytes]]) -> ReadHeaders:
     """Parse `Accept`, `Accept-Encoding` and `If-None-Match`. Header names must be lower case.
 
     Raises:
@@ -423,7 +423,7 @@ def preferred(accept: bytes | None, offered: Sequence[str]) -> str | None:
     Args:
         offered: media types in lower case, without parameters.
     """
-    if accept is None or not accept.strip() or len(accept) > WISH_BYTES_MAX:
+    if accept is None or not accept.strip() or len(accept) > ACCEPT_BYTES_MAX:
         return offered[0]
     weights = _weights(accept)
 
@@ -438,7 +438,7 @@ def preferred(accept: bytes | None, offered: Sequence[str]) -> str | None:
 
 def _may_gzip(accept_encoding: bytes) -> bool:
     """Return whether the client accepts gzip (RFC 9110, section 12.5.3)."""
-    if not accept_encoding or len(accept_encoding) > WISH_BYTES_MAX:
+    if not accept_encoding or len(accept_encoding) > ACCEPT_BYTES_MAX:
         return False
     weights = _weights(accept_encoding)
     gzip = weights.get("gzip", weights.get("x-gzip", weights.get("*", 0.0)))

@@ -29,7 +29,7 @@ from replog.http.api_schema import (
     whole_number,
 )
 from replog.http.body import read_nothing
-from replog.http.cursors import BY_PLACE
+from replog.http.cursors import CURSOR_LOG_KEY
 from replog.http.problems import ProblemError, refusal
 from replog.http.responses import CLOSE, IS_SHARED, NO_STORE, send_answer
 from replog.http.routes.read import first_from
@@ -441,8 +441,8 @@ class StreamRoutes:
         selection = Selection(*shown_with(TOPIC(given), WITH(given)))
         accept = b",".join(value for name, value in scope["headers"] if name == b"accept")
         form = _negotiate_format(accept)
-        if form is StreamForm.EVENTS and BY_PLACE in scope:
-            send = _with_cursors(send, scope[BY_PLACE])
+        if form is StreamForm.EVENTS and CURSOR_LOG_KEY in scope:
+            send = _with_cursors(send, scope[CURSOR_LOG_KEY])
         first, resumed = _FROM(given), _LAST_EVENT_ID.in_headers(scope["headers"])
         await read_nothing(receive)
         if resumed is not None:

@@ -15,7 +15,7 @@ from fastapi.responses import Response
 from replog.core.types import EntryId
 from replog.http.api_schema import answer, json_body, read_object, responses
 from replog.http.body import read_small_body
-from replog.http.forwarding import Forwarder, may_pass_on
+from replog.http.forwarding import Forwarder, can_forward
 from replog.http.problems import refusal
 from replog.http.responses import json_response, response_of
 from replog.node.node import Node
@@ -23,7 +23,7 @@ from replog.node.status import Role, says
 
 TRIM_PATH: Final = "/trim"
 
-PASSED_ON_WITHIN_S: Final = 10.0
+FORWARD_TIMEOUT_S: Final = 10.0
 DONE_WITHIN_S: Final = 2.0
 """If the trim takes longer than this, the response is 202."""
 PAUSE_S: Final = 0.05
@@ -47,7 +47,7 @@ class TrimmedView(msgspec.Struct, frozen=True):
     first: Annotated[int, says("The id of the first entry, which always starts a segment.")]
 
 
-def trim_router(node: Node, passing_on: Forwarder) -> APIRouter:
+def trim_router(node: Node, forwarder: Forwarder) -> APIRouter:
     router = APIRouter(tags=["cluster"])
 
     @router.post(
@@ -71,17 +71,17 @@ def trim_router(node: Node, passing_on: Forwarder) -> APIRouter:
         body = await read_small_body(request.receive, headers)
         to = EntryId(read_object(body, TrimTo, _EXAMPLE).to)
         if node.role is not Role.MASTER:
-            if node.master_url is None or not may_pass_on(dict(headers)):
+            if node.master_url is None or not can_forward(dict(headers)):
                 raise refusal("not-ready", "This node currently knows no master. Retry later.")
-            told = await passing_on.to(
+            forwarded = await forwarder.to(
                 node.master_url,
                 "POST",
                 TRIM_PATH,
                 headers=headers,
                 body=body,
-                within_s=PASSED_ON_WITHIN_S,
+                within_s=FORWARD_TIMEOUT_S,
             )
-            return response_of(told)
+            return response_of(forwarded)
         last_id = node.feed.shown_id
         if to > max(1, last_id):
             text = f"The log ends with entry {last_id}, before {to}, so nothing was deleted."

@@ -181,14 +181,14 @@ class ServerState:
         self.links = {one: its for one, its in self.links.items() if not one.is_closing()}
         self.links[transport] = head
 
-    def check_anew(self) -> None:
+    def reauthorize(self) -> None:
         """After the tokens change, close the connections that are no longer authorized."""
         self.heads.forget()
         for transport, head in self.links.items():
             if not self.access.allows(head):
                 transport.abort()
         for connection in list(self.connections):
-            connection.check_anew()
+            connection.reauthorize()
 
 
 class HttpProtocol(asyncio.Protocol):
@@ -547,7 +547,7 @@ class HttpProtocol(asyncio.Protocol):
         """Return whether to close after this response, for example to avoid a large unread body."""
         is_coming = self._receiver is request
         is_too_long = is_coming and self._left > DISCARDED_BYTES_MAX
-        return self.is_last or is_too_long or (is_coming and request.must_ask)
+        return self.is_last or is_too_long or (is_coming and request.needs_continue)
 
     def end_answer(self) -> None:
         request = self._receiver
@@ -578,7 +578,7 @@ class HttpProtocol(asyncio.Protocol):
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _NO_LINGER)
         self._transport.abort()
 
-    def check_anew(self) -> None:
+    def reauthorize(self) -> None:
         """Abort the running request, such as a stream, if its token is no longer authorized."""
         running = self._running
         if isinstance(running, _Request) and not self._server_state.access.allows(running.head):
@@ -715,7 +715,7 @@ class _Request:
     Attributes:
         task: Runs the application. It is cancelled if the client disconnects.
         waiting_bytes: Body bytes that have arrived but that the application has not read.
-        must_ask: The client is waiting for `100 Continue` before it sends the body.
+        needs_continue: The client is waiting for `100 Continue` before it sends the body.
         has_begun_answer: The first byte of the response has been written.
         is_answered: The last byte of the response has been written.
         is_gone: The client has disconnected.
@@ -735,7 +735,7 @@ class _Request:
         "head",
         "is_answered",
         "is_gone",
-        "must_ask",
+        "needs_continue",
         "task",
         "waiting_bytes",
     )  # fmt: skip
@@ -751,7 +751,7 @@ class _Request:
         self.task: asyncio.Task[None] | None = None
         self.waiting_bytes = 0
         self.head = head
-        self.must_ask = body is None and head.awaits_continue
+        self.needs_continue = body is None and head.awaits_continue
         self.has_begun_answer = self.is_answered = self.is_gone = False
 
     async def run(self, app: ASGIApp) -> None:
@@ -785,7 +785,7 @@ class _Request:
     def take(self, piece: bytes) -> None:
         self._pieces.append(piece)
         self.waiting_bytes += len(piece)
-        self.must_ask = False
+        self.needs_continue = False
         if self.waiting_bytes >= WAKE_BYTES_MIN:
             self._wake_receiver()
 
@@ -815,8 +815,8 @@ class _Request:
 
     async def receive(self) -> Message:
         """Return the buffered body data, or wait for more data or a disconnect."""
-        if self.must_ask and not self.has_begun_answer and not self.is_gone:
-            self.must_ask = False
+        if self.needs_continue and not self.has_begun_answer and not self.is_gone:
+            self.needs_continue = False
             self._connection.write(_CONTINUE)
         while not self._can_receive():
             if self._receive_event is None:

@@ -169,7 +169,7 @@ async def serve(
             serving.date = _date()
             if version != serving.access.version:
                 version = serving.access.version
-                serving.check_anew()
+                serving.reauthorize()
             await _sweep(serving, stop)
             await _sleep_unless_stopped(stop, due - loop.time())
     finally:
