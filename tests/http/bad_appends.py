@@ -1,7 +1,4 @@
-"""Appends that are refused: body, query and headers, and what their problem says.
-
-PURE.
-"""
+"""Invalid appends: the body, query and headers of each, and the expected error."""
 
 from dataclasses import dataclass, field
 

@@ -1,7 +1,4 @@
-"""A served master and a served secondary for each test.
-
-NETWORK.
-"""
+"""Fixtures that serve a fake master and a fake secondary."""
 
 import pytest
 

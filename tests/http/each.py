@@ -1,7 +1,4 @@
-"""How tests are called: with all cases of a table in turn, and coroutines in a loop of their own.
-
-SHELL.
-"""
+"""Helpers that run a test over a table of cases, and that run coroutine tests."""
 
 import asyncio
 import inspect
@@ -12,13 +9,13 @@ import pytest
 from tests.support.waiting import DEADLINE_S
 
 RENEWED = ("master", "secondary", "node")
-"""Fixtures whose node is new for each case."""
+"""The fixtures whose node is reset for each case."""
 
 
 def each(names, cases):
-    """Call a test with each case in turn, as `pytest.mark.parametrize` would; name what fails.
+    """Run a test once per case, like `pytest.mark.parametrize`, and report the failing case.
 
-    To begin and end a test costs more than most cases do. Other fixtures are the same for all.
+    Setting up a test costs more than most cases do, so all other fixtures are shared between cases.
     """
     names = [names] if isinstance(names, str) else list(names)
 
@@ -53,7 +50,7 @@ def _call(test, arguments):
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_pyfunc_call(pyfuncitem):
-    """Run a test that is a coroutine; a conftest that imports this has its tests run so."""
+    """Run a coroutine test in a new event loop. A conftest enables this hook by importing it."""
     if not inspect.iscoroutinefunction(pyfuncitem.obj):
         return None
     names = inspect.signature(pyfuncitem.obj).parameters

@@ -1,7 +1,4 @@
-"""A node in memory, shaped as `Node`, that a test can hold back, fill up and damage.
-
-PURE, but for the event loop that it waits on.
-"""
+"""An in-memory `Node` whose appends a test can delay and whose log it can fill or corrupt."""
 
 import asyncio
 import contextlib
@@ -41,7 +38,7 @@ from replog.storage.topic_index import Topic
 from replog.transport.connection import ConnectionLostError, accept
 
 TIME_MS = 1_795_687_200_000
-"""When every append was made, by this node's clock."""
+"""The timestamp of every append."""
 
 DATA_DIR = Path(__file__).parents[1] / "storage" / "vectors" / "good"
 URLS = ("http://127.0.0.1:8000", "http://127.0.0.1:8001", "http://127.0.0.1:8002")
@@ -67,11 +64,11 @@ HEALTH = Health(
 
 
 class FakeTopics:
-    """Both the log and its index.
+    """A fake of the topic index and of reads by topic.
 
     Attributes:
-        by_id: the topic of each entry that has one.
-        is_made: else the index is still being made.
+        by_id: The topic of each entry that has one.
+        is_made: False while the index is still being built.
     """
 
     def __init__(self, node):
@@ -142,7 +139,7 @@ class FakeTopics:
 
 
 class FakeNode:
-    """Answers appends at once, or holds those that ask for more than `reachable` nodes."""
+    """Completes appends at once, or holds those that require more than `reachable` nodes."""
 
     def __init__(self, role=Role.MASTER):
         self.role = role
@@ -166,7 +163,7 @@ class FakeNode:
         self.delay_for_s = None
         self.master_url = None
         self.lines = []
-        self._hashed = (self.lines, 0, sha256())  # each line once, however often it is asked for
+        self._hashed = (self.lines, 0, sha256())  # Each line is hashed only once.
         self.asked = []
         self.conditions = []
         self.indexed = FakeTopics(self)
@@ -198,17 +195,17 @@ class FakeNode:
         self._echoes = []
         self.raises = None
         self.begun_appends = 0
-        """Of those that came without a task."""
+        """The appends that were submitted without a task."""
         self._begun = {}
         self._released = asyncio.Event()
 
-    # --- what a test does to it, from another thread through the loop ------------------------
+    # --- controls for tests, to be called on the event loop ----------------------------------
 
     def release(self):
-        """Let every held append be answered as stored."""
+        """Complete all held appends as stored."""
         self._released.set()
 
-    # --- what routes ask of a `Node` -----------------------------------------------------------
+    # --- the `Node` interface that routes use --------------------------------------------------
 
     def copies_of(self, concern):
         return copies_needed("all" if concern is None else concern, nodes=len(URLS)) or 0
@@ -306,7 +303,7 @@ class FakeNode:
         self.feed.show(EntryId(len(self.lines)))
 
     def _stored_before(self, messages, keys):
-        """Return the first id of an append that has these keys, None where none has (P6)."""
+        """Return the first id of an earlier append with these keys, or None."""
         with_key = [(place, key) for place, key in enumerate(keys) if key is not None]
         found = [entry_id for entry_id, known in self.keys.items() if known in keys]
         if not found:
@@ -422,7 +419,7 @@ class FakeNode:
             self.open_reads -= 1
 
     async def segments(self):
-        """Return one file, that holds the lines alone."""
+        """Return a single segment that contains only the entry lines."""
         self._refuse_unreadable()
         if self.damaged_id is not None:
             raise DamagedLogError(f"id {self.damaged_id} does not verify")
@@ -516,7 +513,7 @@ class FakeNode:
     def upgrade(self, transport, head, rest):
         connection = accept(transport, head, rest)
         if connection is not None:
-            connection.expect_batches()  # as behind a welcome
+            connection.expect_batches()  # as after the handshake
             self.links += 1
             self.transports.append(transport)
             self._echoes.append(asyncio.ensure_future(self._echo(connection)))

@@ -1,7 +1,4 @@
-"""HTTP over a bare socket, for tests that count bytes.
-
-NETWORK.
-"""
+"""An HTTP client on a raw socket, for tests that need the exact bytes."""
 
 import json
 import socket
@@ -48,7 +45,7 @@ class Connection:
         self.socket.sendall(data)
 
     def send_again_and_again(self, data):
-        """Send `data` up to a thousand times: more than any server should take."""
+        """Send `data` up to a thousand times, which is more than the server should accept."""
         for _ in range(1000):
             self.socket.sendall(data)
 
@@ -60,10 +57,10 @@ class Connection:
         return self.request("POST", target, body, {"Content-Type": "application/json"})
 
     def answer(self, *, is_head=False, is_endless=False):
-        """Read one whole answer, or of an endless one its first chunk.
+        """Read one complete response, or the first chunk of an endless one.
 
         Raises:
-            EOFError: the connection ended before the answer did.
+            EOFError: The connection closed before the response was complete.
         """
         head = self._until(b"\r\n\r\n").decode("latin-1").split("\r\n")
         headers = {}
@@ -79,7 +76,7 @@ class Connection:
         return Answer(status, headers, self._exactly(int(headers["content-length"])))
 
     def read_to_end(self):
-        """Return all that comes until the server closes; a reset counts as an end."""
+        """Read until the server closes or resets the connection."""
         try:
             while data := self.socket.recv(65536):
                 self._buffer += data
@@ -89,7 +86,7 @@ class Connection:
         return rest
 
     def is_closed(self):
-        """Whether the server has closed, with nothing unread before it."""
+        """Whether the server has closed the connection and no data is left to read."""
         return self.read_to_end() == b""
 
     def _chunked(self):

@@ -1,6 +1,6 @@
-"""Whether a JSON value is as a schema of the OpenAPI document says, and nothing more.
+"""A strict validator for JSON values against the schemas in the OpenAPI document.
 
-PURE. Only the words of JSON Schema that the document uses; any other one fails loudly.
+It supports only the JSON Schema keywords that the document uses, and fails on any other.
 """
 
 import re
@@ -31,11 +31,14 @@ _BOUNDS = {
     "const": (object, lambda value, only: value == only),
     "type": (object, _is_of),
 }
-"""What a word bounds, and whether a value is within."""
+"""For each keyword, the type that it constrains and the check to apply."""
 
 
 def faults(value, schema, schemas, where="$"):
-    """Return what in `value` is not as described; a member that is not described is a fault."""
+    """Return the ways in which `value` violates the schema.
+
+    An undocumented field is a violation.
+    """
     found, described = _judge(value, schema, schemas, where)
     if isinstance(value, dict):
         found += [f"{where}.{name} is not described" for name in value.keys() - described]
@@ -43,7 +46,7 @@ def faults(value, schema, schemas, where="$"):
 
 
 def _judge(value, schema, schemas, where):
-    """Return the faults of `value`, and the members that any part of `schema` describes."""
+    """Return the violations in `value`, and the fields that any part of `schema` describes."""
     found, described = [], set()
 
     def add(part):

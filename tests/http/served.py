@@ -1,7 +1,4 @@
-"""A real server on a free loopback port, in a thread of its own, around a fake node.
-
-NETWORK.
-"""
+"""A real HTTP server for a fake node, running in its own thread on a free loopback port."""
 
 import asyncio
 import threading
@@ -25,11 +22,11 @@ from tests.support.cluster import UNUSED_TLS
 from tests.support.waiting import DEADLINE_S, wait_until
 
 PATIENT = Deadlines(headers_s=DEADLINE_S, body_s=DEADLINE_S, unread_s=DEADLINE_S)
-"""On a busy machine a test that has the client wait may take longer than a node allows."""
+"""Long timeouts, because a test's client can be slow on a busy machine."""
 
 
 class _Exchange(PeerClient):
-    """Asks the nodes that this test started alone: the URLs of a fake node are nobody's."""
+    """A peer client that contacts only the servers started by this test."""
 
     def __init__(self, allowed):
         super().__init__()
@@ -45,10 +42,10 @@ _KEPT = defaultdict(list)
 
 
 class Served:
-    """A server in a thread of its own, lent while the context is open.
+    """A context manager that borrows a server from a pool.
 
-    Afterwards it is kept for whoever asks for the same, with a node that is as new: to start one
-    costs more than most tests do. `end_all` ends those that are kept.
+    Starting a server costs more than most tests, so it is reset and reused afterwards. `end_all`
+    stops the pooled servers.
     """
 
     def __init__(self, role=Role.MASTER, **settings):
@@ -71,7 +68,7 @@ class Served:
 
 
 class Server:
-    """`node` is looked at and changed through `on_loop`."""
+    """A running server. Access its `node` only through `on_loop`."""
 
     def __init__(
         self,
@@ -92,7 +89,7 @@ class Server:
         self._is_listening = threading.Event()
         self._is_asked_to_stop = False
         self.others = set()
-        """URLs that the node may ask: those of servers that the test started."""
+        """The URLs that the node may contact: those of the servers that the test started."""
         self.failure = None
         self._thread = threading.Thread(target=self._run)
         self._thread.start()
@@ -101,7 +98,7 @@ class Server:
             raise self.failure
 
     def renew(self):
-        """Let nothing be left of the last test; return False where the server has ended."""
+        """Reset the server for the next test. Return False if it has stopped."""
         if self._is_asked_to_stop:
             self.stop()
             assert not self._is_at_work()
@@ -114,7 +111,7 @@ class Server:
         return appends.waiting.count or appends.bytes_in_flight or self.node.open_reads
 
     async def _renew(self):
-        self.node.stopping.set()  # what waits in the routes ends
+        self.node.stopping.set()  # ends pending requests
         self._exchange.close()
         for transport in self.node.transports:
             transport.abort()
@@ -125,7 +122,7 @@ class Server:
         self.others.clear()
         self.serving.app, self.serving.held = self.app, HeldBytes()
         followers = self.app.log_routes.followers
-        # In place: the routes have these objects, and nothing else that is a test's.
+        # Reset these objects in place, because the routes hold references to them.
         self._exchange.__init__(self.others)
         vars(self.node).clear()
         self.node.__init__(self._role)
@@ -139,7 +136,7 @@ class Server:
         return Connection(self.port, receive_buffer=receive_buffer)
 
     def request(self, *given, **named):
-        """Ask on a connection of its own."""
+        """Send a request on a new connection."""
         with self.connect() as connection:
             return connection.request(*given, **named)
 
@@ -149,10 +146,10 @@ class Server:
 
     @contextmanager
     def waiting_append(self, *, is_direct):
-        """A connection whose append waits for more nodes than can be reached.
+        """Open a connection whose append waits for more nodes than are reachable.
 
         Args:
-            is_direct: it comes as a whole, and needs no task; else its client waits to be asked.
+            is_direct: Use the fast path. Otherwise the client waits for `100 Continue`.
         """
         self.on_loop(lambda: setattr(self.node, "reachable", 1))
         body = b'{"message":"x"}'
@@ -173,7 +170,7 @@ class Server:
         return httpx2.Client(base_url=self.url, timeout=DEADLINE_S, verify=UNUSED_TLS)
 
     def on_loop(self, call):
-        """Return what `call` gives, called in the server's thread."""
+        """Run `call` in the server's thread, and return its result."""
 
         async def run():
             return call()
@@ -181,7 +178,7 @@ class Server:
         return asyncio.run_coroutine_threadsafe(run(), self._loop).result(DEADLINE_S)
 
     def lead(self, *urls):
-        """Let the fake master have secondaries at `urls`, servers of this test, and ask them."""
+        """Give the fake master secondaries at `urls`, and allow it to contact them."""
         health = self.node.health()
         one = health.secondaries[0]
         changed = replace(health, secondaries=tuple(replace(one, url=url) for url in urls))
@@ -190,7 +187,7 @@ class Server:
         self.others |= set(urls)
 
     def request_stop(self):
-        """Ask once: after the first time, the loop may be closed at any moment."""
+        """Request the stop only once, since the loop may close at any time afterwards."""
         if not self._is_asked_to_stop:
             self._is_asked_to_stop = True
             self._loop.call_soon_threadsafe(self._stop.set)

@@ -1,6 +1,6 @@
-"""Where masters are elected every node takes appends, and has the master of the moment store them.
+"""With failover, every node accepts appends and forwards them to the current master.
 
-NETWORK. All nodes are servers of the test, and elect nobody: the test says who is master.
+The nodes are fakes that hold no elections. The test chooses the master.
 """
 
 import json
@@ -20,7 +20,7 @@ HELLO = b'{"message":"hello"}'
 
 @pytest.fixture(autouse=True)
 def successor(master, secondary):
-    """A third node, which follows as the second one does."""
+    """A third node, which is another secondary of the same master."""
     with Served(Role.SECONDARY) as successor:
         for one in (master, secondary, successor):
             one.node.has_failover = True
@@ -30,7 +30,7 @@ def successor(master, secondary):
 
 
 def take_over(successor, *others):
-    """Let `successor` be the master, and the others follow it."""
+    """Make `successor` the master of the other nodes."""
     successor.node.role, successor.node.master_url = Role.MASTER, None
     for other in others:
         other.node.role, other.node.master_url = Role.SECONDARY, successor.url
@@ -53,8 +53,8 @@ def begin(connection, body=HELLO, *, target="/logs"):
         ("application/json", "", b'[{"message":"a","key":"1"},{"message":"b","key":"2\\n"}]'),
     ],
 )
-def test_a_secondary_has_the_master_store_what_it_takes(master, secondary, kind, target, body):
-    """It is stored, and answered, as if the master had been asked; and always under a key."""
+def test_secondary_forwards_appends_to_the_master(master, secondary, kind, target, body):
+    """The result is the same as on the master, except that the append always has a key."""
     with Served() as other, other.connect() as direct, secondary.connect() as connection:
         expected = direct.request("POST", f"/logs{target}", body, {"Content-Type": kind})
         told = connection.request("POST", f"/logs{target}", body, {"Content-Type": kind})
@@ -69,7 +69,7 @@ def test_a_secondary_has_the_master_store_what_it_takes(master, secondary, kind,
 
 
 @pytest.mark.parametrize("site", ["cross-site", "same-site"])
-def test_nothing_is_passed_on_for_a_page_of_another_site(master, secondary, site):
+def test_cross_site_append_is_not_forwarded(master, secondary, site):
     headers = {**JSON, "Sec-Fetch-Site": site, "Replog-Pass-On": "1"}
     with secondary.connect() as connection:
         assert connection.request("POST", "/logs", HELLO, headers).status == 405
@@ -77,15 +77,13 @@ def test_nothing_is_passed_on_for_a_page_of_another_site(master, secondary, site
     assert master.node.lines == []
 
 
-def test_what_was_passed_on_is_not_passed_on_again(master, secondary):
+def test_forwarded_append_is_not_forwarded_again(master, secondary):
     answer = secondary.request("POST", "/logs", HELLO, {**JSON, "Replog-Passed-On": "1"})
     assert answer.problem()["type"] == "/problems/not-the-master"
     assert master.node.lines == []
 
 
-def test_an_append_whose_master_falls_is_stored_by_the_next_one_under_the_same_key(
-    master, secondary, successor
-):
+def test_append_is_retried_on_the_next_master_with_the_same_key(master, secondary, successor):
     master.node.reachable = 1
     with secondary.connect() as connection:
         begin(connection)
@@ -100,13 +98,13 @@ def test_an_append_whose_master_falls_is_stored_by_the_next_one_under_the_same_k
 @pytest.mark.parametrize(
     ("reason", "type_"),
     [
-        (RefusalReason.NOT_READY, "outcome-unknown"),  # it may not have looked for the key
+        (RefusalReason.NOT_READY, "outcome-unknown"),  # The master may not have looked up the key.
         (RefusalReason.DISK_FULL, "outcome-unknown"),
         (RefusalReason.BAD_WRITE_CONCERN, "outcome-unknown"),
         (RefusalReason.PRECONDITION_FAILED, "precondition-failed"),
     ],
 )
-def test_after_a_try_in_doubt_only_a_master_that_looked_for_the_key_may_refuse(
+def test_after_an_unknown_outcome_only_a_key_lookup_makes_a_refusal_final(
     master, secondary, successor, reason, type_
 ):
     master.node.reachable = 1
@@ -119,7 +117,7 @@ def test_after_a_try_in_doubt_only_a_master_that_looked_for_the_key_may_refuse(
 
 
 @pytest.mark.parametrize("has_failover", [True, False])
-def test_a_timeout_is_kept_where_the_master_hangs(master, secondary, has_failover):
+def test_append_timeout_is_respected_when_the_master_hangs(master, secondary, has_failover):
     secondary.node.has_failover = has_failover
     master.node.hangs = True
     began = time.monotonic()
@@ -138,7 +136,7 @@ def test_an_append_waits_for_a_master(master, secondary, successor):
     assert len(successor.node.lines) == 1
 
 
-def test_an_append_is_stored_here_where_this_node_is_the_next_master(secondary):
+def test_append_is_stored_locally_if_this_node_becomes_the_master(secondary):
     secondary.node.master_url = None
     with secondary.connect() as connection:
         begin(connection)
@@ -148,14 +146,14 @@ def test_an_append_is_stored_here_where_this_node_is_the_next_master(secondary):
     assert len(secondary.node.lines) == 1
 
 
-def test_without_a_master_the_answer_is_an_honest_503(secondary):
+def test_append_returns_503_if_there_is_no_master(secondary):
     secondary.node.master_url = None
     answer = secondary.request("POST", "/logs?timeout=0", HELLO, JSON)
     assert (answer.status, answer.headers["retry-after"]) == (503, "1")
     assert answer.problem()["retryable"]
 
 
-def test_what_a_falling_master_did_not_store_goes_to_the_next_one(master, successor):
+def test_append_refused_by_a_former_master_goes_to_the_next_one(master, successor):
     with master.connect() as connection:
         master.node.refusal = Refused(RefusalReason.SUPERSEDED, "this node is not the master yet")
         asked = len(master.node.asked)
@@ -166,7 +164,7 @@ def test_what_a_falling_master_did_not_store_goes_to_the_next_one(master, succes
     assert len(successor.node.lines) == 1
 
 
-def test_an_unknown_outcome_names_no_id_and_what_to_do(master):
+def test_unknown_outcome_has_advice_but_no_id(master):
     master.node.doubt = InDoubtReason.NOT_COMMITTED
     answer = master.request("POST", "/logs?timeout=0", HELLO, JSON)
     problem = answer.problem()
@@ -175,7 +173,7 @@ def test_an_unknown_outcome_names_no_id_and_what_to_do(master):
     assert "same Idempotency-Key" in str(problem["detail"])
 
 
-def test_what_may_be_stored_is_not_refused_as_one_too_many(master):
+def test_possibly_stored_append_is_not_refused_as_overloaded(master):
     master.node.doubt = InDoubtReason.DEPOSED
     forwarder = master.app.log_routes.appends.forwarder
     forwarder._waiting = WaitingAppends(count_max=0, bytes_max=0)

@@ -1,4 +1,4 @@
-"""Routes about nodes and for operators: shapes, probes, delay, pages, 404 and 405."""
+"""Health probes, the injected delay, HTML pages, and the 404 and 405 responses."""
 
 import gzip
 import json
@@ -36,7 +36,7 @@ def test_readiness_can_ask_whether_the_node_caught_up(secondary):
 
 
 @each(("sent", "seconds"), [("2.0", 2.0), ("1", 1.0), ("0", 0.0), ("-0.0", 0.0), ("3600", 3600.0)])
-def test_a_secondarys_delay_is_changed_and_told(secondary, sent, seconds):
+def test_secondary_delay_can_be_changed_and_read(secondary, sent, seconds):
     with secondary.connect() as connection:
         answer = connection.request("PUT", "/delay", f'{{"seconds": {sent}}}'.encode())
         assert (answer.status, json.loads(answer.body)) == (200, {"seconds": seconds})
@@ -83,7 +83,7 @@ def test_the_detail_of_a_bad_delay_names_what_was_sent(secondary, sent, named):
         ("DELETE", "/logs/1/acks", "GET, HEAD"),
     ],
 )
-def test_a_wrong_method_is_405_with_all_that_the_path_takes(secondary, method, path, allow):
+def test_unsupported_method_returns_405_with_all_allowed_methods(secondary, method, path, allow):
     with secondary.connect() as connection:
         answer = connection.request(method, path, b"{}")
         assert_problem(answer, 405, "method-not-allowed")
@@ -170,7 +170,7 @@ def test_pages_need_no_other_host_and_no_script(master, path):
                 assert connection.request("GET", f"/{target}").status == 200
 
 
-def test_the_first_page_says_what_the_node_is_and_how(secondary):
+def test_index_page_shows_the_role_and_health_of_the_node(secondary):
     url = "http://m:8000/<script>"
     secondary.node.master_url = url
     secondary.node.reasons = ("no master & no link",)
@@ -208,19 +208,19 @@ def test_an_error_of_a_route_is_a_problem(master):
 BYTES_MAX = 30 * 1024
 
 
-def test_the_page_is_one_small_answer(master):
+def test_console_is_one_small_response(master):
     page = call("GET", f"{master.url}/console")
     assert page.headers["content-type"] == "text/html; charset=utf-8"
     assert re.findall(r'(?:href|src)="([^"]+)"', page.text) == ["data:,", "."], "it loads no other"
     assert len(gzip.compress(page.content)) < BYTES_MAX
 
 
-def test_the_page_asks_below_its_own_path_also_behind_a_prefix(master):
+def test_console_uses_relative_urls_behind_a_path_prefix(master):
     text = call("GET", f"{master.url}/console").text
     assert not re.search(r"""(?:href=|src=|fetch\(|ask\(|read\()["'`]/""", text)
 
 
-def test_a_browser_runs_only_the_script_of_the_page(master):
+def test_console_allows_only_its_own_script(master):
     page = call("GET", f"{master.url}/console")
     policy = page.headers["content-security-policy"]
     [script] = re.findall(r"<script[^>]*>(.*?)</script>", page.text, re.DOTALL)
@@ -229,5 +229,5 @@ def test_a_browser_runs_only_the_script_of_the_page(master):
     assert "unsafe" not in policy
 
 
-def test_the_first_page_leads_to_the_console(master):
+def test_index_page_links_to_the_console(master):
     assert "/console" in call("GET", master.url).text

@@ -1,4 +1,4 @@
-"""What bodies take while they arrive (P10), and who makes room where they are too many."""
+"""The memory budget for request bodies, and the eviction of slow uploads."""
 
 import asyncio
 import tracemalloc
@@ -12,11 +12,11 @@ from replog.http.body import BytesInFlight, read_body
 from replog.http.problems import ProblemError
 
 LIMIT = 2_000
-"""1,000 for bodies of which more is to come."""
+"""Half of it, 1,000 bytes, is available to incomplete bodies."""
 
 
 class Upload:
-    """One body: it brings `size` bytes at once, and the rest of it when it is let go."""
+    """A body that sends `size` bytes at once, and the rest when the test releases it."""
 
     def __init__(self, budget, size):
         self._pieces = asyncio.Queue()
@@ -41,24 +41,24 @@ async def turns(count=5):
 
 @pytest.fixture
 def _impatient(monkeypatch):
-    """Call a body of 600 bytes slow after 40 ms."""
+    """Make a body of 600 bytes count as slow after 40 ms."""
     monkeypatch.setattr(body, "EVICTION_AGE_S_MIN", 0.0)
 
 
 async def slow_one(budget, size=600):
     slow = Upload(budget, size)
-    await asyncio.sleep(0.1)  # it is older than its bytes allow, however much longer this takes
+    await asyncio.sleep(0.1)  # Any longer sleep also makes the upload count as slow.
     return slow
 
 
 @pytest.mark.usefixtures("_impatient")
-async def test_a_slow_body_makes_room_for_another():
+async def test_slow_upload_is_evicted_for_another():
     budget = BytesInFlight(LIMIT)
     slow = await slow_one(budget)
     other = Upload(budget, 500)
     await turns(1)
     assert budget.arriving == 500, "at once, not when the other task comes by"
-    assert "less than 16384 bytes a second" in await slow.refused()
+    assert "less than 16384 bytes per second" in await slow.refused()
     assert (budget.arriving, budget.held) == (500, 500)
     assert slow.reading.cancelling() == 0, "a timeout around it would take it for its own"
     other.bring(100, is_last=True)
@@ -67,7 +67,7 @@ async def test_a_slow_body_makes_room_for_another():
 
 
 @pytest.mark.usefixtures("_impatient")
-async def test_the_oldest_make_room_and_no_more_than_it_takes():
+async def test_eviction_takes_the_oldest_uploads_and_only_as_many_as_needed():
     budget = BytesInFlight(LIMIT)
     first, second, third = [await slow_one(budget, 300) for _ in range(3)]
     other = Upload(budget, 500)
@@ -82,7 +82,7 @@ async def test_the_oldest_make_room_and_no_more_than_it_takes():
     assert (budget.arriving, budget.held) == (0, 0)
 
 
-async def test_a_young_body_does_not_make_room():
+async def test_recent_upload_is_not_evicted():
     budget = BytesInFlight(LIMIT)
     young = await slow_one(budget)
     assert "have reached the limit" in await Upload(budget, 500).refused()
@@ -91,7 +91,7 @@ async def test_a_young_body_does_not_make_room():
 
 
 @pytest.mark.usefixtures("_impatient")
-async def test_one_body_alone_may_be_larger_and_a_whole_one_asks_nobody():
+async def test_sole_upload_and_complete_body_may_exceed_the_upload_share():
     budget = BytesInFlight(LIMIT)
     alone = Upload(budget, 1_500)
     await turns()
@@ -105,7 +105,7 @@ async def test_one_body_alone_may_be_larger_and_a_whole_one_asks_nobody():
 
 
 @pytest.mark.usefixtures("_impatient")
-async def test_a_stop_is_no_refusal():
+async def test_cancellation_is_not_reported_as_overload():
     budget = BytesInFlight(LIMIT)
     upload = Upload(budget, 10)
     await turns()
@@ -119,8 +119,8 @@ async def test_a_stop_is_no_refusal():
 SIZE = 1 << 20
 
 
-async def test_a_body_of_which_more_is_to_come_is_held_once():
-    """As long as it takes, a client decides: what is held twice is memory times two."""
+async def test_incomplete_body_is_held_in_memory_once():
+    """The client controls how long an upload lasts, so a second copy would double the memory."""
 
     is_asked, more = asyncio.Event(), asyncio.Event()
     calls = 0

@@ -1,7 +1,4 @@
-"""Places: an id with its log, wherever a request names an entry, and what another log says.
-
-NETWORK.
-"""
+"""Cursors are accepted wherever an id is, and a different log rejects them."""
 
 import asyncio
 import json
@@ -35,13 +32,13 @@ def node(request):
         ("?from=6", 6), ("/3", 4), ("?topic=none", 6), ("?topic=none&from=8", 8),
     ],
 )  # fmt: skip
-def test_a_read_answers_the_place_to_go_on_with(node, query, next_id):
+def test_read_returns_the_next_cursor(node, query, next_id):
     append(node, *"abcde")
     answer = node.request("GET", f"/logs{query}")
     assert answer.headers["log-next"] == f"{next_id}-{OWN}"
 
 
-def test_the_place_leads_on_behind_what_was_read(node):
+def test_cursor_resumes_after_the_last_entry_read(node):
     append(node, *"abcde")
     place = node.request("GET", "/logs?limit=3").headers["log-next"]
     answer = node.request("GET", f"/logs?limit=3&from={place}")
@@ -63,7 +60,7 @@ PLACES = [
 
 
 @each(("method", "target", "headers"), PLACES)
-def test_a_place_is_taken_wherever_an_id_is_and_another_log_refuses_it(
+def test_cursor_is_accepted_wherever_an_id_is_and_refused_by_another_log(
     node, method, target, headers
 ):
     append(node, *"abcde")
@@ -82,7 +79,7 @@ def test_a_place_is_taken_wherever_an_id_is_and_another_log_refuses_it(
 
 
 @each("way", ["query", "header"])
-def test_an_append_expects_an_entry_of_this_log(master, way):
+def test_conditional_append_accepts_a_cursor_of_this_log(master, way):
     append(master, "a")
 
     def ask(place):
@@ -96,7 +93,7 @@ def test_an_append_expects_an_entry_of_this_log(master, way):
     assert ask(f"1-{OWN}").status == 412
 
 
-def test_receipts_are_given_for_a_place(master):
+def test_acks_query_accepts_a_cursor(master):
     append(master, "a")
     assert json.loads(master.request("GET", f"/logs/1-{OWN}/acks").body)["id"] == 1
     assert master.request("GET", f"/logs/1-{OTHER}/acks").status == 409
@@ -106,7 +103,7 @@ def _lines(stream):
     return [stream.line().decode() for _ in range(3)]
 
 
-def test_the_events_of_a_place_have_places_and_a_browser_goes_on_with_them(node):
+def test_stream_opened_with_a_cursor_has_cursors_as_event_ids(node):
     append(node, *"abcde")
     with Stream(node.port, f"?from=5-{OWN}") as stream:
         assert _lines(stream) == ["retry: 1000", f"id: 4-{OWN}", ""]
@@ -118,7 +115,7 @@ def test_the_events_of_a_place_have_places_and_a_browser_goes_on_with_them(node)
         assert stream.line() == b'{"id":5,"message":"e"}'
 
 
-def test_what_only_looks_like_a_place_stays_as_it_is(master):
+def test_text_that_resembles_a_cursor_is_left_unchanged(master):
     topic = f"3-{OTHER}"
     master.request("POST", f"/logs?topic={topic}", b'{"message":"x"}')
     assert master.request("GET", f"/logs?topic={topic}").status == 200
@@ -126,7 +123,7 @@ def test_what_only_looks_like_a_place_stays_as_it_is(master):
         assert master.request("GET", f"/logs?from={text}").status == 400, text
 
 
-def test_a_node_without_a_log_says_so(secondary):
+def test_node_without_a_log_refuses_a_cursor_as_not_ready(secondary):
     secondary.node.log_id = None
     assert "log-next" not in secondary.request("GET", "/logs").headers
     assert secondary.request("GET", f"/logs?from=1-{OWN}").status == 503
@@ -137,7 +134,7 @@ def test_a_node_without_a_log_says_so(secondary):
 # --- the Python client ----------------------------------------------------------------------------
 
 
-def test_an_iteration_knows_the_place_behind_the_entry_that_it_gave_last(node):
+def test_iterator_exposes_the_cursor_after_its_last_entry(node):
     append(node, *"abcde")
     with Client(node.url) as client:
         for reading in (client.read(2), client.follow(2)):
@@ -151,7 +148,7 @@ def test_an_iteration_knows_the_place_behind_the_entry_that_it_gave_last(node):
         assert client.get(f"3-{OWN}").message == "c"
 
 
-def test_an_awaited_iteration_knows_its_place_too(node):
+def test_async_iterator_exposes_its_cursor(node):
     append(node, *"abc")
 
     async def read():
@@ -166,8 +163,8 @@ def test_an_awaited_iteration_knows_its_place_too(node):
     asyncio.run(read())
 
 
-def test_a_consumer_that_starts_again_after_a_restore_is_told(node):
-    """The log went back, and has other entries by now where the consumer stood."""
+def test_reader_resuming_after_a_restore_gets_an_error(node):
+    """The restored log has different entries at the consumer's offset."""
     append(node, *"abcde")
     with Client(node.url) as client:
         reading = client.follow(1)
@@ -186,7 +183,7 @@ def test_a_consumer_that_starts_again_after_a_restore_is_told(node):
                 ask()
 
 
-def test_an_append_of_the_client_expects_a_place(master):
+def test_client_append_accepts_a_cursor_as_its_condition(master):
     append(master, "a")
     with Client(master.url, retry_for=0) as client:
         with pytest.raises(OtherLogError):
@@ -198,7 +195,7 @@ def test_an_append_of_the_client_expects_a_place(master):
                 client.append("b", expect=wrong)
 
 
-def test_a_consumer_is_set_to_a_place_of_this_log_alone(master):
+def test_consumer_offset_accepts_only_a_cursor_of_this_log(master):
     append(master, *"abc")
     with Client(master.url, retry_for=0) as client:
         with pytest.raises(OtherLogError):

@@ -20,13 +20,13 @@ def test_every_problem_is_in_the_table_with_its_status_and_the_reverse():
     assert listed == {name: kind.status for name, kind in PROBLEMS.items()}
 
 
-def test_the_table_names_the_further_members_of_every_problem():
+def test_error_table_lists_the_extension_fields_of_every_problem():
     for _, name, rest in PROBLEM_ROW.findall(ERRORS):
         members = re.findall(r"`(\w+)`", rest.split(" | ")[1])
         assert tuple(members) == PROBLEMS[name].members, name
 
 
-def test_the_table_says_where_a_retry_after_is_sent():
+def test_error_table_lists_which_problems_send_retry_after():
     for _, name, rest in PROBLEM_ROW.findall(ERRORS):
         kind = PROBLEMS[name]
         if kind.status == 503 and name != "not-ready":
@@ -44,7 +44,7 @@ def test_every_field_and_parameter_is_described():
         assert f"`{name}`" in TEXT
 
 
-def test_every_member_of_health_is_described():
+def test_every_health_field_is_documented():
     section = TEXT.partition("## Health")[2].partition("## Probes")[0]
     health = FakeNode().health()
     for view in (health, health.secondaries[0], health.quorum):
@@ -52,7 +52,7 @@ def test_every_member_of_health_is_described():
             assert f"`{name}`" in section, name
 
 
-def test_the_first_example_is_answered_as_it_stands(master):
+def test_first_example_returns_the_documented_response(master):
     section = TEXT.partition("## Append")[2]
     body = re.search(r"-d '(.*)'", section)
     answer = re.search(r"^    (\{\"status\".*)$", section, re.MULTILINE)
@@ -63,8 +63,8 @@ def test_the_first_example_is_answered_as_it_stands(master):
         assert connection.answer().body == answer[1].encode()
 
 
-def test_the_document_and_its_page_are_made_once(master, monkeypatch):
-    """Each takes 10 ms, in which nobody else is answered."""
+def test_openapi_document_and_docs_page_are_built_once(master, monkeypatch):
+    """Building each one blocks the event loop for 10 ms."""
     made = []
 
     def note(app):

@@ -1,6 +1,6 @@
-"""The fake node of these tests against the real one: what the routes rely on holds for both.
+"""Contract tests: the fake node and the real one behave the same where routes rely on it.
 
-DISK. The real node is a master with two secondaries that are not there.
+The real node is a master whose two secondaries are unreachable.
 """
 
 import asyncio
@@ -37,7 +37,7 @@ async def _real(directory):
     flags = {
         "role": "master",
         "data_dir": str(directory),
-        "secondaries": "http://127.0.0.1:9,http://127.0.0.1:11",  # refused: nobody is there
+        "secondaries": "http://127.0.0.1:9,http://127.0.0.1:11",  # Nothing listens there.
         "advertise_url": URLS[0],
     }
     node = await start_node(load_settings(flags=flags, environment={}, config_path=None))
@@ -90,7 +90,7 @@ async def test_entries_are_lines_with_their_newlines(start, tmp_path):
 
 
 @of_both
-async def test_a_stop_answers_who_waits_and_refuses_who_comes(start, tmp_path):
+async def test_stop_completes_waiting_appends_and_refuses_new_ones(start, tmp_path):
     async with start(tmp_path / start.__name__) as (node, stop):
         waiting = asyncio.ensure_future(
             node.append((encode_message("waits"),), concern=3, timeout_s=None)
@@ -116,7 +116,7 @@ async def test_a_cancelled_append_leaves_its_entry(start, tmp_path):
 
 
 @of_both
-async def test_a_begun_append_is_answered_later_or_given_up(start, tmp_path):
+async def test_started_append_completes_later_or_can_be_abandoned(start, tmp_path):
     async with start(tmp_path / start.__name__) as (node, stop):
         outcomes = []
         hello = (encode_message("hello"),)
@@ -135,7 +135,7 @@ async def test_a_begun_append_is_answered_later_or_given_up(start, tmp_path):
 
 
 @of_both
-async def test_health_has_the_same_members(start, tmp_path):
+async def test_health_has_the_same_fields(start, tmp_path):
     async with start(tmp_path / start.__name__) as (node, _stop):
         expected = health_members(FakeNode().health())
         assert list(health_members(node.health())) == list(expected)
@@ -181,7 +181,7 @@ async def test_a_key_stores_once_and_each_retry_waits_for_its_own_w(start, tmp_p
 
 
 @of_both
-async def test_a_key_for_something_else_is_refused_with_the_id_that_has_it(start, tmp_path):
+async def test_reused_key_is_refused_with_the_id_of_its_entry(start, tmp_path):
     async with start(tmp_path / start.__name__) as (node, _stop):
         a, b, c = map(encode_message, "abc")
         for messages, keys in [((a,), ("k",)), ((a, b), ("l", "l")), ((a, b), ("m", None))]:
@@ -203,7 +203,7 @@ async def test_a_key_for_something_else_is_refused_with_the_id_that_has_it(start
 
 
 @of_both
-async def test_an_append_behind_another_entry_than_the_last_is_refused_with_that(start, tmp_path):
+async def test_failed_condition_is_refused_with_the_last_id(start, tmp_path):
     async with start(tmp_path / start.__name__) as (node, _stop):
         two = tuple(map(encode_message, "ab"))
         for expect, outcome in [(1, 0), (0, Stored(EntryId(1), EntryId(2), 1, 3)), (0, 2), (3, 2)]:
@@ -215,7 +215,7 @@ async def test_an_append_behind_another_entry_than_the_last_is_refused_with_that
                 )
             else:
                 assert answer == outcome
-        for is_replayed in (False, True):  # the key decides before the condition does
+        for is_replayed in (False, True):  # The key is checked before the condition.
             answer = await node.append(
                 two, concern=1, timeout_s=None, keys=("k", "k"), expect=EntryId(2)
             )
@@ -223,7 +223,7 @@ async def test_an_append_behind_another_entry_than_the_last_is_refused_with_that
 
 
 @of_both
-async def test_a_receipt_says_who_holds_an_entry(start, tmp_path):
+async def test_receipt_lists_the_nodes_that_have_an_entry(start, tmp_path):
     async with start(tmp_path / start.__name__) as (node, stop):
         for text in "ab":
             await node.append((encode_message(text),), concern=1, timeout_s=None)

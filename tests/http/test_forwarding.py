@@ -1,7 +1,4 @@
-"""Requests that a node passes on because their header asks for it, and those that it does not.
-
-NETWORK. All nodes are servers of the test.
-"""
+"""Forwarding that a client requests with `Replog-Pass-On`, and its restrictions."""
 
 import json
 
@@ -16,12 +13,12 @@ HELLO = b'{"message":"hello"}'
 
 
 def follow(secondary, master):
-    """Let one server be the master of another, which knows no other node."""
+    """Make `secondary` follow `master`, which knows no other node."""
     secondary.node.master_url = master.url
     secondary.others.add(master.url)
 
 
-def test_an_append_and_its_receipt_come_from_the_master_as_they_are(master, secondary):
+def test_append_and_acks_responses_are_relayed_unchanged(master, secondary):
     follow(secondary, master)
     headers = {**PASS_ON, "Idempotency-Key": "once"}
     with secondary.connect() as connection:
@@ -48,7 +45,7 @@ def test_an_append_and_its_receipt_come_from_the_master_as_they_are(master, seco
         ({**PASS_ON, "Sec-Fetch-Site": "same-origin", "Origin": "http://a"}, 200),
     ],
 )
-def test_nothing_is_passed_on_unasked_or_for_a_page_of_another_site(
+def test_request_is_not_forwarded_without_the_header_or_if_cross_site(
     master, secondary, headers, status
 ):
     follow(secondary, master)
@@ -56,8 +53,8 @@ def test_nothing_is_passed_on_unasked_or_for_a_page_of_another_site(
     assert len(master.node.lines) == (status == 200)
 
 
-def test_a_request_is_passed_on_once(master, secondary):
-    """The node that is taken for the master follows another one by now."""
+def test_request_is_forwarded_at_most_once(master, secondary):
+    """The supposed master has since become a secondary of another node."""
     with Served(Role.SECONDARY) as between:
         follow(secondary, between)
         follow(between, master)
@@ -66,7 +63,7 @@ def test_a_request_is_passed_on_once(master, secondary):
     assert master.node.lines == []
 
 
-def test_a_client_that_hangs_up_is_not_waited_for_anywhere(master, secondary):
+def test_disconnect_releases_the_request_on_both_nodes(master, secondary):
     follow(secondary, master)
     master.node.reachable = 1
     with secondary.connect() as connection:
@@ -78,7 +75,7 @@ def test_a_client_that_hangs_up_is_not_waited_for_anywhere(master, secondary):
     wait_until(lambda: master.on_loop(lambda: master.node.waiting) == 0, "it waits no more")
 
 
-def test_a_delay_is_changed_at_a_member_that_is_named(master, secondary):
+def test_delay_change_is_forwarded_to_the_named_member(master, secondary):
     master.lead(secondary.url)
     target = f"/delay?node={secondary.url}"
     with master.connect() as connection:
@@ -92,7 +89,7 @@ def test_a_delay_is_changed_at_a_member_that_is_named(master, secondary):
     assert secondary.node.delay_s == 3.0
 
 
-def test_only_members_are_asked_whatever_a_request_names(master, secondary):
+def test_requests_are_forwarded_only_to_members(master, secondary):
     master.others.add(secondary.url)
     answer = master.request("PUT", f"/delay?node={secondary.url}", b'{"seconds":3}', PASS_ON)
     assert (answer.status, answer.problem()["parameter"]) == (400, "node")

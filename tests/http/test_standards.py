@@ -1,4 +1,4 @@
-"""What the RFCs ask of a server, and what keeps pages of other origins out, seen from a client."""
+"""RFC conformance and protection from cross-origin requests, as seen by a client."""
 
 import json
 from contextlib import nullcontext
@@ -15,7 +15,7 @@ HELLO = b'{"message":"hello"}'
 
 
 @each("version", ["1.0", "1.1"])
-def test_only_http_1_1_is_told_to_go_on(master, version):
+def test_only_http_1_1_clients_get_100_continue(master, version):
     """RFC 9110, section 10.1.1."""
     head = request_bytes("POST", "/logs", HELLO, {"Expect": "100-continue"})[: -len(HELLO)]
     with master.connect() as connection:
@@ -26,7 +26,7 @@ def test_only_http_1_1_is_told_to_go_on(master, version):
         assert connection.answer().status == 200
 
 
-def test_an_append_is_taken_behind_the_page_whose_tag_it_names(master):
+def test_append_accepts_the_etag_of_the_last_page_as_its_condition(master):
     """RFC 9110, section 13.1.1."""
     master.node.at_hand_entries = 10
     with master.connect() as connection:
@@ -45,7 +45,7 @@ def test_an_append_is_taken_behind_the_page_whose_tag_it_names(master):
     assert len(master.node.lines) == 5
 
 
-# --- pages of other origins ----------------------------------------------------------------------
+# --- cross-origin requests -----------------------------------------------------------------------
 
 CHANGING = [
     *("POST /logs", "POST /ingest/{topic}", "POST /trim", "PUT /delay"),
@@ -59,10 +59,10 @@ SIMPLE = [
     "multipart/form-data; boundary=x",
     None,
 ]
-"""What a browser sends for a page without asking the server first (Fetch, "CORS-safelisted")."""
+"""The requests that a browser sends without a preflight ("CORS-safelisted" in Fetch)."""
 
 
-def test_these_are_all_the_requests_that_change_anything(master):
+def test_list_of_state_changing_requests_is_complete(master):
     paths = json.loads(master.request("GET", "/openapi.json").body)["paths"]
     described = {
         f"{method.upper()} {path}" for path, methods in paths.items() for method in methods
@@ -72,7 +72,7 @@ def test_these_are_all_the_requests_that_change_anything(master):
 
 @each("said", [{"Origin": "http://a"}, {"Origin": "null"}, {"Sec-Fetch-Site": "cross-site"}])
 @each("path", ["/logs", "/ingest/t", "/members", "/trim", "/consumers/x"])
-def test_a_page_of_another_origin_can_post_nothing_unasked(master, path, said):
+def test_cross_origin_post_without_preflight_is_refused(master, path, said):
     with master.connect() as connection:
         for kind in SIMPLE:
             headers = said if kind is None else {**said, "Content-Type": kind}
@@ -81,7 +81,7 @@ def test_a_page_of_another_origin_can_post_nothing_unasked(master, path, said):
 
 
 @each("changing", CHANGING)
-def test_and_is_allowed_nothing_where_its_browser_asks_first(master, changing):
+def test_cross_origin_preflight_is_not_granted(master, changing):
     method, path = changing.split()
     asked = {
         "Origin": "http://a",
@@ -93,7 +93,7 @@ def test_and_is_allowed_nothing_where_its_browser_asks_first(master, changing):
     assert not [name for name in answer.headers if name.startswith("access-control")]
 
 
-def test_the_console_of_a_node_can_change_what_it_shows(master):
+def test_same_origin_console_may_make_changes(master):
     own = {
         "Origin": master.url,
         "Sec-Fetch-Site": "same-origin",
@@ -102,8 +102,8 @@ def test_the_console_of_a_node_can_change_what_it_shows(master):
     assert master.request("POST", "/logs", HELLO, own).status == 200
 
 
-def test_a_proxy_may_ask_whether_a_server_is_there(master):
-    """As Apache does by `ProxyHCMethod OPTIONS` (RFC 9110, section 9.3.7)."""
+def test_options_asterisk_succeeds_for_proxy_health_checks(master):
+    """Apache does this with `ProxyHCMethod OPTIONS` (RFC 9110, section 9.3.7)."""
     assert master.request("OPTIONS", "*").status == 200
     assert master.request("GET", "*").status == 400
 
@@ -116,7 +116,7 @@ def test_a_proxy_may_ask_whether_a_server_is_there(master):
         (b"evil.example:8000", False), (b"127.0.0.1.evil.example", False), (b"", False),
     ],
 )  # fmt: skip
-def test_browsers_ask_an_open_node_of_this_machine_under_its_own_names(host, is_own):
+def test_open_local_node_serves_browsers_only_under_its_own_host_names(host, is_own):
     access = Access()
     access.names = frozenset({"localhost", "log.example.org"})
     heads = HeadParser(access.check)

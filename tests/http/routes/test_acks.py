@@ -1,4 +1,4 @@
-"""`GET /logs/{id}/acks`: which nodes hold an entry, and the wait until enough do."""
+"""`GET /logs/{id}/acks`: listing acknowledgements and waiting for a write concern."""
 
 import json
 from contextlib import contextmanager
@@ -18,7 +18,7 @@ def append(served):
 
 @contextmanager
 def waiting_at(served):
-    """A connection on which a receipt waits for the third node."""
+    """Open a connection whose acknowledgement query waits for the third node."""
     served.node.reachable = 2
     append(served)
     with served.connect() as waiting:
@@ -27,7 +27,7 @@ def waiting_at(served):
         yield waiting
 
 
-def test_a_receipt_lists_the_nodes_that_hold_the_entry(master):
+def test_acks_list_the_nodes_that_have_the_entry(master):
     append(master)
     head = master.node.head
     answer = master.request("GET", "/logs/1/acks")
@@ -65,14 +65,14 @@ def test_a_receipt_lists_the_nodes_that_hold_the_entry(master):
         ("?w=2&wait=3600", 2, True),
     ],
 )
-def test_it_says_whether_the_write_concern_is_met(master, query, required, *, is_met):
+def test_acks_report_whether_the_write_concern_is_met(master, query, required, *, is_met):
     master.node.reachable = 2
     append(master)
     value = json.loads(master.request("GET", f"/logs/1/acks{query}").body)
     assert (value["required"], value["met"], len(value["acks"])) == (required, is_met, 2)
 
 
-def test_a_wait_ends_when_the_nodes_return_and_blocks_nobody(master):
+def test_acks_wait_ends_when_nodes_return_and_blocks_no_other_request(master):
     with waiting_at(master) as waiting, master.connect() as other:
         assert other.request("GET", "/logs/1/acks").status == 200
         master.on_loop(master.node.release)
@@ -81,19 +81,19 @@ def test_a_wait_ends_when_the_nodes_return_and_blocks_nobody(master):
         assert waiting.request("GET", "/livez").status == 200
 
 
-def test_a_stop_answers_who_waits(master):
+def test_waiting_acks_query_gets_a_response_on_shutdown(master):
     with waiting_at(master) as waiting:
         master.stop()
         assert json.loads(waiting.answer().body)["met"] is False
 
 
-def test_a_client_that_hangs_up_leaves_nothing(master):
+def test_acks_query_is_released_when_the_client_disconnects(master):
     with waiting_at(master):
         pass
     wait_until(lambda: master.node.abandoned == 1, "the hang-up is noticed")
 
 
-def test_more_waiting_receipts_than_the_limit_are_refused():
+def test_waiting_acks_queries_over_the_limit_are_refused():
     with (
         Served(limits=Limits(waiting_appends_max=1)) as served,
         waiting_at(served) as waiting,
@@ -107,7 +107,7 @@ def test_more_waiting_receipts_than_the_limit_are_refused():
         assert other.request("GET", "/logs/1/acks").status == 200
 
 
-def test_head_is_get_without_its_body(master):
+def test_acks_head_matches_get_without_a_body(master):
     append(master)
     with master.connect() as connection:
         head = connection.request("HEAD", "/logs/1/acks")
@@ -130,7 +130,7 @@ REFUSED = {
 
 
 @each("told", REFUSED)
-def test_every_wrong_spelling_is_refused(master, told):
+def test_acks_query_with_invalid_parameters_is_refused(master, told):
     append(master)
     with master.connect() as connection:
         for target in REFUSED[told]:
@@ -141,7 +141,7 @@ def test_every_wrong_spelling_is_refused(master, told):
 
 
 @each("master_url", [None, "http://10.0.0.1:8000"])
-def test_a_secondary_sends_to_its_master(secondary, master_url):
+def test_secondary_redirects_acks_queries_to_the_master(secondary, master_url):
     secondary.node.master_url = master_url
     with secondary.connect() as connection:
         answer = connection.request("GET", "/logs/1/acks")

@@ -1,4 +1,4 @@
-"""`POST /logs`: the seed's bytes, write concern, timeout, and what a node answers."""
+"""`POST /logs`: response bytes, write concern, timeout and errors."""
 
 import asyncio
 import sys
@@ -24,7 +24,7 @@ from tests.support.waiting import wait_until
 SEED_BODY = b'{"message": "This is a test log entry."}'
 
 
-def test_the_seeds_append_is_answered_byte_for_byte(master):
+def test_basic_append_response_matches_byte_for_byte(master):
     with master.connect() as connection:
         answer = connection.append(SEED_BODY)
         assert answer.status == 200
@@ -72,7 +72,7 @@ def test_any_character_is_stored_in_its_canonical_form(master, sent, stored):
         ('{"message":"x","w":"all"}', "?w=a%6Cl", "all"),
     ],
 )
-def test_the_write_concern_has_three_spellings_and_two_places(master, body, query, concern):
+def test_write_concern_accepts_three_spellings_in_body_or_query(master, body, query, concern):
     assert master.append(body.encode(), f"/logs{query}").status == 200
     assert master.node.asked == [(concern, None)]
 
@@ -94,7 +94,7 @@ def test_the_timeout_is_given_in_the_body_or_the_query(master, body, query, time
 
 
 @each("timeout", ["0", "0.01", "-0.0"])
-def test_a_timeout_that_passes_is_answered_202_with_the_nodes_that_have_it(master, timeout):
+def test_append_returns_202_with_acks_when_the_timeout_passes(master, timeout):
     master.node.reachable = 2
     with master.connect() as connection:
         answer = connection.append(b'{"message":"x","w":3,"timeout":%b}' % timeout.encode())
@@ -106,7 +106,7 @@ def test_a_timeout_that_passes_is_answered_202_with_the_nodes_that_have_it(maste
         assert connection.request("GET", "/logs").body == b'[{"id":1,"message":"x"}]'
 
 
-def test_a_configured_timeout_is_for_appends_that_give_none():
+def test_default_timeout_applies_to_appends_without_one():
     with Served(default_timeout_s=0.0) as served, served.connect() as connection:
         served.node.reachable = 2
         assert connection.append(b'{"message":"x"}').status == 202
@@ -119,9 +119,7 @@ def test_a_configured_timeout_is_for_appends_that_give_none():
     ("body", "entries"),
     [(SEED_BODY, "entry 7 was"), (b'[{"message":"a"},{"message":"b"}]', "entries 7 to 8 were")],
 )
-def test_what_a_failing_disk_may_have_stored_is_called_neither_stored_nor_refused(
-    master, body, entries, doubt
-):
+def test_append_outcome_is_unknown_when_the_disk_fails(master, body, entries, doubt):
     master.node.doubt = doubt
     answer = master.append(body)
     assert answer.status == 500
@@ -131,7 +129,7 @@ def test_what_a_failing_disk_may_have_stored_is_called_neither_stored_nor_refuse
 
 
 @each("reason", list(RefusalReason))
-def test_every_refusal_of_the_node_becomes_its_problem(master, reason):
+def test_each_node_refusal_maps_to_its_problem_type(master, reason):
     master.node.refusal = Refused(reason, "what happened, and what to do")
     with master.connect() as connection:
         answer = connection.append(SEED_BODY)
@@ -146,7 +144,7 @@ def test_every_refusal_of_the_node_becomes_its_problem(master, reason):
         assert connection.request("GET", "/logs").body == b"[]"
 
 
-def test_an_empty_node_that_waits_for_its_master_is_asked_again(secondary):
+def test_empty_node_waiting_for_its_master_returns_a_retryable_error(secondary):
     secondary.node.log_id = None
     answer = secondary.request("POST", "/logs", SEED_BODY, {"Content-Type": "application/json"})
     assert (answer.status, answer.problem()["retryable"]) == (503, True)
@@ -166,7 +164,7 @@ def test_a_secondary_refuses_appends_and_names_the_master(secondary, master_url)
         assert connection.request("GET", "/logs").body == b"[]"
 
 
-def test_an_error_of_the_node_is_a_problem_that_does_not_say_failed(master, caplog):
+def test_internal_error_says_the_append_may_have_been_stored(master, caplog):
     master.node.raises = RuntimeError("planted")
     answer = master.append(SEED_BODY)
     assert answer.status == 500
@@ -177,9 +175,7 @@ def test_an_error_of_the_node_is_a_problem_that_does_not_say_failed(master, capl
     )
 
 
-def test_after_a_defect_whoever_waits_is_told_so_and_the_log_is_not_filled_with_tracebacks(
-    master, caplog
-):
+def test_node_failure_reaches_waiting_appends_without_repeated_tracebacks(master, caplog):
     master.node.raises = NodeFailedError("planted")
     with master.connect() as connection:
         answer = connection.append(SEED_BODY)
@@ -189,7 +185,7 @@ def test_after_a_defect_whoever_waits_is_told_so_and_the_log_is_not_filled_with_
     assert not any(record.exc_info for record in caplog.records)
 
 
-# --- with a task and without --------------------------------------------------------------------
+# --- the fast path and the ASGI path ------------------------------------------------------------
 
 
 JSON = {"Content-Type": "application/json"}
@@ -213,7 +209,7 @@ def _asked(connection, body=HELLO, headers=None, target="/logs"):
 
 
 def _asked_in_chunks(connection, body, headers, target):
-    """Ask so that the application takes the body."""
+    """Send a chunked body, which forces the ASGI path."""
     chunked = {**headers, "Transfer-Encoding": "chunked"}
     connection.send(request_bytes("POST", target, None, chunked))
     connection.send(b"%x\r\n%b\r\n" % (len(body), body) if body else b"")
@@ -248,7 +244,7 @@ def _asked_in_chunks(connection, body, headers, target):
         ("/logs/", JSON, HELLO),
     ],
 )
-def test_an_append_is_answered_alike_however_its_body_comes(target, headers, body):
+def test_append_response_does_not_depend_on_body_framing(target, headers, body):
     answers, stored, begun = [], [], []
     for ask in (_asked_in_chunks, _asked):
         with Served() as served, served.connect() as connection:
@@ -265,7 +261,7 @@ def test_an_append_is_answered_alike_however_its_body_comes(target, headers, bod
     ["/logs", "/logs?from=2&limit=1", "/logs?last=2", "/logs?from=4", "/logs?from=9", "/logs?x=1",
      "/logs?limit=0", "/logs?limit=2", "/logs/1", "/logs/3", "/logs/4", "/logs/0", "/logs/x"],
 )  # fmt: skip
-def test_a_read_is_answered_alike_with_a_task_and_without(master, monkeypatch, target):
+def test_read_response_is_the_same_on_the_fast_and_asgi_paths(master, monkeypatch, target):
     master.node.lines = [entry_line(EntryId(i), encode_message(f"m{i}")) for i in (1, 2, 3)]
     master.node.at_hand_entries = 10
     with master.connect() as connection:
@@ -277,7 +273,7 @@ def test_a_read_is_answered_alike_with_a_task_and_without(master, monkeypatch, t
             assert _answer(connection) == answer
 
 
-def test_a_small_body_that_comes_behind_its_head_needs_no_task_either(master):
+def test_small_body_arriving_after_its_head_uses_the_fast_path(master):
     with master.connect() as connection:
         connection.send(WHOLE[:-10])
         master.on_loop(lambda: None)
@@ -287,7 +283,7 @@ def test_a_small_body_that_comes_behind_its_head_needs_no_task_either(master):
 
 
 @each("hangs_up", [False, True])
-async def test_an_append_that_has_ended_holds_no_message(hangs_up):
+async def test_finished_append_releases_its_message(hangs_up):
     node = FakeNode()
     request = AppendRequest((HELLO,), None, None)
     before = sys.getrefcount(request)

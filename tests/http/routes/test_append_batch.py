@@ -1,4 +1,4 @@
-"""The body of a batch, as pure functions: every refusal names its line."""
+"""Parsing batch bodies. Every error identifies the invalid line."""
 
 import json
 import tracemalloc
@@ -30,13 +30,13 @@ def refused(body, *, is_lines=False, query=b""):
     return caught.value
 
 
-# --- what is taken -------------------------------------------------------------------------
+# --- valid batches -------------------------------------------------------------------------
 
 
 @each("message", [b'"x"', b"[1]"])
 @each("is_lines", [False, True])
-def test_null_is_as_if_an_optional_field_were_missing(message, *, is_lines):
-    """Also where the strict reader is asked, which a backslash makes likely."""
+def test_null_in_an_optional_batch_field_counts_as_absent(message, *, is_lines):
+    """This also holds for the strict reader, which a backslash tends to select."""
     for other in (b'{"message":"y","key":null}', b'{"message":"\\u0022y"}'):
         entries = [b'{"message":%b,"key":null,"topic":null}' % message, other]
         body = b"\n".join(entries) if is_lines else b"[%b]" % b",".join(entries)
@@ -69,7 +69,7 @@ def test_messages_and_keys_come_back_as_they_were_sent(entries, end, *, is_lines
     assert request.is_batch
 
 
-def test_a_key_of_the_whole_batch_stands_at_its_first_and_last_message():
+def test_batch_key_is_set_on_the_first_and_last_message():
     three = b'[{"message":"a"},{"message":"b"},{"message":"c"}]'
     assert parse(three, query=b"key=k").keys == ("k", None, "k")
     assert parse(b'[{"message":"a"},{"message":"b"}]', query=b"key=k").keys == ("k", "k")
@@ -89,7 +89,7 @@ def test_messages_may_be_any_json_and_are_kept_as_their_compact_text():
         assert request.topics == (None, "t", None)
 
 
-# --- what is refused, and where it says the reason is ---------------------------------------
+# --- invalid batches and error positions ----------------------------------------------------
 
 GOOD = b'{"message":"good"}'
 BAD_ENTRIES = [
@@ -134,7 +134,7 @@ BAD_ENTRIES = [
 @each("line", [1, 2, 3])
 @each("is_lines", [False, True])
 @each(("bad", "name", "says"), BAD_ENTRIES)
-def test_one_bad_entry_refuses_all_and_is_named(bad, name, says, line, *, is_lines):
+def test_one_invalid_entry_rejects_the_batch_and_is_identified(bad, name, says, line, *, is_lines):
     entries = [GOOD] * 4
     entries[line - 1] = bad
     body = b"\n".join(entries) if is_lines else b"[" + b",".join(entries) + b"]"
@@ -160,7 +160,7 @@ def test_one_bad_entry_refuses_all_and_is_named(bad, name, says, line, *, is_lin
         (b"[", "entry 1: it is not JSON"),
     ],
 )
-def test_an_array_that_is_none_is_refused(body, says):
+def test_malformed_array_is_refused(body, says):
     problem = refused(body).problem
     assert problem.kind.name == "malformed-json"
     assert says in problem.detail
@@ -204,8 +204,8 @@ def test_more_entries_than_the_limit_are_too_large(entries, *, is_lines):
     assert "more than 5 entries" in problem.detail
 
 
-def test_an_array_that_is_surely_too_long_is_not_made_into_entries_first(monkeypatch):
-    """Sixteen MiB of the shortest entries are a million of them."""
+def test_oversized_array_is_refused_before_entries_are_built(monkeypatch):
+    """16 MiB of the shortest entries would be a million objects."""
 
     def fail(body):
         raise AssertionError(f"{len(body)} bytes were read at once")
@@ -216,13 +216,13 @@ def test_an_array_that_is_surely_too_long_is_not_made_into_entries_first(monkeyp
 
 
 def test_keys_are_given_to_each_entry_or_to_none():
-    """A neighbour with the same message would be taken for the entry without a key."""
+    """On a retry, another entry with the same message could be mistaken for the keyless one."""
     problem = refused(b'[{"message":"a","key":"k"},{"message":"b"}]').problem
     assert (problem.kind.name, problem.members) == ("bad-field", {"field": "key", "line": 2})
     assert "is missing, and entry 1 has one: give each entry its own, or none" in problem.detail
 
 
-def test_a_key_twice_or_beside_one_of_the_batch_is_refused():
+def test_duplicate_key_or_entry_key_with_a_batch_key_is_refused():
     twice = b'[{"message":"a","key":"k"},{"message":"b"},{"message":"a","key":"k"}]'
     problem = refused(twice).problem
     assert (problem.kind.name, problem.members) == ("bad-field", {"field": "key", "line": 3})
@@ -232,11 +232,11 @@ def test_a_key_twice_or_beside_one_of_the_batch_is_refused():
     assert "one for the whole batch too" in beside.detail
 
 
-# --- the format's batch ---------------------------------------------------------------------
+# --- size in the storage format -------------------------------------------------------------
 
 
 def _largest_in_log(request):
-    """Return the bytes of the batch in the log at the highest ids that there are."""
+    """Return the size that the batch would have in the log at the highest possible ids."""
     after = Head(Epoch(NUMBER_MAX), EntryId(NUMBER_MAX - len(request.messages)), GENESIS.hash)
     keys = {
         EntryId(after.last_id + place): key
@@ -258,8 +258,8 @@ def _largest_in_log(request):
 @given(entries=_ENTRIES, is_ascii=st.booleans())
 @example(entries=[{"message": "", "key": str(n)} for n in range(5)], is_ascii=True)
 @example(entries=[{"message": "\0\x7f\u2028\ud7ff"}], is_ascii=False)
-def test_what_is_taken_grows_by_less_than_is_reckoned_with(entries, *, is_ascii):
-    """So a batch within the limits always fits into one of the format: `Limits` proves it."""
+def test_accepted_batch_grows_less_in_the_log_than_the_limits_assume(entries, *, is_ascii):
+    """`Limits` relies on this bound to guarantee that an accepted batch fits the format."""
     body = json.dumps(entries, ensure_ascii=is_ascii, separators=(",", ":")).encode()
     in_log = _largest_in_log(parse(body))
     assert in_log <= len(body) + len(entries) * ENTRY_GROWTH_BYTES + BODY_SLACK_BYTES
@@ -268,7 +268,7 @@ def test_what_is_taken_grows_by_less_than_is_reckoned_with(entries, *, is_ascii)
     assert _largest_in_log(longest) <= len(body) + len(entries) * ENTRY_GROWTH_BYTES + 64 * 1024
 
 
-# --- how much is made of it -----------------------------------------------------------------
+# --- memory use -----------------------------------------------------------------------------
 
 MANY = 300_000
 HUGE_ENTRIES = [
@@ -282,21 +282,21 @@ HUGE_ENTRIES = [
 
 @each("is_lines", [False, True])
 @each("entry", HUGE_ENTRIES)
-def test_a_wrong_entry_is_refused_without_making_what_it_holds(entry, *, is_lines):
-    """Four MiB of such JSON took 100 MB as objects of Python, and the event loop for 0.4 s."""
+def test_invalid_entry_is_refused_without_building_its_objects(entry, *, is_lines):
+    """As Python objects, 4 MiB of such JSON need 100 MB and block the event loop for 0.4 s."""
     body = entry if is_lines else b"[" + entry + b"]"
     assert _made_by(lambda: refused(body, is_lines=is_lines)) < 3 * len(body)
 
 
 @each("is_lines", [False, True])
-def test_a_long_message_of_json_is_read_without_making_what_it_holds(*, is_lines):
+def test_large_json_message_is_read_without_building_its_objects(*, is_lines):
     entry = b'{"message":[' + b"{}," * MANY + b"0]}"
     body = entry if is_lines else b"[" + entry + b"]"
     assert _made_by(lambda: refused(body, is_lines=is_lines)) < 6 * len(body)
 
 
 def _made_by(call):
-    """Return the most bytes that were allocated at one time while `call` ran."""
+    """Return the peak memory allocated while `call` ran."""
     tracemalloc.start()
     try:
         call()

@@ -1,4 +1,4 @@
-"""Bad appends: each is a problem that says what to do; log, connection and node live on."""
+"""Invalid appends get a helpful error, and leave the log, connection and node usable."""
 
 import socket
 from contextlib import closing
@@ -16,7 +16,7 @@ from tests.support.waiting import DEADLINE_S
 
 
 @each("bad", BAD)
-def test_a_bad_append_says_what_to_do_and_leaves_log_and_connection_alone(master, bad):
+def test_invalid_append_gets_a_helpful_error_and_has_no_side_effects(master, bad):
     entries = list(master.node.lines)
     with master.connect() as connection:
         answer = connection.request("POST", f"/logs{bad.query}", bad.body, bad.headers)
@@ -40,7 +40,7 @@ def test_a_bad_append_says_what_to_do_and_leaves_log_and_connection_alone(master
         {"Content-Encoding": "identity"},
     ],
 )
-def test_json_is_taken_with_its_type_and_as_curl_sends_it(master, headers):
+def test_json_is_accepted_with_its_own_type_and_with_the_curl_default(master, headers):
     assert master.request("POST", "/logs", b'{"message":"x"}', headers).status == 200
 
 
@@ -57,7 +57,7 @@ def test_the_limit_counts_decoded_bytes_and_is_exact(unit):
         assert len(served.node.lines) == 2
 
 
-def test_a_message_of_exactly_a_mebibyte_goes_through(master):
+def test_message_of_exactly_one_mebibyte_is_accepted(master):
     message = b"x" * (1 << 20)
     with master.connect() as connection:
         answer = connection.append(b'{"message":"%b"}' % message)
@@ -68,7 +68,7 @@ def test_a_message_of_exactly_a_mebibyte_goes_through(master):
 
 
 @each("is_chunked", [False, True])
-def test_a_body_beyond_any_message_is_thrown_away_and_its_connection_lives_on(*, is_chunked):
+def test_oversized_body_is_discarded_and_the_connection_stays_open(*, is_chunked):
     body = b'{"message":"%b"}' % (b"x" * (8 << 20))
     limits = Limits(batch_bytes_max=1 << 20)
     with Served(limits=limits) as served, served.connect() as connection:
@@ -86,14 +86,14 @@ def test_a_body_beyond_any_message_is_thrown_away_and_its_connection_lives_on(*,
         assert connection.request("GET", "/logs").body == b"[]"
 
 
-def test_a_body_too_large_to_throw_away_is_answered_and_its_connection_closed(master):
+def test_body_too_large_to_discard_gets_an_error_and_closes_the_connection(master):
     with master.connect() as connection:
         connection.send(b"POST /logs HTTP/1.1\r\nHost: x\r\nContent-Length: 10000000000\r\n\r\n")
         connection.send(b"x" * 1_000_000)
         answer = connection.answer()
         _assert_problem(answer, 413, "too-large")
         assert answer.headers["connection"] == "close"
-        connection.send(b"x" * 1_000_000)  # a client that had not looked yet
+        connection.send(b"x" * 1_000_000)  # The client has not read the response yet.
         connection.socket.shutdown(socket.SHUT_WR)
         assert connection.socket.recv(1) == b"", "closed in order, not reset"
     assert master.request("GET", "/logs").body == b"[]"
@@ -108,7 +108,7 @@ def test_a_body_too_large_to_throw_away_is_answered_and_its_connection_closed(ma
         ("PUT", "/logs/1", 405),
     ],
 )
-def test_every_refusal_of_such_a_body_closes_its_connection(secondary, method, path, status):
+def test_any_error_for_a_huge_body_closes_the_connection(secondary, method, path, status):
     headers = {"Content-Type": "application/json", "Content-Length": "100000000"}
     with secondary.connect() as connection:
         answer = connection.request(method, path, None, headers)
@@ -117,8 +117,8 @@ def test_every_refusal_of_such_a_body_closes_its_connection(secondary, method, p
         assert connection.is_closed()
 
 
-def test_a_client_that_sends_all_before_it_reads_gets_the_refusal(master):
-    """As most libraries do; with the connection reset it would take the outcome for unknown."""
+def test_client_that_sends_everything_before_reading_gets_the_error(master):
+    """Most HTTP libraries do this. After a reset, they would not know the outcome."""
     host, port = master.url.removeprefix("http://").split(":")
     with closing(HTTPConnection(host, int(port), timeout=DEADLINE_S)) as connection:
         connection.request("POST", "/logs", bytes(30_000_000), {"Content-Type": "application/json"})
@@ -134,7 +134,7 @@ def test_an_endless_chunked_body_is_cut_off(master):
     assert master.node.lines == []
 
 
-def test_a_large_body_is_not_asked_for_when_it_will_be_refused(master):
+def test_server_sends_no_100_continue_for_an_oversized_body(master):
     with master.connect() as connection:
         connection.send(
             b"POST /logs HTTP/1.1\r\nHost: x\r\nContent-Length: 17000000\r\n"

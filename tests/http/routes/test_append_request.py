@@ -1,4 +1,4 @@
-"""Body and query of an append, as pure functions: what gets through can be written back."""
+"""Parsing the body and query of an append."""
 
 import json
 import tracemalloc
@@ -39,13 +39,13 @@ def test_a_message_comes_back_as_it_was_sent(text, *, is_ascii):
 
 
 @each("name", [name for name in FIELDS if name != "message"])
-def test_null_is_as_if_an_optional_field_were_missing(name):
+def test_null_in_an_optional_field_counts_as_absent(name):
     for message in ('"x"', "[1]"):
         body = f'{{"message":{message},"{name}":null}}'
         assert parse(body.encode()) == parse(f'{{"message":{message}}}'.encode())
 
 
-def test_an_unknown_field_is_refused_though_it_is_null():
+def test_unknown_field_is_refused_even_if_null():
     entry = b'{"message":"x","topik":null,"key":"k"}'
     for body in (entry, LONG + entry, b"[%b]" % entry):
         with pytest.raises(ProblemError, match='"topik" is unknown'):
@@ -60,7 +60,7 @@ _PAIRS = st.lists(st.tuples(st.sampled_from([*FIELDS, "other"]), _VALUES), max_s
 
 @given(_PAIRS, st.sampled_from([b"", b"w=2", b"timeout=1", b"w=2&timeout=3", b"x=1"]))
 @example([("message", "x"), ("w", None)], b"w=2")
-def test_any_body_is_taken_or_refused_by_a_problem_and_each_key_counts(pairs, query):
+def test_any_body_is_accepted_or_refused_and_no_field_is_ignored(pairs, query):
     body = "{" + ",".join(f"{json.dumps(k)}:{json.dumps(v)}" for k, v in pairs) + "}"
     keys = [key for key, _ in pairs]
     try:
@@ -76,7 +76,7 @@ def test_any_body_is_taken_or_refused_by_a_problem_and_each_key_counts(pairs, qu
     fields = dict(pairs)
     text = json.loads(request.messages[0])
     assert (text if isinstance(fields["message"], str) else json.loads(text)) == fields["message"]
-    given_keys = [key for key in fields if fields[key] is not None]  # null is as if missing
+    given_keys = [key for key in fields if fields[key] is not None]  # null counts as absent
     concerns = [fields[key] for key in ("w", "write_concern", "writeConcern") if key in given_keys]
     assert len(concerns) <= 1
     if concerns:
@@ -87,7 +87,7 @@ def test_any_body_is_taken_or_refused_by_a_problem_and_each_key_counts(pairs, qu
 
 
 @given(st.binary(max_size=40))
-def test_any_bytes_are_an_object_or_a_problem(body):
+def test_any_bytes_decode_to_an_object_or_raise_a_problem(body):
     try:
         members = decode_object(body, example="{}")
     except ProblemError as error:
@@ -97,7 +97,7 @@ def test_any_bytes_are_an_object_or_a_problem(body):
 
 
 @given(st.binary(max_size=40))
-def test_any_query_is_taken_or_refused_by_a_problem(query):
+def test_any_query_is_accepted_or_raises_a_problem(query):
     try:
         parse(b'{"message":"x"}', query)
     except ProblemError as error:
@@ -117,7 +117,7 @@ def test_any_query_is_taken_or_refused_by_a_problem(query):
         {"batch_entries_max": 300_000},
     ],
 )
-def test_limits_that_cannot_hold_are_a_configuration_error(wrong):
+def test_impossible_limits_are_a_configuration_error(wrong):
     with pytest.raises(ConfigurationError, match="limit"):
         Limits(**wrong)
 
@@ -159,7 +159,7 @@ def test_the_detail_of_a_bad_write_concern_says_what_is_wrong_with_it(w, query, 
 
 
 LONG = b" " * 65_536
-"""White space that makes a body large."""
+"""White space that pads a body to a large size."""
 
 
 @each("before", [b"", LONG])
@@ -184,7 +184,7 @@ LONG = b" " * 65_536
         (b"", "malformed-json", ""),
     ],
 )
-def test_a_long_body_is_refused_as_a_short_one(before, body, name, says):
+def test_large_invalid_body_gets_the_same_error_as_a_small_one(before, body, name, says):
     with pytest.raises(ProblemError) as caught:
         parse(before + body)
     problem = caught.value.problem
@@ -199,7 +199,7 @@ def test_a_long_body_is_refused_as_a_short_one(before, body, name, says):
         b"{" + b'"w":1,' * 300_000 + b'"w":1}',
     ],
 )
-def test_a_wrong_body_is_refused_without_making_what_it_holds(body):
+def test_invalid_body_is_refused_without_building_its_objects(body):
     tracemalloc.start()
     try:
         with pytest.raises(ProblemError):

@@ -1,4 +1,4 @@
-"""Waiting appends: hang-ups, limits, and what a stop does with them."""
+"""Pending appends: disconnects, limits and shutdown."""
 
 import asyncio
 import json
@@ -32,7 +32,7 @@ def _waiting(served, count):
     return connections
 
 
-def test_a_client_that_hangs_up_leaves_its_entry_and_nothing_else(master):
+def test_disconnect_keeps_the_entry_and_releases_the_append(master):
     connections = _waiting(master, 20)
     for connection in connections:
         connection.socket.close()
@@ -42,14 +42,14 @@ def test_a_client_that_hangs_up_leaves_its_entry_and_nothing_else(master):
     assert len(json.loads(master.request("GET", "/logs").body)) == 20
 
 
-def test_a_pipelining_client_that_hangs_up_leaves_nothing(master):
+def test_disconnect_releases_pipelined_appends(master):
     [connection] = _waiting(master, 1)
     connection.send(b"GET /logs HTTP/1.1\r\nHost: x\r\n\r\n")
     connection.socket.close()
     wait_until(lambda: master.node.abandoned == 1, "the hang-up is noticed")
 
 
-def test_a_reader_that_hangs_up_while_its_read_waits_leaves_nothing(secondary):
+def test_disconnect_releases_a_waiting_read(secondary):
     secondary.node.holds_reads = True
     with secondary.connect() as connection:
         connection.send(b"GET /logs HTTP/1.1\r\nHost: x\r\n\r\n")
@@ -57,7 +57,7 @@ def test_a_reader_that_hangs_up_while_its_read_waits_leaves_nothing(secondary):
     wait_until(lambda: secondary.node.abandoned == 1, "the hang-up is noticed")
 
 
-def test_a_read_that_waits_is_answered_by_a_stop(secondary):
+def test_waiting_read_gets_a_response_on_shutdown(secondary):
     secondary.node.holds_reads = True
     with secondary.connect() as connection:
         connection.send(b"GET /logs HTTP/1.1\r\nHost: x\r\n\r\n")
@@ -78,7 +78,7 @@ def test_pipelined_requests_are_answered_in_order(master):
 
 
 @each("is_direct", [False, True])
-def test_garbage_behind_a_waiting_append_is_refused_after_its_answer(master, *, is_direct):
+def test_garbage_after_a_waiting_append_is_refused_after_its_response(master, *, is_direct):
     with master.waiting_append(is_direct=is_direct) as connection:
         connection.send(b"garbage\r\n\r\n")
         master.on_loop(master.node.release)
@@ -88,7 +88,7 @@ def test_garbage_behind_a_waiting_append_is_refused_after_its_answer(master, *, 
 
 
 def test_more_waiting_appends_than_the_limit_are_refused_before_they_are_stored():
-    """Each number of nodes has a limit of its own: a lost node keeps out no `w` without it."""
+    """Each write concern has its own limit, so an unreachable node does not block lower ones."""
     with Served(limits=Limits(waiting_appends_max=3)) as served:
         waiting = _waiting(served, 3)
         with served.connect() as connection:
@@ -108,7 +108,7 @@ def test_more_waiting_appends_than_the_limit_are_refused_before_they_are_stored(
             connection.socket.close()
 
 
-def test_bodies_that_never_end_leave_room_for_those_that_are_here():
+def test_endless_uploads_do_not_block_complete_requests():
     limits = Limits(message_bytes_max=1000, request_bytes_max=210_000)
     with Served(limits=limits) as served, served.connect() as honest, ExitStack() as stack:
         appends = served.app.log_routes.appends
@@ -165,8 +165,8 @@ def test_more_request_bytes_than_the_limit_are_refused_before_they_are_stored(*,
 
 
 @each("is_refused", [False, True])
-async def test_a_client_that_does_not_take_its_answer_holds_no_bytes_in_flight(*, is_refused):
-    """The answer waits for the client: else one of them could refuse everybody's appends."""
+async def test_unread_response_does_not_count_as_bytes_in_flight(*, is_refused):
+    """Otherwise one client that does not read could get all other appends rejected."""
 
     node = FakeNode()
     if is_refused:
@@ -189,7 +189,7 @@ async def test_a_client_that_does_not_take_its_answer_holds_no_bytes_in_flight(*
     answering.cancel()
 
 
-def test_a_stop_answers_waiting_appends_202_and_breaks_streams_off(caplog):
+def test_shutdown_returns_202_to_waiting_appends_and_aborts_streams(caplog):
     with Served() as served:
         waiting = _waiting(served, 20)
         stalled = served.connect(receive_buffer=65536)
@@ -212,8 +212,8 @@ def test_a_stop_answers_waiting_appends_202_and_breaks_streams_off(caplog):
     assert not any(record.exc_info for record in caplog.records)
 
 
-def test_a_stop_waits_for_no_grace_where_nothing_runs():
-    """With an hour of grace only an end by itself comes before the deadline of the test."""
+def test_idle_server_stops_without_waiting_for_the_grace_period():
+    """The grace period is an hour, so the test passes only if the server stops early."""
     with Served(grace_s=3600.0) as served, served.connect() as connection:
         connection.request("GET", "/logs")
         waiting = _waiting(served, 5)

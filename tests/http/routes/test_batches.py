@@ -1,4 +1,4 @@
-"""Several messages in one request, and plain text: stored whole or not at all."""
+"""Atomic batches and plain-text appends."""
 
 import json
 
@@ -51,7 +51,7 @@ def test_an_array_and_lines_are_appended_together(master, body, headers):
     assert len(master.node.asked) == 2, "one append of the node each"
 
 
-def test_a_batch_of_one_is_answered_as_a_batch(master):
+def test_batch_of_one_entry_gets_a_batch_response(master):
     answer = master.append(b'[{"message":"one"}]')
     assert answer.body == b'{"status":"success","first":1,"last":1,"count":1}'
 
@@ -66,12 +66,12 @@ def test_a_batch_of_one_is_answered_as_a_batch(master):
     ],
 )
 @each(("body", "headers"), [(TWO, JSON), (b"text", TEXT)])
-def test_terms_stand_in_the_query(master, query, asked, body, headers):
+def test_batch_options_are_read_from_the_query(master, query, asked, body, headers):
     assert master.request("POST", f"/logs{query}", body, headers).status == 200
     assert master.node.asked == [asked]
 
 
-def test_a_batch_that_waits_too_long_is_answered_202(master):
+def test_batch_returns_202_when_its_timeout_passes(master):
     master.node.reachable = 2
     answer = master.append(TWO, "/logs?w=3&timeout=0")
     assert answer.status == 202
@@ -86,7 +86,7 @@ def test_a_batch_that_waits_too_long_is_answered_202(master):
     "text", ["order 17 paid", '{"message": "x"}', "a\nb\n", "é😀\u2028", "\0x\0\ufeff", "[]", " "]
 )
 @each("type_", ["text/plain", "text/plain; charset=utf-8", "Text/Plain"])
-def test_plain_text_is_one_message_as_it_stands(master, text, type_):
+def test_plain_text_is_stored_verbatim_as_one_message(master, text, type_):
     answer = master.request("POST", "/logs", text.encode(), {"Content-Type": type_})
     assert answer.status == 200
     assert json.loads(answer.body) == {"status": "success", "log": {"id": 1, "message": text}}
@@ -103,7 +103,7 @@ def test_plain_text_is_one_message_as_it_stands(master, text, type_):
         ("application/x-ndjson", b'{"message":"x"}\r\n'),
     ],
 )
-def test_a_byte_order_mark_before_a_body_belongs_to_no_message(master, type_, body, *, is_chunked):
+def test_leading_byte_order_mark_is_not_stored(master, type_, body, *, is_chunked):
     marked = b"\xef\xbb\xbf" + body
     head, sent = f"Content-Length: {len(marked)}", marked
     if is_chunked:
@@ -117,7 +117,7 @@ def test_a_byte_order_mark_before_a_body_belongs_to_no_message(master, type_, bo
 
 
 def refused_of(served, body, headers, name, query=""):
-    """Append `body`, which must be refused (400) and leave log and connection as they are."""
+    """Assert that `body` is rejected with 400, and that the log and connection are unaffected."""
     before = list(served.node.lines)
     with served.connect() as connection:
         answer = connection.request("POST", f"/logs{query}", body, headers)
@@ -139,14 +139,14 @@ def refused_of(served, body, headers, name, query=""):
         ("order 17".encode("utf-16-le"), "iconv -f UTF-16LE -t UTF-8"),
     ],
 )
-def test_what_is_no_text_is_refused(master, body, says):
+def test_invalid_text_body_is_refused(master, body, says):
     problem = refused_of(master, body, TEXT, "malformed-text")
     assert says in str(problem["detail"])
 
 
 @each("query", ["w=0", "w=9", "timeout=x", "from=1", "message=x", "expect=-1", "key="])
 @each(("body", "headers"), [(TWO, JSON), (b"text", TEXT)])
-def test_a_bad_parameter_refuses_all(master, query, body, headers):
+def test_invalid_parameter_rejects_the_whole_batch(master, query, body, headers):
     name = "bad-write-concern" if query.startswith("w") else "bad-parameter"
     refused_of(master, body, headers, name, f"?{query}")
 
@@ -154,7 +154,7 @@ def test_a_bad_parameter_refuses_all(master, query, body, headers):
 # --- limits --------------------------------------------------------------------------------
 
 
-def test_a_batch_of_ten_thousand_entries_goes_through_and_one_more_does_not(master):
+def test_batch_limit_is_exactly_ten_thousand_entries(master):
     entries = [b'{"message":"%d"}' % number for number in range(10_000)]
     with master.connect() as connection:
         answer = connection.append(b"[%b]" % b",".join(entries))
@@ -170,7 +170,7 @@ SMALL = Limits(message_bytes_max=1000, batch_bytes_max=80_000)
 
 
 def _body(size, *, is_lines):
-    """Return a good batch of exactly `size` bytes."""
+    """Return a valid batch of exactly `size` bytes."""
     entries = [b'{"message":"%b"}' % (b"x" * 900)] * (size // 1000)
     body = b"\n".join(entries) if is_lines else b"[%b]" % b",".join(entries)
     return body + b" " * (size - len(body))
@@ -206,7 +206,7 @@ def test_the_limit_of_a_body_is_exact(headers, size_max, *, is_chunked):
         assert connection.append(TWO).status == 200
 
 
-def test_a_body_has_a_limit_and_each_message_in_it():
+def test_size_limits_apply_to_the_body_and_to_each_message():
     with Served(limits=SMALL) as served, served.connect() as connection:
         size_max = SMALL.request_body_bytes_max
         answer = connection.append(b'{"message":"x"}' + b" " * size_max)
@@ -244,7 +244,7 @@ def test_batches_count_among_the_bytes_in_flight_and_the_waiting_appends():
         assert other.append(TWO).status == 200
 
 
-def test_bytes_in_flight_bound_a_batch_too():
+def test_batch_size_is_also_limited_by_the_bytes_in_flight():
     limits = Limits(message_bytes_max=1000, request_bytes_max=80_000)
     with Served(limits=limits) as served, served.connect() as connection:
         answer = connection.append(_body(80_001, is_lines=False))

@@ -1,7 +1,4 @@
-"""`GET /cluster`: what one node tells of itself, and how the answers of several become one.
-
-NETWORK. The other nodes are servers of the test.
-"""
+"""`GET /cluster`: a node's own report, and how the reports of several nodes are merged."""
 
 import json
 import threading
@@ -36,7 +33,7 @@ def shown(id, message, *, is_cut=False, topic=None):
     return {"id": id, "message": message, "is_cut": is_cut, "topic": topic, "time": TIME}
 
 
-def test_entries_are_the_newest_or_those_from_an_id_on_and_cut(master):
+def test_cluster_returns_truncated_entries_from_the_end_or_from_an_id(master):
     with master.connect() as connection:
         for message in ("one", "<b>two</b>", "žluťoučký", "x" * 5000):
             body = json.dumps({"message": message}).encode()
@@ -58,14 +55,14 @@ def test_entries_are_the_newest_or_those_from_an_id_on_and_cut(master):
 
 
 @each("query", ["last=101", "cut=1001", "from=0", "self=2", "after=x", "url=1"])
-def test_a_parameter_that_is_wrong_is_named(master, query):
+def test_invalid_cluster_parameter_is_named_in_the_error(master, query):
     answer = master.request("GET", f"/cluster?{query}")
     assert (answer.status, answer.problem()["parameter"]) == (400, query.partition("=")[0])
 
 
 @contextmanager
 def answering(status, headers):
-    """Serve one answer to every request; give the URL and the paths that were asked for."""
+    """Serve a fixed response, and yield the server's URL and the paths requested from it."""
     asked = []
 
     class Handler(BaseHTTPRequestHandler):
@@ -91,8 +88,8 @@ def answering(status, headers):
             thread.join()
 
 
-def test_another_node_is_up_where_it_answers_whatever_that_is(master, secondary):
-    """An older version does not know the question. A redirect leads nowhere."""
+def test_node_is_up_if_it_sends_any_response(master, secondary):
+    """An older version lacks the route, and redirects are not followed."""
     with (
         answering(404, {}) as (old, asked_old),
         answering(200, {}) as (elsewhere, asked_elsewhere),
@@ -111,14 +108,14 @@ def test_another_node_is_up_where_it_answers_whatever_that_is(master, secondary)
     assert asked_elsewhere == []
 
 
-def test_a_node_that_does_not_answer_is_not_up_and_shown_as_its_master_sees_it(master):
+def test_unreachable_node_is_not_up_and_shown_as_the_master_sees_it(master):
     [own, *others] = told(master)["nodes"]
     assert own["is_up"]
     assert [node["is_up"] for node in others] == [False, False]
     assert [node["link"] for node in others] == ["streaming", "down"]
 
 
-def test_of_two_masters_the_later_one_tells_of_the_others():
+def test_master_with_the_higher_epoch_reports_the_replication_state():
     def master(url, epoch, lag):
         own = NodeView(url, role=Role.MASTER, epoch=epoch, is_up=True)
         return ClusterView((own, NodeView("c", lag=lag)))
@@ -129,7 +126,7 @@ def test_of_two_masters_the_later_one_tells_of_the_others():
     assert (copy.url, copy.last_id, copy.lag, copy.is_self) == ("c", 7, 3, True)
 
 
-def test_full_disks_and_elections_of_any_node_are_among_the_events_of_the_master():
+def test_events_include_full_disks_and_elections_of_every_node():
     def told(url, role, *kinds):
         events = tuple(Happening(seq, "", f"{url} to itself", kind) for seq, kind in kinds)
         return ClusterView((NodeView(url, role=role),), events=events)
@@ -147,7 +144,7 @@ def test_full_disks_and_elections_of_any_node_are_among_the_events_of_the_master
     ]
 
 
-def test_a_token_for_some_topics_gets_their_entries_alone():
+def test_topic_limited_token_sees_only_entries_of_its_topics():
     entries = (
         ShownEntry(1, "a", topic="order-1"),
         ShownEntry(2, "b", topic="pay"),

@@ -1,4 +1,4 @@
-"""Idempotency keys and expected ids: every spelling, what a replay is answered, what is refused."""
+"""Idempotency keys and conditional appends: syntax, replays and errors."""
 
 import json
 from dataclasses import dataclass, field
@@ -59,7 +59,7 @@ KEYS = [
 
 
 @each(("asked", "keys"), KEYS)
-def test_a_key_has_three_places_and_a_batch_may_have_one(master, asked, keys):
+def test_key_is_accepted_in_body_query_and_header_and_for_a_batch(master, asked, keys):
     assert asked.send(master).status == 200
     assert master.node.conditions == [(tuple(keys), None)]
 
@@ -77,7 +77,7 @@ EXPECTED = [
 
 
 @each(("asked", "expect"), EXPECTED)
-def test_an_expected_id_has_three_places(master, asked, expect):
+def test_expected_id_is_accepted_in_body_query_and_header(master, asked, expect):
     assert asked.send(master).status == 200
     assert master.node.conditions == [((), expect)]
     refused = asked.send(master)
@@ -87,7 +87,7 @@ def test_an_expected_id_has_three_places(master, asked, expect):
 
 
 @each("value", [7, 10**15 - 1])
-def test_an_expected_id_that_is_not_the_last_is_412_with_the_last(master, value):
+def test_failed_condition_returns_412_with_the_last_id(master, value):
     for asked in (
         Asked(b'{"message":"x","expect":%d}' % value),
         Asked(X, f"?expect={value}"),
@@ -99,7 +99,7 @@ def test_an_expected_id_that_is_not_the_last_is_412_with_the_last(master, value)
     assert master.node.lines == []
 
 
-def test_the_same_append_again_is_answered_as_before_and_says_so(master):
+def test_replay_returns_the_original_response_and_is_marked(master):
     for asked, count in (
         (Asked(b'{"message":"x","key":"one"}'), 1),
         (Asked(b"[%b,%b]" % (X, X), headers=key("batch")), 2),
@@ -115,7 +115,7 @@ def test_the_same_append_again_is_answered_as_before_and_says_so(master):
         assert len(master.node.lines) == before + count
 
 
-def test_a_replay_that_waits_for_more_nodes_is_202_and_says_so(master):
+def test_replay_that_waits_for_more_nodes_returns_202_and_is_marked(master):
     master.node.reachable = 1
     once = Asked(b'{"message":"x","key":"k","w":1}').send(master)
     assert once.status == 200
@@ -136,7 +136,7 @@ def test_a_replay_that_waits_for_more_nodes_is_202_and_says_so(master):
         Asked(b"y", "?key=k", type=TEXT),
     ],
 )
-def test_a_key_for_something_else_is_422_with_the_id_that_has_it(master, other):
+def test_reused_key_returns_422_with_the_id_of_its_entry(master, other):
     assert Asked(b'{"message":"before"}').send(master).status == 200
     assert Asked(b'{"message":"x","key":"k"}').send(master).status == 200
     answer = other.send(master)
@@ -145,7 +145,7 @@ def test_a_key_for_something_else_is_422_with_the_id_that_has_it(master, other):
     assert len(master.node.lines) == 2
 
 
-def test_a_refusal_without_ids_has_no_such_members(master):
+def test_refusal_without_ids_omits_the_id_fields(master):
     for reason in (RefusalReason.PRECONDITION_FAILED, RefusalReason.KEY_REUSED):
         master.node.refusal = Refused(reason, "what happened, and what to do")
         problem = Asked(X).send(master).problem()
@@ -154,7 +154,7 @@ def test_a_refusal_without_ids_has_no_such_members(master):
     assert Asked(X).send(master).problem()["last_id"] == 7
 
 
-# --- what is no key, and what is no id ------------------------------------------------------
+# --- invalid keys and ids -------------------------------------------------------------------
 
 BAD_KEYS = [
     (Asked(b'{"message":"x","key":""}'), "bad-field", "is empty"),
@@ -208,7 +208,7 @@ BAD_EXPECTED += [
 
 
 @each(("asked", "name", "says"), BAD_KEYS + BAD_EXPECTED)
-def test_every_wrong_spelling_is_refused_by_name(master, asked, name, says):
+def test_invalid_key_or_condition_is_refused_by_name(master, asked, name, says):
     before = list(master.node.lines)
     answer = asked.send(master)
     problem = answer.problem()
@@ -222,8 +222,8 @@ def test_every_wrong_spelling_is_refused_by_name(master, asked, name, says):
     assert Asked(X).send(master).status == 200
 
 
-def test_two_ways_to_read_a_body_are_refused_each_time(master):
-    """The last one won: JSON was stored as text. Once a head is known it is not read again."""
+def test_repeated_content_headers_are_refused_every_time(master):
+    """Otherwise JSON could be stored as text. The second request hits the cache of parsed heads."""
     types = {"Content-Type": "application/json", "content-type": "text/plain"}
     with master.connect() as connection:
         for _ in range(3):

@@ -1,6 +1,6 @@
-"""`/members`: who is listed, and changes of it, at whichever node they are asked.
+"""`/members`: listing and changing the membership through any node.
 
-NETWORK. All nodes are servers of the test, and elect nobody: the test says who is master.
+The nodes are fakes that hold no elections. The test chooses the master.
 """
 
 import json
@@ -19,7 +19,7 @@ A, B, C, NEW = (NodeId(letter * 32) for letter in "abcd")
 
 
 def become(served, node_id, **changes):
-    """Give a fake node an identity of its own; `changes` are members of its health."""
+    """Give a fake node its own identity. `changes` overrides fields of its health."""
     health = served.node.health
     told = {"node_id": node_id, **changes}
     served.node.health = lambda: replace(health(), **told)
@@ -27,7 +27,7 @@ def become(served, node_id, **changes):
 
 @pytest.fixture(autouse=True)
 def third(master, secondary):
-    """A third voter: the master hears it as well as the second one."""
+    """A third voter that is connected to the master."""
     with Served(Role.SECONDARY) as third:
         all_ = {A: master, B: secondary, C: third}
         listed = Members(1, tuple(Member(one, at.url, at.url, True) for one, at in all_.items()))
@@ -66,7 +66,7 @@ def refused(answer, name="change-refused"):
 
 
 def lose(master, url):
-    """Let the master hear nothing of the node at `url`."""
+    """Make the node at `url` unreachable for the master."""
     health = master.node.health()
     seen = [
         replace(one, health="UNHEALTHY") if one.url == url else one for one in health.secondaries
@@ -74,7 +74,7 @@ def lose(master, url):
     become(master, A, secondaries=tuple(seen))
 
 
-def test_every_node_shows_them_as_the_master_sees_them(master, secondary):
+def test_every_node_lists_the_members_as_the_master_sees_them(master, secondary):
     told = json.loads(ask(master, "GET").body)
     assert told["number"] == 1
     assert [one["node_id"] for one in told["nodes"]] == [A, B, C]
@@ -83,14 +83,14 @@ def test_every_node_shows_them_as_the_master_sees_them(master, secondary):
     assert json.loads(ask(secondary, "GET").body) == told
 
 
-def test_without_a_master_a_node_shows_what_it_knows(secondary):
+def test_node_without_a_master_lists_its_own_view(secondary):
     secondary.node.master_url = "http://127.0.0.1:1"
     nodes = json.loads(ask(secondary, "GET").body)["nodes"]
     assert [one["lag"] for one in nodes] == [None, None, None]
 
 
 @pytest.mark.parametrize("at", ["master", "secondary"])
-def test_a_node_joins_and_leaves_at_whichever_node_it_is_asked(request, master, newcomer, at):
+def test_members_can_be_added_and_removed_through_any_node(request, master, newcomer, at):
     asked = request.getfixturevalue(at)
     answer = ask(asked, "POST", node=newcomer.url + "/")
     assert (answer.status, urls(answer)[3:]) == (200, [newcomer.url])
@@ -100,13 +100,13 @@ def test_a_node_joins_and_leaves_at_whichever_node_it_is_asked(request, master, 
     assert master.node.listed.number == 3
 
 
-def test_what_takes_longer_is_answered_202(master, newcomer):
+def test_slow_membership_change_returns_202(master, newcomer):
     master.node.changes_wait = True
     assert ask(master, "POST", node=newcomer.url).status == 202
     assert "becomes a voter" in refused(ask(master, "POST", node=newcomer.url))
 
 
-def test_a_removal_is_answered_202_until_it_is_committed(master):
+def test_removal_returns_202_until_it_is_committed(master):
     master.node.stale_members = master.node.listed
     for _ in range(2):
         answer = ask(master, "DELETE", f"/members?node={C}")
@@ -115,7 +115,7 @@ def test_a_removal_is_answered_202_until_it_is_committed(master):
     assert json.loads(ask(master, "GET").body)["committed"] is True
 
 
-def test_who_cannot_join_is_refused_with_the_reason(master, secondary, newcomer):
+def test_node_that_cannot_join_is_refused_with_the_reason(master, secondary, newcomer):
     assert "cannot reach a node" in refused(ask(master, "POST", node="http://127.0.0.1:1"))
     become(newcomer, NEW, log_id=LogId("another"))
     assert "a log of its own" in refused(ask(master, "POST", node=newcomer.url))
@@ -127,7 +127,7 @@ def test_who_cannot_join_is_refused_with_the_reason(master, secondary, newcomer)
     assert len(master.node.listed.nodes) == 3
 
 
-def test_a_removal_after_which_nothing_could_be_stored_is_refused(master, secondary, third):
+def test_removal_that_would_lose_the_quorum_is_refused(master, secondary, third):
     lose(master, third.url)
     for leaving in (master, secondary):
         why = refused(ask(master, "DELETE", f"/members?node={leaving.url}"))
@@ -135,13 +135,13 @@ def test_a_removal_after_which_nothing_could_be_stored_is_refused(master, second
     assert urls(ask(master, "DELETE", f"/members?node={C}")) == [master.url, secondary.url]
 
 
-def test_the_last_voter_stays(master):
+def test_last_voter_cannot_be_removed(master):
     master.node.listed = Members(4, master.node.listed.nodes[:1])
     assert "Add another node first" in refused(ask(master, "DELETE", f"/members?node={A}"))
 
 
-def test_a_master_that_leaves_hands_over_and_the_next_one_lets_it_go(master, secondary, third):
-    """Asked at the master itself, and over a node that follows."""
+def test_removing_the_master_transfers_leadership_first(master, secondary, third):
+    """The request is sent both to the master itself and through a secondary."""
     seen = master.node.health().secondaries
 
     async def hand_over(to=None, *, within_s):
@@ -157,7 +157,7 @@ def test_a_master_that_leaves_hands_over_and_the_next_one_lets_it_go(master, sec
     assert urls(answer) == [secondary.url, third.url]
 
 
-def test_a_node_leads_that_can(master, secondary, third):
+def test_leadership_transfers_only_to_a_reachable_voter(master, secondary, third):
     assert ask(master, "PUT", "/members/master", node=master.url).status == 200
     lose(master, third.url)
     assert "cannot reach" in refused(ask(master, "PUT", "/members/master", node=third.url))
@@ -166,7 +166,7 @@ def test_a_node_leads_that_can(master, secondary, third):
     refused(ask(master, "PUT", "/members/master", node="http://b"), "unknown-node")
 
 
-def test_a_change_waits_for_the_first_list(master, monkeypatch):
+def test_change_is_refused_until_the_initial_membership_exists(master, monkeypatch):
     node = master.node
     listed, node.listed, node.has_failover, node.will_elect = node.listed, None, False, True
     monkeypatch.setattr("replog.http.forwarding.MASTER_WITHIN_S", 0.2)
@@ -178,7 +178,7 @@ def test_a_change_waits_for_the_first_list(master, monkeypatch):
     assert len(urls(ask(master, "DELETE", f"/members?node={C}"))) == 2
 
 
-def test_a_fixed_master_is_said_with_what_switches_failover_on(master, secondary):
+def test_fixed_master_error_explains_how_to_enable_failover(master, secondary):
     for served in (master, secondary):
         served.node.listed, served.node.has_failover = None, False
         assert "--failover on" in refused(

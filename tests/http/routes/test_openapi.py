@@ -1,7 +1,7 @@
-"""The OpenAPI document against the routes: nothing undocumented, nothing invented.
+"""The OpenAPI document matches the routes.
 
-Each problem that an operation describes is provoked, and each answer must be described: its
-status, its content type, its problem type, every member. So nothing is missing, nor invented.
+Every documented error is provoked, and every response must be documented with its status, content
+type, problem type and fields.
 """
 
 import gzip
@@ -28,7 +28,7 @@ from tests.http.schema_check import faults
 from tests.http.served import Served
 
 UNLISTED = {"/console", "/", "/docs", "/openapi.json", "/replication"}
-"""The pages for people, the document itself, and the nodes' own; see docs/reference/http.md."""
+"""The routes left out of the document: HTML pages, the document itself, and replication."""
 
 METHODS = ("GET", "HEAD", "POST", "PUT", "DELETE", "PATCH", "OPTIONS")
 GOOD_BODIES = {
@@ -57,7 +57,7 @@ def target_of(path):
 
 @dataclass
 class Observed:
-    """One operation, and the answers to it that were held against its description."""
+    """An operation, and the responses that were checked against its description."""
 
     method: str
     path: str
@@ -114,7 +114,7 @@ class Observed:
 
 
 def assert_described(answer, response, why):
-    """Hold type and body of `answer` against the description of a response."""
+    """Check the content type and body of `answer` against a documented response."""
     media_type = answer.headers["content-type"].partition(";")[0]
     assert media_type in response["content"], (why, answer)
     is_packed = answer.headers.get("content-encoding") == "gzip"
@@ -131,7 +131,7 @@ def assert_headers(answer, response, why):
 
 
 @pytest.mark.parametrize(("method", "path"), OPERATIONS)
-def test_every_answer_is_described_and_every_described_one_is_answered(method, path):
+def test_documented_and_actual_responses_are_the_same(method, path):
     seen = Observed(method, path)
     settings = {
         "limits": Limits(message_bytes_max=1000),
@@ -151,16 +151,16 @@ def test_every_answer_is_described_and_every_described_one_is_answered(method, p
 
 
 @each("role", list(Role))
-def test_every_listed_method_is_taken_and_no_other(role):
+def test_paths_accept_exactly_the_documented_methods(role):
     with Served(role) as served, served.connect() as connection:
         for path, item in PATHS.items():
             taken = {*map(str.upper, item), *(["HEAD"] if "get" in item else [])}
             for method in METHODS:
                 is_for_master = "/consumers/" in path or (method, path) == ("POST", "/logs")
                 if is_for_master and role is Role.SECONDARY:
-                    continue  # 405 as well, of another type
+                    continue  # This is also 405, but with another problem type.
                 if path == "/logs/stream" and method in taken:
-                    continue  # endless: tests/http/routes/test_stream.py takes it
+                    continue  # The stream is endless; test_stream.py covers it.
                 answer = connection.request(method, target_of(path), b"{}")
                 assert (answer.status != 405) is (method in taken), (method, path)
                 if answer.status == 405 and method != "HEAD":
@@ -181,7 +181,7 @@ def test_every_route_is_in_the_document_and_the_reverse(master):
     assert json.loads(answer.body) == DOCUMENT
 
 
-def test_every_status_of_a_problem_is_documented_where_it_is_answered():
+def test_every_problem_status_is_documented_on_its_routes():
     responses = PATHS["/logs"]["post"]["responses"]
     listed = {int(status) for status in responses}
     of_others = {401, 403, 404, 405, 406, 409, 410, 416, 421, 426, 431, 500, 504}
@@ -192,7 +192,7 @@ def test_every_status_of_a_problem_is_documented_where_it_is_answered():
             assert ("422" in answers) is ((method, path) == ("post", "/logs"))
 
 
-def test_every_reference_leads_somewhere():
+def test_every_schema_reference_resolves():
     schemas = SCHEMAS
     references = set(_references(DOCUMENT))
     assert references
@@ -200,7 +200,7 @@ def test_every_reference_leads_somewhere():
         assert reference.removeprefix("#/components/schemas/") in schemas
 
 
-def test_every_example_is_as_its_schema_says():
+def test_every_example_matches_its_schema():
     found = list(_examples(SCHEMAS))
     for path, item in PATHS.items():
         for method, operation in item.items():
@@ -223,7 +223,7 @@ def _examples(schemas):
             yield name, schema["example"], inner
 
 
-def test_operation_ids_are_given_once():
+def test_operation_ids_are_unique():
     ids = [operation["operationId"] for item in PATHS.values() for operation in item.values()]
     assert len(set(ids)) == len(ids)
     assert [one for one in ids if not re.fullmatch(r"[a-z]+(_[a-z]+)?", one)] == []
@@ -285,13 +285,13 @@ def _health_faults(served, health):
     return faults(value, response["content"]["application/json"]["schema"], SCHEMAS)
 
 
-def test_health_of_either_role_is_as_described_with_every_word(master, secondary):
+def test_health_of_each_role_matches_its_schema_for_every_status(master, secondary):
     nodes = {Role.MASTER: master, Role.SECONDARY: secondary}
     for role, health in _healths():
         assert _health_faults(nodes[role], health) == [], health
 
 
-def test_the_check_notices_what_is_not_described(master):
+def test_schema_check_detects_undocumented_values(master):
     health = FakeNode().health()
     one = health.secondaries[0]
     for wrong in (
@@ -310,7 +310,7 @@ def test_the_check_notices_what_is_not_described(master):
     ]
 
 
-def test_what_curl_sends_by_itself_is_described_and_taken(master):
+def test_curl_default_content_type_is_documented_and_accepted(master):
     body = PATHS["/logs"]["post"]["requestBody"]
     for media_type in body["content"]:
         headers = {"Content-Type": media_type}
@@ -320,7 +320,7 @@ def test_what_curl_sends_by_itself_is_described_and_taken(master):
         assert connection.answer().status == 200
 
 
-def test_the_page_begins_with_the_calls_and_has_lines_for_curl_that_work_at_this_node(master):
+def test_docs_page_starts_with_the_routes_and_has_working_curl_examples(master):
     master.append(b'{"message":"x"}')
     page = master.request("GET", "/docs").body.decode()
     contents = page.partition("<h2")[0]
@@ -347,7 +347,7 @@ def test_docs_page_groups_routes_collapses_responses_and_shows_how_to_send_a_tok
     assert f'curl -H "Authorization: Bearer $TOKEN" {URLS[0]}/logs' in page
 
 
-def test_the_page_shows_every_member_and_says_what_each_answer_is(master):
+def test_docs_page_describes_every_field_and_response(master):
     page = master.request("GET", "/docs").body.decode()
     assert "Successful Response" not in page
     for name, schema in SCHEMAS.items():

@@ -1,4 +1,4 @@
-"""`GET /logs` and `HEAD /logs`: the array, its parts, its headers, and how it breaks off."""
+"""`GET /logs` and `HEAD /logs`: the JSON array, paging, headers and aborted responses."""
 
 import json
 
@@ -64,14 +64,14 @@ def tenfold():
         yield served, _fill(served, 10)
 
 
-def test_a_secondary_without_its_master_says_so_in_a_header(secondary):
+def test_secondary_without_a_master_reports_it_in_a_header(secondary):
     secondary.node.has_master = False
     with secondary.connect() as connection:
         assert connection.request("GET", "/logs").headers["log-master"] == "unreachable"
         assert connection.request("HEAD", "/logs").headers["log-master"] == "unreachable"
 
 
-def test_damage_before_the_first_byte_is_a_problem(master):
+def test_corruption_before_the_first_byte_returns_an_error(master):
     _fill(master, 5)
     master.node.damaged_id = 1
     with master.connect() as connection:
@@ -84,7 +84,7 @@ def test_damage_before_the_first_byte_is_a_problem(master):
 
 
 @each("path", ["/logs", "/logs/2", "/logs?since=1999-01-01T00:00:00Z", "/logs?from=1&limit=2"])
-def test_a_log_that_cannot_be_read_just_now_is_no_defect(master, path):
+def test_temporarily_unreadable_log_is_not_an_internal_error(master, path):
     _fill(master, 5)
     master.node.unreadable = "cannot open 00000000000000000001.ndjson: Too many open files"
     answer = master.request("GET", path)
@@ -93,7 +93,7 @@ def test_a_log_that_cannot_be_read_just_now_is_no_defect(master, path):
 
 
 @pytest.mark.parametrize("what", ["damage", "early end"])
-def test_an_array_is_broken_off_and_never_valid_but_shorter(master, what, caplog):
+def test_failed_read_is_aborted_instead_of_returning_a_shorter_array(master, what, caplog):
     _fill(master, 9)
     if what == "damage":
         master.node.damaged_id = 6
@@ -114,7 +114,7 @@ def test_an_array_is_broken_off_and_never_valid_but_shorter(master, what, caplog
     assert master.request("GET", "/logs?limit=2").status == 200
 
 
-def test_a_read_that_a_stop_forestalls_is_a_problem_to_retry(master):
+def test_read_interrupted_by_shutdown_returns_a_retryable_error(master):
     _fill(master, 3)
     master.on_loop(master.node.stopping.set)
     answer = master.request("GET", "/logs")
@@ -122,14 +122,14 @@ def test_a_read_that_a_stop_forestalls_is_a_problem_to_retry(master):
     assert answer.problem()["type"] == "/problems/stopping"
 
 
-def test_a_reader_that_does_not_read_holds_the_stream_back_and_ends_it_by_hanging_up(master):
+def test_stalled_reader_applies_backpressure_until_it_disconnects(master):
     _fill(master, 160, text="{} " + "x" * 50_000)  # 80 pieces, far beyond the sockets' buffers
     with master.connect(receive_buffer=65536) as connection:
         for _ in range(2):
             connection.send(b"GET /logs HTTP/1.1\r\nHost: x\r\n\r\n")
             wait_until(lambda: master.node.open_reads == 1, "the read begins")
             before = master.node.chunks_read
-            with master.connect() as other:  # they go on, and give the stream every chance to run
+            with master.connect() as other:  # These requests give the stream time to run.
                 for _ in range(20):
                     assert other.request("GET", "/logs?limit=1").status == 200
             read = master.node.chunks_read - before - 20
@@ -140,7 +140,7 @@ def test_a_reader_that_does_not_read_holds_the_stream_back_and_ends_it_by_hangin
     assert master.node.chunks_read < 80 + 40 + 70
 
 
-def test_an_http_1_0_client_gets_no_chunks_and_knows_the_end_by_the_close(master):
+def test_http_1_0_response_is_unchunked_and_ends_with_the_connection(master):
     entries = _fill(master, 9)
     with master.connect() as connection:
         connection.send(b"GET /logs HTTP/1.0\r\nConnection: keep-alive\r\n\r\n")
@@ -150,7 +150,7 @@ def test_an_http_1_0_client_gets_no_chunks_and_knows_the_end_by_the_close(master
     assert json.loads(body) == entries
 
 
-def test_rot_leaves_an_http_1_0_client_with_what_is_no_json(master):
+def test_corruption_leaves_an_http_1_0_client_with_invalid_json(master):
     _fill(master, 9)
     master.node.damaged_id = EntryId(8)
     with master.connect() as connection:
@@ -161,8 +161,8 @@ def test_rot_leaves_an_http_1_0_client_with_what_is_no_json(master):
 
 
 @each("accept", ["application/json", "application/x-ndjson"])
-def test_what_breaks_off_for_an_http_1_0_client_is_reset(master, accept):
-    """Lines that end early are lines all the same."""
+def test_aborted_http_1_0_response_resets_the_connection(master, accept):
+    """Truncated NDJSON is still valid NDJSON, so only a reset can signal the failure."""
     _fill(master, 9)
     master.node.damaged_id = EntryId(8)
     with master.connect() as connection:

@@ -1,4 +1,4 @@
-"""Parts of the log over HTTP: one entry, the end, since a time, by lines, compressed, unchanged."""
+"""Reads by id, count and time, response formats, compression and caching."""
 
 import gzip
 import json
@@ -38,13 +38,13 @@ def tenfold():
 
 @pytest.fixture(params=[0, 1000], ids=["read", "at hand"])
 def ten(request, tenfold):
-    """Ten entries, which come in chunks or at once."""
+    """Ten entries, served either in chunks or at once."""
     served, _ = tenfold
     served.node.at_hand_entries = request.param
     return served
 
 
-# --- which entries -------------------------------------------------------------------------
+# --- selecting entries ---------------------------------------------------------------------
 
 
 @each("last", [0, 1, 3, 10, 11, 10**15 - 1])
@@ -88,7 +88,7 @@ def test_one_entry_is_an_object(ten, tenfold):
 
 
 @each("method", ["GET", "HEAD"])
-def test_an_entry_that_is_not_there_is_404_with_what_is(ten, method):
+def test_missing_entry_returns_404_with_the_committed_id(ten, method):
     answer = ask(ten, "/logs/11", method=method)
     assert answer.status == 404
     if method == "GET":
@@ -97,17 +97,17 @@ def test_an_entry_that_is_not_there_is_404_with_what_is(ten, method):
 
 
 @each("text", ["0", "-1", "x", "1.0", "01", "+1", "%20", "1e3", "9" * 400, "%FF"])
-def test_an_id_that_is_none_is_refused(ten, text):
+def test_invalid_entry_id_is_refused(ten, text):
     problem = ask(ten, f"/logs/{text}").problem()
     assert (problem["type"], problem["parameter"]) == ("/problems/bad-parameter", "id")
 
 
 @each("query", ["from=1", "limit=1", "last=1", "wait=1", "level=", "min_id=x"])
-def test_an_entry_takes_no_parameters_but_those_of_freshness(ten, query):
+def test_entry_read_refuses_range_parameters(ten, query):
     assert ask(ten, f"/logs/3?{query}").problem()["type"] == "/problems/bad-parameter"
 
 
-def test_an_entry_that_is_damaged_is_a_problem(master):
+def test_corrupt_entry_returns_an_error(master):
     fill(master, 5)
     master.node.damaged_id = 4
     for target in ("/logs/4", "/logs/5", "/logs?from=3&limit=2", "/logs?from=4&limit=1"):
@@ -118,7 +118,7 @@ def test_an_entry_that_is_damaged_is_a_problem(master):
 # --- headers -------------------------------------------------------------------------------
 
 
-def test_the_headers_say_what_is_served_and_how_fresh_it_is(ten):
+def test_headers_report_the_served_range_and_its_staleness(ten):
     for target in ("/logs", "/logs?last=2", "/logs/3", "/logs?from=99"):
         headers = ask(ten, target).headers
         assert headers["log-committed"] == "10"
@@ -130,7 +130,7 @@ def test_the_headers_say_what_is_served_and_how_fresh_it_is(ten):
     assert ask(ten, "/logs?level=master").headers["log-level"] == "master"
 
 
-def test_the_lag_is_left_out_where_it_is_not_known(secondary):
+def test_lag_header_is_omitted_if_the_lag_is_unknown(secondary):
     secondary.node.lag_s = None
     assert "log-lag" not in ask(secondary, "/logs").headers
     secondary.node.lag_s = 1.23456
@@ -159,7 +159,7 @@ def test_head_is_get_without_its_body(ten, target, accept, encoding):
     assert (head.status, head.body) == (200, b"")
 
 
-def test_an_answer_at_hand_is_that_from_the_disk(master):
+def test_response_from_memory_equals_the_response_from_disk(master):
     fill(master, 30, text=LONG)
     master.node.chunk_entries = 1000
 
@@ -179,11 +179,11 @@ def test_an_answer_at_hand_is_that_from_the_disk(master):
             assert asked(0, target, headers) == asked(1000, target, headers), (target, headers)
 
 
-# --- forms ---------------------------------------------------------------------------------
+# --- formats -------------------------------------------------------------------------------
 
 
 @each("name", ["application/x-ndjson", "application/jsonl", "application/ndjson"])
-def test_entries_come_as_lines_where_accept_asks(ten, name):
+def test_entries_are_ndjson_if_accept_requests_it(ten, name):
     answer = ask(ten, "/logs?from=3", {"Accept": name})
     assert answer.headers["content-type"] == "application/x-ndjson"
     assert answer.body == b"".join(ten.node.lines[2:])
@@ -192,13 +192,13 @@ def test_entries_come_as_lines_where_accept_asks(ten, name):
 
 
 @each("target", ["/logs", "/logs/3", "/logs?from=99"])
-def test_a_form_that_entries_do_not_have_is_406(ten, target):
+def test_unsupported_format_returns_406(ten, target):
     problem = ask(ten, target, {"Accept": "text/html"}).problem()
     assert problem["type"] == "/problems/not-acceptable"
     assert "application/x-ndjson" in str(problem["detail"])
 
 
-def test_lines_break_off_too(master):
+def test_failed_ndjson_read_is_aborted(master):
     fill(master, 9)
     master.node.damaged_id = 6
     with master.connect() as connection:
@@ -227,7 +227,7 @@ def test_gzip_gives_the_same_bytes(master, at_hand, chunk_entries, accept):
         assert len(packed.body) < len(plain.body)
 
 
-def test_a_short_answer_is_not_worth_gzip(master):
+def test_small_response_is_not_compressed(master):
     fill(master, 3)
     master.node.at_hand_entries = 1000
     for target in ("/logs", "/logs/1", "/logs?from=99"):
@@ -236,7 +236,7 @@ def test_a_short_answer_is_not_worth_gzip(master):
 
 
 @each("what", ["damage", "early end", "stop"])
-def test_gzip_that_breaks_off_has_no_valid_end(master, what):
+def test_aborted_gzip_response_has_no_valid_end(master, what):
     fill(master, 400, text=LONG)
     if what == "damage":
         master.node.damaged_id = 300
@@ -255,7 +255,7 @@ def test_gzip_that_breaks_off_has_no_valid_end(master, what):
         gzip.decompress(body)
 
 
-def test_the_loop_goes_on_while_large_pieces_are_compressed(master):
+def test_compressing_large_chunks_does_not_block_the_event_loop(master):
     fill(master, 12, text="{} " + "x y z " * 100_000)
     master.node.chunk_entries = 3
     before = master.node.chunks_read
@@ -266,12 +266,12 @@ def test_the_loop_goes_on_while_large_pieces_are_compressed(master):
         assert len(json.loads(gzip.decompress(connection.answer().body))) == 12
 
 
-# --- what never changes --------------------------------------------------------------------
+# --- ETags ---------------------------------------------------------------------------------
 
 
 @each("target", ["/logs/3", "/logs?limit=3", "/logs?from=8&limit=3"])
 @each("method", ["GET", "HEAD"])
-def test_what_never_changes_has_a_tag_and_is_not_sent_twice(ten, target, method):
+def test_immutable_response_has_an_etag_and_can_return_304(ten, target, method):
     first = ask(ten, target, method=method)
     tag = first.headers["etag"]
     assert tag.startswith(f'"{ten.node.log_id}.')
@@ -286,7 +286,7 @@ def test_what_never_changes_has_a_tag_and_is_not_sent_twice(ten, target, method)
         assert ask(ten, target, {"If-None-Match": unknown}, method=method).status == 200
 
 
-def test_a_connection_goes_on_after_304(ten):
+def test_connection_stays_usable_after_304(ten):
     with ten.connect() as connection:
         for _ in range(3):
             answer = connection.request("GET", "/logs/3", None, {"If-None-Match": "*"})
@@ -300,8 +300,8 @@ def test_a_connection_goes_on_after_304(ten):
         "/logs?last=3&limit=3", "/logs?from=99&limit=3", "/logs?limit=0", "/logs?limit=3&wait=1",
     ],
 )  # fmt: skip
-def test_what_may_grow_has_none(ten, target):
-    """There is an answer all the same, which is what `*` asks about."""
+def test_response_that_may_grow_has_no_etag(ten, target):
+    """`If-None-Match: *` still matches, because a representation exists."""
     for known, status in (('"x"', 200), ("*", 304)):
         answer = ask(ten, target, {"If-None-Match": known})
         assert answer.status == status
@@ -310,10 +310,10 @@ def test_what_may_grow_has_none(ten, target):
 
 
 PAGES = ("/logs?from=2&limit=1", "/logs?from=2&limit=2")
-"""The first one ends where another page ends that begins before it."""
+"""The first page ends at the same id as another page with an earlier start."""
 
 
-def test_a_tag_is_of_one_log_one_range_one_form_and_one_coding(master):
+def test_etag_depends_on_log_range_format_and_coding(master):
     fill(master, 30, text=LONG)
     master.node.at_hand_entries = 1000
     tags = [
@@ -328,8 +328,8 @@ def test_a_tag_is_of_one_log_one_range_one_form_and_one_coding(master):
     assert other not in tags, "another history below it is another log"
 
 
-def test_what_a_client_has_counts_in_a_coding_that_it_takes(master):
-    """RFC 9110, section 13.1.2: the tag is compared with that of what would be sent."""
+def test_etag_matches_in_any_coding_that_the_client_accepts(master):
+    """The tag is compared with that of the selected representation (RFC 9110, section 13.1.2)."""
     fill(master, 30, text=LONG)
     gzip_ = {"Accept-Encoding": "gzip"}
     for master.node.at_hand_entries in (0, 1000):
@@ -350,11 +350,11 @@ def test_what_a_client_has_counts_in_a_coding_that_it_takes(master):
                 assert (again.headers["etag"] in sent) is (status == 304)
 
 
-# --- freshness -----------------------------------------------------------------------------
+# --- read consistency ----------------------------------------------------------------------
 
 
 @each("path", ["/logs", "/logs/1"])
-def test_what_is_asked_for_reaches_the_node(secondary, path):
+def test_consistency_parameters_reach_the_node(secondary, path):
     fill(secondary, 2)
     for query, freshness in [
         ("", Freshness()),
@@ -367,7 +367,7 @@ def test_what_is_asked_for_reaches_the_node(secondary, path):
 
 
 @each("path", ["/logs", "/logs/1"])
-def test_a_node_that_is_not_fresh_enough_says_why(secondary, path):
+def test_stale_node_reports_why_it_cannot_serve_the_read(secondary, path):
     fill(secondary, 2)
     problem = ask(secondary, f"{path}?min_id=3&level=master").problem()
     assert (problem["status"], problem["type"]) == (504, "/problems/not-fresh")
@@ -388,7 +388,7 @@ def test_a_node_that_is_not_fresh_enough_says_why(secondary, path):
     assert ask(secondary, path).status == 200
 
 
-def test_a_log_that_begins_later_says_where():
+def test_trimmed_log_reports_its_first_id():
     with Served() as served, served.connect() as connection:
         served.node.lines = [b'{"id":%d,"message":"a"}\n' % number for number in range(1, 6)]
         served.node.first_id = EntryId(3)
@@ -407,7 +407,7 @@ def test_a_log_that_begins_later_says_where():
             assert problem["first"] == 3
 
 
-# --- files --------------------------------------------------------------------------------------
+# --- segments -----------------------------------------------------------------------------------
 
 
 LINES = [b'{"id":1,"message":"a"}\n', b'{"id":2,"message":"b"}\n']
@@ -424,7 +424,7 @@ ALL = b"".join(LINES)
         ("bytes=45-45", 45, 46),
     ],
 )
-def test_a_range_gives_these_bytes_alone(master, asked, start, stop):
+def test_segment_range_returns_only_those_bytes(master, asked, start, stop):
     master.node.lines = LINES
     answer = master.request("GET", "/segments/1", None, {"Range": asked})
     assert (answer.status, answer.body) == (206, ALL[start:stop])
@@ -432,7 +432,7 @@ def test_a_range_gives_these_bytes_alone(master, asked, start, stop):
 
 
 @each("asked", ["", "bytes=-", "bytes=9-5", "bytes=1-2,4-5", "lines=1-", "bytes=x-", "bytes=-99"])
-def test_what_is_no_single_range_gives_all(master, asked):
+def test_unsupported_range_returns_the_whole_segment(master, asked):
     master.node.lines = LINES
     answer = master.request("GET", "/segments/1", None, {"Range": asked})
     assert (answer.status, answer.body) == (200, ALL)
@@ -440,7 +440,7 @@ def test_what_is_no_single_range_gives_all(master, asked):
 
 
 @each("asked", ["bytes=46-", "bytes=-0", "bytes=99-100"])
-def test_a_range_behind_the_end_says_where_that_is(master, asked):
+def test_range_past_the_end_reports_the_segment_size(master, asked):
     master.node.lines = LINES
     answer = master.request("GET", "/segments/1", None, {"Range": asked})
     assert answer.status == 416
@@ -448,8 +448,8 @@ def test_a_range_behind_the_end_says_where_that_is(master, asked):
 
 
 @each("asked", ["bytes=5-9", "bytes=99-"])
-def test_a_head_is_about_the_whole_whatever_its_range(master, asked):
-    """RFC 9110, section 14.2: ranges are defined for GET alone."""
+def test_head_of_a_segment_ignores_the_range(master, asked):
+    """Ranges are defined only for GET (RFC 9110, section 14.2)."""
     master.node.lines = LINES
     answer = master.request("HEAD", "/segments/1", None, {"Range": asked})
     assert (answer.status, answer.headers["content-length"]) == (200, str(len(ALL)))

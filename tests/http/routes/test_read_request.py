@@ -1,4 +1,4 @@
-"""What a read asks for: every parameter and header, and every wrong spelling."""
+"""Parsing the parameters and headers of a read."""
 
 from datetime import UTC, datetime, timedelta
 
@@ -31,7 +31,7 @@ def parse_freshness(query):
     return parse_entry(EntryId(1), query).freshness
 
 
-def test_no_query_asks_for_everything():
+def test_empty_query_selects_the_whole_log():
     assert parse_read(b"") is EVERYTHING
     assert parse_freshness(b"") is ANY
 
@@ -44,7 +44,7 @@ def _ms(moment):
     return (moment - datetime(1970, 1, 1, tzinfo=UTC)) // timedelta(milliseconds=1)
 
 
-def test_a_time_is_taken_in_every_form_of_rfc_3339():
+def test_time_is_accepted_in_every_rfc_3339_form():
     noon = _ms(datetime(2026, 11, 22, 12, 0, 0, tzinfo=UTC))
     for text in (
         "2026-11-22T12:00:00Z",
@@ -64,7 +64,7 @@ def test_a_time_is_taken_in_every_form_of_rfc_3339():
     assert _moment("2026-11-22") == noon - 12 * 3600 * 1000
 
 
-def test_a_part_of_a_millisecond_counts_as_a_whole_one():
+def test_fraction_of_a_millisecond_is_rounded_up():
     second = _ms(datetime(2026, 11, 22, tzinfo=UTC))
     for fraction, expected in [
         ("1", 100), ("12", 120), ("123", 123), ("1230", 123), ("1231", 124),
@@ -89,7 +89,7 @@ def test_a_part_of_a_millisecond_counts_as_a_whole_one():
         "2026-11-22T12:00:00.1234567890123456789Z",
     ],
 )  # fmt: skip
-def test_what_is_no_time_is_refused(text):
+def test_invalid_time_is_refused(text):
     name, parameter, detail = _refused(f"since={text}")
     assert (name, parameter) == ("bad-parameter", "since")
     assert "2026-11-22T22:10:00Z" in detail
@@ -117,7 +117,7 @@ def test_what_is_no_time_is_refused(text):
         ("min_id=1&min_id=1", "min_id"), ("minid=1", "minid"), ("maxlag=1", "maxlag"),
     ],
 )  # fmt: skip
-def test_every_wrong_spelling_is_refused_by_name(query, parameter):
+def test_invalid_read_parameter_is_refused_by_name(query, parameter):
     name, named, detail = _refused(query)
     assert (name, named) == ("bad-parameter", parameter)
     assert parameter in detail
@@ -131,7 +131,7 @@ def test_every_wrong_spelling_is_refused_by_name(query, parameter):
         ("0x1", None), ("1_0", None), ("1e999", None), ("%D9%A2", None), ("", None),
     ],
 )  # fmt: skip
-def test_seconds_are_numbers_of_json_for_reads_and_appends_alike(text, value):
+def test_seconds_are_json_numbers_for_reads_and_appends(text, value):
     query = f"timeout={text}&min_id=1".encode()
     append = f"timeout={text}".encode()
     if value is None:
@@ -144,18 +144,18 @@ def test_seconds_are_numbers_of_json_for_reads_and_appends_alike(text, value):
         assert parse_options({}, append).timeout_s == value
 
 
-def test_the_link_to_the_next_page_can_be_asked_for_as_it_is():
+def test_next_page_link_is_a_valid_request():
     link = parse_read(b"limit=1&min_id=1&timeout=1e%2B2").next_link(2).decode()
     query = link[link.index("?") + 1 : link.index(">")].encode()
     assert parse_read(query).freshness == Freshness(EntryId(1), timeout_s=100.0)
 
 
-def test_what_is_not_asked_for_costs_no_wait():
+def test_read_without_consistency_parameters_does_not_wait():
     assert parse_read(b"timeout=3").freshness is ANY
     assert parse_read(b"level=committed").freshness is ANY
 
 
-def test_freshness_is_what_the_parameters_say():
+def test_consistency_parameters_are_parsed_into_freshness():
     assert parse_read(b"min_id=7").freshness == Freshness(EntryId(7), timeout_s=10.0)
     assert parse_read(b"max_lag_ms=1500&timeout=0").freshness == Freshness(
         max_lag_s=1.5, timeout_s=0.0
@@ -168,7 +168,7 @@ def test_freshness_is_what_the_parameters_say():
         parse_freshness(b"from=1")
 
 
-def test_the_link_keeps_what_still_makes_sense():
+def test_next_page_link_keeps_the_parameters_that_still_apply():
     request = parse_read(b"since=2026-11-22T22:10:00Z&limit=5&max_lag_ms=100&min_id=3&level=master")
     assert request.next_link(6) == (
         b'<logs?from=6&limit=5&min_id=3&max_lag_ms=100&level=master>; rel="next"'
@@ -217,7 +217,7 @@ def _form(accept):
         ("x", REFUSED),
     ],
 )  # fmt: skip
-def test_accept_chooses_the_form(accept, form):
+def test_accept_selects_the_response_format(accept, form):
     assert _form(accept) == form
 
 
@@ -287,5 +287,5 @@ JSON, LINES, EVENTS = OFFERED
         (b"\xff\xfe", None),
     ],
 )
-def test_the_best_liked_of_what_is_offered_is_chosen(accept, chosen):
+def test_preferred_returns_the_offered_type_with_the_highest_weight(accept, chosen):
     assert preferred(accept, OFFERED) == chosen

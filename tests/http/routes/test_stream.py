@@ -1,7 +1,4 @@
-"""Following the log of a node: `GET /logs/stream`, and what is asked of `GET /logs` to wait.
-
-NETWORK.
-"""
+"""Subscribing to the log with `GET /logs/stream` and with long polls."""
 
 import json
 import logging
@@ -28,7 +25,7 @@ def followers(served):
 
 
 def store(served, *messages):
-    """Store entries that nobody sees yet."""
+    """Store entries without making them visible."""
 
     def on_loop():
         for message in messages:
@@ -39,7 +36,7 @@ def store(served, *messages):
 
 
 def show(served, last=None):
-    """Let readers see everything, or what is not after `last`."""
+    """Make all entries visible, or those up to `last`."""
     node = served.node
     served.on_loop(lambda: node.feed.show(EntryId(len(node.lines) if last is None else last)))
 
@@ -51,7 +48,7 @@ def append(served, *messages):
 
 @pytest.fixture
 def often(monkeypatch):
-    """Heartbeats come often."""
+    """Shorten the heartbeat interval."""
     monkeypatch.setattr(follow, "HEARTBEAT_S", 0.02)
 
 
@@ -61,10 +58,10 @@ def node(request):
         yield served
 
 
-# --- what is sent ---------------------------------------------------------------------------
+# --- stream content -------------------------------------------------------------------------
 
 
-def test_entries_come_as_they_become_visible_and_those_before_do_not(node):
+def test_stream_sends_only_new_entries_by_default(node):
     append(node, "before")
     with opened(lambda: Stream(node.port)) as stream:
         assert stream.status == 200
@@ -78,7 +75,7 @@ def test_entries_come_as_they_become_visible_and_those_before_do_not(node):
         assert stream.message() == (4, "")
 
 
-def test_from_gives_what_is_there_and_goes_on(node):
+def test_stream_with_from_sends_stored_entries_and_then_new_ones(node):
     append(node, *"abcdefg")
     with Stream(node.port, "?from=3") as stream:
         assert stream.ids(5) == [3, 4, 5, 6, 7]
@@ -86,7 +83,7 @@ def test_from_gives_what_is_there_and_goes_on(node):
         assert stream.ids(1) == [8]
 
 
-def test_last_event_id_goes_on_after_it_whatever_from_says(master):
+def test_last_event_id_overrides_from(master):
     append(master, *"abc")
     for headers in ({"Last-Event-ID": "2"}, {"last-event-id": "2", **LINES}):
         with Stream(master.port, "?from=1", headers) as stream:
@@ -97,8 +94,8 @@ def test_last_event_id_goes_on_after_it_whatever_from_says(master):
 
 
 @each("before", [0, 2])
-def test_a_browser_that_is_cut_off_before_its_first_entry_misses_none(node, before):
-    """It sends the last id that it was told, also of an event without data: of no event."""
+def test_browser_disconnected_before_its_first_entry_misses_none(node, before):
+    """A browser resumes from the last id it received, even if that came without data."""
     append(node, *"ab"[:before])
     with Stream(node.port) as stream:
         beginning = stream.event()
@@ -109,7 +106,7 @@ def test_a_browser_that_is_cut_off_before_its_first_entry_misses_none(node, befo
         assert stream.message() == (before + 1, "x")
 
 
-def test_lines_are_the_entries_as_they_are(node):
+def test_ndjson_stream_sends_entries_unchanged(node):
     append(node, "a", "b")
     for accept in ("application/x-ndjson", "application/jsonl", "application/ndjson;q=1"):
         with Stream(node.port, "?from=1", {"Accept": accept}) as stream:
@@ -119,7 +116,7 @@ def test_lines_are_the_entries_as_they_are(node):
 
 
 @pytest.mark.usefixtures("often")
-def test_what_is_stored_and_not_committed_is_not_sent(node):
+def test_stream_does_not_send_uncommitted_entries(node):
     store(node, "a", "b", "c")
     show(node, 2)
     with Stream(node.port, "?from=1", LINES) as stream:
@@ -132,8 +129,8 @@ def test_what_is_stored_and_not_committed_is_not_sent(node):
         assert json.loads(line)["id"] == 3
 
 
-def test_what_was_committed_before_the_request_is_not_news_where_it_is_shown_late(master):
-    """A node that has just started learns what is committed a moment later."""
+def test_stream_skips_old_entries_that_become_visible_late(master):
+    """A node that has just started learns the commit index a moment later."""
     store(master, "a", "b", "c")
     with opened(lambda: Stream(master.port)) as stream:
         show(master)
@@ -141,14 +138,14 @@ def test_what_was_committed_before_the_request_is_not_news_where_it_is_shown_lat
         assert stream.message() == (4, "d")
 
 
-def test_one_who_is_ahead_of_the_log_waits_for_its_entry(master):
+def test_subscriber_ahead_of_the_log_waits_for_its_entry(master):
     with opened(lambda: Stream(master.port, "?from=3")) as stream:
         for message in "abcd":
             append(master, message)
         assert stream.ids(2) == [3, 4]
 
 
-def test_a_log_that_hides_a_damaged_end_makes_followers_wait(master):
+def test_subscribers_wait_while_a_corrupt_tail_is_hidden(master):
     append(master, "a", "b")
     with Stream(master.port, "?from=1") as stream:
         assert stream.ids(2) == [1, 2]
@@ -159,14 +156,14 @@ def test_a_log_that_hides_a_damaged_end_makes_followers_wait(master):
 
 
 @pytest.mark.usefixtures("often")
-def test_silence_is_filled_with_heartbeats(node):
+def test_idle_stream_sends_heartbeats(node):
     with opened(lambda: Stream(node.port)) as events, Stream(node.port, "", LINES) as lines:
         assert [events.event().kind for _ in range(3)] == [":", ":", ":"]
         assert [lines.line() for _ in range(3)] == [b"", b"", b""]
 
 
 @pytest.mark.usefixtures("often")
-def test_one_who_takes_all_at_once_is_not_slow_however_long_nothing_comes(master, monkeypatch):
+def test_caught_up_subscriber_is_not_treated_as_slow(master, monkeypatch):
     monkeypatch.setattr(follow, "SLOW_S", 0.01)
     with opened(lambda: Stream(master.port)) as stream:
         assert {stream.event().kind for _ in range(5)} == {":"}
@@ -174,7 +171,7 @@ def test_one_who_takes_all_at_once_is_not_slow_however_long_nothing_comes(master
         assert stream.message() == (1, "a")
 
 
-def test_one_entry_is_read_once_for_all_who_follow(master):
+def test_entry_is_read_once_for_all_subscribers(master):
     master.node.chunk_entries = 100
     with ExitStack() as stack:
         streams = [stack.enter_context(opened(lambda: Stream(master.port))) for _ in range(50)]
@@ -184,7 +181,7 @@ def test_one_entry_is_read_once_for_all_who_follow(master):
         assert master.node.chunks_read == 1
 
 
-def test_an_old_client_gets_no_chunks_and_reads_to_the_close():
+def test_http_1_0_stream_is_unchunked_and_ends_with_the_connection():
     with Served() as served:
         append(served, "a")
         with Stream(served.port, "?from=1", version="1.0") as stream:
@@ -196,10 +193,10 @@ def test_an_old_client_gets_no_chunks_and_reads_to_the_close():
             assert stream.bye() == {"reason": "stopping", "next": 3}
 
 
-# --- how it ends ----------------------------------------------------------------------------
+# --- ending a stream ------------------------------------------------------------------------
 
 
-def test_a_stop_says_bye_and_where_to_go_on():
+def test_shutdown_sends_bye_with_the_next_id():
     with Served() as served:
         append(served, "a", "b")
         with (
@@ -217,7 +214,7 @@ def test_a_stop_says_bye_and_where_to_go_on():
             assert behind.headers["connection"] == "close"
 
 
-def test_damage_ends_the_stream_before_it_with_its_reason(node):
+def test_stream_ends_before_a_corrupt_entry_with_the_reason(node):
     append(node, *"abcd")
     node.node.damaged_id = 3
     with Stream(node.port, "?from=1") as stream:
@@ -226,7 +223,7 @@ def test_damage_ends_the_stream_before_it_with_its_reason(node):
     wait_until(lambda: node.on_loop(lambda: followers(node).count) == 0, "it left")
 
 
-def test_damage_breaks_lines_off(node):
+def test_corruption_aborts_an_ndjson_stream(node):
     append(node, *"abcd")
     node.node.damaged_id = 3
     with Stream(node.port, "?from=1", LINES) as stream:
@@ -235,8 +232,8 @@ def test_damage_breaks_lines_off(node):
         assert not stream.is_whole
 
 
-def test_one_who_hangs_up_is_forgotten(node):
-    """Nothing is appended: nothing is sent that could fail."""
+def test_disconnected_subscriber_is_released(node):
+    """Nothing is appended, so no failed write can reveal the disconnect."""
     with closing(opened(lambda: Stream(node.port)).socket), opened(lambda: Stream(node.port)):
         assert node.on_loop(lambda: followers(node).count) == 2
     wait_until(lambda: node.on_loop(lambda: followers(node).count) == 0, "both left")
@@ -247,14 +244,14 @@ BIG = 64 * 1024 * "x"
 
 @pytest.fixture
 def stalled(master, monkeypatch):
-    """A stream whose client takes nothing of what the node has for it (8 MB)."""
+    """A stream whose client reads none of the 8 MB that are waiting for it."""
     monkeypatch.setattr(follow, "SLOW_S", 0.2)
     append(master, *(120 * [BIG]))
     with opened(lambda: Stream(master.port, "?from=1", receive_buffer=4096)) as stream:
         yield stream
 
 
-def test_one_who_takes_nothing_costs_little_and_is_broken_off(master, stalled, monkeypatch):
+def test_stalled_subscriber_uses_little_memory_and_is_disconnected(master, stalled, monkeypatch):
     monkeypatch.setattr(follow, "BYE_S", 0.1)
     wait_until(lambda: followers(master).count == 0, "it was ended")
     assert master.node.chunks_read < 60, "the node read all of it for one who takes nothing"
@@ -266,7 +263,7 @@ def test_one_who_takes_nothing_costs_little_and_is_broken_off(master, stalled, m
         assert stream.ids(120 - len(ids)) == list(range(len(ids) + 1, 121))
 
 
-def test_one_who_takes_it_late_reads_that_it_was_too_slow(stalled, monkeypatch, caplog):
+def test_slow_subscriber_gets_bye_with_the_reason_slow(stalled, monkeypatch, caplog):
     caplog.set_level(logging.INFO, "replog.http")
     monkeypatch.setattr(follow, "BYE_S", 30.0)
     wait_until(lambda: "the client reads too slowly" in caplog.text, "it is to be ended")
@@ -275,10 +272,10 @@ def test_one_who_takes_it_late_reads_that_it_was_too_slow(stalled, monkeypatch, 
     assert said == {"reason": "slow", "next": len(ids) + 1}
 
 
-# --- what is refused ------------------------------------------------------------------------
+# --- rejected requests ----------------------------------------------------------------------
 
 
-def test_more_than_the_limit_are_refused_until_one_leaves():
+def test_subscribers_over_the_limit_are_refused_until_one_leaves():
     with Served(limits=Limits(followers_max=2)) as served, served.connect() as connection:
         with opened(lambda: Stream(served.port)), opened(lambda: Stream(served.port)):
             for target in ("/logs/stream", "/logs?from=1&wait=10"):
@@ -290,8 +287,8 @@ def test_more_than_the_limit_are_refused_until_one_leaves():
             pass
 
 
-def test_a_browser_that_is_refused_is_told_when_to_come_back_and_where_to_go_on():
-    """After any status but 200 an `EventSource` gives up for good."""
+def test_refused_browser_gets_a_retry_delay_and_the_next_id():
+    """An `EventSource` does not reconnect after any status other than 200."""
     with Served(limits=Limits(followers_max=1)) as served:
         append(served, *"abc")
         with opened(lambda: Stream(served.port)):
@@ -307,7 +304,7 @@ def test_a_browser_that_is_refused_is_told_when_to_come_back_and_where_to_go_on(
 
 
 @each("given", ["", "x", "-1", "1.5", "01", "1e3", "1000000000000000", "1,2"])
-def test_a_last_event_id_that_is_no_id_is_refused(master, given):
+def test_invalid_last_event_id_is_refused(master, given):
     answer = master.request("GET", "/logs/stream", headers={"Last-Event-ID": given})
     assert answer.status == 400
     problem = answer.problem()
@@ -325,12 +322,12 @@ def test_a_last_event_id_that_is_no_id_is_refused(master, given):
         ("", "text/event-stream;q=0", 406, "not-acceptable"),
     ],
 )
-def test_what_cannot_be_followed_is_refused(master, target, accept, status, name):
+def test_invalid_stream_request_is_refused(master, target, accept, status, name):
     answer = master.request("GET", f"/logs/stream{target}", headers={"Accept": accept})
     assert (answer.status, answer.problem()["type"]) == (status, f"/problems/{name}")
 
 
-def test_head_answers_the_headers_alone_and_follows_nothing(master):
+def test_head_returns_the_headers_without_subscribing(master):
     with master.connect() as connection:
         answer = connection.request("HEAD", "/logs/stream", headers=LINES)
         assert answer.status == 200
@@ -351,7 +348,7 @@ def poll():
     return request_bytes("GET", "/logs?from=2&wait=300")
 
 
-def test_the_first_entry_that_becomes_visible_is_answered(node, poll):
+def test_long_poll_returns_the_first_entry_that_becomes_visible(node, poll):
     append(node, "a")
     with node.connect() as connection:
         connection.send(poll)
@@ -365,7 +362,7 @@ def test_the_first_entry_that_becomes_visible_is_answered(node, poll):
     is_waiting(node, 0)
 
 
-def test_one_who_waits_for_a_later_entry_is_not_answered_by_an_earlier_one(master):
+def test_long_poll_for_a_later_entry_ignores_earlier_ones(master):
     with master.connect() as late, master.connect() as early:
         late.send(request_bytes("GET", "/logs?from=3&wait=300"))
         early.send(request_bytes("GET", "/logs?from=1&wait=300"))
@@ -377,7 +374,7 @@ def test_one_who_waits_for_a_later_entry_is_not_answered_by_an_earlier_one(maste
         assert late.answer().body == b'[{"id":3,"message":"c"}]'
 
 
-def test_what_is_stored_and_not_committed_answers_nobody(node, poll):
+def test_long_poll_ignores_uncommitted_entries(node, poll):
     append(node, "a")
     with node.connect() as connection:
         connection.send(poll)
@@ -389,7 +386,7 @@ def test_what_is_stored_and_not_committed_answers_nobody(node, poll):
         assert b'"id":2' in connection.answer().body
 
 
-def test_nothing_within_the_time_is_an_empty_list(node):
+def test_long_poll_returns_an_empty_list_on_timeout(node):
     with node.connect() as connection:
         assert connection.request("GET", "/logs?from=1&wait=0.05").body == b"[]"
         lines = connection.request(
@@ -398,7 +395,7 @@ def test_nothing_within_the_time_is_an_empty_list(node):
         assert (lines.headers["content-type"], lines.body) == ("application/x-ndjson", b"")
 
 
-def test_a_limit_goes_with_it(node, poll):
+def test_long_poll_respects_limit(node, poll):
     with node.connect() as connection:
         connection.send(request_bytes("GET", "/logs?from=1&limit=1&wait=300"))
         is_waiting(node)
@@ -408,7 +405,7 @@ def test_a_limit_goes_with_it(node, poll):
         assert "from=2" in answer.headers["link"]
 
 
-def test_a_stop_answers_all_who_wait(poll):
+def test_long_polls_get_a_response_on_shutdown(poll):
     with Served() as served, ExitStack() as stack:
         connections = [stack.enter_context(served.connect()) for _ in range(20)]
         for connection in connections:
@@ -420,15 +417,15 @@ def test_a_stop_answers_all_who_wait(poll):
             assert (answer.status, answer.body) == (200, b"[]")
 
 
-def test_one_who_hangs_up_while_waiting_is_forgotten(node, poll):
+def test_long_poll_is_released_when_the_client_disconnects(node, poll):
     with node.connect() as connection:
         connection.send(poll)
         is_waiting(node)
     is_waiting(node, 0)
 
 
-def test_so_is_one_who_sent_another_request_behind_it(poll):
-    """The node reads no further meanwhile, and so not up to the end."""
+def test_long_poll_with_a_pipelined_request_is_released_on_disconnect(poll):
+    """The server pauses reading for the pipelined request, so it does not see the EOF directly."""
     with Served(sweep_interval_s=0.05) as served:
         with served.connect() as connection:
             connection.send(poll)
@@ -437,7 +434,7 @@ def test_so_is_one_who_sent_another_request_behind_it(poll):
         is_waiting(served, 0)
 
 
-def test_they_count_against_the_limit_of_followers(poll):
+def test_long_polls_count_against_the_subscriber_limit(poll):
     with Served(limits=Limits(followers_max=1)) as served, served.connect() as first:
         first.send(poll)
         is_waiting(served)
@@ -451,6 +448,6 @@ def test_they_count_against_the_limit_of_followers(poll):
 
 
 @each("wait", ["-1", "x", "301", "nan", ""])
-def test_a_time_to_wait_is_seconds_up_to_300(master, wait):
+def test_wait_is_limited_to_300_seconds(master, wait):
     answer = master.request("GET", f"/logs?from=1&wait={wait}")
     assert (answer.status, answer.problem()["parameter"]) == (400, "wait")

@@ -1,4 +1,4 @@
-"""What many followers share: the rounds that wake them, what is read, what is encoded."""
+"""What subscribers share: wake-up rounds, reads and encoded events."""
 
 import asyncio
 import json
@@ -40,7 +40,7 @@ def _run(story, *messages):
 # --- rounds ---------------------------------------------------------------------------------
 
 
-def test_many_are_woken_in_slices_and_all_are_shown_the_same_end():
+def test_subscribers_are_woken_in_slices_and_see_the_same_last_id():
     async def story(node, followers):
         count = 5 * SLICE
         shown = []
@@ -66,7 +66,7 @@ def test_many_are_woken_in_slices_and_all_are_shown_the_same_end():
     _run(story)
 
 
-def test_a_stop_wakes_all_at_once_and_takes_nobody_more():
+def test_shutdown_wakes_all_subscribers_and_refuses_new_ones():
     async def story(node, followers):
         tasks = [asyncio.create_task(followers.wait(FIRST, 3600)) for _ in range(150)]
         await until(lambda: len(followers._waiting) == 150, "all wait")
@@ -78,15 +78,15 @@ def test_a_stop_wakes_all_at_once_and_takes_nobody_more():
     _run(story)
 
 
-# --- what is read ---------------------------------------------------------------------------
+# --- shared reads ---------------------------------------------------------------------------
 
 
 async def _shown(followers):
-    """Let a round go by, in which all that is there is shown."""
+    """Wait for a round that makes all stored entries visible to subscribers."""
     await followers.wait(FIRST, DEADLINE_S)
 
 
-def test_one_who_hangs_up_takes_what_is_read_from_nobody():
+def test_disconnect_does_not_cancel_a_shared_read():
     async def story(node, followers):
         await _shown(followers)
         first, second = (asyncio.ensure_future(followers.stretch(FIRST)) for _ in range(2))
@@ -99,7 +99,7 @@ def test_one_who_hangs_up_takes_what_is_read_from_nobody():
     _run(story, "a", "b")
 
 
-def test_each_of_many_followers_is_sent_its_share_at_a_time():
+def test_each_subscriber_gets_a_share_of_the_send_budget():
     async def story(node, followers):
         await _shown(followers)
         node.chunk_entries = 256
@@ -117,7 +117,7 @@ def test_each_of_many_followers_is_sent_its_share_at_a_time():
     _run(story, *(1000 * ["x" * 1000]), "x" * 100_000)
 
 
-def test_damage_is_told_to_all_who_wait_and_forgotten_once_it_is_repaired():
+def test_corruption_reaches_all_subscribers_and_is_not_cached_after_repair():
     async def story(node, followers):
         await _shown(followers)
         node.damaged_id = 1
@@ -130,12 +130,12 @@ def test_damage_is_told_to_all_who_wait_and_forgotten_once_it_is_repaired():
     _run(story, "a")
 
 
-# --- what is sent ---------------------------------------------------------------------------
+# --- event encoding -------------------------------------------------------------------------
 
 
 @given(MESSAGES)
 def test_no_message_breaks_out_of_its_event(messages):
-    """Line ends, form feeds, U+2028 and whatever else cuts text in two in one place or another."""
+    """This covers newlines, form feeds, U+2028 and other characters that can split lines."""
     made = events(b"".join(_lines(messages, first=5)))
     assert b"\r" not in made
     blocks = made.split(b"\n\n")

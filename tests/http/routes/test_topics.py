@@ -1,7 +1,4 @@
-"""Topics over HTTP: what an append says of them, and what is read, followed and listed.
-
-NETWORK.
-"""
+"""Topics over HTTP: appending, reading, streaming and listing."""
 
 import json
 from urllib.parse import quote
@@ -71,7 +68,7 @@ def test_invalid_condition_on_a_topic_is_refused(query):
         (b'{"message":"x","topic":" \\" "}', b"", (' " ',)),
     ],
 )
-def test_a_topic_stands_in_the_body_in_the_query_or_in_each_entry(body, query, topics):
+def test_topic_is_accepted_in_the_body_the_query_or_each_entry(body, query, topics):
     assert parse(body, query).topics == topics
 
 
@@ -79,7 +76,7 @@ WRONG = ["", "*", "order-*", "a\n", "\x7f", "\x85", "x" * 256, "ü" * 128]
 
 
 @each("topic", [*WRONG, 17, ["a"], "\ud800"])
-def test_a_wrong_topic_is_refused_wherever_it_stands(topic):
+def test_invalid_topic_is_refused_in_any_position(topic):
     written = json.dumps(topic).encode()
     alone, second = b'{"message":"x","topic":%b}' % written, BATCH % (b',"topic":' + written)
     for body, line in [(alone, None), (second, 2)]:
@@ -124,7 +121,7 @@ def told(served, target):
 
 
 def pages(served, target):
-    """Yield the answer, and then what each `Link` leads to."""
+    """Yield the first response, and then the response to each `Link`."""
     while target:
         answer = ask(served, target)
         yield json.loads(answer.body)
@@ -134,7 +131,7 @@ def pages(served, target):
 
 @pytest.fixture
 def orders(master):
-    """Thirty entries: of `order-ü&1`, of `stock`, of none, and so on."""
+    """Thirty entries that cycle through the topics `order-ü&1`, `stock` and no topic."""
     for number in range(1, 31):
         topic = ("", '"order-ü&1"', '"stock"')[number % 3]
         more = f',"topic":{topic}' if topic else ""
@@ -194,7 +191,7 @@ def test_a_star_is_refused_anywhere_but_at_the_end_of_a_filter(master, path):
         assert (answer.status, answer.problem()["parameter"]) == (400, "topic")
 
 
-def test_all_entries_are_shown_with_their_topics_and_without(orders):
+def test_wildcard_read_includes_entries_with_and_without_topics(orders):
     with_topics, without = told(orders, "/logs?topic=*"), told(orders, "/logs")
     assert isinstance(with_topics, list)
     assert [entry.get("topic") for entry in with_topics] == ["order-ü&1", "stock", None] * 10
@@ -222,7 +219,7 @@ def test_a_read_may_wait_for_an_entry_of_its_topic(orders, topic):
     assert told(orders, "/logs?topic=stock&from=33&wait=0.01") == []
 
 
-def test_only_calls_with_a_topic_are_refused_while_the_index_is_made(orders, monkeypatch):
+def test_only_topic_requests_are_refused_while_the_index_is_built(orders, monkeypatch):
     monkeypatch.setattr(node_topics, "WAITED_S", 0.01)
     orders.node.indexed.is_made = False
     for target in ("/logs?topic=stock", "/logs?topic=stock&wait=1", "/topics"):
@@ -237,7 +234,7 @@ def test_only_calls_with_a_topic_are_refused_while_the_index_is_made(orders, mon
 
 
 def next_entry(stream):
-    """Return the next entry, after heartbeats."""
+    """Return the next entry, skipping heartbeats."""
     while (event := stream.event()).kind != "message":
         assert event.kind in (":", "retry"), event
     entry = json.loads(event.data)
@@ -245,7 +242,7 @@ def next_entry(stream):
     return entry
 
 
-def test_a_stream_of_a_topic_has_its_entries_alone_each_once_however_often_it_is_cut_off(orders):
+def test_topic_stream_delivers_each_entry_once_across_reconnects(orders):
     got = []
     for count in (1, 3, 2, 4):
         headers = {"Last-Event-ID": f"{got[-1]['id']}"} if got else {}

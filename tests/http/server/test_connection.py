@@ -1,4 +1,4 @@
-"""One connection: its deadlines, its bounds, and what is not HTTP."""
+"""A single connection: timeouts, limits and invalid HTTP."""
 
 import logging
 import threading
@@ -34,7 +34,7 @@ def _served(**deadlines):
     )
 
 
-def test_headers_that_stop_arriving_are_answered_408_and_closed():
+def test_stalled_headers_get_408_and_the_connection_closes():
     with _served(headers_s=0.1) as served, served.connect() as connection:
         connection.send(b"POST /logs HTTP/1.1\r\nHost: x\r\nContent-Le")
         answer = connection.answer()
@@ -43,7 +43,7 @@ def test_headers_that_stop_arriving_are_answered_408_and_closed():
         assert connection.is_closed()
 
 
-def test_a_body_that_stops_arriving_is_answered_408_and_nothing_is_stored(caplog):
+def test_stalled_body_gets_408_and_nothing_is_stored(caplog):
     caplog.set_level(logging.INFO, logger="replog.http")
     with _served(body_s=0.1) as served, served.connect() as connection:
         connection.send(b'POST /logs HTTP/1.1\r\nHost: x\r\nContent-Length: 15\r\n\r\n{"message":')
@@ -59,7 +59,7 @@ def test_a_body_that_stops_arriving_is_answered_408_and_nothing_is_stored(caplog
     assert line.startswith("append refused, nothing stored: The body stopped arriving")
 
 
-def test_a_body_that_drips_has_no_progress():
+def test_trickling_body_does_not_count_as_progress():
     with _served(body_s=0.1) as served, served.connect() as connection:
         connection.send(b"POST /logs HTTP/1.1\r\nHost: x\r\nContent-Length: 1000\r\n\r\n")
         connection.socket.settimeout(0.01)
@@ -73,8 +73,8 @@ def test_a_body_that_drips_has_no_progress():
         assert received.startswith(b"HTTP/1.1 408 ")
 
 
-def test_a_body_of_which_half_came_has_one_deadline_and_not_two(monkeypatch):
-    """What came at its beginning is no progress at the end of the deadline."""
+def test_half_received_body_does_not_get_a_second_deadline(monkeypatch):
+    """Data from the start of the body does not count as progress when the deadline is reached."""
     sweeps = 0
     sweep, data_received = HttpProtocol.sweep, HttpProtocol.data_received
 
@@ -94,11 +94,11 @@ def test_a_body_of_which_half_came_has_one_deadline_and_not_two(monkeypatch):
         half = b"x" * 10_000
         connection.send(b"POST /logs HTTP/1.1\r\nHost: x\r\nContent-Length: 20000\r\n\r\n" + half)
         assert connection.answer().status == 408
-        assert sweeps <= 10 + 2  # 0.2 s of 0.02 s each, the first, and the one that ends it
+        assert sweeps <= 10 + 2  # ten sweeps of 0.02 s, plus the first and the last one
 
 
 @each("framing", [b"Content-Length: 1000000000", b"Transfer-Encoding: chunked"])
-def test_a_body_that_is_refused_and_goes_on_for_ever_is_not_read_for_long(framing, monkeypatch):
+def test_endless_refused_body_is_discarded_only_briefly(framing, monkeypatch):
     monkeypatch.setattr(protocol, "DISCARDED_FOR_S", 0.1)
     with _served() as served, served.connect() as connection:
         connection.send(b"POST /nowhere HTTP/1.1\r\nHost: x\r\n%b\r\n\r\n" % framing)
@@ -106,7 +106,7 @@ def test_a_body_that_is_refused_and_goes_on_for_ever_is_not_read_for_long(framin
         assert connection.is_closed()
 
 
-def test_an_idle_connection_is_closed_without_a_word():
+def test_idle_connection_is_closed_without_a_response():
     with _served(idle_s=0.1) as served, served.connect() as reads, served.connect() as appends:
         assert reads.request("GET", "/logs").status == 200
         assert appends.append(b'{"message":"x"}').status == 200
@@ -114,24 +114,24 @@ def test_an_idle_connection_is_closed_without_a_word():
         assert appends.is_closed()
 
 
-def test_who_appended_in_the_shorter_way_has_asked_too():
+def test_fast_path_append_counts_as_a_request_for_the_idle_timeout():
     with _served(headers_s=0.1) as served, served.connect() as first, served.connect() as second:
-        for connection in (first, second):  # the second one's head is known by then
+        for connection in (first, second):  # The second head is served from the cache.
             assert connection.append(b'{"message":"x"}').status == 200
         with served.connect() as silent:
             assert silent.is_closed(), "deadlines pass"
         assert second.append(b'{"message":"x"}').status == 200
 
 
-def test_a_connection_that_never_asks_has_the_time_of_headers():
+def test_connection_without_a_request_gets_the_header_timeout():
     with _served(headers_s=0.1) as served, served.connect() as asked, served.connect() as silent:
         assert asked.request("GET", "/logs").status == 200
         assert silent.is_closed()
         assert asked.request("GET", "/logs").status == 200
 
 
-def test_nobody_who_stalls_keeps_a_connection_for_a_quarter_of_a_minute():
-    """As it is without any setting: a deadline is seen at most two sweeps late."""
+def test_stalled_client_is_disconnected_within_15_seconds_by_default():
+    """With the default settings, a missed deadline is detected at most two sweeps late."""
     deadlines = Deadlines()
     for seconds in (deadlines.headers_s, deadlines.body_s, deadlines.unread_s):
         assert seconds + 2 * SWEEP_INTERVAL_S < 15
@@ -148,8 +148,8 @@ def test_a_refused_body_that_never_comes_closes_its_connection():
 
 
 @each("count", [1, 2])
-def test_a_waiting_append_has_no_deadline_nor_has_one_with_another_behind_it(count):
-    """The node has that one's body, and looks at it when it is its turn."""
+def test_waiting_append_has_no_deadline_even_with_a_pipelined_request(count):
+    """The pipelined body has arrived, and is only waiting for its turn."""
     with _served(headers_s=0.02, body_s=0.02, idle_s=0.02) as served:
         served.node.reachable = 1
         with served.connect() as waiting:
@@ -163,7 +163,7 @@ def test_a_waiting_append_has_no_deadline_nor_has_one_with_another_behind_it(cou
                 assert waiting.answer().status == 200
 
 
-def test_a_trailer_is_no_header(master):
+def test_trailers_are_not_treated_as_headers(master):
     with master.connect() as connection:
         connection.send(
             b"POST /logs HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n"
@@ -172,15 +172,15 @@ def test_a_trailer_is_no_header(master):
         assert connection.answer().status == 200
 
 
-def test_empty_lines_before_a_request_are_passed_over_at_once(master):
-    """One by one they would stop a node for seconds."""
+def test_empty_lines_before_a_request_are_skipped_in_one_step(master):
+    """Skipping them one at a time would block the node for seconds."""
     data = b"\r\n" * 100_000 + request_bytes("GET", "/logs")
     with master.connect() as connection:
         connection.send(data)
         assert connection.answer().body == b"[]"
 
 
-def test_a_refused_body_in_many_chunks_is_thrown_away_between_other_work(master):
+def test_discarding_many_chunks_does_not_block_other_requests(master):
     with master.connect() as connection:
         connection.send(b"POST /none HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n")
         assert connection.answer().status == 404
@@ -210,7 +210,7 @@ def test_trailers_without_end_are_cut_off(master):
         b"GET http://a#b HTTP/1.1\r\nHost: x\r\n\r\n",
     ],
 )
-def test_what_is_not_http_is_answered_as_a_problem_and_closed(master, garbage):
+def test_invalid_http_gets_an_error_and_the_connection_closes(master, garbage):
     with master.connect() as connection:
         connection.send(garbage)
         answer = connection.answer()
@@ -225,19 +225,19 @@ def test_what_is_not_http_is_answered_as_a_problem_and_closed(master, garbage):
     ("target", "status"),
     [("http://x/logs", 200), ("http://x/logs?from=1", 200), ("http://x", 200), ("http://x?y", 400)],
 )
-def test_a_whole_url_is_taken_for_its_path(master, target, status):
-    """RFC 9112, section 3.2.2; a path that is empty is `/`."""
+def test_absolute_url_is_routed_by_its_path(master, target, status):
+    """An empty path means `/` (RFC 9112, section 3.2.2)."""
     with master.connect() as connection:
         for _ in range(2):
             assert connection.request("GET", target).status == status
 
 
 def _pipelined(rest):
-    """Return an append of 80 KB with `rest` behind it, for one read of the node."""
+    """Return an 80 KB append followed by `rest`, to arrive in a single read."""
     return request_bytes("POST", "/logs", b'{"message":"%b"}' % (b"x" * 80_000)) + rest
 
 
-def test_a_body_does_not_count_as_headers_of_the_request_behind_it(master):
+def test_body_does_not_count_against_the_header_limit_of_the_next_request(master):
     request = request_bytes("POST", "/logs", b'{"message":"y"}')
     for split in (20, request.index(b"\r\n\r\n") + 5):  # in the next head, in the next body
         with master.connect() as connection:
@@ -247,7 +247,7 @@ def test_a_body_does_not_count_as_headers_of_the_request_behind_it(master):
             assert connection.answer().status == 200
 
 
-def test_headers_behind_a_body_have_their_bound(master):
+def test_header_limit_applies_to_a_request_after_a_body(master):
     with master.connect() as connection:
         connection.send(_pipelined(b"GET /logs HTTP/1.1\r\nX: "))
         assert connection.answer().status == 200
@@ -255,10 +255,10 @@ def test_headers_behind_a_body_have_their_bound(master):
         assert connection.answer().status == 431
 
 
-def test_the_loop_rests_between_sweeps(monkeypatch):
-    """Ten thousand idle connections must not hold up an append for as long as they take.
+def test_sweep_pauses_between_groups_of_connections(monkeypatch):
+    """Sweeping 10,000 idle connections must not delay an append.
 
-    A loop that only gives way keeps the interpreter from the thread that syncs.
+    A loop that only yields keeps the GIL from the thread that calls fsync.
     """
     swept_at = []
     sweep = HttpProtocol.sweep
@@ -287,7 +287,7 @@ def test_a_stop_does_not_wait_for_a_sweep(monkeypatch):
         served.stop()
 
 
-def test_beyond_the_limit_of_connections_the_oldest_idle_one_makes_room(master, monkeypatch):
+def test_connection_limit_evicts_the_oldest_idle_connection(master, monkeypatch):
     monkeypatch.setattr(master.serving, "connections_max", 2)
     with master.connect() as first, master.connect() as second:
         for connection in (first, second):
@@ -297,7 +297,7 @@ def test_beyond_the_limit_of_connections_the_oldest_idle_one_makes_room(master, 
         assert second.request("GET", "/livez").status == 200
 
 
-def test_where_all_connections_are_busy_a_new_one_is_refused(master, monkeypatch):
+def test_new_connection_is_refused_if_all_others_are_busy(master, monkeypatch):
     monkeypatch.setattr(master.serving, "connections_max", 1)
     with master.waiting_append(is_direct=True) as waiting, master.connect() as refused:
         assert refused.answer().problem()["type"] == "/problems/overloaded"

@@ -1,4 +1,4 @@
-"""Listening: free ports, taken ports, hosts that are none; and links."""
+"""Binding ports and hosts, and upgrading connections for replication."""
 
 import asyncio
 import ctypes
@@ -22,7 +22,7 @@ from tests.support.tools import needs
 from tests.support.waiting import DEADLINE_S, wait_until
 
 
-def test_port_0_is_any_free_port_and_clients_may_come_before_the_server():
+def test_port_0_binds_a_free_port_and_queues_early_clients():
     listeners = listen("127.0.0.1", 0)
     try:
         with socket.create_connection(("127.0.0.1", port_of(listeners))):
@@ -43,8 +43,8 @@ def test_every_address_of_a_host_gets_the_same_port():
 
 @needs("ip")
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root for a network of its own")
-def test_all_addresses_of_ipv6_are_those_of_ipv4_as_well():
-    """In a network that nobody else is in: that of one thread."""
+def test_ipv6_wildcard_also_accepts_ipv4():
+    """The test runs in a network namespace that is private to one thread."""
 
     def listen_everywhere():
         assert ctypes.CDLL(None).unshare(CLONE_NEWNET) == 0
@@ -58,7 +58,7 @@ def test_all_addresses_of_ipv6_are_those_of_ipv4_as_well():
         thread.submit(listen_everywhere).result()
 
 
-def test_a_taken_port_is_one_line_that_says_what_to_do():
+def test_port_in_use_gives_a_one_line_error_with_advice():
     [listener] = listen("127.0.0.1", 0)
     with listener, pytest.raises(ConfigurationError) as raised:
         listen("127.0.0.1", port_of([listener]))
@@ -69,14 +69,14 @@ def test_a_taken_port_is_one_line_that_says_what_to_do():
 
 
 @each("host", ["no.such.host.invalid", "192.0.2.1", "x" * 300, "a..b"])
-def test_a_host_that_is_not_this_machine_is_one_line(host):
+def test_foreign_host_gives_a_one_line_error(host):
     with pytest.raises(ConfigurationError) as raised:
         listen(host, 0)
     assert host in str(raised.value)
     assert "\n" not in str(raised.value)
 
 
-def test_accepted_connections_send_at_once_and_notice_a_vanished_host():
+def test_accepted_connections_have_nodelay_and_keepalive():
     [listener] = listen("127.0.0.1", 0)
     listener.settimeout(10)
     with listener, socket.create_connection(("127.0.0.1", port_of([listener]))):
@@ -111,7 +111,7 @@ def test_the_replication_path_hands_a_connection_to_the_node(secondary):
     wait_until(lambda: secondary.node.links == 0, "the link's end is told")
 
 
-def test_a_link_is_the_nodes_to_end_and_holds_up_no_stop_of_the_server(secondary):
+def test_replication_connection_does_not_delay_server_shutdown(secondary):
     with secondary.connect() as link:
         link.send(request_bytes("GET", "/replication", None, LINK))
         wait_until(lambda: secondary.node.links == 1, "the link stands")
@@ -120,7 +120,7 @@ def test_a_link_is_the_nodes_to_end_and_holds_up_no_stop_of_the_server(secondary
 
 
 @each("asked", ["replog-link/2", "h2c"])
-def test_a_link_of_another_version_is_answered_with_what_to_do(secondary, asked):
+def test_replication_request_of_another_version_gets_upgrade_advice(secondary, asked):
     with secondary.connect() as connection:
         answer = connection.request("GET", "/replication", None, {**LINK, "Upgrade": asked})
         assert answer.status == 426
@@ -129,7 +129,7 @@ def test_a_link_of_another_version_is_answered_with_what_to_do(secondary, asked)
         assert connection.request("GET", "/logs").status == 200
 
 
-def test_signals_stay_the_callers_in_the_main_thread():
+def test_server_installs_no_signal_handlers():
     seen = []
 
     async def run():

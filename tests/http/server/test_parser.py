@@ -1,4 +1,4 @@
-"""Heads of requests: what HTTP/1.1 makes of them, and how large they may be."""
+"""Parsing request heads and chunked bodies, and their size limits."""
 
 import pytest
 
@@ -27,7 +27,7 @@ def _head(*lines, first=b"POST /logs HTTP/1.1", host=b"Host: x"):
     return b"\r\n".join([first, *([host] if host else []), *lines, b"", b""])
 
 
-def test_a_head_says_what_is_asked_and_how_the_body_comes():
+def test_head_contains_the_target_and_the_body_framing():
     head = parse_head(_head(b"A:  b \t", b"Content-Length: 7", first=b"POST /l%C3%A9?w=1 HTTP/1.1"))
     assert (head.method, head.path, head.raw_path) == ("POST", "/lé", b"/l%C3%A9")
     assert (head.query, head.version, head.body_size) == (b"w=1", "1.1", 7)
@@ -70,7 +70,7 @@ def test_a_host_is_a_name_or_an_address_with_or_without_a_port(host):
         (MANY, "headers-too-large"),
     ],
 )
-def test_a_head_that_is_wrong_is_refused(head, problem):
+def test_invalid_head_is_refused(head, problem):
     with pytest.raises(ProblemError) as raised:
         parse_head(head)
     assert raised.value.problem.kind.name == problem
@@ -85,11 +85,11 @@ def test_a_head_that_is_wrong_is_refused(head, problem):
         (_head(b"Connection: keep-alive", first=b"GET / HTTP/1.0"), True),
     ],
 )
-def test_a_connection_ends_where_its_client_says_so(head, *, is_last):
+def test_head_marks_the_last_request_when_the_client_asks_to_close(head, *, is_last):
     assert parse_head(head).is_last is is_last
 
 
-def test_a_head_that_comes_again_is_the_same_and_few_are_remembered():
+def test_repeated_heads_come_from_a_bounded_cache():
     heads = HeadParser()
     first = heads.parse(_head())
     assert heads.parse(_head()) is first
@@ -112,7 +112,7 @@ def test_a_head_that_is_too_large_is_refused(master, head):
 
 @each("size", [10, 50_000])
 @each("missing", [1, 2, 3, 4, 20])
-def test_a_body_is_taken_wherever_its_head_is_cut(master, missing, size):
+def test_body_is_received_wherever_the_head_is_split(master, missing, size):
     body = b'{"message":"%b"}' % (b"x" * size)
     request = request_bytes("POST", "/logs", body, {"Content-Type": "application/json"})
     cut = len(request) - len(body) - missing
@@ -125,7 +125,7 @@ def test_a_body_is_taken_wherever_its_head_is_cut(master, missing, size):
         assert connection.answer().status == 200
 
 
-def test_a_head_behind_a_body_in_chunks_is_bounded_too(master):
+def test_head_limit_applies_after_a_chunked_body(master):
     body = b"7\r\n" + b"message" + b"\r\n0\r\n\r\n"
     head = request_bytes("POST", "/logs", None, {"Transfer-Encoding": "chunked"})
     with master.connect() as connection:
@@ -145,7 +145,7 @@ def test_an_idle_connection_holds_nothing_of_its_last_request(master):
             assert master.serving.held.size == 0
 
 
-# --- bodies in chunks ---------------------------------------------------------------------------
+# --- chunked bodies -----------------------------------------------------------------------------
 
 
 WHOLE = b"5;a=b\r\nhello\r\n00a \t;x\r\n\r\n world\r\n\r\n0\r\nA: b\r\n\r\n"
@@ -165,7 +165,7 @@ def _taken(data, size):
 
 
 @each("size", [1, 2, 3, 7, 1000])
-def test_a_body_is_the_same_wherever_it_is_cut(size):
+def test_chunked_body_decodes_the_same_wherever_it_is_split(size):
     assert _taken(WHOLE + b"GET /", size) == (b"hello\r\n world\r\n", b"GET /", True)
     assert _taken(WHOLE[:-1], size)[2] is False
 
@@ -189,13 +189,13 @@ def test_a_body_is_the_same_wherever_it_is_cut(size):
         b"1\r\nx\r\n" * 10_000,
     ],
 )
-def test_what_is_no_body_in_chunks_is_refused(data):
+def test_invalid_chunked_body_is_refused(data):
     with pytest.raises(ProblemError) as raised:
         _taken(data, len(data))
     assert raised.value.problem.kind.name == "bad-request"
 
 
-def test_so_many_chunks_are_taken_at_once_and_no_more():
+def test_decoder_limits_the_chunks_per_call():
     data = b"3\r\nabc\r\n" * 100 * AT_ONCE
     body, stop = ChunkedDecoder().take(data, 0)
     assert 0 < len(body) <= 3 * AT_ONCE

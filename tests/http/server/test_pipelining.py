@@ -1,4 +1,4 @@
-"""Requests that come behind one that is being answered: in order, in bounded memory (P10)."""
+"""Pipelined requests are served in order and in bounded memory."""
 
 import json
 
@@ -24,8 +24,8 @@ def _messages(served):
 
 
 @each(("size", "length"), [(1, 90), (3, 90), (5, 90), (1000, 90_000), (1_000_000, 90_000)])
-def test_all_kinds_of_requests_in_one_go_are_answered_in_order(master, size, length):
-    """Bodies whose bytes look like ends of heads are among them; `size` is that of each write."""
+def test_mixed_pipelined_requests_are_served_in_order(master, size, length):
+    """Some bodies contain the bytes that end a head. `size` is the size of each write."""
     texts = ["a", "two\r\n\r\nempty\r\n\r\nlines\r\n\r\n", "in\r\n\r\nchunks", "x" * length, "z"]
     requests = [
         READ,
@@ -46,7 +46,7 @@ def test_all_kinds_of_requests_in_one_go_are_answered_in_order(master, size, len
     assert _messages(master) == texts
 
 
-def test_thousands_of_requests_in_one_go_are_answered_one_at_a_time(master):
+def test_thousands_of_pipelined_requests_are_served_one_at_a_time(master):
     with master.connect() as connection:
         connection.send((READ + _append("x")) * 600)
         for _ in range(600):
@@ -55,21 +55,22 @@ def test_thousands_of_requests_in_one_go_are_answered_one_at_a_time(master):
         assert master.serving.held.size == 0
 
 
-def test_a_body_that_arrives_counts_not_among_what_waits_behind(master):
-    """It has bounds of its own, and nothing of it may be dropped."""
+def test_arriving_body_does_not_count_against_the_pipelining_budget(master):
+    """The body has its own limits, and none of it may be dropped."""
     with master.connect() as connection:
         assert connection.request("GET", "/livez").status == 200
         master.serving.held.limit = 100_000
         headers = {"Content-Type": "application/json", "Transfer-Encoding": "chunked"}
         head = request_bytes("POST", "/logs", None, headers)
-        pieces = [b'{"message":"', *[rb"\u0078" * 100] * 400, b'"}']  # the answer is far shorter
+        # The response is much shorter.
+        pieces = [b'{"message":"', *[rb"\u0078" * 100] * 400, b'"}']
         chunks = b"".join(b"%x\r\n%b\r\n" % (len(piece), piece) for piece in pieces)
         connection.send(head + chunks + b"0\r\n\r\n")
         assert connection.answer().status == 200
     assert _messages(master) == ["x" * 40_000]
 
 
-# --- behind an upgrade that is offered and not taken --------------------------------------------
+# --- declined upgrades --------------------------------------------------------------------------
 
 
 OFFER = {"Connection": "Upgrade, HTTP2-Settings", "Upgrade": "h2c", "HTTP2-Settings": "AAMAAABk"}
@@ -99,7 +100,7 @@ def test_an_append_that_offers_an_upgrade_keeps_its_body(master, size, offer):
 
 
 @each("is_apart", [True, False])
-def test_a_body_behind_an_offered_upgrade_is_never_a_request(master, *, is_apart):
+def test_body_after_a_declined_upgrade_is_never_parsed_as_a_request(master, *, is_apart):
     request = request_bytes("POST", "/logs", INNER, OFFERED_TEXT)
     split = request.index(b"\r\n\r\n") + 4 if is_apart else len(request)
     with master.connect() as connection:
@@ -110,7 +111,7 @@ def test_a_body_behind_an_offered_upgrade_is_never_a_request(master, *, is_apart
     assert messages(master) == [INNER.decode()]
 
 
-def test_a_chunked_body_behind_an_offered_upgrade_is_read_as_such(master):
+def test_chunked_body_after_a_declined_upgrade_is_decoded(master):
     head = request_bytes("POST", "/logs", None, {**OFFERED_TEXT, "Transfer-Encoding": "chunked"})
     with master.connect() as connection:
         connection.send(head + b"%x\r\n%b\r\n0\r\n\r\n" % (len(INNER), INNER))
@@ -118,7 +119,7 @@ def test_a_chunked_body_behind_an_offered_upgrade_is_read_as_such(master):
     assert messages(master) == [INNER.decode()]
 
 
-def test_requests_behind_an_offered_upgrade_are_answered_in_order(master):
+def test_requests_after_a_declined_upgrade_are_served_in_order(master):
     offers = [request_bytes("POST", "/logs", b'{"message":"%d"}' % i, OFFER) for i in range(200)]
     with master.connect() as connection:
         connection.send(b"".join(offers) + request_bytes("GET", "/logs?limit=0"))
@@ -136,7 +137,7 @@ def test_an_offered_upgrade_in_http_1_0_is_answered_and_closed(master):
         assert connection.is_closed()
 
 
-def test_bounds_hold_for_a_body_behind_an_offered_upgrade(master):
+def test_limits_apply_to_a_body_after_a_declined_upgrade(master):
     with master.connect() as connection:
         connection.send(
             request_bytes("POST", "/logs", None, {**OFFER, "Content-Length": "99999999"})
@@ -145,7 +146,7 @@ def test_bounds_hold_for_a_body_behind_an_offered_upgrade(master):
 
 
 @each("is_direct", [False, True])
-def test_a_link_behind_an_append_that_waits_begins_after_its_answer(master, *, is_direct):
+def test_pipelined_upgrade_starts_after_the_waiting_append_completes(master, *, is_direct):
     with master.waiting_append(is_direct=is_direct) as connection:
         connection.send(request_bytes("GET", "/replication", None, LINK))
         master.on_loop(master.node.release)

@@ -1,4 +1,4 @@
-"""An answer in one write: taken only where head and body agree and the connection lives on."""
+"""Response framing, and sending a response in a single write."""
 
 import sys
 import threading
@@ -12,7 +12,7 @@ from tests.support.waiting import DEADLINE_S
 
 @contextmanager
 def _answering(headers, body=b"body"):
-    """Serve an application that gives this answer to everything."""
+    """Serve an application that returns this response to every request."""
 
     async def app(scope, receive, send):
         del scope, receive
@@ -31,7 +31,7 @@ def _serving(app):
             yield connection
 
 
-def test_an_ordinary_answer_comes_whole_and_the_connection_lives_on():
+def test_ordinary_response_is_complete_and_keeps_the_connection_open():
     with _answering([(b"content-length", b"4"), (b"x", b"y")]) as connection:
         for _ in range(2):
             answer = connection.request("GET", "/")
@@ -39,13 +39,13 @@ def test_an_ordinary_answer_comes_whole_and_the_connection_lives_on():
             assert "date" in answer.headers
 
 
-def test_an_answer_that_closes_the_connection_does():
+def test_connection_close_header_closes_the_connection():
     with _answering([(b"content-length", b"4"), (b"connection", b"close")]) as connection:
         assert connection.request("GET", "/").body == b"body"
         assert connection.is_closed()
 
 
-def test_an_answer_without_a_length_is_chunked():
+def test_response_without_a_length_is_chunked():
     with _answering([]) as connection:
         answer = connection.request("GET", "/")
         assert answer.headers["transfer-encoding"] == "chunked"
@@ -71,7 +71,7 @@ def test_chunks_of_any_length_come_as_they_were_sent(method):
             assert answer.body == (wanted if method == "GET" else b"")
 
 
-def test_stuck_clients_share_what_they_do_not_take():
+def test_stalled_clients_share_unsent_chunks():
     body = bytes(16 * 1024 * 1024)
     held = []
     is_sent = threading.Event()
@@ -100,11 +100,11 @@ def test_stuck_clients_share_what_they_do_not_take():
         [(b"content-length", b"4"), (b"x", b"y\r\nz: injected")],
     ],
 )
-def test_an_answer_whose_head_is_wrong_never_arrives_whole(headers):
+def test_response_with_a_wrong_head_never_arrives_complete(headers):
     with _answering(headers) as connection:
         try:
             answer = connection.request("GET", "/")
         except EOFError:
-            return  # broken off
+            return  # aborted
         assert answer.status == 500
         assert "z" not in answer.headers

@@ -1,4 +1,4 @@
-"""Clients that do not take their answers: cut off in the end, with what was held for them (P10)."""
+"""Clients that do not read their responses are disconnected, and their buffers are freed."""
 
 import json
 import socket
@@ -27,7 +27,7 @@ SIZE = 6_000_000
 
 @pytest.fixture
 def lost(monkeypatch):
-    """Set once a connection is gone at the server, whatever its client knows of that."""
+    """An event that is set when the server drops a connection, even if the client cannot tell."""
     lost = threading.Event()
     original = HttpProtocol.connection_lost
 
@@ -52,12 +52,12 @@ def _served(*, unread_s, idle_s=PATIENT_S):
 
 
 def _fill(served):
-    """Let a read be one answer at hand, far beyond the sockets' buffers."""
+    """Fill the log so that a read from memory far exceeds the socket buffers."""
     served.node.at_hand_entries = 1
     served.node.lines = [entry_line(EntryId(1), encode_message("x" * SIZE))]
 
 
-def test_answers_that_nobody_takes_end_the_connection_of_the_next_request(lost):
+def test_unread_responses_close_a_pipelined_connection(lost):
     with _served(unread_s=0.1) as served, served.connect(receive_buffer=65536) as connection:
         _fill(served)
         connection.send(READ * 3)
@@ -65,7 +65,7 @@ def test_answers_that_nobody_takes_end_the_connection_of_the_next_request(lost):
         assert len(connection.read_to_end()) < SIZE
 
 
-def test_an_append_behind_an_answer_that_nobody_takes_is_not_stored(lost):
+def test_append_after_an_unread_response_is_not_stored(lost):
     with _served(unread_s=0.1) as served, served.connect(receive_buffer=65536) as connection:
         _fill(served)
         connection.send(READ + request_bytes("POST", "/logs", b'{"message":"x"}'))
@@ -73,7 +73,7 @@ def test_an_append_behind_an_answer_that_nobody_takes_is_not_stored(lost):
         assert len(served.node.lines) == 1
 
 
-def test_an_idle_connection_whose_last_answer_nobody_takes_is_ended(lost):
+def test_idle_connection_with_an_unread_response_is_closed(lost):
     with (
         _served(unread_s=0.1, idle_s=0.1) as served,
         served.connect(receive_buffer=65536) as connection,
@@ -85,7 +85,7 @@ def test_an_idle_connection_whose_last_answer_nobody_takes_is_ended(lost):
 
 
 @pytest.mark.parametrize("target", ["/logs", "/logs/1", "/logs/stream?from=1"])
-def test_an_answer_that_streams_and_is_not_taken_is_cut_off_and_gives_its_place_back(lost, target):
+def test_unread_stream_is_aborted_and_frees_its_slot(lost, target):
     with _served(unread_s=0.1) as served, served.connect(receive_buffer=65536) as connection:
         _fill(served)
         served.node.at_hand_entries = 0
@@ -98,7 +98,7 @@ def test_an_answer_that_streams_and_is_not_taken_is_cut_off_and_gives_its_place_
         assert len(connection.read_to_end()) < SIZE
 
 
-def test_a_follower_to_whom_the_same_comes_again_and_again_is_not_taken_for_stuck():
+def test_subscriber_with_a_constant_backlog_is_not_treated_as_stalled():
     with _served(unread_s=0.1) as served, served.connect(receive_buffer=65536) as connection:
         connection.send(request_bytes("GET", "/logs/stream?from=1"))
         assert connection.answer(is_endless=True).status == 200
@@ -109,8 +109,8 @@ def test_a_follower_to_whom_the_same_comes_again_and_again_is_not_taken_for_stuc
 
 
 @each("headers", [{}, {"Connection": "close"}])
-def test_a_client_that_takes_its_answer_slowly_gets_all_of_it(headers):
-    """It is idle, or closed, for longer than the deadlines all the while."""
+def test_slow_reader_gets_the_complete_response(headers):
+    """For longer than the deadlines, the server sees the connection as idle or closing."""
     with (
         _served(unread_s=0.6, idle_s=0.1) as served,
         served.connect(receive_buffer=65536) as connection,
@@ -126,8 +126,8 @@ def test_a_client_that_takes_its_answer_slowly_gets_all_of_it(headers):
 
 
 @by_the_kernel
-def test_a_client_for_whom_nothing_waits_but_in_the_kernel_is_cut_off(lost):
-    """Its answers fit between the two sockets, so that no sweep could see that none is taken."""
+def test_client_stalled_only_in_the_kernel_buffers_is_disconnected(lost):
+    """The responses fit in the socket buffers, so a sweep cannot see that they are unread."""
     deadlines = Deadlines(unread_s=0.3)
     with (
         Served(deadlines=deadlines, sweep_interval_s=PATIENT_S) as served,
@@ -139,7 +139,7 @@ def test_a_client_for_whom_nothing_waits_but_in_the_kernel_is_cut_off(lost):
 
 
 @by_the_kernel
-def test_a_link_has_heartbeats_instead():
+def test_replication_connection_has_no_unread_timeout():
     with _served(unread_s=0.1) as served, served.connect() as link:
         link.send(request_bytes("GET", "/replication", None, LINK))
         wait_until(lambda: served.node.links == 1, "it is a link")
@@ -151,7 +151,7 @@ def test_a_link_has_heartbeats_instead():
         assert timeout == 0
 
 
-# --- what is held for them ----------------------------------------------------------------------
+# --- the buffer budget --------------------------------------------------------------------------
 
 
 LONG_READ = request_bytes("GET", "/logs", None, {"X": "x" * FREE_BYTES})
@@ -159,14 +159,14 @@ LONG_READ = request_bytes("GET", "/logs", None, {"X": "x" * FREE_BYTES})
 
 @pytest.fixture
 def held(master):
-    """What the connections of `master` hold; nothing once they are gone."""
+    """The buffer budget of `master`, which must be empty after its connections have closed."""
     held = master.serving.held
     yield held
     wait_until(lambda: held.size == 0, "all is given back")
 
 
 @pytest.mark.parametrize("request_", [LONG_READ, READ * 1000], ids=["head", "requests"])
-def test_the_connection_that_has_held_for_longest_makes_room(master, held, request_):
+def test_full_buffer_budget_evicts_the_longest_stalled_connection(master, held, request_):
     master.node.holds_reads = True
     with master.connect() as first, master.connect() as second:
         first.send(request_)
@@ -180,7 +180,7 @@ def test_the_connection_that_has_held_for_longest_makes_room(master, held, reque
         assert second.answer().body == b"[]"
 
 
-def test_an_answer_counts_until_it_is_taken_or_its_client_is_gone(master, held):
+def test_response_counts_against_the_budget_until_read_or_disconnected(master, held):
     with master.connect() as connection:
         connection.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 16 * 1024)
         assert connection.append(b'{"message":"%b"}' % (b"x" * 200_000)).status == 200
@@ -195,7 +195,7 @@ def test_an_answer_counts_until_it_is_taken_or_its_client_is_gone(master, held):
         wait_until(lambda: held.size > 0, "the client takes nothing")
 
 
-# --- long answers -------------------------------------------------------------------------------
+# --- large responses ----------------------------------------------------------------------------
 
 
 MIB = 1024 * 1024
@@ -203,7 +203,7 @@ MIB = 1024 * 1024
 
 @pytest.fixture
 def large():
-    """A log of 8 MB, beyond the sockets' buffers; nobody is cut off for not reading."""
+    """An 8 MB log, which exceeds the socket buffers, on a server with a long read timeout."""
     message = encode_message("x" * 50_000)
     with Served(deadlines=Deadlines(unread_s=3600)) as served:
         served.node.lines = [entry_line(EntryId(place), message) for place in range(1, 161)]
@@ -212,8 +212,8 @@ def large():
         yield served
 
 
-def test_the_client_that_took_nothing_for_longest_makes_room(large):
-    """Each holds a piece of a MB."""
+def test_large_reads_evict_the_longest_stalled_client(large):
+    """Each client holds a chunk of 1 MB."""
     with ExitStack() as stack:
         stuck = [stack.enter_context(large.connect(receive_buffer=65536)) for _ in range(6)]
         for connection in stuck:
@@ -226,7 +226,7 @@ def test_the_client_that_took_nothing_for_longest_makes_room(large):
         assert len(json.loads(stuck[-1].answer().body)) == 160
 
 
-def test_followers_share_what_they_hold_and_count_for_nothing(large):
+def test_shared_stream_chunks_do_not_count_against_the_budget(large):
     large.on_loop(lambda: large.node.feed.show(EntryId(160)))
     with ExitStack() as stack:
         stuck = [
