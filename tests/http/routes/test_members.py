@@ -123,7 +123,7 @@ def test_node_that_cannot_join_is_refused_with_the_reason(master, secondary, new
     assert f"already a member, as {secondary.url}" in refused(
         ask(master, "POST", node=newcomer.url)
     )
-    assert "no URL" in refused(ask(master, "POST", node="somewhere"), "bad-field")
+    assert "not a valid node URL" in refused(ask(master, "POST", node="somewhere"), "bad-field")
     assert len(master.node.listed.nodes) == 3
 
 

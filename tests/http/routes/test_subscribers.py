@@ -72,7 +72,7 @@ def test_shutdown_wakes_all_subscribers_and_refuses_new_ones():
         await until(lambda: len(followers._waiting) == 150, "all wait")
         node.stopping.set()
         await asyncio.gather(*tasks)
-        with pytest.raises(ProblemError, match="stops"), followers.place():
+        with pytest.raises(ProblemError, match="is stopping"), followers.place():
             pass
 
     _run(story)
