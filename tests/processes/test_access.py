@@ -36,6 +36,7 @@ ASKED = {
     "GET /segments/1": ALL - {"append", "consume", "monitor"},
     "GET /topics": ALL - {"append", "consume", "monitor"},
     "POST /logs": ALL - {"read", "consume", "monitor"},
+    "POST /ingest/damaged": ALL - {"read", "consume", "monitor"},
     "GET /logs/1/acks": ALL - {"read", "consume", "monitor"},
     "GET /health": ALL,
     "GET /metrics": ALL,
@@ -158,6 +159,7 @@ def test_every_route_has_its_roles(guarded: Guarded) -> None:
     known = {asked.partition("?")[0] for asked in ASKED}
     for path, methods in paths.items():
         named = path.replace("{id}", "1").replace("{name}", "damaged").replace("{file}", "")
+        named = named.replace("{topic}", "damaged")
         assert {f"{method.upper()} {named}" for method in methods if method != "head"} <= known
 
 
