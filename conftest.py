@@ -36,7 +36,7 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.enable()
 
 
-@pytest.hookimpl(tryfirst=True)  # pytest-xdist looks for groups in the same hook
+@pytest.hookimpl(tryfirst=True)  # The marks must exist before `-m` selects tests.
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     root = Path(__file__).parent
     for item in items:
@@ -48,15 +48,6 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             item.add_marker(pytest.mark.xdist_group("network"))
     # Long ones first: the last worker is not left alone with them.
     items.sort(key=lambda item: not any(map(item.get_closest_marker, ("docker", "slow"))))
-
-
-def pytest_collection_finish(session: pytest.Session) -> None:
-    """Say so where groups have no effect: several workers would each build the image."""
-    if getattr(session.config.option, "loadgroup", False):  # of a worker, with --dist loadgroup
-        for item in session.items:
-            group = item.get_closest_marker("xdist_group")
-            if group is not None and not item.nodeid.endswith(f"@{group.args[0]}"):
-                raise pytest.UsageError(f"pytest-xdist put {item.nodeid} into no group")
 
 
 def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
