@@ -130,11 +130,11 @@ def test_recovery_rewrites_and_syncs_valid_data_after_the_mark():
     filesystem = FaultyFilesystem(disk)
     log = open_log(filesystem)
     assert log.durable.last_id == 2
-    take_calls = filesystem.take_calls()
+    calls = filesystem.take_calls()
     of_marks = ["write marks", "sync marks"]
     of_segment = [f"{call} {FIRST}" for call in ("truncate", "write", "sync")]
     again = [*of_marks, "sync_directory segments", *of_segment, *of_marks]
-    assert [call for call in take_calls if call in again] == again
+    assert [call for call in calls if call in again] == again
     inode = dict(disk.cached_files(SEGMENTS))[FIRST]
     assert inode.rewrites == 1  # only the data after the mark
 
