@@ -361,6 +361,10 @@ def _describe_type(schema: Schema) -> str:
     kind = schema["type"][0] if isinstance(schema["type"], list) else str(schema["type"])
     if kind in nouns:
         return nouns[kind]
+    if kind == "array":
+        items = schema["items"]
+        assert isinstance(items, dict), items
+        return f"an array in which each element is {_describe_type(items)}"
     noun = "a whole number" if kind == "integer" else "a number"
     return f"{noun} from {schema['minimum']} to {schema['maximum']}"
 

@@ -114,7 +114,7 @@ class PlaceTold(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         says("The error of every failed entry, by id. Send it only when the list changes."),
     ] = UNSET
     retried: Annotated[
-        tuple[int, ...], says("The ids from `retry` that you have retried. Requires `failed`.")
+        tuple[_Id, ...], says("The ids from `retry` that you have retried. Requires `failed`.")
     ] = ()
     release: Annotated[bool, says("Release the lease, so that another process can start.")] = False
 
