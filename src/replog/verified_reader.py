@@ -1,6 +1,6 @@
 """Read the committed log from any node, and verify its hash chain on the way.
 
-NETWORK. The reader fetches segment files, which include each entry's time and topic. Their bytes
+The reader fetches segment files, which include each entry's time and topic. Their bytes
 are identical on all nodes, so reading can continue at another node at any point.
 """
 

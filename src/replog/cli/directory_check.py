@@ -1,8 +1,8 @@
-"""What `replog verify` finds in data directories: every hash checked, every copy compared.
+"""The offline check behind `replog verify`: verify every hash, and compare the directories.
 
-DISK. Nothing is written and no lock is taken, so that it works on a backup, on a read-only
-disk and beside a running node. Marks are read before segments: what they promise to be
-durable must then be found, and what a running node adds meanwhile is none of it.
+The check writes nothing and takes no lock, so it works on a backup, on a read-only disk and beside
+a running node. It reads the `marks` file before the segments. Everything that the marks call
+durable must then be in the segments, even if a running node appends in between.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ CHUNK_BYTES = 1024 * 1024
 
 @dataclass(frozen=True, slots=True)
 class Extent:
-    """How much of one segment file is good: the whole of it, or up to a batch end."""
+    """The verified prefix of one segment file. It always ends at a batch boundary."""
 
     name: str
     size: int
@@ -45,17 +45,17 @@ class Extent:
 
 @dataclass(frozen=True, slots=True)
 class VerifiedDirectory:
-    """A data directory after its check.
+    """The result of checking one data directory.
 
     Attributes:
-        name: what people call it: the last part of its path.
-        first_id: the first entry that is there; what stood before is missing, and no damage.
-        kept_from: with which entry a trimmed log says that it begins; 0 for any other.
-        extents: the good bytes from there to `head`, in order.
-        damage: what does not verify, lowest first.
-        remainder: bytes behind the head of a batch that was never finished; no damage.
-        is_end_known: False where the marks are lost that the log had: what is there may be good,
-            and nothing says whether more was durable. A node says the same when it opens it.
+        name: the last component of the path, for display.
+        first_id: the first entry present. Missing earlier entries do not count as damage.
+        kept_from: the log start that the last trim recorded, or 0 if the log was never trimmed.
+        extents: the verified bytes from `first_id` to `head`, in order.
+        damage: the ranges that fail verification, in id order.
+        remainder: the size in bytes of an incomplete batch after the head, which is not damage.
+        is_end_known: False if the `marks` file is lost. The entries may be intact, but nothing
+            shows whether later ones were durable.
     """
 
     name: str
@@ -72,7 +72,7 @@ class VerifiedDirectory:
 
     @property
     def last_extent(self) -> tuple[str, int]:
-        """The last file and how much of it is good: more for each batch, without entries too."""
+        """The last file's name and verified size, which grow even with a batch of no entries."""
         return (self.extents[-1].name, self.extents[-1].size) if self.extents else ("", 0)
 
     @property
@@ -82,7 +82,7 @@ class VerifiedDirectory:
 
 @dataclass(frozen=True, slots=True)
 class Difference:
-    """The first byte in which two logs differ, and the entry that it is in or before."""
+    """The first byte at which two logs differ, and the entry that contains or follows it."""
 
     segment: str
     offset: int
@@ -90,7 +90,7 @@ class Difference:
 
 
 class ReadingFilesystem(PosixFilesystem):
-    """The disk, of which nothing is opened for writing."""
+    """A filesystem that opens every file read-only."""
 
     def open(self, path: str, *, writable: bool, create: bool = False) -> PosixFile:
         del writable, create
@@ -98,18 +98,18 @@ class ReadingFilesystem(PosixFilesystem):
 
 
 def verify_directory(path: str) -> VerifiedDirectory:
-    """Read every byte of the log in `path` and say what holds.
+    """Read and verify every byte of the log in `path`.
 
-    A node that runs may repair, cut or go on between two reads: what seems wrong is looked
-    at once more before it is said.
+    A running node may repair, truncate or append between two reads, so damage is reported only if a
+    second pass also finds damage.
 
     Raises:
         StorageError: there is no log to check, or it cannot be read.
-        FormatError: it is of a format that this version does not know.
+        FormatError: this version does not support the log's format.
     """
     try:
-        verdict = _verify(path)
-        return _verify(path) if verdict.damage else verdict
+        result = _verify(path)
+        return _verify(path) if result.damage else result
     except OSError as error:
         raise StorageError(f"{error.filename or path} cannot be read: {error.strerror}") from error
 
@@ -132,7 +132,7 @@ def _verify(path: str) -> VerifiedDirectory:
     files = list_segments(disk) if has_segments else []
     log_id = state.log_id if state is not None else None
     mark = marks.durable if marks is not None else None
-    # A copy of segments/ alone claims no end, but a node's log and a backup with marks do.
+    # A copy of only segments/ records no end, but a node's log and a backup with marks do.
     needs_mark = log_id is not None or (marks is not None and bool(files))
     is_end_known = mark is not None or not needs_mark
     log_id = log_id or log_id_in_headers(disk)
@@ -149,7 +149,7 @@ def _verify(path: str) -> VerifiedDirectory:
         )
     names = {file.name for file in files}
     found = survey(disk, log_id=log_id, mark=mark, suspects=names)
-    damage, remainder = _judge(disk, found, marks)
+    damage, remainder = _find_damage(disk, found, marks)
     return VerifiedDirectory(
         name,
         path,
@@ -165,16 +165,18 @@ def _verify(path: str) -> VerifiedDirectory:
     )
 
 
-def _judge(disk: DataFiles, found: Survey, marks: Marks | None) -> tuple[tuple[Damage, ...], int]:
-    """Return what is damaged, and the size of a torn end that never counted."""
-    behind = disk.read(found.tail.bytes) if found.tail else b""
+def _find_damage(
+    disk: DataFiles, found: Survey, marks: Marks | None
+) -> tuple[tuple[Damage, ...], int]:
+    """Return the damaged ranges, and the size of a torn tail that was never acknowledged."""
+    tail = disk.read(found.tail.bytes) if found.tail else b""
     damage = tuple(gap.damage for gap in found.gaps)
     known = durable_id(found, marks) if marks is not None else NO_ENTRY
     end = found.end_of_last.head
     is_short = marks is not None and not reaches(found.last_good, found, marks)
-    is_loose = found.tail is not None and not found.tail.follows
-    if not (is_short or is_loose or may_have_counted(behind, after=end)):
-        return damage, len(behind)
+    is_unchained = found.tail is not None and not found.tail.follows
+    if not (is_short or is_unchained or may_have_counted(tail, after=end)):
+        return damage, len(tail)
     reason = f"the log ends here, and was durable up to id {known}"
     if found.tail is not None:
         reason = found.tail.reason
@@ -183,7 +185,7 @@ def _judge(disk: DataFiles, found: Survey, marks: Marks | None) -> tuple[tuple[D
 
 
 def _all_lost(marks: Marks | None, how: str) -> tuple[Damage, ...]:
-    """Return the damage of a log without its segments: none where it never had an entry."""
+    """Return the damage of a log whose segments are all gone, unless it never had an entry."""
     if marks is None or marks.durable is None:
         return ()
     known = max(marks.durable.head.last_id, marks.commit_note)
@@ -192,7 +194,7 @@ def _all_lost(marks: Marks | None, how: str) -> tuple[Damage, ...]:
 
 
 def _marks_of(disk: DataFiles) -> Marks | None:
-    """Return the marks; None beside a copy of segments/ alone."""
+    """Return the marks, or None if there is no such file, as in a copy of only segments/."""
     if not disk.filesystem.exists(disk.marks):
         return None
     marks = Marks.open(disk.filesystem, disk.marks)
@@ -201,12 +203,10 @@ def _marks_of(disk: DataFiles) -> Marks | None:
 
 
 def difference(one: VerifiedDirectory, other: VerifiedDirectory) -> Difference | None:
-    """Return where the good bytes of two logs first differ; None where they agree.
+    """Return where the verified bytes of two logs first differ, or None if they agree.
 
-    Where one begins later, from there on.
-
-    Both hash chains were checked, so equal heads would do. The bytes are compared all the
-    same: this is the tool that people use because they do not take our word for it.
+    The comparison starts at the later of the two log starts. Equal heads would be enough, since
+    both hash chains were verified, but comparing bytes does not rely on the hashing being right.
     """
     filesystem = ReadingFilesystem()
     first_id = max(one.first_id, other.first_id)
@@ -227,8 +227,8 @@ def difference(one: VerifiedDirectory, other: VerifiedDirectory) -> Difference |
         finally:
             for file in files:
                 file.close()
-        # The shorter log ends in this file. In the middle of a batch of the other's it
-        # ends differently, and the bytes above differed already.
+        # Comparing the common prefix is enough. If the shorter log ended inside a batch of the
+        # other, its trailer would already have differed.
     return None
 
 
@@ -237,15 +237,15 @@ def _first_difference(files: Sequence[File], size: int) -> int | None:
         length = min(CHUNK_BYTES, size - start)
         mine, theirs = (file.read_at(start, length) for file in files)
         if mine != theirs:
-            for place, (a, b) in enumerate(zip(mine, theirs, strict=False)):
+            for index, (a, b) in enumerate(zip(mine, theirs, strict=False)):
                 if a != b:
-                    return start + place
+                    return start + index
             return start + min(len(mine), len(theirs))
     return None
 
 
 def _id_at(file: File, offset: int, name: str) -> EntryId:
-    """Return the id of the entry that the byte at `offset` stands in, or is the next of."""
+    """Return the id of the entry that contains or follows the byte at `offset`."""
     first_id = int(name.partition(".")[0])
     lines = 0
     for start in range(0, offset, CHUNK_BYTES):
@@ -254,15 +254,15 @@ def _id_at(file: File, offset: int, name: str) -> EntryId:
     return EntryId(max(first_id, first_id + lines - 1))
 
 
-# --- what is said of it --------------------------------------------------------------------------
+# --- reporting -----------------------------------------------------------------------------------
 
 HASH_DIGITS = 12
-_NOTED = re.compile(r"([0-9]{1,16})[:; ]([0-9a-f]{4,64})…?")
+_HEAD_PATTERN = re.compile(r"([0-9]{1,16})[:; ]([0-9a-f]{4,64})…?")
 
 
 @dataclass(frozen=True, slots=True)
-class NotedHead:
-    """A head that somebody wrote down: an id, and how the hash of the log there begins."""
+class RecordedHead:
+    """A head that the user recorded earlier: an id, and a prefix of the log's hash at that id."""
 
     last_id: EntryId
     hash: str
@@ -286,51 +286,51 @@ class NotedHead:
         return any(at == self.last_id and digest.hex().startswith(self.hash) for at, digest in ends)
 
 
-def parse_head(text: str) -> NotedHead:
-    """Return what `1043:9c2a…` names. Raises: CommandError."""
-    found = _NOTED.fullmatch(text.strip().lower())
+def parse_head(text: str) -> RecordedHead:
+    """Parse a head such as `1043:9c2a…`. Raises: CommandError."""
+    found = _HEAD_PATTERN.fullmatch(text.strip().lower())
     if found is None:
         example = "an id and the hash there, such as 1043:9c2a41d0"
         fail(f'--head: got "{text}", expected {example}', ExitCode.USAGE)
-    return NotedHead(EntryId(int(found[1])), found[2])
+    return RecordedHead(EntryId(int(found[1])), found[2])
 
 
-def judge_directories(
-    paths: Sequence[str], *, noted: NotedHead | None = None, is_wide: bool = False
+def check_directories(
+    paths: Sequence[str], *, recorded: RecordedHead | None = None, is_wide: bool = False
 ) -> list[CheckResult]:
-    """Verify data directories, and compare each with the furthest one that is whole.
+    """Verify data directories, and compare each with the most up-to-date intact one.
 
     Args:
-        noted: a head that each must still have.
-        is_wide: whole hashes are shown.
+        recorded: a head that every directory must still contain.
+        is_wide: print hashes in full.
 
     Raises: as `verify_directory`.
     """
     found = [verify_directory(path) for path in paths]
     reference = max(found, key=lambda one: (not one.damage, one.head.position, one.last_extent))
-    return [Verdict(one, reference, noted, is_wide=is_wide).judged() for one in found]
+    return [DirectoryReport(one, reference, recorded, is_wide=is_wide).result() for one in found]
 
 
-class Verdict:
-    """What is to be said of one directory beside the furthest one, the reference."""
+class DirectoryReport:
+    """The report on one directory, including how it compares with the reference directory."""
 
     def __init__(
         self,
         found: VerifiedDirectory,
         reference: VerifiedDirectory,
-        noted: NotedHead | None = None,
+        recorded: RecordedHead | None = None,
         *,
         is_wide: bool = False,
     ) -> None:
         self.found = found
-        self._noted, self._is_wide = noted, is_wide
-        self._has_noted = noted.is_in(found) if noted is not None else True
+        self._recorded, self._is_wide = recorded, is_wide
+        self._has_recorded = recorded.is_in(found) if recorded is not None else True
         self._reference = reference
-        self._is_other = bool(
+        self._is_other_log = bool(
             found.log_id and reference.log_id and found.log_id != reference.log_id
         )
         self._difference = None
-        if found is not reference and not self._is_other:
+        if found is not reference and not self._is_other_log:
             self._difference = difference(found, reference)
         self._offsets_error = ""
         try:
@@ -343,16 +343,16 @@ class Verdict:
         return self.outcome == "ok"
 
     @property
-    def _is_other_than_reference(self) -> bool:
-        return self._is_other or self._difference is not None
+    def _differs_from_reference(self) -> bool:
+        return self._is_other_log or self._difference is not None
 
     @property
     def relation(self) -> str:
-        """How the log stands to the reference's, in words that a table ends in."""
+        """How the log compares with the reference, as text for the table's last column."""
         name = self._reference.name
         if self.found is self._reference:
             return ""
-        if self._is_other:
+        if self._is_other_log:
             return f"another log than {name}"
         if self._difference is not None:
             where = self._difference
@@ -367,14 +367,14 @@ class Verdict:
     def outcome(self) -> Literal["ok", "UNSURE", "FAILED", "DAMAGED"]:
         if self.found.damage or self._offsets_error:
             return "DAMAGED"
-        if self._is_other_than_reference or self._has_noted is False:
+        if self._differs_from_reference or self._has_recorded is False:
             return "FAILED"
-        return "ok" if self.found.is_end_known and self._has_noted else "UNSURE"
+        return "ok" if self.found.is_end_known and self._has_recorded else "UNSURE"
 
     def summary(self) -> str:
         return f"{self.outcome}, {self.relation}" if self.relation else self.outcome
 
-    def judged(self) -> CheckResult:
+    def result(self) -> CheckResult:
         found = self.found
         digits = found.head.hash.hex()
         shown = digits if self._is_wide else f"{digits[:HASH_DIGITS]}…"
@@ -392,8 +392,8 @@ class Verdict:
         lines = [explain(damage) for damage in self.found.damage]
         if self._offsets_error:
             lines.append(self._offsets_error)
-        if self._noted is not None:
-            lines.append(self._say_noted(self._noted))
+        if self._recorded is not None:
+            lines.append(self._describe_recorded(self._recorded))
         trimmed = min(self.found.kept_from, self.found.first_id)
         if trimmed > 1:
             lines.append(f"1 to {trimmed - 1} trimmed")
@@ -410,13 +410,15 @@ class Verdict:
             lines.append(f"{size} of a batch that was not finished follow the head: no damage")
         return lines
 
-    def _say_noted(self, noted: NotedHead) -> str:
-        if self._has_noted is None:
-            return f"the log starts after entry {noted.last_id}, so that head cannot be checked"
-        if noted.last_id > self.found.head.last_id:
-            return f"the log ends before entry {noted.last_id}: it is behind, or has lost entries"
-        what = "is in the log" if self._has_noted else "is not in the log: it was changed since"
-        return f"the noted head {noted.last_id}:{noted.hash} {what}"
+    def _describe_recorded(self, recorded: RecordedHead) -> str:
+        if self._has_recorded is None:
+            return f"the log starts after entry {recorded.last_id}, so that head cannot be checked"
+        if recorded.last_id > self.found.head.last_id:
+            return (
+                f"the log ends before entry {recorded.last_id}: it is behind, or has lost entries"
+            )
+        what = "is in the log" if self._has_recorded else "is not in the log: it was changed since"
+        return f"the noted head {recorded.last_id}:{recorded.hash} {what}"
 
     def as_json(self) -> dict[str, object]:
         found, where = self.found, self._difference
@@ -446,7 +448,7 @@ class Verdict:
 
 
 def entries_of(found: VerifiedDirectory) -> str:
-    """Say how many entries there are, or which where the first ones are missing."""
+    """Return the number of entries, or their id range if the log does not start at 1."""
     if found.first_id == 1:
         return count(found.entries, "entry")
     return f"{found.first_id} to {found.head.last_id}"

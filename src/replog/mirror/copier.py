@@ -1,7 +1,7 @@
-"""One mirror: it finds out where the stream ends, copies what follows, and begins again there.
+"""The mirror's copy loop: find the stream's last entry, and publish what follows it.
 
-NETWORK. Whatever goes wrong on the way is answered alike: look at the stream anew, and go on behind
-what is there. So nothing is to be remembered, here or on a disk.
+The loop recovers from every transient failure in the same way: it reconnects and resumes after the
+stream's last message. The mirror therefore stores no state of its own.
 """
 
 from __future__ import annotations
@@ -32,12 +32,12 @@ from replog.verified_reader import DoesNotVerifyError, VerifiedReader
 
 PAUSE_S = 0.2
 PAUSE_S_MAX = 5.0
-LOOK_EVERY_S = 1.0
-MONITOR_WITHIN_S = 5.0
-REST_S = 0.02
-"""Each turn costs a node two requests. The first entry after a pause goes on at once."""
+PROGRESS_INTERVAL_S = 1.0
+MONITOR_TIMEOUT_S = 5.0
+CAUGHT_UP_PAUSE_S = 0.02
+"""The pause after catching up. It batches entries, because each round costs a node two requests."""
 
-LATE = (
+LATE_SYNC_RISK = (
     "JetStream acknowledges a message before it is synced to disk, up to two minutes earlier: a "
     "power cut of all its servers may lose what it acknowledged"
 )
@@ -45,11 +45,11 @@ LATE = (
 
 @dataclass(frozen=True, slots=True)
 class ServerRequirements:
-    """What must be known of the NATS servers.
+    """How the mirror checks that the NATS servers fsync each message.
 
     Attributes:
-        monitors: URLs of their monitoring ports, which tell whether they sync each message.
-        accepts_late_sync: they need not.
+        monitors: the URLs of the servers' monitoring ports, which report the fsync setting.
+        accepts_late_sync: skip the check.
     """
 
     monitors: tuple[str, ...] = ()
@@ -57,22 +57,22 @@ class ServerRequirements:
 
 
 class ProgressListener(Protocol):
-    """Who is told how it goes."""
+    """Receives the mirror's status messages and progress."""
 
     def say(self, text: str) -> None:
-        """Hear, in words for people, what has changed."""
+        """Report a change of state to the user."""
 
     def show(self, stored_id: int, last_id: int) -> None:
-        """Hear each second what the stream has of the log."""
+        """Report the last id in the stream and in the log. Called once per second."""
 
 
 class Copier:
-    """Copies a log into a stream, for ever.
+    """Copies a log into a stream until it is cancelled.
 
     Attributes:
-        log: how far the log goes.
-        stored_id: the last entry that the stream has acknowledged, or had at the beginning.
-        is_away: something is missing at the moment, and it was said what.
+        log: the reader of the source log.
+        stored_id: the last entry that is known to be in the stream.
+        is_stalled: a transient failure was reported, and copying has not resumed yet.
     """
 
     def __init__(
@@ -80,26 +80,26 @@ class Copier:
         client: replog.AsyncClient,
         servers: Sequence[str],
         stream: str,
-        terms: ServerRequirements,
-        audience: ProgressListener,
+        requirements: ServerRequirements,
+        listener: ProgressListener,
     ) -> None:
-        """Args: servers: URLs of NATS servers; the others are learned from them."""
+        """`servers` are the URLs of NATS servers; the rest of their cluster is discovered."""
         self.log = VerifiedReader(client)
         self.stored_id = 0
-        self.is_away = False
+        self.is_stalled = False
         self._servers, self._name = tuple(servers), stream
-        self._terms, self._audience = terms, audience
-        self._said = ""
-        self._is_advised = False
+        self._requirements, self._listener = requirements, listener
+        self._stall_reason = ""
+        self._has_warned = False
 
     async def run(self) -> None:
         """Copy until cancelled.
 
         Raises:
-            RefusedError: somebody must change something first.
-            replog.ClientError: the nodes refuse, and will again.
+            RefusedError: an operator must change the stream or its servers first.
+            replog.ClientError: the nodes rejected a request, and a retry would not help.
         """
-        looking = asyncio.create_task(self._look_on())
+        reporting = asyncio.create_task(self._report_progress())
         pause_s = PAUSE_S
         try:
             while True:
@@ -107,38 +107,38 @@ class Copier:
                 try:
                     await self._copy()
                 except MovedError:
-                    pass  # whoever was first sent the same entries
+                    pass  # Another publisher has stored the same entries.
                 except (TransientError, DoesNotVerifyError, replog.TrimmedError) as error:
-                    self.miss(str(error))
+                    self.report_stall(str(error))
                 if self.stored_id > before:
                     pause_s = PAUSE_S
                 await asyncio.sleep(pause_s)
                 pause_s = min(2 * pause_s, PAUSE_S_MAX)
         finally:
-            looking.cancel()
+            reporting.cancel()
 
-    def miss(self, text: str) -> None:
-        """Say what is missing, once."""
-        self.is_away = True
-        if text != self._said:
-            self._said = text
-            self._audience.say(f"{text}; trying on")
+    def report_stall(self, text: str) -> None:
+        """Mark the mirror as stalled, and report the reason unless it was just reported."""
+        self.is_stalled = True
+        if text != self._stall_reason:
+            self._stall_reason = text
+            self._listener.say(f"{text}; trying on")
 
-    def _is_stored(self, id: int) -> None:
+    def _record_progress(self, id: int) -> None:
         self.stored_id = id
-        if self.is_away:
-            self.is_away, self._said = False, ""
-            self._audience.say(f"going on: entry {id} is in the stream")
+        if self.is_stalled:
+            self.is_stalled, self._stall_reason = False, ""
+            self._listener.say(f"going on: entry {id} is in the stream")
 
-    async def _look_on(self) -> None:
+    async def _report_progress(self) -> None:
         while True:
-            with suppress(replog.ClientError):  # `run` meets it as well
+            with suppress(replog.ClientError):  # `run` gets the same error and handles it.
                 await self.log.refresh_last_id()
-            self._audience.show(self.stored_id, self.log.last_id)
-            await asyncio.sleep(LOOK_EVERY_S)
+            self._listener.show(self.stored_id, self.log.last_id)
+            await asyncio.sleep(PROGRESS_INTERVAL_S)
 
     async def _copy(self) -> None:
-        """Copy over one connection. Raises: as `run`; AwayError, DoesNotVerifyError: begin anew."""
+        """Copy over one connection until an error occurs; `run` decides whether to retry."""
         listing = await self.log.listing()
         if listing.log_id is None:
             raise TransientError("the nodes hold no log yet")
@@ -148,19 +148,19 @@ class Copier:
             info = await stream.info()
             if info is None:
                 info = await stream.create(listing.log_id)
-            self._advise(info)
-            self._refuse(info)
-            if not self._terms.accepts_late_sync:
-                await self._refuse_late_sync(info)
-            end = self._judged(await stream.end(info), listing)
-            await self._go_on(stream, end, listing)
-            await self._publish_on(stream, listing.log_id)
+            self._warn_of_unlisted_servers(info)
+            self._check_settings(info)
+            if not self._requirements.accepts_late_sync:
+                await self._check_fsync(info)
+            end = self._checked_end(await stream.end(info), listing)
+            await self._resume(stream, end, listing)
+            await self._publish_forever(stream, listing.log_id)
         finally:
             self.stored_id = stream.acknowledged or self.stored_id
             await stream.close()
 
-    async def _publish_on(self, stream: Stream, log_id: str) -> None:
-        """Copy what comes; while some entries are published, the next ones are read."""
+    async def _publish_forever(self, stream: Stream, log_id: str) -> None:
+        """Publish entries forever, reading the next ones while the current ones are sent."""
         reading = asyncio.create_task(self.log.read())
         try:
             while True:
@@ -170,30 +170,34 @@ class Copier:
                 if entries:
                     await stream.publish(log_id, entries)
                 if is_caught_up:
-                    await stream.settle()
-                self._is_stored(stream.acknowledged)  # one was, at least
+                    await stream.flush()
+                self._record_progress(stream.acknowledged)
                 if is_caught_up:
-                    await asyncio.sleep(REST_S)
+                    await asyncio.sleep(CAUGHT_UP_PAUSE_S)
                     await self.log.wait()
                     reading = asyncio.create_task(self.log.read())
         finally:
             reading.cancel()
-            # It must not move on while the next attempt reads.
+            # The old read must not advance the reader during the next attempt.
             await asyncio.gather(reading, return_exceptions=True)
 
-    async def _go_on(self, stream: Stream, end: End, listing: Listing) -> None:
-        """Place both behind the last entry of the stream, which must be that of the log."""
+    async def _resume(self, stream: Stream, end: End, listing: Listing) -> None:
+        """Position the reader and the stream after the stream's last entry.
+
+        That entry is compared with the log's. After a restore from a backup, the same id can belong
+        to a different entry, and resuming would mix two histories.
+        """
         first = listing.segments[0].first if listing.segments else EntryId(1)
         if end.id is None:
             self.log.seek(listing, first)
-            stream.go_on(end, first)
+            stream.resume(end, first)
             return
         if end.id < first:
             self.log.seek(listing, end.id + 1)
         else:
             self.log.seek(listing, end.id)
             while not (entries := await self.log.read()):
-                self.miss(f"the stream has entry {end.id}, and no node shows so much yet")
+                self.report_stall(f"the stream has entry {end.id}, and no node shows so much yet")
                 await self.log.wait()
             if (entries[0].message, entries[0].time) != (end.message, end.time):
                 raise UselessStreamError(
@@ -201,23 +205,23 @@ class Copier:
                     "entries since, and has new ones in their place"
                 )
             self.log.seek(listing, end.id + 1)
-        stream.go_on(end, end.id + 1)
+        stream.resume(end, end.id + 1)
 
-    def _advise(self, info: StreamInfo) -> None:
-        """Say once which servers would not be found if the others were gone."""
+    def _warn_of_unlisted_servers(self, info: StreamInfo) -> None:
+        """Warn once if --to omits servers, because they cannot be discovered over TLS."""
         count = 1 + len((info.cluster.replicas if info.cluster else None) or ())
         named = len(self._servers)
-        if self._servers[0].startswith("tls:") and named < count and not self._is_advised:
-            self._is_advised = True
-            self._audience.say(
+        if self._servers[0].startswith("tls:") and named < count and not self._has_warned:
+            self._has_warned = True
+            self._listener.say(
                 f"the stream is on {count} servers, and --to names {named}. With tls:// the others "
                 "are not found, since certificates are for names: name all, with commas between"
             )
 
-    # --- what is refused ------------------------------------------------------------------------
+    # --- safety checks --------------------------------------------------------------------------
 
-    def _refuse(self, info: StreamInfo) -> None:
-        """Refuse a stream whose settings would lose entries, or take none."""
+    def _check_settings(self, info: StreamInfo) -> None:
+        """Raise RefusedError if the stream's settings would lose or reject entries."""
         config = info.config
         edit = f"`nats stream edit {self._name}"
         if config.sealed or config.mirror or config.sources:
@@ -241,8 +245,8 @@ class Copier:
                 f"where to go on: {edit} --max-age=0 --max-msgs=N`"
             )
 
-    def _judged(self, end: End | None, listing: Listing) -> End:
-        """Return where the stream ends, if this log can go on there."""
+    def _checked_end(self, end: End | None, listing: Listing) -> End:
+        """Return `end` if this log can continue from it. Raises: UselessStreamError."""
         if end is None:
             raise UselessStreamError(
                 f"the last message of the stream {self._name} was deleted: it says where to go on"
@@ -264,39 +268,39 @@ class Copier:
             )
         return end
 
-    async def _refuse_late_sync(self, info: StreamInfo) -> None:
-        """Refuse servers that are not known to sync each message before they acknowledge it."""
+    async def _check_fsync(self, info: StreamInfo) -> None:
+        """Raise RefusedError unless every server is known to fsync before it acknowledges."""
         cluster, config = info.cluster, info.config
         if config.storage == StorageType.MEMORY or config.persist_mode == PersistMode.ASYNC:
             what = "is in memory" if config.storage == StorageType.MEMORY else "is written later"
             raise RefusedError(
-                f"{LATE}. So does the stream {self._name}, which {what}, whatever its servers do: "
+                f"{LATE_SYNC_RISK}. So does the stream {self._name}, which {what}, whatever its servers do: "
                 "accept it with --accept-late-sync, or make another one"
             )
-        names = {one.name or "" for one in (cluster.replicas if cluster else None) or ()}
+        names = {peer.name or "" for peer in (cluster.replicas if cluster else None) or ()}
         names |= {cluster.leader} if cluster and cluster.leader else set()
-        for url in self._terms.monitors:
-            server = await _monitored(url)
-            if not (server.jetstream.config.sync_always and server.syncs_when_told):
+        for url in self._requirements.monitors:
+            server = await _fetch_server(url)
+            if not (server.jetstream.config.sync_always and server.supports_sync_always):
                 raise RefusedError(
-                    f"{LATE}. So does {server.server_name}: set `sync_interval: always` in its "
+                    f"{LATE_SYNC_RISK}. So does {server.server_name}: set `sync_interval: always` in its "
                     "jetstream settings (NATS 2.10.23 or later), or accept it with "
                     "--accept-late-sync"
                 )
             names.discard(server.server_name)
-        if names or not self._terms.monitors:
+        if names or not self._requirements.monitors:
             missing = f" of {', '.join(sorted(names))}" if names else ""
             raise RefusedError(
-                f"{LATE}. Accept it with --accept-late-sync, or show with --monitor URL that the "
+                f"{LATE_SYNC_RISK}. Accept it with --accept-late-sync, or show with --monitor URL that the "
                 f"server{missing} syncs always"
             )
 
 
 class UselessStreamError(RefusedError):
-    """This log cannot go on in that stream: it takes a new one."""
+    """This log cannot be continued in the stream, so the user must create a new stream."""
 
 
-# --- what a server says of itself ---------------------------------------------------------------
+# --- the monitoring port ------------------------------------------------------------------------
 
 
 class _Settings(msgspec.Struct):
@@ -308,24 +312,24 @@ class _JetStream(msgspec.Struct):
 
 
 class _Server(msgspec.Struct):
-    """What a monitoring port answers to `GET /varz`."""
+    """The response of a NATS monitoring port to `GET /varz`."""
 
     server_name: str
     version: str = ""
     jetstream: _JetStream = msgspec.field(default_factory=_JetStream)
 
     @property
-    def syncs_when_told(self) -> bool:
-        """Whether it is of a version that does so with `sync_interval: always` in all cases."""
+    def supports_sync_always(self) -> bool:
+        """Whether this version honours `sync_interval: always` in all cases."""
         numbers = re.findall(r"[0-9]+", self.version)[:3]
         return tuple(map(int, numbers)) >= (2, 10, 23)
 
 
-async def _monitored(url: str) -> _Server:
-    """Raises: AwayError."""
+async def _fetch_server(url: str) -> _Server:
+    """Fetch a server's settings from its monitoring port. Raises: TransientError."""
     try:
-        async with httpx2.AsyncClient(trust_env=False, timeout=MONITOR_WITHIN_S) as client:
-            answer = await client.get(f"{url.rstrip('/')}/varz")
-        return msgspec.json.decode(answer.content, type=_Server)
+        async with httpx2.AsyncClient(trust_env=False, timeout=MONITOR_TIMEOUT_S) as client:
+            response = await client.get(f"{url.rstrip('/')}/varz")
+        return msgspec.json.decode(response.content, type=_Server)
     except (httpx2.HTTPError, httpx2.InvalidURL, msgspec.DecodeError) as error:
         raise TransientError(f"the monitoring port {url} does not answer: {error}") from error

@@ -1,11 +1,11 @@
-"""A JetStream stream that holds a log: one message an entry, in order, each once.
+"""A JetStream stream that holds a log: exactly one message per entry, in order.
 
-NETWORK. What makes it so is `Nats-Expected-Last-Sequence`: the server stores a message only behind
-the one that it names. So a message that is lost stops all that follow it, one that is sent twice is
-refused, and what two mirrors send is the same.
+Every message carries `Nats-Expected-Last-Sequence`, so the server stores it only directly after its
+predecessor. A lost message makes the server reject all later ones, a duplicate is rejected, and two
+mirrors that run at once cannot interleave.
 
-`Nats-Msg-Id` is not sent. It would tell duplicates for the stream's duplicate window alone, and the
-server holds each id in memory for as long: millions, while a mirror catches up.
+`Nats-Msg-Id` is not used. It detects duplicates only within the stream's duplicate window, and the
+server keeps every id of that window in memory: millions while a mirror catches up.
 """
 
 from __future__ import annotations
@@ -40,59 +40,59 @@ _HEADERS: Final = (
     b"Replog-Id: %d\r\nReplog-Log: %b\r\nReplog-Time: %b\r\n\r\n"
 )
 
-ANSWER_WITHIN_S = 5.0
-CONNECT_WITHIN_S = 2.0
+RESPONSE_TIMEOUT_S = 5.0
+CONNECT_TIMEOUT_S = 2.0
 
-ASKED_EVERY = 100
-"""An acknowledgement covers all messages before it, since none is stored behind a gap."""
-ASKED_EVERY_BYTES = 256 * 1024
-UNDER_WAY_MAX = 40
-"""So many acknowledgements: 4,000 messages. A server may refuse what comes when 10,000 wait."""
+ACK_EVERY = 100
+"""Messages per requested acknowledgement. Acknowledgements are cumulative, as gaps are rejected."""
+ACK_EVERY_BYTES = 256 * 1024
+PENDING_ACKS_MAX = 40
+"""At most 4,000 messages are in flight. A server may reject messages once 10,000 are queued."""
 
 HEADERS_BYTES_MAX = 256
-"""The server counts them, and cuts off whoever sends more than it takes."""
+"""Headers count towards `max_payload`, and the server disconnects a client that exceeds it."""
 
 REPLICAS = 3
 
-_BROKEN_OFF = "the connection to NATS broke off"
-_SILENT = f"JetStream has not answered for {ANSWER_WITHIN_S:g} s"
-_NO_ROOM = "the stream takes no more ({}): make room there"
-_NO_LOGIN = "Authorization Violation"
+_CONNECTION_LOST = "the connection to NATS broke off"
+_TIMED_OUT = f"JetStream has not answered for {RESPONSE_TIMEOUT_S:g} s"
+_STREAM_FULL = "the stream takes no more ({}): make room there"
+_LOGIN_REJECTED = "Authorization Violation"
 _NO_SUCH_STREAM = 10059
 _WRONG_LAST_SEQUENCE = 10071
 _TOO_LARGE = 10054
 _NOT_CLUSTERED = 10074
 _FULL = frozenset({10002, 10023, 10028, 10047, 10077, 10122})
-"""The stream, its account or the disk takes no more; room may be made."""
+"""Error codes for a full stream, account or disk. They are transient: space may be freed."""
 
 
 class TransientError(Exception):
-    """It may work later: no server answers, or the stream has no leader. The text is for people."""
+    """A failure that a retry may fix, such as an unreachable server or a leaderless stream."""
 
 
 class MovedError(TransientError):
-    """The stream has another end than it had: an older connection, or another mirror, was first."""
+    """The stream's last sequence changed: an earlier connection or another mirror wrote to it."""
 
 
 class RefusedError(Exception):
-    """It will not work until somebody changes something. The text names what."""
+    """A failure that needs an operator. The message says what to change."""
 
 
 # --- subjects -----------------------------------------------------------------------------------
 
 _NOT_IN_SUBJECTS = re.compile(r"[\s%>*]|\A\.|\.\Z|(?<=\.)\.")
-"""What a subject cannot hold, and dots that would make an empty part of it."""
+"""Characters that a subject cannot contain, and dots that would create an empty token."""
 
 
 def subject_of(stream: str, topic: str | None) -> str:
-    """Return the subject of a topic: another one for each, below the stream's name."""
+    """Return a topic's subject, which starts with the stream's name and is unique to the topic."""
     if topic is None:
         return stream
     return f"{stream}.{_NOT_IN_SUBJECTS.sub(_escaped, topic)}"
 
 
 def topic_of(stream: str, subject: str) -> str | None:
-    """Return what `subject_of` was given."""
+    """Return the topic of a subject; the inverse of `subject_of`."""
     return None if subject == stream else unquote(subject.removeprefix(f"{stream}."))
 
 
@@ -105,12 +105,12 @@ def _escaped(found: re.Match[str]) -> str:
 
 @dataclass(frozen=True, slots=True)
 class End:
-    """How far a stream is.
+    """The last message of a stream.
 
     Attributes:
-        sequence: of its last message; 0 before the first.
-        log_id, id: which entry of which log that is; None where the stream is new.
-        message, time: of that entry.
+        sequence: the message's sequence number, or 0 if the stream is new.
+        log_id, id: the log and the entry that it holds; None if no mirror has written it.
+        message, time: the text and the timestamp of that entry.
     """
 
     sequence: int
@@ -125,18 +125,18 @@ class _Error(msgspec.Struct):
     description: str = ""
 
 
-class _Answer(msgspec.Struct):
-    """What a server says of a message: where it is stored, or why not."""
+class _PublishAck(msgspec.Struct):
+    """JetStream's reply to a publish: the message's sequence number, or an error."""
 
     seq: int = 0
     error: _Error | None = None
 
 
 class Stream:
-    """One connection to the stream, until something goes wrong: then another one is made.
+    """One connection to the stream. After any error, the caller closes it and opens a new one.
 
     Attributes:
-        acknowledged: the last entry that is known to be stored.
+        acknowledged: the id of the last entry that is known to be stored.
     """
 
     def __init__(
@@ -145,18 +145,18 @@ class Stream:
         login: Mapping[str, str],
         name: str,
         changed: asyncio.Event,
-        refusals: list[str],
+        server_errors: list[str],
     ) -> None:
         self._nats = connection
         self._login = login
-        self._refusals = refusals
-        self._manager = connection.jsm(timeout=ANSWER_WITHIN_S)
+        self._server_errors = server_errors
+        self._manager = connection.jsm(timeout=RESPONSE_TIMEOUT_S)
         self._inbox = connection.new_inbox()
         self._name = name
         self._sequence = 0
-        self._offset = 0
-        self._asked: deque[int] = deque()
-        self._is_tried = False
+        self._offset = 0  # A message's sequence number minus its entry's id.
+        self._pending_acks: deque[int] = deque()
+        self._has_first_ack = False
         self._publisher: Publisher | None = None
         self._changed = changed
         self._failure: Exception | None = None
@@ -164,15 +164,15 @@ class Stream:
 
     @classmethod
     async def open(cls, servers: Sequence[str], name: str) -> Self:
-        """Connect to one of `servers`. Raises: AwayError, RefusedError."""
-        changed, refusals = asyncio.Event(), list[str]()
+        """Connect to one of `servers`. Raises: TransientError, RefusedError."""
+        changed, server_errors = asyncio.Event(), list[str]()
         login = login_in(servers[0])
 
         async def closed() -> None:
             changed.set()
 
-        async def hear(error: Exception) -> None:
-            refusals.append(str(error).removeprefix("nats: "))
+        async def record_error(error: Exception) -> None:
+            server_errors.append(str(error).removeprefix("nats: "))
 
         try:
             connection = await nats.connect(
@@ -181,34 +181,35 @@ class Stream:
                 allow_reconnect=False,
                 max_reconnect_attempts=1,
                 reconnect_time_wait=0,
-                connect_timeout=CONNECT_WITHIN_S,
+                connect_timeout=CONNECT_TIMEOUT_S,
                 closed_cb=closed,
-                error_cb=hear,
+                error_cb=record_error,
                 user=login.get("user"),
                 password=login.get("password"),
                 token=login.get("token"),
             )
         except (OSError, nats.errors.Error) as error:
             hosts = ", ".join(server.rpartition("@")[2].rpartition("/")[2] for server in servers)
-            if _NO_LOGIN in str(error):
+            if _LOGIN_REJECTED in str(error):
                 text = f"NATS at {hosts} does not accept the login: --to nats://USER:PASSWORD@…"
                 raise RefusedError(text) from error
-            told = "" if isinstance(error, NoServersError) else f" as it should: {error}"
-            raise TransientError(f"NATS does not answer at {hosts}{told}") from error
-        return cls(connection, login, name, changed, refusals)
+            detail = "" if isinstance(error, NoServersError) else f" as it should: {error}"
+            raise TransientError(f"NATS does not answer at {hosts}{detail}") from error
+        return cls(connection, login, name, changed, server_errors)
 
     async def close(self) -> None:
         if self._publisher is not None:
             self._publisher.close()
-        with suppress(TimeoutError):  # a server that hangs does not take what is left, either
-            async with asyncio.timeout(CONNECT_WITHIN_S):
+        with suppress(TimeoutError):  # A hung server would block the final flush.
+            async with asyncio.timeout(CONNECT_TIMEOUT_S):
                 await self._nats.close()
 
     @property
     def servers(self) -> list[str]:
-        """All servers that the one connected knows, each with the login that it took.
+        """The URLs of all discovered servers, with the current login.
 
-        None over TLS: they are told as addresses, and their certificates are for names.
+        The list is empty over TLS, because servers are advertised by IP address and their
+        certificates are issued for host names.
         """
         connected = self._nats.connected_url
         if connected is None or connected.scheme == "tls":
@@ -218,18 +219,18 @@ class Stream:
         return [f"{connected.scheme}://{login}{at}{host}" for host in hosts]
 
     async def info(self) -> StreamInfo | None:
-        """Return what the stream is; None where there is none. Raises: AwayError."""
+        """Return the stream's settings and state, or None if it does not exist."""
         try:
             return await self._manager.stream_info(self._name)
         except NotFoundError as error:
             if error.err_code == _NO_SUCH_STREAM:
                 return None
-            raise self._away(error) from error
+            raise self._transient_error(error) from error
         except (nats.errors.Error, OSError) as error:
-            raise self._away(error) from error
+            raise self._transient_error(error) from error
 
     async def create(self, log_id: str) -> StreamInfo:
-        """Make the stream, on three servers where there are so many. Raises: AwayError."""
+        """Create the stream with three replicas, or with one if NATS is not clustered."""
         config = StreamConfig(
             name=self._name,
             description=f"a mirror of the replicated log {log_id}",
@@ -247,10 +248,10 @@ class Stream:
                     raise
                 return await self._manager.add_stream(config.evolve(num_replicas=1))
         except (nats.errors.Error, OSError) as error:
-            raise self._away(error) from error
+            raise self._transient_error(error) from error
 
     async def end(self, info: StreamInfo) -> End | None:
-        """Return how far the stream is; None where its last message is gone. Raises: AwayError."""
+        """Return the stream's last message, or None if that message was deleted."""
         last = info.state.last_seq
         if last == 0:
             return End(0)
@@ -259,7 +260,7 @@ class Stream:
         except NotFoundError:
             return None
         except (nats.errors.Error, OSError) as error:
-            raise self._away(error) from error
+            raise self._transient_error(error) from error
         headers = message.headers or {}
         number = headers.get(ID, "")
         return End(
@@ -272,33 +273,33 @@ class Stream:
 
     # --- publishing -----------------------------------------------------------------------------
 
-    def go_on(self, end: End, next_id: int) -> None:
-        """Let entry `next_id` be the next one, behind `end`."""
+    def resume(self, end: End, next_id: int) -> None:
+        """Continue publishing after `end`, starting with entry `next_id`."""
         self._sequence, self._offset = end.sequence, end.sequence + 1 - next_id
         self.acknowledged = next_id - 1
 
     async def publish(self, log_id: str, entries: Sequence[Entry]) -> None:
-        """Send entries, which follow on those before; return when few enough are under way.
+        """Send the next consecutive entries, waiting while too many are unacknowledged.
 
-        The first one goes alone: if the stream refuses it, the answer says why. Of later ones the
-        answer may say no more than that another one is missing before them.
+        The first message of a connection is sent by itself, so that a rejection gives the real
+        reason. The reply to a later message may only say that its predecessor is missing.
 
-        Raises: AwayError, RefusedError: `acknowledged` says what is stored.
+        Raises: TransientError, RefusedError. `acknowledged` then says what is stored.
         """
         try:
-            async with asyncio.timeout(None) as patience:
-                await self._publish(log_id, entries, patience)
+            async with asyncio.timeout(None) as deadline:
+                await self._publish(log_id, entries, deadline)
         except TimeoutError as error:
-            raise TransientError(_SILENT) from error
+            raise TransientError(_TIMED_OUT) from error
         except (nats.errors.Error, OSError) as error:
-            raise self._away(error) from error
+            raise self._transient_error(error) from error
 
     async def _publish(
-        self, log_id: str, entries: Sequence[Entry], patience: asyncio.Timeout
+        self, log_id: str, entries: Sequence[Entry], deadline: asyncio.Timeout
     ) -> None:
-        """Send entries; a server that hangs takes nothing, and `patience` ends."""
+        """Send entries. `deadline` expires if a hung server stops reading from the socket."""
         now = asyncio.get_running_loop().time
-        patience.reschedule(now() + ANSWER_WITHIN_S)
+        deadline.reschedule(now() + RESPONSE_TIMEOUT_S)
         publisher = self._publisher = self._publisher or await self._connect()
         log, last = log_id.encode(), entries[-1].id
         messages: list[bytes] = []
@@ -308,41 +309,41 @@ class Stream:
             headers = _HEADERS % (self._sequence, entry.id, log, entry.time.encode())
             self._sequence += 1
             size += len(payload)
-            is_asked = (
-                not self._is_tried
+            wants_ack = (
+                not self._has_first_ack
                 or entry.id == last
-                or self._sequence % ASKED_EVERY == 0
-                or size > ASKED_EVERY_BYTES
+                or self._sequence % ACK_EVERY == 0
+                or size > ACK_EVERY_BYTES
             )
             subject = subject_of(self._name, entry.topic)
-            messages.append(message(subject, self._inbox if is_asked else "", headers, payload))
-            if is_asked:
-                patience.reschedule(None)
-                await self._settle(UNDER_WAY_MAX - 1)
-                patience.reschedule(now() + ANSWER_WITHIN_S)
-                self._asked.append(self._sequence)
+            messages.append(message(subject, self._inbox if wants_ack else "", headers, payload))
+            if wants_ack:
+                deadline.reschedule(None)
+                await self._wait_for_acks(PENDING_ACKS_MAX - 1)
+                deadline.reschedule(now() + RESPONSE_TIMEOUT_S)
+                self._pending_acks.append(self._sequence)
                 await publisher.send(messages)
                 messages, size = [], 0
-            if not self._is_tried:
-                await self._settle(0)
-                self._is_tried = True
+            if not self._has_first_ack:
+                await self._wait_for_acks(0)
+                self._has_first_ack = True
 
     async def _connect(self) -> Publisher:
-        """Publish to the server that `nats-py` has found."""
+        """Open a publisher to the server that `nats-py` is connected to."""
         server = self._nats.connected_url
         if server is None:
-            raise TransientError(_BROKEN_OFF)
+            raise TransientError(_CONNECTION_LOST)
         try:
             return await Publisher.connect(
                 server,
                 self._login,
                 self._inbox,
-                heard=self._hear,
-                refused=self._hear_refusal,
-                ended=self._changed.set,
+                on_reply=self._handle_reply,
+                on_error=self._handle_server_error,
+                on_close=self._changed.set,
             )
         except msgspec.DecodeError as error:
-            raise self._away(error) from error
+            raise self._transient_error(error) from error
 
     def _payload(self, entry: Entry) -> bytes:
         payload = entry.message.encode()
@@ -353,56 +354,56 @@ class Stream:
             )
         return payload
 
-    async def settle(self) -> None:
-        """Return when everything that was sent is stored. Raises: as `publish`."""
-        await self._settle(0)
+    async def flush(self) -> None:
+        """Wait until every message sent is acknowledged. Raises: as `publish`."""
+        await self._wait_for_acks(0)
 
-    async def _settle(self, under_way: int) -> None:
+    async def _wait_for_acks(self, pending_max: int) -> None:
         while self._failure is None:
             if self._nats.is_closed or (self._publisher and self._publisher.is_closed):
-                raise TransientError(_BROKEN_OFF)
-            if len(self._asked) <= under_way:
+                raise TransientError(_CONNECTION_LOST)
+            if len(self._pending_acks) <= pending_max:
                 return
             self._changed.clear()
             try:
-                await asyncio.wait_for(self._changed.wait(), ANSWER_WITHIN_S)
+                await asyncio.wait_for(self._changed.wait(), RESPONSE_TIMEOUT_S)
             except TimeoutError:
-                raise TransientError(_SILENT) from None
+                raise TransientError(_TIMED_OUT) from None
         raise self._failure
 
-    def _hear(self, data: bytes) -> None:
-        """Take an acknowledgement, or a refusal: what was sent behind it is refused as well."""
-        if not data:  # nobody takes the subject: the server says so at once
+    def _handle_reply(self, data: bytes) -> None:
+        """Handle an acknowledgement, or a rejection, which also applies to all later messages."""
+        if not data:  # NATS sends an empty "no responders" reply if no stream has the subject.
             self._fail(TransientError(f"no stream takes the subject {self._name} now"))
             return
-        answer = msgspec.json.decode(data, type=_Answer)
-        if answer.error is not None:
-            self._fail(self._refused(answer.error))
+        ack = msgspec.json.decode(data, type=_PublishAck)
+        if ack.error is not None:
+            self._fail(self._publish_error(ack.error))
             return
-        while self._asked and self._asked[0] <= answer.seq:
-            self._asked.popleft()
-        self.acknowledged = max(self.acknowledged, answer.seq - self._offset)
+        while self._pending_acks and self._pending_acks[0] <= ack.seq:
+            self._pending_acks.popleft()
+        self.acknowledged = max(self.acknowledged, ack.seq - self._offset)
         self._changed.set()
 
-    def _hear_refusal(self, text: str) -> None:
-        self._refusals.append(text)
+    def _handle_server_error(self, text: str) -> None:
+        self._server_errors.append(text)
         self._fail(TransientError(f"NATS refuses: {text}"))
 
-    def _away(self, error: Exception) -> TransientError:
-        """Return why JetStream did not do what it was asked."""
+    def _transient_error(self, error: Exception) -> TransientError:
+        """Translate an error of `nats-py` or of the socket."""
         if isinstance(error, APIError) and error.err_code in _FULL:
-            return TransientError(_NO_ROOM.format(error.description))
-        if self._refusals:
-            return TransientError(f"NATS refuses: {self._refusals.pop()}")
-        told = str(error) or type(error).__name__
-        return TransientError(f"JetStream does not answer as it should: {told}")
+            return TransientError(_STREAM_FULL.format(error.description))
+        if self._server_errors:
+            return TransientError(f"NATS refuses: {self._server_errors.pop()}")
+        detail = str(error) or type(error).__name__
+        return TransientError(f"JetStream does not answer as it should: {detail}")
 
-    def _refused(self, error: _Error) -> Exception:
+    def _publish_error(self, error: _Error) -> Exception:
         if error.err_code == _TOO_LARGE:
             edit = f"`nats stream edit {self._name} --max-msg-size=-1`"
             return RefusedError(f"the stream does not take an entry that is so large: {edit}")
         if error.err_code in _FULL:
-            return TransientError(_NO_ROOM.format(error.description))
+            return TransientError(_STREAM_FULL.format(error.description))
         if error.err_code == _WRONG_LAST_SEQUENCE:
             return MovedError("the stream has another end than it had")
         return TransientError(f"JetStream refuses: {error.description}")
@@ -413,7 +414,7 @@ class Stream:
 
 
 def login_in(server: str) -> dict[str, str]:
-    """Return the login in a URL, as `nats.connect` takes it: user and password, or a token."""
+    """Return a URL's credentials as arguments of `nats.connect`: user and password, or token."""
     parts = urlsplit(server)
     if not parts.username:
         return {}
@@ -424,5 +425,5 @@ def login_in(server: str) -> dict[str, str]:
 
 
 def subjects_of(stream: str) -> list[str]:
-    """Return what a stream must take: entries without a topic, and those of any."""
+    """Return the subjects that a stream needs for entries with and without a topic."""
     return [stream, f"{stream}.>"]

@@ -1,7 +1,7 @@
-"""The connection over which a mirror publishes: as much of NATS' client protocol as that needs.
+"""A minimal NATS client that only publishes messages and receives their acknowledgements.
 
-NETWORK. `nats-py` takes most of a mirror's time for that, 40 µs a message. It is asked for all
-else: which servers there are, and what the stream is.
+Publishing through `nats-py` costs 40 µs per message, which would be most of the mirror's time. The
+mirror still uses `nats-py` for server discovery and stream management.
 https://docs.nats.io/reference/reference-protocols/nats-protocol
 """
 
@@ -20,13 +20,13 @@ PORT: Final = 4222
 
 
 class _Info(msgspec.Struct):
-    """What a server says first."""
+    """The INFO message that a server sends when a client connects."""
 
     tls_required: bool = False
 
 
 def message(subject: str, reply: str, headers: bytes, payload: bytes) -> bytes:
-    """Return what publishes `payload`; `headers` are lines, with the empty one that ends them."""
+    """Encode an HPUB command. `headers` must include the empty line that ends them."""
     sizes = len(headers), len(headers) + len(payload)
     return b"HPUB %b %b %d %d\r\n%b%b\r\n" % (
         subject.encode(), reply.encode(), *sizes, headers, payload,
@@ -34,10 +34,10 @@ def message(subject: str, reply: str, headers: bytes, payload: bytes) -> bytes:
 
 
 class Publisher:
-    """Publishes to one server, and hears what that answers.
+    """Publishes to one server and passes its replies to callbacks.
 
     Attributes:
-        is_closed: nothing comes from the server any more.
+        is_closed: the connection has on_close, so no more replies will arrive.
     """
 
     def __init__(
@@ -45,12 +45,12 @@ class Publisher:
         reader: asyncio.StreamReader,
         writer: asyncio.StreamWriter,
         *,
-        heard: Callable[[bytes], None],
-        refused: Callable[[str], None],
-        ended: Callable[[], None],
+        on_reply: Callable[[bytes], None],
+        on_error: Callable[[str], None],
+        on_close: Callable[[], None],
     ) -> None:
         self._reader, self._writer = reader, writer
-        self._heard, self._refused, self._ended = heard, refused, ended
+        self._on_reply, self._on_error, self._on_close = on_reply, on_error, on_close
         self.is_closed = False
         self._listening = asyncio.create_task(self._listen())
 
@@ -61,18 +61,18 @@ class Publisher:
         login: Mapping[str, str],
         inbox: str,
         *,
-        heard: Callable[[bytes], None],
-        refused: Callable[[str], None],
-        ended: Callable[[], None],
+        on_reply: Callable[[bytes], None],
+        on_error: Callable[[str], None],
+        on_close: Callable[[], None],
     ) -> Self:
-        """Connect to a server that has taken this login, and hear what comes to `inbox`.
+        """Connect to a server that has already accepted `login`, and subscribe to `inbox`.
 
         Args:
-            heard: is given each message without its headers.
-            refused: is given what the server does not allow, in its words.
-            ended: is called once nothing comes any more.
+            on_reply: called with the payload of each message in `inbox`.
+            on_error: called with the text of each -ERR from the server.
+            on_close: called when the connection ends.
 
-        Raises: OSError, and msgspec.DecodeError where something else answers.
+        Raises: OSError, or msgspec.DecodeError if the peer is not a NATS server.
         """
         host = server.hostname or "localhost"
         reader, writer = await asyncio.open_connection(host, server.port or PORT)
@@ -87,26 +87,26 @@ class Publisher:
             **{names[name]: value for name, value in login.items()},
         }  # fmt: skip
         writer.write(b"CONNECT %b\r\nSUB %b 1\r\n" % (msgspec.json.encode(options), inbox.encode()))
-        return cls(reader, writer, heard=heard, refused=refused, ended=ended)
+        return cls(reader, writer, on_reply=on_reply, on_error=on_error, on_close=on_close)
 
     async def send(self, messages: Iterable[bytes]) -> None:
-        """Send what `message` made; return when the server takes more. Raises: OSError."""
+        """Send commands from `message`, waiting for buffer space. Raises: OSError."""
         self._writer.write(b"".join(messages))
         await self._writer.drain()
 
     async def _listen(self) -> None:
-        with suppress(OSError, EOFError, ValueError):  # `ended` is all that matters
+        with suppress(OSError, EOFError, ValueError):  # `on_close` reports all of these.
             while line := await self._reader.readline():
                 kind, *words = line.split()
                 if kind in {b"MSG", b"HMSG"}:
                     data = await self._reader.readexactly(int(words[-1]) + 2)
-                    self._heard(data[int(words[-2]) if kind == b"HMSG" else 0 : -2])
+                    self._on_reply(data[int(words[-2]) if kind == b"HMSG" else 0 : -2])
                 elif kind == b"-ERR":
-                    self._refused(line[len("-ERR") :].decode(errors="replace").strip(" '\r\n"))
+                    self._on_error(line[len("-ERR") :].decode(errors="replace").strip(" '\r\n"))
                 elif kind == b"PING":
                     self._writer.write(b"PONG\r\n")
         self.is_closed = True
-        self._ended()
+        self._on_close()
 
     def close(self) -> None:
         self._listening.cancel()

@@ -157,7 +157,7 @@ class _Progress:
     def hear(self, error: replog.ClientError) -> None:
         """Report a failed request before it is retried."""
         if self.copier is not None:
-            self.copier.miss(f"no node gives the log: {error}")
+            self.copier.report_stall(f"no node gives the log: {error}")
 
     def say(self, text: str) -> None:
         self._line.end()
@@ -194,7 +194,7 @@ def serve_metrics(copier: Copier, host: str, port: int) -> None:
                 (
                     "up",
                     "0 while the nodes or NATS are unreachable, or the stream is full.",
-                    not copier.is_away,
+                    not copier.is_stalled,
                 ),
             ):
                 yield GaugeMetricFamily(f"replog_mirror_{name}", meaning, float(value))

@@ -1,7 +1,4 @@
-"""`replog verify` and `replog check`: check stored logs, proofs and recorded histories.
-
-SHELL.
-"""
+"""`replog verify` and `replog check`: check stored logs, proofs and recorded histories."""
 
 from __future__ import annotations
 
@@ -30,7 +27,7 @@ from replog.cli.output import (
 )
 
 SHOWN = 10
-"""Findings of each kind that are printed for people: one fault can break thousands of lines."""
+"""How many findings of each kind are printed as text; one fault can cause thousands."""
 
 
 def verify(
@@ -72,7 +69,7 @@ def verify(
     The command only reads, and is safe to run beside a node. Exit code 7 means that something
     fails verification, and exit code 1 that it could not be checked.
     """
-    from replog.cli.directory_check import judge_directories, parse_head
+    from replog.cli.directory_check import check_directories, parse_head
     from replog.cli.proof_check import is_proof_or_export, verify_signed
 
     form = chosen(output, as_json=as_json)
@@ -87,9 +84,9 @@ def verify(
     if missing:
         fail(f"{missing[0]} is not a directory", ExitCode.ENVIRONMENT)
     directories = [path.rstrip("/") or "/" for path in paths]
-    noted = None if head is None else parse_head(head)
-    results = judge_directories(directories, noted=noted, is_wide=is_wide)
-    _tell(results, form)
+    recorded = None if head is None else parse_head(head)
+    results = check_directories(directories, recorded=recorded, is_wide=is_wide)
+    _report(results, form)
 
 
 def check(
@@ -108,18 +105,18 @@ def check(
     zcat run.jsonl.gz | replog check -            standard input
 
     docs/internals/histories.md says what to record and what each finding means. No node
-    is asked. Exit code 7 says that a promise was broken: which, by what, and in which line.
+    is operations. Exit code 7 says that a promise was broken: which, by what, and in which line.
     """
     form = chosen(output, as_json=as_json)
-    gc.disable()  # a history is many small objects, none of them garbage: a third of the time
+    gc.disable()  # Parsing creates no garbage, and collection would take a third of the time.
     try:
-        judged = [_judge_history(path) for path in histories]
+        results = [_check_history(path) for path in histories]
     finally:
         gc.enable()
-    _tell(judged, form)
+    _report(results, form)
 
 
-def _judge_history(path: str) -> CheckResult:
+def _check_history(path: str) -> CheckResult:
     from replog.history.checker import judge
     from replog.history.findings import first_of_each
     from replog.history.parser import HistoryError
@@ -137,10 +134,10 @@ def _judge_history(path: str) -> CheckResult:
     found, counts = verdict.findings, verdict.counts
     kinds = Counter(finding.kind for finding in found)
     summary = ", ".join(f"{number} {kind}" for kind, number in kinds.items())
-    asked = [count(counts[f"{noun}s"], noun) for noun in ("append", "read", "disk")]
+    operations = [count(counts[f"{noun}s"], noun) for noun in ("append", "read", "disk")]
     findings = [{"kind": one.kind, "line": one.line or None, "text": one.text} for one in found]
     return CheckResult(
-        cells=[path, *asked, count(counts["entries"], "entry")],
+        cells=[path, *operations, count(counts["entries"], "entry")],
         summary=f"FAILED: {summary}" if found else "ok",
         is_good=not found,
         remarks=list(first_of_each(found, SHOWN)),
@@ -148,25 +145,25 @@ def _judge_history(path: str) -> CheckResult:
     )
 
 
-def _tell(judged: Sequence[CheckResult], form: Format) -> None:
-    """Print what was found. Raises: typer.Exit: something is not good."""
+def _report(results: Sequence[CheckResult], form: Format) -> None:
+    """Print the results. Raises: typer.Exit if any check failed or was inconclusive."""
     if form is Format.JSON:
-        print(json.dumps([one.members for one in judged], ensure_ascii=False))
+        print(json.dumps([one.members for one in results], ensure_ascii=False))
     elif form is Format.JSONL:
-        for one in judged:
+        for one in results:
             print(json.dumps(one.members, ensure_ascii=False))
     else:
-        _print_table(judged, is_aligned=form is Format.TABLE and sys.stdout.isatty())
-    if not all(one.is_good or one.is_unsure for one in judged):
+        _print_table(results, is_aligned=form is Format.TABLE and sys.stdout.isatty())
+    if not all(one.is_good or one.is_unsure for one in results):
         raise typer.Exit(ExitCode.VERIFICATION_FAILED)
-    if any(one.is_unsure for one in judged):
+    if any(one.is_unsure for one in results):
         raise typer.Exit(ExitCode.ENVIRONMENT)
 
 
-def _print_table(judged: Sequence[CheckResult], *, is_aligned: bool) -> None:
+def _print_table(results: Sequence[CheckResult], *, is_aligned: bool) -> None:
     style = style_of(sys.stdout)
-    widths = [max(map(len, column)) for column in zip(*(one.cells for one in judged), strict=True)]
-    for one in judged:
+    widths = [max(map(len, column)) for column in zip(*(one.cells for one in results), strict=True)]
+    for one in results:
         if is_aligned:
             cells = [cell.ljust(width) for cell, width in zip(one.cells, widths, strict=True)]
             paint = style.green if one.is_good else style.red
