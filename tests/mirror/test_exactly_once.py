@@ -102,7 +102,7 @@ def test_nats_servers_are_killed_and_hang_one_after_the_other(cluster, servers, 
             servers.wait_led()
         hanging = servers.leader()
         servers.send(hanging, signal.SIGSTOP)
-        mirror.wait_says("trying on")
+        mirror.wait_says("; retrying")
         servers.send(hanging, signal.SIGCONT)
         servers.wait_for(servers.last_sequence() + 4 * BATCH, mirror.said)
     is_whole(servers, cluster.url(S1), mirror)

@@ -57,13 +57,13 @@ def test_late_sync_is_accepted_by_name(cluster, server, mirror):
     ("version", "settings", "storage", "said"),
     [
         ("2.15.0", {"sync_always": True}, "file", ""),
-        ("2.15.0", {}, "file", "So does n0"),
+        ("2.15.0", {}, "file", "This applies to n0"),
         ("2.10.22", {"sync_always": True}, "file", "NATS 2.10.23 or later"),
         (
             "2.15.0",
             {"sync_always": True},
             "memory",
-            "So does the stream orders, which is in memory",
+            "The stream orders is in memory",
         ),
     ],
 )
@@ -98,7 +98,7 @@ def test_a_wrong_login_is_said_and_not_shown(cluster, server, mirror):
     mirror.target = server.target.replace(LOGIN, "mirror:wrong")
     mirror.start()
     assert mirror.wait() == 1
-    assert "does not accept the login" in mirror.said()
+    assert "rejected the login" in mirror.said()
     assert "wrong" not in mirror.said()
 
 
@@ -127,7 +127,7 @@ def test_a_stream_that_lost_its_end_or_holds_something_else_takes_a_new_one(
     [
         ({"subjects": ["orders.*"]}, "nats stream edit orders --subjects 'orders,orders.>'"),
         ({"max_age": 3600}, "--max-age=0"),
-        ({"retention": "workqueue"}, "deletes what was read"),
+        ({"retention": "workqueue"}, "deletes consumed messages"),
     ],
 )
 def test_a_stream_that_would_lose_entries_is_refused(cluster, server, mirror, settings, says):
@@ -145,7 +145,7 @@ def test_a_full_stream_goes_on_once_there_is_room(cluster, server, mirror):
 
     server.ask(lambda stream: stream.update_stream(CONFIG.evolve(discard="new")))
     server.wait_for(4, mirror.said)
-    mirror.wait_says("going on")
+    mirror.wait_says("resumed: entry")
     assert [one.message for one in server.stored()] == list(MESSAGES)
 
 
@@ -154,7 +154,7 @@ def test_what_nats_does_not_allow_is_said_in_its_words(cluster, tmp_path):
     with NatsServers(tmp_path, allowed=denied) as server:
         mirror = Mirror(tmp_path, server.target, cluster.url(MASTER))
         mirror.start()
-        mirror.wait_says('NATS refuses: Permissions Violation for Publish to "orders"')
+        mirror.wait_says('NATS reported an error: Permissions Violation for Publish to "orders"')
         mirror.close()
 
 
@@ -166,7 +166,7 @@ def test_a_full_account_is_full_too(cluster, tmp_path):
         server.add()
         mirror = Mirror(tmp_path, server.target, cluster.url(MASTER))
         mirror.start()
-        mirror.wait_says("the stream takes no more")
+        mirror.wait_says("the stream is full")
         mirror.close()
 
 
@@ -201,7 +201,7 @@ def test_a_server_that_hangs_is_named_over_tls_too(tmp_path, own, monkeypatch):
         server.wait_for(1, mirror.said)
         server.send(0, signal.SIGSTOP)
         append(own, *texts[1:])
-        mirror.wait_says("JetStream has not answered")
+        mirror.wait_says("JetStream has not responded")
         server.send(0, signal.SIGCONT)
         server.wait_for(len(texts), mirror.said)
         assert [one.message for one in server.stored()] == texts

@@ -50,7 +50,7 @@ def test_a_stream_goes_on_from_file_to_file_and_not_over_a_gap(cluster, server, 
     assert first > 1001
     mirror.start()
     assert mirror.wait() == 1
-    assert f"it begins with {first}" in mirror.said()
+    assert f"starts at entry {first}" in mirror.said()
     mirror.target += "-new"
     mirror.start()
     mirror.wait_says("caught up: the stream has entry 2000")

@@ -128,7 +128,7 @@ def _verify(path: str) -> VerifiedDirectory:
     has_segments = filesystem.exists(disk.segments)
     if not has_segments and state is None and marks is None:
         hint = _hint_of_directories_below(path)
-        raise StorageError(f"{path} is no data directory: it holds no {disk.segments}{hint}")
+        raise StorageError(f"{path} is not a data directory: it has no {disk.segments}{hint}")
     files = list_segments(disk) if has_segments else []
     log_id = state.log_id if state is not None else None
     mark = marks.durable if marks is not None else None
@@ -290,7 +290,7 @@ def parse_head(text: str) -> RecordedHead:
     """Parse a head such as `1043:9c2a…`. Raises: CommandError."""
     found = _HEAD_PATTERN.fullmatch(text.strip().lower())
     if found is None:
-        example = "an id and the hash there, such as 1043:9c2a41d0"
+        example = "an id and its hash, such as 1043:9c2a41d0"
         fail(f'--head: got "{text}", expected {example}', ExitCode.USAGE)
     return RecordedHead(EntryId(int(found[1])), found[2])
 
@@ -399,7 +399,7 @@ class DirectoryReport:
             lines.append(f"1 to {trimmed - 1} trimmed")
         if self.found.first_id > max(trimmed, 1):
             missing = f"{max(trimmed, 1)} to {self.found.first_id - 1}"
-            lines.append(f"{missing} are missing: what is there is whole without them, no damage")
+            lines.append(f"{missing} are missing; the log is valid without them")
         if not self.found.is_end_known:
             lines.append(
                 "marks was lost or cannot be read: how far the log was durable is not known, and "
@@ -407,7 +407,7 @@ class DirectoryReport:
             )
         if self.found.remainder:
             size = count(self.found.remainder, "byte")
-            lines.append(f"{size} of a batch that was not finished follow the head: no damage")
+            lines.append(f"{size} of an incomplete batch follow the head; this is not damage")
         return lines
 
     def _describe_recorded(self, recorded: RecordedHead) -> str:
@@ -417,8 +417,8 @@ class DirectoryReport:
             return (
                 f"the log ends before entry {recorded.last_id}: it is behind, or has lost entries"
             )
-        what = "is in the log" if self._has_recorded else "is not in the log: it was changed since"
-        return f"the noted head {recorded.last_id}:{recorded.hash} {what}"
+        what = "is in the log" if self._has_recorded else "is not in the log: the log was changed"
+        return f"the recorded head {recorded.last_id}:{recorded.hash} {what}"
 
     def as_json(self) -> dict[str, object]:
         found, where = self.found, self._difference
@@ -456,11 +456,11 @@ def entries_of(found: VerifiedDirectory) -> str:
 
 def explain(damage: Damage) -> str:
     if not damage.has_entries:
-        what = f"what stands before id {damage.first_id} does"
+        what = f"the data before id {damage.first_id} does"
     elif damage.last_id == damage.first_id:
         what = f"id {damage.first_id} does"
     elif damage.last_id is None:
-        what = f"ids {damage.first_id} on do"
+        what = f"ids {damage.first_id} and later do"
     else:
         what = f"ids {damage.first_id} to {damage.last_id} do"
     return f"{what} not verify: {damage.segment} at byte {damage.offset}: {damage.reason}"

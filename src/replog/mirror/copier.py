@@ -38,8 +38,8 @@ CAUGHT_UP_PAUSE_S = 0.02
 """The pause after catching up. It batches entries, because each round costs a node two requests."""
 
 LATE_SYNC_RISK = (
-    "JetStream acknowledges a message before it is synced to disk, up to two minutes earlier: a "
-    "power cut of all its servers may lose what it acknowledged"
+    "JetStream acknowledges a message before it is synced to disk, up to two minutes earlier, so "
+    "a power failure on all its servers can lose acknowledged messages"
 )
 
 
@@ -122,13 +122,13 @@ class Copier:
         self.is_stalled = True
         if text != self._stall_reason:
             self._stall_reason = text
-            self._listener.say(f"{text}; trying on")
+            self._listener.say(f"{text}; retrying")
 
     def _record_progress(self, id: int) -> None:
         self.stored_id = id
         if self.is_stalled:
             self.is_stalled, self._stall_reason = False, ""
-            self._listener.say(f"going on: entry {id} is in the stream")
+            self._listener.say(f"resumed: entry {id} is in the stream")
 
     async def _report_progress(self) -> None:
         while True:
@@ -141,7 +141,7 @@ class Copier:
         """Copy over one connection until an error occurs; `run` decides whether to retry."""
         listing = await self.log.listing()
         if listing.log_id is None:
-            raise TransientError("the nodes hold no log yet")
+            raise TransientError("the nodes have no log yet")
         stream = await Stream.open(self._servers, self._name)
         self._servers = tuple(dict.fromkeys((*self._servers, *stream.servers)))
         try:
@@ -197,12 +197,12 @@ class Copier:
         else:
             self.log.seek(listing, end.id)
             while not (entries := await self.log.read()):
-                self.report_stall(f"the stream has entry {end.id}, and no node shows so much yet")
+                self.report_stall(f"the stream has entry {end.id}, which no node serves yet")
                 await self.log.wait()
             if (entries[0].message, entries[0].time) != (end.message, end.time):
                 raise UselessStreamError(
-                    f"entry {end.id} is another one in the stream {self._name}: the log has lost "
-                    "entries since, and has new ones in their place"
+                    f"entry {end.id} in the stream {self._name} differs from the log's: the log "
+                    "has lost entries and reused their ids"
                 )
             self.log.seek(listing, end.id + 1)
         stream.resume(end, end.id + 1)
@@ -215,7 +215,7 @@ class Copier:
             self._has_warned = True
             self._listener.say(
                 f"the stream is on {count} servers, and --to names {named}. With tls:// the others "
-                "are not found, since certificates are for names: name all, with commas between"
+                "cannot be discovered: list all their host names, separated by commas"
             )
 
     # --- safety checks --------------------------------------------------------------------------
@@ -225,46 +225,50 @@ class Copier:
         config = info.config
         edit = f"`nats stream edit {self._name}"
         if config.sealed or config.mirror or config.sources:
-            raise RefusedError(f"the stream {self._name} is sealed, or filled from another one")
+            raise RefusedError(
+                f"the stream {self._name} is sealed or has a source: use a new stream"
+            )
         if config.retention not in {None, RetentionPolicy.LIMITS}:
             raise RefusedError(
-                f"the stream {self._name} deletes what was read, and its last message says where "
-                "to go on"
+                f"the stream {self._name} deletes consumed messages, but the mirror resumes from "
+                "the last message: use a stream with `limits` retention"
             )
         wanted = subjects_of(self._name)
         if not set(wanted) <= set(config.subjects or ()):
             raise RefusedError(
-                f"the stream {self._name} does not take all topics: {edit} "
+                f"the stream {self._name} does not accept all topics: run {edit} "
                 f"--subjects '{','.join(wanted)}'`"
             )
         if config.no_ack:
-            raise RefusedError(f"the stream {self._name} acknowledges nothing: {edit} --ack`")
+            raise RefusedError(
+                f"the stream {self._name} sends no acknowledgements: run {edit} --ack`"
+            )
         if config.max_age:
             raise RefusedError(
-                f"the stream {self._name} deletes what is old, its last message too, which says "
-                f"where to go on: {edit} --max-age=0 --max-msgs=N`"
+                f"the stream {self._name} deletes old messages, but the mirror resumes from the "
+                f"last message: run {edit} --max-age=0 --max-msgs=N`"
             )
 
     def _checked_end(self, end: End | None, listing: Listing) -> End:
         """Return `end` if this log can continue from it. Raises: UselessStreamError."""
         if end is None:
             raise UselessStreamError(
-                f"the last message of the stream {self._name} was deleted: it says where to go on"
+                f"the last message of the stream {self._name} was deleted, so resuming is unsafe"
             )
         if end.sequence and end.id is None:
             raise UselessStreamError(
-                f"the last message of the stream {self._name} is not that of a mirror"
+                f"the last message of the stream {self._name} was not written by a mirror"
             )
         if end.log_id not in {None, listing.log_id}:
             raise UselessStreamError(
-                f"the stream {self._name} holds the log {end.log_id}, and the nodes have "
+                f"the stream {self._name} holds the log {end.log_id}, but the nodes have "
                 f"{listing.log_id}"
             )
         first = listing.segments[0].first if listing.segments else EntryId(1)
         if end.id is not None and end.id + 1 < first:
             raise UselessStreamError(
-                f"the stream {self._name} ends with entry {end.id}, and the log was trimmed: it "
-                f"begins with {first}"
+                f"the stream {self._name} ends with entry {end.id}, but the log was trimmed and "
+                f"starts at entry {first}"
             )
         return end
 
@@ -272,10 +276,14 @@ class Copier:
         """Raise RefusedError unless every server is known to fsync before it acknowledges."""
         cluster, config = info.cluster, info.config
         if config.storage == StorageType.MEMORY or config.persist_mode == PersistMode.ASYNC:
-            what = "is in memory" if config.storage == StorageType.MEMORY else "is written later"
+            what = (
+                "is in memory"
+                if config.storage == StorageType.MEMORY
+                else "is written asynchronously"
+            )
             raise RefusedError(
-                f"{LATE_SYNC_RISK}. So does the stream {self._name}, which {what}, whatever its servers do: "
-                "accept it with --accept-late-sync, or make another one"
+                f"{LATE_SYNC_RISK}. The stream {self._name} {what}, so no server setting "
+                "helps: use another stream, or accept the risk with --accept-late-sync"
             )
         names = {peer.name or "" for peer in (cluster.replicas if cluster else None) or ()}
         names |= {cluster.leader} if cluster and cluster.leader else set()
@@ -283,16 +291,16 @@ class Copier:
             server = await _fetch_server(url)
             if not (server.jetstream.config.sync_always and server.supports_sync_always):
                 raise RefusedError(
-                    f"{LATE_SYNC_RISK}. So does {server.server_name}: set `sync_interval: always` in its "
-                    "jetstream settings (NATS 2.10.23 or later), or accept it with "
-                    "--accept-late-sync"
+                    f"{LATE_SYNC_RISK}. This applies to {server.server_name}: set "
+                    "`sync_interval: always` in its jetstream settings (NATS 2.10.23 or later), "
+                    "or accept the risk with --accept-late-sync"
                 )
             names.discard(server.server_name)
         if names or not self._requirements.monitors:
-            missing = f" of {', '.join(sorted(names))}" if names else ""
+            missing = ", ".join(sorted(names)) or "each server"
             raise RefusedError(
-                f"{LATE_SYNC_RISK}. Accept it with --accept-late-sync, or show with --monitor URL that the "
-                f"server{missing} syncs always"
+                f"{LATE_SYNC_RISK}. Accept the risk with --accept-late-sync, or pass --monitor URL "
+                f"for {missing} so that the mirror can check its fsync setting"
             )
 
 
@@ -332,4 +340,4 @@ async def _fetch_server(url: str) -> _Server:
             response = await client.get(f"{url.rstrip('/')}/varz")
         return msgspec.json.decode(response.content, type=_Server)
     except (httpx2.HTTPError, httpx2.InvalidURL, msgspec.DecodeError) as error:
-        raise TransientError(f"the monitoring port {url} does not answer: {error}") from error
+        raise TransientError(f"cannot read the monitoring port {url}: {error}") from error

@@ -54,9 +54,9 @@ HEADERS_BYTES_MAX = 256
 
 REPLICAS = 3
 
-_CONNECTION_LOST = "the connection to NATS broke off"
-_TIMED_OUT = f"JetStream has not answered for {RESPONSE_TIMEOUT_S:g} s"
-_STREAM_FULL = "the stream takes no more ({}): make room there"
+_CONNECTION_LOST = "the connection to NATS was lost"
+_TIMED_OUT = f"JetStream has not responded for {RESPONSE_TIMEOUT_S:g} s"
+_STREAM_FULL = "the stream is full ({}): free space or raise its limits"
 _LOGIN_REJECTED = "Authorization Violation"
 _NO_SUCH_STREAM = 10059
 _WRONG_LAST_SEQUENCE = 10071
@@ -191,10 +191,10 @@ class Stream:
         except (OSError, nats.errors.Error) as error:
             hosts = ", ".join(server.rpartition("@")[2].rpartition("/")[2] for server in servers)
             if _LOGIN_REJECTED in str(error):
-                text = f"NATS at {hosts} does not accept the login: --to nats://USER:PASSWORD@…"
+                text = f"NATS at {hosts} rejected the login: use --to nats://USER:PASSWORD@…"
                 raise RefusedError(text) from error
-            detail = "" if isinstance(error, NoServersError) else f" as it should: {error}"
-            raise TransientError(f"NATS does not answer at {hosts}{detail}") from error
+            detail = "" if isinstance(error, NoServersError) else f": {error}"
+            raise TransientError(f"cannot connect to NATS at {hosts}{detail}") from error
         return cls(connection, login, name, changed, server_errors)
 
     async def close(self) -> None:
@@ -349,8 +349,8 @@ class Stream:
         payload = entry.message.encode()
         if len(payload) + HEADERS_BYTES_MAX > self._nats.max_payload:
             raise RefusedError(
-                f"entry {entry.id} has {len(payload)} bytes, and the NATS server takes "
-                f"{self._nats.max_payload} with headers: raise its `max_payload`"
+                f"entry {entry.id} has {len(payload)} bytes, but the NATS server accepts only "
+                f"{self._nats.max_payload} including headers: raise its `max_payload`"
             )
         return payload
 
@@ -374,7 +374,7 @@ class Stream:
     def _handle_reply(self, data: bytes) -> None:
         """Handle an acknowledgement, or a rejection, which also applies to all later messages."""
         if not data:  # NATS sends an empty "no responders" reply if no stream has the subject.
-            self._fail(TransientError(f"no stream takes the subject {self._name} now"))
+            self._fail(TransientError(f"no stream is accepting the subject {self._name}"))
             return
         ack = msgspec.json.decode(data, type=_PublishAck)
         if ack.error is not None:
@@ -387,26 +387,26 @@ class Stream:
 
     def _handle_server_error(self, text: str) -> None:
         self._server_errors.append(text)
-        self._fail(TransientError(f"NATS refuses: {text}"))
+        self._fail(TransientError(f"NATS reported an error: {text}"))
 
     def _transient_error(self, error: Exception) -> TransientError:
         """Translate an error of `nats-py` or of the socket."""
         if isinstance(error, APIError) and error.err_code in _FULL:
             return TransientError(_STREAM_FULL.format(error.description))
         if self._server_errors:
-            return TransientError(f"NATS refuses: {self._server_errors.pop()}")
+            return TransientError(f"NATS reported an error: {self._server_errors.pop()}")
         detail = str(error) or type(error).__name__
-        return TransientError(f"JetStream does not answer as it should: {detail}")
+        return TransientError(f"a JetStream request failed: {detail}")
 
     def _publish_error(self, error: _Error) -> Exception:
         if error.err_code == _TOO_LARGE:
             edit = f"`nats stream edit {self._name} --max-msg-size=-1`"
-            return RefusedError(f"the stream does not take an entry that is so large: {edit}")
+            return RefusedError(f"an entry exceeds the stream's message size limit: run {edit}")
         if error.err_code in _FULL:
             return TransientError(_STREAM_FULL.format(error.description))
         if error.err_code == _WRONG_LAST_SEQUENCE:
-            return MovedError("the stream has another end than it had")
-        return TransientError(f"JetStream refuses: {error.description}")
+            return MovedError("another publisher has written to the stream")
+        return TransientError(f"JetStream rejected a message: {error.description}")
 
     def _fail(self, error: Exception) -> None:
         self._failure = self._failure or error

@@ -155,7 +155,7 @@ def test_damage_that_hides_no_id_is_named_by_the_next_one(tmp_path):
     flip(segment(tmp_path / "master"), at + 40)
     result = verify(tmp_path / "master")
     assert result.exit_code == 7
-    assert f"what stands before id 7 does not verify: {SEGMENT} at byte {at}: " in result.stderr
+    assert f"the data before id 7 does not verify: {SEGMENT} at byte {at}: " in result.stderr
 
 
 @pytest.mark.parametrize("size_left", [0, 1, 100])
@@ -229,7 +229,7 @@ def test_a_batch_that_was_not_finished_is_no_damage(master):
     result = verify(master)
     assert result.exit_code == 0
     assert result.stderr == (
-        "    master: 23 bytes of a batch that was not finished follow the head: no damage\n"
+        "    master: 23 bytes of an incomplete batch follow the head; this is not damage\n"
     )
 
 

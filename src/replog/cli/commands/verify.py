@@ -92,7 +92,7 @@ def verify(
 def check(
     histories: Annotated[
         list[str],
-        typer.Argument(metavar="RUN.jsonl", help="histories; - is standard input"),
+        typer.Argument(metavar="RUN.jsonl", help="History files; - reads standard input."),
     ],
     output: OutputOption = None,
     as_json: JsonOption = False,
@@ -100,12 +100,12 @@ def check(
     """Check a recorded history for consistency violations.
 
     \b
-    replog check run.jsonl                        one run
-    replog check runs/*.jsonl --json              many, an object for each
-    zcat run.jsonl.gz | replog check -            standard input
+    replog check run.jsonl                        check one run
+    replog check runs/*.jsonl --json              check many, with one JSON object each
+    zcat run.jsonl.gz | replog check -            read standard input
 
     docs/internals/histories.md says what to record and what each finding means. No node
-    is operations. Exit code 7 says that a promise was broken: which, by what, and in which line.
+    is contacted. Exit code 7 means that a guarantee was violated; the output gives the line.
     """
     form = chosen(output, as_json=as_json)
     gc.disable()  # Parsing creates no garbage, and collection would take a third of the time.
