@@ -191,7 +191,7 @@ def test_client_append_accepts_a_cursor_as_its_condition(master):
         assert client.append("b", expect=f"1-{OWN}").id == 2
         assert client.append_many(["c"], expect=f"2-{OWN}").first == 3
         for wrong in ("x", "1-x", "-1", "1.5"):
-            with pytest.raises(ValueError, match="place"):
+            with pytest.raises(ValueError, match="cursor"):
                 client.append("b", expect=wrong)
 
 
