@@ -1,7 +1,4 @@
-"""`Client` for threads and `AsyncClient` for asyncio: two faces of the calls in `calls`.
-
-NETWORK.
-"""
+"""`Client` for threads and `AsyncClient` for asyncio. Both wrap the calls in `operations.py`."""
 
 from __future__ import annotations
 
@@ -76,18 +73,21 @@ def _call(
 def _iterates(
     call: Callable[Q, object], returns: type | GenericAlias
 ) -> Callable[[Callable[P, R]], Callable[P, R]]:
-    """Give a method the words and parameters of a call that gives in lists what it gives singly."""
+    """Copy an operation's docstring and parameters to a method that flattens its lists."""
 
     def with_its_words(method: Callable[P, R]) -> Callable[P, R]:
         perform = functools.wraps(call)(method)
-        perform.__annotations__ = {**call.__annotations__, "return": returns}  # it is shared
+        perform.__annotations__ = {
+            **call.__annotations__,
+            "return": returns,
+        }  # Copy the shared dict.
         return method
 
     return with_its_words
 
 
 class _Standing:
-    """Which entries came last, and how many of them have been given."""
+    """The latest list of entries, and how many of them have been yielded."""
 
     def __init__(self) -> None:
         self._part = Part((), "")
@@ -109,23 +109,23 @@ _Trace: TypeAlias = TracebackType | None
 
 
 def _error_of(kind: _Error, value: object, trace: _Trace) -> BaseException:
-    """Return what a generator is to raise, from all that `throw` takes."""
+    """Build the exception from the arguments of a generator's `throw`."""
     if isinstance(kind, type):
         kind = value if isinstance(value, kind) else kind() if value is None else kind(value)
     return kind.with_traceback(trace or kind.__traceback__)
 
 
 class _Placed:
-    """An iteration over entries that knows where it stands."""
+    """An iterator over entries that tracks its cursor."""
 
     def __init__(self) -> None:
-        self._standing = _Standing()  # not itself: it must end with whoever reads its generator
+        self._standing = _Standing()  # A separate object avoids a cycle with the generator.
 
     @property
     def place(self) -> str | None:
-        """Where to go on behind the last entry that came: store it, and give it as `from_`.
+        """The cursor after the last entry yielded, or None before the first one.
 
-        None before the first one.
+        Store it, and pass it as `from_` to resume.
         """
         return self._standing.place
 
@@ -193,7 +193,7 @@ async def _one_by_one(
 
 
 class AsyncReading(_Placed, AsyncGenerator[Entry, None]):
-    """Entries one by one."""
+    """The iterator that `read` and `follow` return."""
 
     def __init__(self, parts: Entries) -> None:
         super().__init__()
@@ -217,10 +217,9 @@ def _each_topic_awaited(topics: Topics) -> AsyncGenerator[Topic, None]:
 
 
 class AsyncClient:
-    """A client of a replicated log, as `Client`: the same calls, awaited.
+    """The asyncio version of `Client`, with the same arguments and methods.
 
     `read`, `follow` and `topics` are asynchronous iterators: `async for entry in client.follow():`.
-    Its arguments are those of `Client`.
     """
 
     def __init__(
@@ -261,9 +260,9 @@ class AsyncClient:
         await self.close()
 
     async def close(self) -> None:
-        """Close the connections. The client can do nothing more then.
+        """Close the connections. Later calls raise `ClosedError`.
 
-        An `AsyncProducer` that nobody closed sends what it took before.
+        Any `AsyncProducer` that is still open first sends the appends that it has accepted.
         """
         while self.before_close:
             await self.before_close.pop()()
@@ -313,7 +312,7 @@ class AsyncClient:
 
 
 def run(call: Coroutine[object, None, T]) -> T:
-    """Perform a call of a `Client`: it never waits for an event loop, and its first step is all."""
+    """Run a coroutine of a `Client`. It never suspends, so it finishes in one step."""
     try:
         call.send(None)
     except StopIteration as end:
@@ -323,7 +322,7 @@ def run(call: Coroutine[object, None, T]) -> T:
 
 
 def lists_of(lists: AsyncGenerator[L, None]) -> Generator[L, None, None]:
-    """Step through an iteration of a `Client`."""
+    """Turn an asynchronous iterator of a `Client` into a blocking one."""
 
     async def step() -> L | None:
         return await anext(lists, None)
@@ -366,7 +365,7 @@ def _each_of(
 
 
 class Reading(_Placed, Generator[Entry, None, None]):
-    """Entries one by one."""
+    """The iterator that `read` and `follow` return."""
 
     def __init__(self, parts: Entries) -> None:
         super().__init__()
@@ -390,18 +389,18 @@ class Client:
     """A client of a replicated log. Threads may share one.
 
     Args:
-        urls: of one or more nodes, as a list or a comma-separated string. Appends find the
+        urls: the URLs of one or more nodes, as a list or a comma-separated string. Appends find the
             master, and reads use any node.
-        retry_for: how many seconds a call goes on after its first failure; None is for ever,
-            0 tries each node once. Waiting for `w` is no failure.
-        connect_timeout: seconds.
-        on_retry: is called with what a call met, before it asks the nodes again.
+        retry_for: seconds that a call retries after its first failure. None retries forever, and 0
+            tries each node once. Waiting for `w` does not count as a failure.
+        connect_timeout: seconds to wait for a connection.
+        on_retry: called with the error before each retry.
         headers: sent with each request, for a proxy in front of the nodes.
-        token: what the nodes want to see, else that in the variable REPLOG_TOKEN; "" shows none.
-            One that is given for https URLs alone is never sent without encryption.
-        ca: a file or directory of certificates to trust at https URLs, in place of those that
-            SSL_CERT_FILE, SSL_CERT_DIR or the system name.
-        transport: in place of the network, for tests.
+        token: the access token. The default is the variable REPLOG_TOKEN, and "" sends none. If all
+            `urls` are https, the token is never sent unencrypted.
+        ca: a file or directory of CA certificates for https URLs. It replaces those of
+            SSL_CERT_FILE, SSL_CERT_DIR or the system.
+        transport: replaces the network, for tests.
     """
 
     def __init__(
@@ -442,9 +441,9 @@ class Client:
         self.close()
 
     def close(self) -> None:
-        """Close the connections, and end the calls of other threads: nothing can be done then.
+        """Close the connections and interrupt other threads' calls. Later calls raise an error.
 
-        A `Producer` that nobody closed sends what it took before.
+        Any `Producer` that is still open first sends the appends that it has accepted.
         """
         while self.before_close:
             self.before_close.pop()()

@@ -1,6 +1,6 @@
-"""What can go wrong in a call of a client: a small tree that mirrors the problems of a node.
+"""The client's exceptions. The subclasses of `ProblemError` mirror a node's error types.
 
-PURE. docs/reference/http.md lists the problems.
+PURE. docs/reference/errors.md lists them.
 """
 
 from __future__ import annotations
@@ -10,15 +10,15 @@ from dataclasses import dataclass, field
 
 
 class ClientError(Exception):
-    """Everything that a call of this client raises on its own account."""
+    """The base class of the client's own exceptions."""
 
 
 class UnreachableError(ClientError):
-    """No node took the request as long as the call went on trying: nothing was stored.
+    """No node accepted the request before the retries ran out. Nothing was stored.
 
     Attributes:
-        url: of the node that was asked; None where the error is about several.
-        reason: why the connection failed; None where something answered in the node's place.
+        url: the node's URL, or None if the error concerns several nodes.
+        reason: why the connection failed, or None if a proxy responded instead of the node.
     """
 
     def __init__(self, text: str, *, url: str | None = None, reason: str | None = None) -> None:
@@ -28,17 +28,17 @@ class UnreachableError(ClientError):
 
 
 class InDoubtError(ClientError):
-    """The append left, and no answer says what became of it: the entry may be stored.
+    """The append was sent, but its outcome is unknown: the entry may be stored.
 
-    Append it again with `key`: it is stored once, until 100,000 further entries are. Then the nodes
-    have forgotten the key: look into the log first. The `__cause__` is what the call met last.
+    Append it again with `key`, and it is stored only once. The nodes forget a key after 100,000
+    further entries; after that, check the log first. `__cause__` is the call's last error.
 
     Attributes:
-        key: of the append, or of the batch; None where each message has a key of its own.
-        messages: of the batch of a producer, which can be repeated only as a whole:
-            `client.append_many(error.messages, key=error.key, topics=error.topics)`. Empty for
-            other appends.
-        topics: one for each of `messages`; None where none of them has one.
+        key: the idempotency key of the append or batch; None if each message has its own.
+        messages: a producer's batch, which must be resent as a whole:
+            `client.append_many(error.messages, key=error.key, topics=error.topics)`. It is empty
+            for other appends.
+        topics: the topic of each of `messages`, or None if no message has a topic.
     """
 
     def __init__(
@@ -59,19 +59,19 @@ class InDoubtError(ClientError):
 
 
 class NotANodeError(ClientError):
-    """What answered is no node of a replicated log, or something on the way to it."""
+    """The response did not come from a replog node. Check the URL and any proxy."""
 
 
 class OtherLogError(ClientError):
-    """A node holds another log than the one followed so far: its ids are other entries."""
+    """A node has a different log than the one read so far, so its ids mean other entries."""
 
 
 class ClosedError(ClientError):
-    """The client or the producer was closed before, or the producer is another process'."""
+    """The client or producer is closed, or the producer belongs to another process."""
 
 
 class NotSentError(ClientError):
-    """An append that a producer took and did not send, because one before it failed."""
+    """A producer accepted this append but did not send it, because an earlier one failed."""
 
     def __init__(self, before: ClientError) -> None:
         super().__init__(before)
@@ -83,12 +83,12 @@ class NotSentError(ClientError):
 
 @dataclass(frozen=True, slots=True)
 class Problem:
-    """A node's answer in the form of RFC 9457.
+    """A node's error response, as RFC 9457 problem details.
 
     Attributes:
-        name: the last part of `type`, as docs/reference/http.md lists it.
-        members: what the answer holds beside the five members of every problem.
-        retry_after_s: what the header Retry-After says.
+        name: the last part of `type`, as listed in docs/reference/errors.md.
+        members: the fields other than `type`, `title`, `status`, `detail` and `retryable`.
+        retry_after_s: the value of the Retry-After header.
     """
 
     name: str
@@ -102,7 +102,7 @@ class Problem:
 
 
 class ProblemError(ClientError):
-    """A node refused: `problem.detail` says what to do. Nothing was stored by this request."""
+    """A node rejected the request, which stored nothing. `problem.detail` says what to do."""
 
     def __init__(self, problem: Problem) -> None:
         super().__init__(problem)
@@ -121,20 +121,20 @@ class ProblemError(ClientError):
 
 
 class RequestError(ProblemError):
-    """The request is wrong as it stands: 4xx."""
+    """The request is invalid (4xx)."""
 
 
 class NotAllowedError(RequestError):
-    """No node takes the token for this, or there is none: see `token` of `Client`."""
+    """The token is missing, invalid or lacks the required role. See `token` in `Client`."""
 
     @property
     def role(self) -> str | None:
-        """What the token lacks; None where it does not count at all."""
+        """The role that the token lacks, or None if the token is missing or invalid."""
         return self._text("role")
 
 
 class TooLargeError(RequestError):
-    """A message, or a batch, is above a limit of the node."""
+    """A message or a batch exceeds the node's size limit."""
 
     @property
     def limit(self) -> int | None:
@@ -142,7 +142,7 @@ class TooLargeError(RequestError):
 
 
 class UnknownIdError(RequestError):
-    """There is no such entry, or this node does not show it yet."""
+    """The entry does not exist, or is not yet visible on this node."""
 
     @property
     def committed_id(self) -> int | None:
@@ -150,7 +150,7 @@ class UnknownIdError(RequestError):
 
 
 class NotTheMasterError(RequestError):
-    """Only secondaries answered, and none of them knows its master."""
+    """Only secondaries responded, and none of them knows the master."""
 
     @property
     def master(self) -> str | None:
@@ -158,16 +158,16 @@ class NotTheMasterError(RequestError):
 
 
 class TrimmedError(RequestError):
-    """What was asked for stands before the first entry that the nodes still have."""
+    """The requested entries have been trimmed from the log."""
 
     @property
     def first_id(self) -> int | None:
-        """From where on the log can be read."""
+        """The first id that can still be read."""
         return self._number("first")
 
 
 class PreconditionFailedError(RequestError):
-    """The log does not end at `expect` any more, or the topic has an entry behind that."""
+    """The log no longer ends at `expect`, or the topic has a later entry."""
 
     @property
     def last_id(self) -> int | None:
@@ -182,7 +182,7 @@ class PreconditionFailedError(RequestError):
 
 
 class KeyReusedError(RequestError):
-    """The key belongs to an entry with another message or topic."""
+    """The idempotency key was already used with a different message or topic."""
 
     @property
     def id(self) -> int | None:
@@ -190,31 +190,31 @@ class KeyReusedError(RequestError):
 
 
 class UnavailableError(ProblemError):
-    """The cluster cannot do it now: 503 and 507."""
+    """The cluster cannot serve the request at the moment (503 or 507)."""
 
 
 class NoQuorumError(UnavailableError):
-    """The master does not reach as many nodes as it is configured to."""
+    """The master cannot reach the required number of nodes."""
 
 
 class SupersededError(UnavailableError):
-    """Another master reigns, and none of the client's nodes is it."""
+    """A newer master has taken over, and it is not among the client's nodes."""
 
 
 class LogFoundElsewhereError(UnavailableError):
-    """The master lost its directory while a secondary holds the log: see `replog restore`."""
+    """The master lost its data directory, but a secondary has the log. See `replog restore`."""
 
 
 class DamagedError(UnavailableError):
-    """Part of the log does not verify on that node, and is not served."""
+    """Part of the log is corrupt on that node, which therefore does not serve it."""
 
 
 class OverloadedError(UnavailableError):
-    """Too much waits at the node."""
+    """The node has too many pending requests."""
 
 
 class StoppingError(UnavailableError):
-    """The node was told to stop."""
+    """The node is shutting down."""
 
 
 class DiskFullError(UnavailableError):
@@ -222,7 +222,7 @@ class DiskFullError(UnavailableError):
 
 
 class NotFreshError(UnavailableError):
-    """No node was as fresh as the read asks for, within its `timeout`."""
+    """No node met the read's consistency requirement within its `timeout`."""
 
     @property
     def committed_id(self) -> int | None:
@@ -230,8 +230,10 @@ class NotFreshError(UnavailableError):
 
 
 class InternalError(ProblemError):
-    """A defect of the node. An append that met one may be stored, so it is asked again under its
-    key, and raises `InDoubtError` in the end.
+    """The node hit an internal error.
+
+    An append may still have been stored. The client retries it with the same key, and raises
+    `InDoubtError` if the error persists.
     """
 
 
@@ -257,7 +259,7 @@ ERROR_OF_PROBLEM: Mapping[str, type[ProblemError]] = {
     "too-far-behind": NotFreshError,
     "no-master": NotFreshError,
 }
-"""What has no class of its own is a `RequestError` below 500, else an `UnavailableError`."""
+"""Other error types become a `RequestError` below status 500, or else an `UnavailableError`."""
 
 
 def error_of(problem: Problem) -> ProblemError:

@@ -1,6 +1,6 @@
-"""What a client can be asked, each call once, for `AsyncClient` and `Client` alike.
+"""The operations of the client API, implemented once for `AsyncClient` and `Client`.
 
-Both take their methods, signatures and docstrings from here.
+Both classes take their methods, signatures and docstrings from here.
 """
 
 from __future__ import annotations
@@ -70,7 +70,7 @@ from replog.client.wire import (
 
 
 class Operations:
-    """The calls of one client. `asking`: how it asks its nodes."""
+    """The operations of one client, which sends its requests through `asking`."""
 
     def __init__(self, asking: Retrier) -> None:
         self.asking = asking
@@ -90,30 +90,30 @@ class Operations:
         topic: str | None = None,
         retry_for: float | None = None,
     ) -> Appended:
-        """Append one entry and wait until `w` nodes hold it on disk.
+        """Append one entry and wait until `w` nodes have it on disk.
 
-        Safe to call with retries: every append carries a key, so it is stored once.
+        Retries are safe: every append carries an idempotency key, so it is stored only once.
 
         Args:
             message: a string; or a dict, list or dataclass, which is stored as compact JSON.
-            w: 1, 2 …, "majority" or "all"; None leaves it to the node ("all" by default).
-            timeout: seconds after which it comes back, pending, or with an error where no node
-                was reached; None waits for `w` as long as it takes.
+            w: 1, 2 …, "majority" or "all"; None uses the node's setting ("all" by default).
+            timeout: seconds after which the call returns a pending result, or raises if no node was
+                reached. None waits for `w` indefinitely.
             key: your own idempotency key, a UUID or 1 to 255 bytes of text; None generates one.
-            expect: store it only if this is the last id of the log; with a topic, only if that has
-                no entry behind this id. 0 means none at all. A dict gives such an id for each of
+            expect: append only if this is the log's last id, or, with a topic, only if the topic
+                has no later entry. 0 means no entries at all. A dict gives such an id for each of
                 several topics, which the append does not have to write.
-            topic: what the entry belongs to, 1 to 255 bytes; the first entry makes it.
-            retry_for: how many seconds to go on after a failure once something that this client
-                appended may be stored, in place of the client's own, and also when `timeout` has
-                passed: that is for `w` alone then.
+            topic: the entry's topic, 1 to 255 bytes. A topic is created by its first entry.
+            retry_for: seconds to retry after a failure, once any append of this client may be
+                stored. It replaces the client's setting, and `timeout` then limits only the wait
+                for `w`.
 
         Raises:
-            InDoubtError: it may be stored; append it again with the error's `key`. Every other
-                error says that nothing was stored.
-            UnreachableError: no node was there.
-            NotANodeError: what answered is no node.
-            ProblemError: refused, in one of its kinds.
+            InDoubtError: the entry may be stored; append it again with the error's `key`. Every
+                other error means that nothing was stored.
+            UnreachableError: no node could be reached.
+            NotANodeError: the response did not come from a node.
+            ProblemError: a node rejected the append; the subclass gives the reason.
         """
         key, text = self._key(key), text_of(message)
         result = await self._append(
@@ -139,17 +139,17 @@ class Operations:
         topics: Iterable[str | None] | None = None,
         retry_for: float | None = None,
     ) -> AppendedMany:
-        """Append a batch: all of it with consecutive ids, or nothing.
+        """Append a batch atomically, with consecutive ids.
 
-        A node takes up to 10,000 entries and 16 MiB at once; a `Producer` makes batches of
-        any number of appends. Arguments and errors are those of `append`.
+        A node accepts up to 10,000 entries and 16 MiB at once; a `Producer` batches any number of
+        appends. The other arguments and the errors are those of `append`.
 
         Args:
-            key: of the whole batch.
-            keys: in place of `key`, one for each message.
-            topic: of the whole batch.
-            topics: in place of `topic`, one for each message, or None for it. If `expect` is a
-                single id, they must all be the same.
+            key: one idempotency key for the whole batch.
+            keys: one key per message, instead of `key`.
+            topic: one topic for the whole batch.
+            topics: one topic or None per message, instead of `topic`. If `expect` is a single id,
+                they must all be the same.
         """
         listed = [text_of(message) for message in list_of(messages, "messages")]
         own_keys = None if keys is None else [key_text(one) for one in list_of(keys, "keys")]
@@ -207,10 +207,10 @@ class Operations:
         appending = AppendOperation(self.asking, make, decode, terms, key, started, retry_for)
         return await appending.until_held()
 
-    # --- receipts -------------------------------------------------------------------------------
+    # --- acknowledgements -----------------------------------------------------------------------
 
     async def acks(self, id: Place, *, w: WriteConcern | None = None) -> Acks:
-        """Return which nodes hold the entry now, and whether `w` (default: all) is met."""
+        """Return which nodes have the entry now, and whether `w` (default: all) is met."""
         request = acks_request(id, w=w, wait_s=None)
         return await self.asking.master(
             lambda url: Call(url, request, ANSWER_WITHIN_S),
@@ -221,10 +221,10 @@ class Operations:
     async def wait_for(
         self, id: Place, *, w: WriteConcern | None = None, timeout: float | None = None
     ) -> Acks:
-        """Wait until `w` nodes (default: all) hold a stored entry: appends nothing.
+        """Wait until `w` nodes (default: all) have an entry that is already stored.
 
-        It comes back with `is_met` False when `timeout` seconds have passed, or raises what it
-        met where no node told then; None waits as long as it takes.
+        After `timeout` seconds, the call returns with `is_met` False, or raises the last error if
+        no node responded. None waits indefinitely.
         """
         clock = self._surroundings.clock
         ends_at = inf if timeout is None else clock() + timeout
@@ -253,18 +253,18 @@ class Operations:
         level: Level | None = None,
         timeout: float | None = None,
     ) -> Entry:
-        """Return one entry, from any node. What this client appended is found at once.
+        """Return one entry from any node. A client always sees its own appends.
 
         Args:
-            details: with its topic, time and author.
-            min_id: the node must show the log up to here.
-            max_lag: seconds; the node must have been level with its master since.
-            level: "master" checks with the master at that moment: linearizable.
-            timeout: how many seconds it may take until a node is so fresh, 10 by default.
+            details: include the entry's topic, time and author.
+            min_id: the node must serve the log at least up to this id.
+            max_lag: the node must have been caught up with the master within this many seconds.
+            level: "master" confirms the read with the master, which makes it linearizable.
+            timeout: seconds to wait for a node that meets these requirements, 10 by default.
 
         Raises:
             UnknownIdError: there is no such entry.
-            NotFreshError: no node was so fresh in time.
+            NotFreshError: no node met the requirements in time.
         """
         known = min(id_and_log(id)[0], self.nodes.seen_id)
         fresh = self._fresh(known if min_id is None else min_id, max_lag, level, timeout)
@@ -298,22 +298,22 @@ class Operations:
     ) -> Entries:
         """Iterate over the entries that were committed when the iteration began, in order.
 
-        Pages are fetched as they are needed, each from a node that is well. It shows at least
-        what this client appended or read before. The other arguments are those of `get`.
+        Pages are fetched on demand from any healthy node. They include everything that this client
+        has appended or read before. The other arguments are those of `get`.
 
         Args:
-            from_: the first id, or the `place` of an earlier iteration; None is the beginning.
-            limit: how many entries at the most.
-            last: the last so many entries, in place of `from_`.
+            from_: the first id, or the cursor (`place`) of an earlier iteration; None is the start.
+            limit: the maximum number of entries.
+            last: read the last N entries, instead of starting at `from_`.
             since: start at this time instead of at `from_`. It is a datetime with a time zone, an
                 RFC 3339 time, or an age such as "15m" or "7d".
             until: stop before this time, which is given like `since`.
-            topic: only its entries, which `limit` and `last` count then; "order-*" is all topics
-                with that prefix, and "*" is all entries. Each entry has its topic.
+            topic: only this topic's entries, to which `limit` and `last` then apply. "order-*" is a
+                prefix, and "*" is all entries. Each entry includes its topic.
             by: only the entries that the token with this name appended.
             contains: only the entries whose message contains this literal, case-sensitive text.
-            details: each with its topic, time and author.
-            page: how many entries a request fetches; None makes pages of about 2 MiB.
+            details: include each entry's topic, time and author.
+            page: the number of entries per request; None makes pages of about 2 MiB.
         """
         fresh = self._fresh(
             self.nodes.seen_id if min_id is None else min_id, max_lag, level, timeout
@@ -333,28 +333,27 @@ class Operations:
         details: bool = False,
         retry_for: float | None = None,
     ) -> Entries:
-        """Iterate over the log and wait for what comes: each entry once, in order, for ever.
+        """Iterate over the log forever, waiting for new entries. Each comes once, in order.
 
-        A node that restarts or goes away is replaced by another one, and the iteration goes on
-        behind the last entry. Close the iterator, or leave the loop, to end it. Its `place` is a
-        text to store: given as `from_`, it goes on behind the last entry, and in no other log.
+        If a node fails, the iteration resumes after the last entry at another node. Close the
+        iterator, or leave the loop, to end it. The iterator's `place` is a cursor that you can
+        store and pass as `from_` to resume. A cursor is valid only for the same log.
 
         Args:
-            from_: the first id, 1 for everything, or the `place` of an earlier iteration; None
-                begins with what comes once the iteration has begun, which is when the first entry
-                is asked for.
-            topic: only its entries; "order-*" is a prefix, and "*" is all entries, as in `read`.
-            details: each with its topic, time and author.
-            retry_for: seconds without any node after which it raises; None is never, once a
-                node was reached.
+            from_: the first id (1 for everything), or the cursor of an earlier iteration. None
+                yields only entries that are committed after the first entry is requested.
+            topic: only this topic; "order-*" is a prefix, and "*" is all entries, as in `read`.
+            details: include each entry's topic, time and author.
+            retry_for: raise after this many seconds without a reachable node. None retries forever,
+                once a node has been reached.
         """
         topic = filter_text(topic, "topic")
         return follow_log(self.asking, from_, topic=topic, details=details, retry_for_s=retry_for)
 
     def topics(self, prefix: str = "") -> Topics:
-        """Iterate over the topics that begin with `prefix`, in the byte order of their names.
+        """Iterate over the topics that start with `prefix`, in the byte order of their names.
 
-        Pages are fetched as they are needed. They show at least what this client appended.
+        Pages are fetched on demand, and reflect everything that this client has appended.
         """
         prefix = filter_text(prefix, "prefix") or ""
         if "*" in prefix:  # No topic contains it, so the list would always be empty.
@@ -399,7 +398,7 @@ class Operations:
             lambda url: Call(url, request, ANSWER_WITHIN_S), lambda _: None, within_s=None
         )
 
-    # --- inside ---------------------------------------------------------------------------------
+    # --- helpers --------------------------------------------------------------------------------
 
     def _fresh(
         self, min_id: Place, max_lag: float | None, level: Level | None, timeout: float | None
@@ -409,7 +408,7 @@ class Operations:
     # --- the cluster ----------------------------------------------------------------------------
 
     async def status(self) -> Status:
-        """Ask every node of this client how it is, and those that they name."""
+        """Return the status of this client's nodes, and of the members that they report."""
         nodes: list[NodeStatus] = []
         unreachable: dict[str, str] = {}
         queue = list(self.nodes.urls)
@@ -422,7 +421,7 @@ class Operations:
                     unreachable[url] = str(error)
                     continue
                 if node.node_id in {other.node_id for other in nodes if other.node_id is not None}:
-                    continue  # its URL can be spelt in several ways
+                    continue  # One node can have several URLs.
                 nodes.append(node)
                 named = (*node.members, *(other.url for other in node.secondaries))
                 queue += [other for other in named if other not in queue]
@@ -451,29 +450,29 @@ def _topic(given: str | None) -> str | None:
     return None if given is None else topic_of(given)
 
 
-# --- appending until enough nodes hold it -------------------------------------------------------
+# --- waiting for the write concern --------------------------------------------------------------
 
 STORED_WITHIN_S = 1.0
-"""How long the request of an append itself waits for `w`; then the node tells the id.
+"""How long the append request itself waits for `w` before the node returns the id.
 
-What waits for long is cut somewhere, and sent again it is stored again, where the nodes forgot its
-key meanwhile: a busy log needs a second for that.
+A long request risks being cut off and resent. It would then be stored twice if the nodes had
+forgotten its key, which takes a busy log only a second.
 """
 FIRST_ACKS_WAIT_S = 1.0
-"""The first question for who holds an entry, which also tells what node answers at that URL."""
+"""The wait of the first acknowledgements request, which also identifies the node at that URL."""
 ACKS_WAIT_S = 30.0
-"""Each further one; proxies often cut what takes 60 s."""
+"""The wait of each later request. Proxies often cut off requests after 60 s."""
 
 A = TypeVar("A", Appended, AppendedMany)
 
 
 @dataclass(slots=True)
 class AcceptingMaster:
-    """The master that stored an append: at any other one its id may be another entry's.
+    """The master that stored an append. At another master, the id may mean a different entry.
 
     Attributes:
-        node_id: None until it has told who holds the entry.
-        is_gone: another node answers at its URL.
+        node_id: None until the master has reported the entry's acknowledgements.
+        is_gone: a different node now responds at the master's URL.
     """
 
     url: str
@@ -481,7 +480,7 @@ class AcceptingMaster:
     is_gone: bool = False
 
     def has_told(self, acks: Acks) -> bool:
-        """Return whether it was this node that said `acks`."""
+        """Return whether `acks` came from this master."""
         node_id = acks.nodes[0].node_id if acks.nodes else None
         self.is_gone = self.node_id is not None and node_id != self.node_id
         if not self.is_gone:
@@ -491,12 +490,12 @@ class AcceptingMaster:
 
 @dataclass(slots=True)
 class AppendOperation(Generic[A]):
-    """One append, from its first request until `terms` are met.
+    """One append, from its first request until its write concern is met.
 
     Attributes:
-        make: its request on certain terms.
-        started: when the call of the user began.
-        retry_for_s: as `Asking.master` takes it.
+        make: builds the request from the options.
+        started: when the user's call began.
+        retry_for_s: as in `Retrier.master`.
     """
 
     asking: Retrier
@@ -509,10 +508,10 @@ class AppendOperation(Generic[A]):
     _keeper: AcceptingMaster = field(default_factory=lambda: AcceptingMaster(""))
 
     async def until_held(self) -> A:
-        """Store it, and wait until `w` nodes hold it, or the time is up.
+        """Store the append, and wait until `w` nodes have it or the time is up.
 
         Raises:
-            ClientError: as `Asking.master`; once it was stored, an `InDoubtError` alone.
+            ClientError: as in `Retrier.master`. Once the append is stored, only `InDoubtError`.
         """
         pauses = RetryBudget(self.asking.surroundings, retry_for_s=None)
         stored = await self._store(self.terms, self._doubt())
@@ -571,7 +570,7 @@ class AppendOperation(Generic[A]):
         )
 
     async def _wait(self, stored: A) -> Acks | None:
-        """Ask the node that stored it who holds it; None where it does not tell."""
+        """Fetch the acknowledgements from the accepting master, or return None if that fails."""
         longest_s = FIRST_ACKS_WAIT_S if self._keeper.node_id is None else ACKS_WAIT_S
         wait_s = round(min(longest_s, self._left_s()), 3)
         request = acks_request(_ids(stored)[-1], w=self.terms.w, wait_s=wait_s)
@@ -584,13 +583,13 @@ class AppendOperation(Generic[A]):
             raise InDoubtError(str(error), self.key) from error
 
     async def _find_again(self, stored: A) -> A:
-        """Return where it is in the log of the master that is there now.
+        """Look up the append in the current master's log.
 
-        That one may have begun without it, and given its id to another entry. So it is asked by the
-        key, and told to store it only where the log ends right before it: never a second time.
+        A new master may lack the entry and have reused its id. So the append is resent with its key
+        and on the condition that the log ends just before it, which rules out a duplicate.
 
-        What has topics cannot say so: a condition is about the end of one topic. It is sent again
-        as it was, while no node can have forgotten its key.
+        An append with topics cannot use that condition, because `expect` then refers to a topic. It
+        is resent unchanged, but only while no node can have forgotten its key.
         """
         ids = _ids(stored)
         terms, doubt = replace(self.terms, expect=ids[0] - 1), self._doubt()
@@ -609,7 +608,7 @@ class AppendOperation(Generic[A]):
                     f"so far behind the end of the log: look whether it is there ({error})",
                     self.key,
                 ) from error
-            return stored  # the key is forgotten, and the id holds
+            return stored  # The key is forgotten, but the id is still valid.
         except InDoubtError:
             if self._left_s() > 0:
                 raise
@@ -619,7 +618,7 @@ class AppendOperation(Generic[A]):
         return stored
 
     async def _is_keeper_there(self) -> bool:
-        """Return whether the master that stored it is still there, so that its id holds."""
+        """Return whether the accepting master is still there, so that the id is still valid."""
         node_id = self._keeper.node_id
         if node_id is None:
             return False

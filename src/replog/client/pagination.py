@@ -1,6 +1,7 @@
-"""Iterations over the log: page by page up to its end, or following it for ever.
+"""Iterate over the log: in pages up to its current end, or as a stream that never ends.
 
-PURE. Each goes on at another node where one fails, and gives entries once, in order, in lists.
+PURE. Both iterators yield lists of entries, in order and without duplicates, and continue at
+another node if one fails.
 """
 
 from __future__ import annotations
@@ -80,9 +81,9 @@ SEARCH_WITHIN_S = 300.0
 FIRST_PAGE = 100
 PAGE_MAX = 10_000
 PAGE_BYTES = 2 << 20
-"""Pages grow to this size: entries are from 30 bytes to 1 MiB, and a page is held in memory."""
+"""The target size of a page in memory. Entries range from 30 bytes to 1 MiB."""
 PAGE_BYTES_MAX = 8 << 20
-"""Where a page is cut that came out larger, because entries are larger from there on."""
+"""The size at which a page is cut off if its entries are much larger than expected."""
 
 MakeRequest = Callable[[Mapping[str, Value]], Request]
 
@@ -92,8 +93,8 @@ class ReadRange:
     """Which part of the log to read; `from_`, `last` and `since` exclude each other.
 
     Attributes:
-        until: what was stored before this time alone.
-        details: each entry comes with its topic, time and author.
+        until: read only the entries that were stored before this time.
+        details: include each entry's topic, time and author.
     """
 
     from_: Place | None
@@ -128,7 +129,7 @@ async def ask(
     bytes_max: int | None = None,
     is_search: bool = False,
 ) -> Answer:
-    """Ask any node that is as fresh as `fresh` says."""
+    """Send a read to any node that satisfies `fresh`."""
     fresh_within_s = FRESH_WITHIN_S if fresh.timeout_s is None else fresh.timeout_s
 
     def make_call(url: str, wait_s: float) -> Call:
@@ -141,10 +142,10 @@ async def ask(
 
 
 async def read_pages(asking: Retrier, where: ReadRange, fresh: Freshness) -> Entries:
-    """Give the entries that were committed when the first page was asked for."""
+    """Yield the entries that were committed when the first page was requested."""
     counts = [count for count in (where.limit, where.last) if count is not None]
     left = min(counts, default=None)
-    start: dict[str, Value]  # without any of these, the first entry that is there
+    start: dict[str, Value]  # With none of these, reading starts at the log start.
     start = {"from": where.from_, "last": where.last, "since": where.since}
     kept: dict[str, Value]
     kept = {"until": where.until, "topic": where.topic, "by": where.by, "contains": where.contains}
@@ -162,14 +163,14 @@ async def read_pages(asking: Retrier, where: ReadRange, fresh: Freshness) -> Ent
         answer = await ask(asking, wanted, fresh, bytes_max=bytes_max, is_search=where.is_search)
         entries = decode_page(answer)
         if not entries and answer.is_cut:
-            page = 1  # an entry that is larger than a page: alone it is taken whole
+            page = 1  # The entry is larger than a page. A page of one entry is never cut.
             continue
         if end is None:
-            # Later pages may come from a node that is behind: it waits until it shows as much.
+            # Later pages may come from a node that lags, which must first catch up to `end`.
             end = committed_of(answer)
             fresh = replace(fresh, min_id=end or None, max_lag_s=None, level=None)
         while entries and entries[-1].id > end:
-            entries.pop()  # of a topic, whose entries may be anywhere up to the end and behind it
+            entries.pop()  # A filtered page can reach past `end`.
         if not entries:
             return
         next_id = entries[-1].id + 1
@@ -182,7 +183,7 @@ async def read_pages(asking: Retrier, where: ReadRange, fresh: Freshness) -> Ent
         yield Part(entries, log_of(answer))
         is_all = where.topic is None and where.until is None and not where.is_search
         if not is_all and not answer.is_cut and not has_more(answer):
-            return  # what was asked for ends here, though the log may not
+            return  # No more entries match the filter.
 
 
 def _page(where: Mapping[str, Value], query: Mapping[str, Value]) -> Request:
@@ -195,16 +196,16 @@ async def committed(asking: Retrier, fresh: Freshness, *, topic: str | None = No
     A token that is limited to some topics is accepted only if `topic` is a filter that it may read.
     """
     where: dict[str, Value] = {"limit": 0} if topic is None else {"last": 0, "topic": topic}
-    # Not HEAD: a refusal would come without the problem that says why.
+    # Not HEAD: an error response would have no body to explain it.
     answer = await ask(asking, partial(_page, where), fresh)
     return committed_of(answer)
 
 
 async def list_topics(asking: Retrier, prefix: str) -> Topics:
-    """Give the topics that begin with `prefix`, each once."""
+    """Yield each topic that starts with `prefix` once."""
     if asking.nodes.seen_id:
-        # A list of topics waits for nothing. So a node is found first that shows as much as this
-        # client knows of, and is the next to be asked.
+        # Listing topics cannot wait for freshness. So first find a node that has everything this
+        # client has seen; the next request goes to the same node.
         await committed(asking, Freshness(asking.nodes.seen_id))
     after: str | None = None
     while True:
@@ -220,16 +221,16 @@ async def list_topics(asking: Retrier, prefix: str) -> Topics:
 # --- following ----------------------------------------------------------------------------------
 
 SILENCE_S = 30.0
-"""A stream says something every 10 s."""
+"""The read timeout of a stream. A node sends a heartbeat every 10 s."""
 SILENT_BEATS = 3
-"""After so many signs of life without an entry, 15 to 30 s, a follower looks around."""
+"""After this many heartbeats without an entry (15 to 30 s), a subscriber checks the other nodes."""
 
 MASTER_WITHIN_S = 2.0
-"""How long a master is looked for, to begin behind what is new there."""
+"""How long `end_of_log` waits for the master's confirmation."""
 
 LOG_IS_ELSEWHERE = "log-found-elsewhere"
 WITHOUT_NEWS = frozenset({"no-master", "superseded", "disk-full", "disk-hangs", LOG_IS_ELSEWHERE})
-"""What a node says of itself that nothing new comes to: its stream stays open and silent."""
+"""The statuses of a node that receives no new entries, although its stream stays open."""
 
 
 async def follow_log(
@@ -242,7 +243,7 @@ async def follow_log(
 ) -> Entries:
     """Yield each entry from `first` on once. None starts after what is committed now."""
     if first is None:
-        # Fixed here: a stream that breaks before its first entry must not begin later.
+        # Fix the start now, or a reconnect before the first entry could skip entries.
         first = 1 + await end_of_log(asking, topic=topic)
     next_id, log = id_and_log(first)
     follower = _Follower(
@@ -278,15 +279,15 @@ async def end_of_log(asking: Retrier, *, topic: str | None = None) -> int:
 
 @dataclass(slots=True)
 class _Follower:
-    """How far one iteration is.
+    """The state of one `follow` iteration.
 
     Attributes:
-        next_id: the entry to give next, or the first that may be it.
-        topic: whose entries are followed; None is the whole log, "*" too.
-        retry_for_s: for `patience`, once a node was reached.
-        details: as in `Where`.
-        log_id: of the log that is followed; until a stream was open, how it has to begin.
-        url: of the node that is followed, or was last.
+        next_id: the lowest id that the next entry can have.
+        topic: the topic filter; None and "*" select the whole log.
+        retry_for_s: the retry limit that `patience` gets once a node has been reached.
+        details: as in `ReadRange`.
+        log_id: the id of the log, or only its required prefix until a stream has been opened.
+        url: the node that is or was last streamed from.
     """
 
     asking: Retrier
@@ -299,10 +300,10 @@ class _Follower:
     details: bool = False
 
     async def open_one(self, failures: Failures) -> Stream | None:
-        """Return the stream of a node; None where none is there, and `failures` say why.
+        """Open a stream at some node, or return None with the reasons in `failures`.
 
-        A node that nothing new comes to is followed only where no other one is there: what it
-        shows is true, and it may be all that is left.
+        A node that receives no new entries is the last resort. Its entries are still correct, and
+        it may be the only node left.
         """
         cut_off: list[NodeStatus] = []
         for url in self.asking.nodes.to_read():
@@ -316,15 +317,15 @@ class _Follower:
         for node in cut_off:
             if (stream := await self._open(node, failures)) is not None:
                 return stream
-        await self.asking.meet_others(failures)  # they are followed next
+        await self.asking.meet_others(failures)  # The next round includes any new node.
         return None
 
     async def _look_at(self, url: str, failures: Failures) -> NodeStatus | None:
-        """Return how a node is that can be followed; note in `failures` why one cannot.
+        """Return the status of a usable node, or record in `failures` why it is not usable.
 
         Raises:
-            OtherLogError: going on there would mix two logs.
-            ClientError: trying again would not change it.
+            OtherLogError: continuing at this node would mix two logs.
+            ClientError: the failure is permanent.
         """
         verdict = await self.asking.ask(Call(url, HEALTH, ANSWER_WITHIN_S))
         if not isinstance(verdict, Answer):
@@ -336,7 +337,7 @@ class _Follower:
             failures.add(TryOtherNode(error))
             return None
         if node.log_id is None or node.status == LOG_IS_ELSEWHERE:
-            # Whichever log it gets, it is not known to be the one that is followed elsewhere.
+            # This node may later get a different log than the one being read.
             self._is_reached()
             failures.errors.append(UnreachableError(f"{url} holds no log yet"))
             return None
@@ -369,18 +370,18 @@ class _Follower:
         return opened
 
     async def read(self, stream: Stream) -> Entries:
-        """Give what a stream brings, until it ends or another node is to be followed."""
+        """Yield a stream's entries until it ends or another node is a better source."""
         lines, beats, before = Lines(), 0, self.next_id
         try:
             while isinstance(data := await stream.read(), bytes) and data:
-                # A node sends what it was asked for; what is not the next entry is not handed on.
+                # Never pass on duplicates or gaps, even if a node sends them.
                 entries = [entry for entry in lines.feed(data) if entry.id >= self.next_id]
                 if not self._is_next([entry.id for entry in entries]):
                     break
                 if entries:
                     self.next_id = entries[-1].id + 1
                     self.asking.nodes.saw(self.next_id - 1)
-                yield Part(entries, self.log_id[:LOG_DIGITS])  # none is a sign of life
+                yield Part(entries, self.log_id[:LOG_DIGITS])  # An empty part is a heartbeat.
                 beats = 0 if data.strip() else beats + 1
                 if self._has_gaps and beats == SILENT_BEATS:
                     await self._pass_others()
@@ -399,14 +400,14 @@ class _Follower:
         return self.topic not in {None, EVERY_TOPIC}
 
     def _is_next(self, ids: list[int]) -> bool:
-        """Return whether `ids` can be what comes next."""
+        """Return whether `ids` are a valid continuation of the entries so far."""
         if self._has_gaps:
             return ids == sorted(set(ids))
         first = ids[0] if self.next_id == 1 and ids else self.next_id  # the log may be trimmed
         return ids == list(range(first, first + len(ids)))
 
     async def _is_cut_off(self) -> bool:
-        """Return whether another node shows more, or gets what is new where this one does not."""
+        """Return whether another node has the next entry, or is live while this one is cut off."""
         others = [other for other in self.asking.nodes.to_read() if other != self.url]
         others = others or await self.asking.meet_others(Failures())
         own = await self.asking.status(self.url) if others else None
@@ -424,7 +425,7 @@ class _Follower:
         return False
 
     async def _shows_next(self, node: NodeStatus) -> bool:
-        """Return whether a node has an entry to give next."""
+        """Return whether a node has the next matching entry."""
         if node.committed_id < self.next_id:
             return False
         if not self._has_gaps:
@@ -433,16 +434,16 @@ class _Follower:
         return page is not None and bool(page.body)
 
     async def _pass_others(self) -> None:
-        """Go on behind the entries of other topics that came since the last one.
+        """Advance `next_id` past the entries of other topics.
 
-        They may be trimmed before this topic has another one, and could not be asked for then.
+        Otherwise they could be trimmed while this topic is idle, and reconnecting would fail.
         """
         page = await self._next_page(self.url)
         if page is not None and not page.body:
             self.next_id = max(self.next_id, committed_of(page) + 1)
 
     async def _next_page(self, url: str) -> Answer | None:
-        """Return the page with the next entry of the topic, which is empty where there is none."""
+        """Return a page with the topic's next entry, if any, or None if the request fails."""
         where = {"from": self.next_id, "limit": 1, "topic": self.topic}
         verdict = await self.asking.ask(Call(url, page_request(where), ANSWER_WITHIN_S))
         return verdict if isinstance(verdict, Answer) else None

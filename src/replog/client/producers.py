@@ -1,8 +1,8 @@
 """`Producer` and `AsyncProducer`: send many appends as a few requests, in order.
 
-NETWORK. Appends wait in a `BatchQueue`, and a thread or a task sends one batch after another. A
-producer that is never closed still sends its appends before the program, its client or its event
-loop ends, and reports on stderr what it could not store.
+Appends wait in a `BatchQueue`, and a thread or a task sends one batch after another. A producer
+that is never closed still sends its appends before the program, its client or its event loop ends,
+and reports on stderr what it could not store.
 """
 
 from __future__ import annotations

@@ -36,21 +36,19 @@ from replog.client.wire import (
 )
 
 STATUSES_OF_PROXIES = frozenset({408, 425, 429})
-"""Beside 5xx: without a node's problem these come from something in front of one."""
+"""Without a node's problem details, these statuses and 5xx come from a proxy."""
 PROBLEMS_OF_NODES = "/problems/"
-"""How `type` of a node's problem begins. Gateways answer in this form too, and know nothing of
-what is stored.
-"""
+"""The prefix of `type` in a node's errors. Gateways also send problem details, with other types."""
 
 _MEMBERS_OF_ALL = {"type", "title", "status", "detail", "retryable"}
 
 
 @dataclass(frozen=True, slots=True)
 class TryOtherNode:
-    """This node cannot do it, or is none, and another one may.
+    """This URL cannot serve the request, but another node may.
 
     Attributes:
-        master: where it says to ask, if anywhere.
+        master: the master's URL, if the node reported one.
     """
 
     error: ClientError
@@ -62,8 +60,8 @@ class RetryLater:
     """The same request may succeed later, or at another node.
 
     Attributes:
-        after_s: the pause that the node asks for.
-        may_be_stored: nobody said that an append was refused.
+        after_s: the pause that the node requested.
+        may_be_stored: the failed request may still have stored an append.
     """
 
     error: ClientError
@@ -73,7 +71,7 @@ class RetryLater:
 
 @dataclass(frozen=True, slots=True)
 class PermanentFailure:
-    """An honest no: asking again would not change it."""
+    """The request was rejected, and a retry would get the same result."""
 
     error: ClientError
 
@@ -85,7 +83,8 @@ class OutdatedNodeError(RequestError):
 NODE_SPECIFIC_ERRORS = (
     SupersededError, LogFoundElsewhereError, TrimmedError, NotAllowedError, OtherLogError,
 )  # fmt: skip
-"""Other nodes may say otherwise; a changed file of tokens is there seconds apart."""
+"""Another node may accept the request. A changed token file, for example, reaches each separately.
+"""
 
 Verdict: TypeAlias = Answer | TryOtherNode | RetryLater | PermanentFailure
 
@@ -108,7 +107,7 @@ def judge(outcome: Answer | Failed) -> Verdict:
             said = {"status": 413, "title": "The body is too large", "detail": text}
             return PermanentFailure(TooLargeError(_problem("too-large", said, outcome)))
         is_of_proxy = outcome.status >= 500 or outcome.status in STATUSES_OF_PROXIES
-        if is_of_proxy and outcome.status != 501:  # a server without such requests did nothing
+        if is_of_proxy and outcome.status != 501:  # 501 means that nothing was done.
             after_s = _retry_after_s(outcome) or 0.0
             return RetryLater(UnreachableError(text), after_s=after_s, may_be_stored=True)
         return TryOtherNode(NotANodeError(text))
@@ -120,7 +119,7 @@ def judge(outcome: Answer | Failed) -> Verdict:
         return TryOtherNode(refused, None if refused.master is None else url_of(refused.master))
     if isinstance(refused, NODE_SPECIFIC_ERRORS):
         return TryOtherNode(refused)
-    if problem.status in {500, 502}:  # met before or after it was stored: nobody knows
+    if problem.status in {500, 502}:  # The failure may have come after the write.
         return RetryLater(refused, may_be_stored=True)
     if problem.is_retryable:
         return RetryLater(refused, after_s=problem.retry_after_s or 0.0)
@@ -151,16 +150,16 @@ WAYS_OUT: Mapping[int, str] = {
     503: "it does not reach the node: is that running?",
     504: "it did not wait for the node: raise its limit (nginx: proxy_read_timeout 310s)",
 }
-"""What to do about the answer of a proxy, or of a web server in a node's place."""
+"""Advice for each status that a proxy or an unrelated web server may return."""
 
 _OWN_PATH = re.compile(r"/(logs|health)([/?].*)?$")
 
 
 def strange(answer: Answer) -> str:
-    """Return what an answer means that is no node's, in a sentence with the way out."""
+    """Describe a response that did not come from a node, and say what to do about it."""
     if not answer.body and answer.headers.get("content-type", "").startswith(PROBLEM):
         why = ": the token has not the role for this" if answer.status == 403 else ""
-        return f"{answer.url} answered {answer.status}{why}"  # to a HEAD, without what it said
+        return f"{answer.url} answered {answer.status}{why}"  # A response to HEAD has no body.
     way = WAYS_OUT.get(answer.status, "is this a node?")
     if answer.status in range(300, 400) and "location" in answer.headers:
         target = urljoin(answer.url, answer.headers["location"])
@@ -174,7 +173,7 @@ def strange(answer: Answer) -> str:
 
 
 def problem_in(answer: Answer) -> Problem | None:
-    """Return the problem that a node answered; None where the answer is not a node's."""
+    """Return the response's problem details, or None if they did not come from a node."""
     if not answer.headers.get("content-type", "").startswith(PROBLEM):
         return None
     try:
@@ -188,7 +187,7 @@ def problem_in(answer: Answer) -> Problem | None:
         return None
     name = name.removeprefix(PROBLEMS_OF_NODES)
     is_no_route = name in {"not-found", "method-not-allowed"} or value.get("parameter") == "id"
-    if is_no_route and answer.url.endswith("/logs"):  # a node, which is asked for /logs/logs
+    if is_no_route and answer.url.endswith("/logs"):  # The request went to /logs/logs.
         return None
     return _problem(name, value, answer)
 

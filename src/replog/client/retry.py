@@ -49,26 +49,29 @@ T = TypeVar("T")
 FIRST_PAUSE_S = 0.05
 PAUSE_S_MAX = 2.0
 UNDECIDED_FOR_S = 30.0
-"""For how long an append without a `timeout` waits at least for a majority."""
+"""The least time that an append without a `timeout` waits for a majority."""
 
 
 class Stream(Protocol):
-    """An answer that is read as it comes."""
+    """A streaming response body."""
 
     async def read(self) -> bytes | Failed:
-        """Return what came next; nothing at its end."""
+        """Return the next chunk, or empty bytes at the end of the stream."""
         ...
 
     async def close(self) -> None: ...
 
 
 class Transport(Protocol):
-    """The world of a client: nodes, time and chance. `ask` and `open` raise ClosedError."""
+    """The client's access to the network, the clock and randomness. Tests substitute their own.
+
+    `ask` and `open` raise ClosedError once the client is closed.
+    """
 
     async def ask(self, call: Call) -> Answer | Failed: ...
 
     async def open(self, call: Call) -> Stream | Answer | Failed:
-        """Return a stream, or the answer that is none."""
+        """Return a stream if the status is 200, and otherwise the response or the failure."""
         ...
 
     async def pause(self, seconds: float) -> None: ...
@@ -78,28 +81,28 @@ class Transport(Protocol):
         ...
 
     def jitter(self) -> float:
-        """Return a number from 0 to 1, evenly spread."""
+        """Return a uniformly distributed number between 0 and 1."""
         ...
 
     def new_key(self) -> str: ...
 
     def on_retry(self, error: ClientError) -> None:
-        """Hear what the nodes answered, before they are asked again."""
+        """Report the error of a failed round, before the next round starts."""
         ...
 
 
-# --- until when ---------------------------------------------------------------------------------
+# --- backoff ------------------------------------------------------------------------------------
 
 
 class RetryBudget:
-    """How long a call goes on failing, and how it pauses between two rounds over the nodes.
+    """Decides how long a call retries, and how long it pauses between rounds over the nodes.
 
-    Pauses double from 50 ms to 2 s, each shortened by up to half by chance, so that many
-    clients do not come back at the same moment. Waiting for an answer is not failing: the time
-    counts from the first failure after the last sign of life.
+    Pauses double from 50 ms to 2 s. Jitter shortens each by up to half, so that clients do not all
+    return at once. `retry_for_s` counts from the first failure since the last progress, so waiting
+    for a response does not use it up.
 
     Args:
-        within_s: what is left of the call's own time; None where it has none.
+        within_s: the time left until the call's deadline, or None if it has no deadline.
     """
 
     def __init__(
@@ -117,19 +120,19 @@ class RetryBudget:
         self._rounds = 0
 
     def extend(self, retry_for_s: float) -> None:
-        """Go on for so long after a failure, also beyond the call's own time."""
+        """Retry for `retry_for_s` after a failure, even beyond the call's deadline."""
         self.retry_for_s = retry_for_s
         self._ends_at = None
 
     def is_alive(self) -> None:
-        """Count the time anew: a node answered."""
+        """Restart the retry period, because a node responded."""
         self._failing_since = None
 
     def wait(self) -> None:
-        """Take word that a node has an append, and waits for others: that is no failure.
+        """Extend the budget, because a node has the append and is waiting for a majority.
 
-        It may last as long as the call; one without a time of its own ends some time nevertheless,
-        for a majority may be gone for good.
+        The wait may last until the call's deadline. A call without a deadline keeps a limit of at
+        least `UNDECIDED_FOR_S`, because the majority may never return.
         """
         if self._ends_at is not None:
             self.retry_for_s = None
@@ -137,15 +140,15 @@ class RetryBudget:
             self.retry_for_s = max(self.retry_for_s, UNDECIDED_FOR_S)
 
     def restore(self) -> None:
-        """Begin anew, with short pauses: a node did what was asked."""
+        """Restart the retry period and the backoff, because a request succeeded."""
         self._failing_since = None
         self._rounds = 0
 
     def pause_s(self, *, at_least_s: float = 0.0) -> float | None:
-        """Return how long to pause after a round that failed; None: give up.
+        """Return the pause after a failed round, or None to give up.
 
-        The last round begins when the time is up, not before, so that a node which comes back
-        in the last pause is found.
+        The last round starts when the time is up, so that it finds a node that returned during the
+        last pause.
         """
         now = self._clock()
         if self._failing_since is None:
@@ -162,7 +165,7 @@ class RetryBudget:
         return min(pause_s, left_s) if left_s > 0 else None
 
 
-# --- who to ask ---------------------------------------------------------------------------------
+# --- node choice --------------------------------------------------------------------------------
 
 
 class NodePool:
@@ -181,36 +184,36 @@ class NodePool:
         self._master: str | None = None
         self._reads_at = first_to_read % len(self.urls)
         self.seen_id = 0
-        """The highest id that this client was told of: its reads show at least so much."""
+        """The highest id that this client has seen. Its reads include at least this entry."""
         self.is_told = False
-        """Whether one was asked which others there are."""
+        """Whether the client has asked a node for the cluster's members."""
         self.log_id: str | None = None
-        """Of the log that `named` are the nodes of, as one of them told."""
+        """The id of the log whose member URLs are in `named`."""
         self.named: tuple[str, ...] = ()
         self.log_at: int | None = None
-        """How far the log went at least when an append was answered: the next ones stand behind."""
+        """The highest id that this client has appended. Later appends get higher ids."""
 
     def to_append(self) -> list[str]:
-        """Return whom to ask for the master, the likeliest first."""
+        """Return the nodes to try for an append, starting with the last known master."""
         master = self._master
         rest = [url for url in self.urls if url != master]
         return rest if master is None else [master, *rest]
 
     def to_read(self) -> list[str]:
-        """Return every node, the one that answered last first."""
+        """Return all nodes, starting with the one that served the last read."""
         at = self._reads_at
         return [*self.urls[at:], *self.urls[:at]]
 
     def is_strange(self, url: str) -> bool:
-        """Whether, of several nodes, this one has not taken an append of this client last."""
+        """Return whether there are several nodes and `url` is not the last known master."""
         return len(self.urls) > 1 and url != self._master
 
     def is_master(self, url: str) -> None:
         self._master = url
 
     def told(self, node: NodeStatus | None) -> None:
-        """Remember which other nodes there are, for when those of the client are silent."""
-        self.is_told |= node is None or node.log_id is not None  # one that just starts knows none
+        """Record the members that `node` reports, as a fallback if the known nodes fail."""
+        self.is_told |= node is None or node.log_id is not None  # A starting node knows none.
         if node is not None and node.log_id is not None and self.log_id in {None, node.log_id}:
             urls = [*node.members, *(other.url for other in node.secondaries)]
             self.log_id = node.log_id
@@ -218,11 +221,14 @@ class NodePool:
 
     @property
     def strangers(self) -> list[str]:
-        """The nodes that were named by others alone."""
+        """The discovered members that are not in `urls`."""
         return [url for url in self.named if url not in self.urls]
 
     def met(self, node: NodeStatus) -> bool:
-        """Take a node for one of the client's, if it has this log: another one may be there."""
+        """Add a discovered node if it has the same log, and return whether it is in the pool.
+
+        The check is needed because a node of another cluster may now use that URL.
+        """
         if node.log_id == self.log_id and node.url not in self.urls:
             self.urls = (*self.urls, node.url)
         return node.url in self.urls
@@ -231,12 +237,12 @@ class NodePool:
         self._reads_at = self.urls.index(url)
 
     def failed_reads(self, url: str) -> None:
-        """Let the next read begin at the node behind `url`."""
+        """Make the next read start at the node after `url`."""
         if self.urls[self._reads_at] == url:
             self._reads_at = (self._reads_at + 1) % len(self.urls)
 
     def appended(self, id: int) -> None:
-        self.log_at = max(id, self.log_at or 0)  # a replayed one may be long ago
+        self.log_at = max(id, self.log_at or 0)  # A replayed append may have an old id.
         self.saw(id)
 
     def saw(self, id: int) -> None:
@@ -245,7 +251,7 @@ class NodePool:
 
 
 def most_telling(errors: Sequence[ClientError]) -> ClientError:
-    """Return the error of a round that says most: a node's word before silence."""
+    """Return a round's most informative error: a node's own error ranks above a network failure."""
 
     def rank(error: ClientError) -> int:
         if isinstance(error, NotTheMasterError):
@@ -255,37 +261,40 @@ def most_telling(errors: Sequence[ClientError]) -> ClientError:
     return max(errors, key=rank)
 
 
-# --- asking -------------------------------------------------------------------------------------
+# --- retries ------------------------------------------------------------------------------------
 
 WAIT_S_MAX = 3600.0
-"""The longest that a node lets a read wait until it is fresh; then it is asked again."""
+"""The longest freshness wait that a node accepts. A longer wait takes several requests."""
 FIRST_WAIT_S = 0.25
-"""How long each node of several may wait to be fresh when it is asked first; then twice as long.
+"""How long each of several nodes may wait to catch up in the first round. It doubles each round.
 
-One that is cut off never is, and another one may be fresh at once.
+The wait starts short because a partitioned node never catches up, while another may be ready.
 """
 
 SILENCE_S_MIN = 1.0
-"""How long after its time a node may still answer: one that does not know yet what became of an
-append says so a little earlier."""
+"""The grace period for a response after the call's deadline.
+
+A node that does not know an append's outcome yet reports that within this period.
+"""
 
 KEY_WINDOW = 100_000
-"""So many entries further on a node forgets a key, by default (P6)."""
+"""By default, a node forgets an idempotency key after this many further entries."""
 
 
 def is_forgotten(log_at: int | None, last_id: int | None) -> bool:
-    """Return whether a log that ends at `last_id` may have forgotten the key of an append.
+    """Return whether a log that ends at `last_id` may have forgotten an append's key.
 
     Args:
-        log_at: where it ended at least when that one was sent first; None where nobody knows.
+        log_at: a lower bound on the log's last id when the append was first sent, if known.
     """
     return (last_id or 0) - (log_at or 0) >= KEY_WINDOW
 
 
 def proves_nothing_stored(error: ClientError, *, log_at: int | None) -> bool:
-    """Return whether a node says this only where it looked for the key, and would know it (P6).
+    """Return whether `error` proves that no earlier attempt stored the append.
 
-    Every other refusal may come from a node, or from something before it, that did not look.
+    That requires a node that looked up the key and would still remember it. Any other error may
+    come from a node or a proxy that never looked.
     """
     if isinstance(error, PreconditionFailedError):
         return not is_forgotten(log_at, error.last_id)
@@ -294,10 +303,11 @@ def proves_nothing_stored(error: ClientError, *, log_at: int | None) -> bool:
 
 @dataclass(slots=True)
 class Failures:
-    """What failed in one pass over the nodes.
+    """The failures of one round over the nodes.
 
     Attributes:
-        after_s: how long to pause. One that asks for more holds up no other that may be well.
+        after_s: the pause that the nodes requested. It is capped, so that one node's long
+            Retry-After does not delay requests to healthy nodes.
     """
 
     errors: list[ClientError] = field(default_factory=list)
@@ -305,7 +315,7 @@ class Failures:
     can_get_better: bool = False
 
     def note(self, verdict: RetryLater | TryOtherNode | PermanentFailure) -> None:
-        """Add what is no answer. Raises: ClientError: trying again would not change it."""
+        """Record a failure, or raise its error if it is permanent."""
         if isinstance(verdict, PermanentFailure):
             raise verdict.error
         self.add(verdict)
@@ -326,21 +336,21 @@ class Failures:
 
     @property
     def is_undecided(self) -> bool:
-        """Whether all that was met is a node that waits until a majority has the append."""
+        """Whether every error says that the node is still waiting for a majority."""
         return all(
             isinstance(error, ProblemError)
             and error.problem.name == "outcome-unknown"
-            and "id" not in error.problem.members  # which a fixed master tells that failed
+            and "id" not in error.problem.members  # A failed fixed master includes the id.
             for error in self.errors
         )
 
     def no_node(self) -> NotANodeError | None:
-        """Return what was met first, where nothing that answered or was silent can be a node."""
+        """Return the first error if every URL responded as something other than a node."""
         strange = [error for error in self.errors if isinstance(error, NotANodeError)]
         return strange[0] if strange and len(strange) == len(self.errors) else None
 
     def hopeless(self) -> ClientError | None:
-        """Return the error that no waiting cures, where all that answered said one."""
+        """Return an error that retrying cannot fix, or None if another round may succeed."""
         answered = [error for error in self.errors if isinstance(error, ProblemError)]
         if answered and all(isinstance(error, OutdatedNodeError) for error in answered):
             return answered[0]  # An unreachable node is probably just as old.
@@ -350,7 +360,7 @@ class Failures:
 
 @dataclass(frozen=True, slots=True)
 class Taken(Generic[T]):
-    """What the master answered."""
+    """The master's successful response and its decoded result."""
 
     result: T
     answer: Answer
@@ -358,14 +368,14 @@ class Taken(Generic[T]):
 
 @dataclass(slots=True)
 class Doubt:
-    """Whether what was asked may have been stored by a request whose answer is not known.
+    """Tracks whether an attempt with an unknown outcome may have stored an append.
 
     Attributes:
-        can_store: it is an append.
-        key: under which it is stored once, however often it is sent; None where its messages
-            have keys of their own.
-        log_at: where the log ended before the first request: what that stored stands behind.
-        is_of_topics: a refusal tells where its topic ends, and not the log.
+        can_store: the request is an append.
+        key: the idempotency key, or None if each message has its own.
+        log_at: the log's last id before the first attempt. Anything stored has a higher id.
+        is_there: an attempt may have stored the append.
+        is_of_topics: a failed precondition reports the last id of a topic, not of the log.
     """
 
     can_store: bool = False
@@ -378,7 +388,7 @@ class Doubt:
         self.is_there = self.can_store
 
     def look_at(self, node: NodeStatus) -> None:
-        """Raises: InDoubtError: the key may be forgotten by now, and it would be stored again."""
+        """Raise InDoubtError if the node may have forgotten the key: a retry could duplicate."""
         if self.log_at is None:
             if node.role != "master":
                 return
@@ -390,7 +400,7 @@ class Doubt:
             )
 
     def ended_by(self, error: ClientError) -> ClientError:
-        """Return what the call raises: with its key, unless it is proved that nothing is stored."""
+        """Return `error`, wrapped in an InDoubtError if the append may have been stored."""
         if not self.is_there or proves_nothing_stored(error, log_at=self.log_at):
             return error
         return self.unresolved(error)
@@ -403,10 +413,10 @@ class Doubt:
 
 @dataclass(frozen=True, slots=True)
 class Retrier:
-    """The loops around single requests.
+    """The retry loops for requests to the master and to any node.
 
     Attributes:
-        retry_for_s: how long a call goes on after its first failure; None is for ever.
+        retry_for_s: how long a call retries after its first failure; None retries forever.
     """
 
     nodes: NodePool
@@ -417,11 +427,11 @@ class Retrier:
         return RetryBudget(self.surroundings, retry_for_s=self.retry_for_s, within_s=within_s)
 
     def silence_s(self, wait_s: float, *, left_s: float | None) -> float:
-        """Return how long a node may be silent that is asked to wait for `wait_s`.
+        """Return the response timeout for a request that asks the node to wait for `wait_s`.
 
         Args:
-            left_s: of the time of the call; its nodes share what is added to the wait, so that it
-                ends in time though all of them hang. None where it has none.
+            left_s: the time left until the call's deadline, or None. With a deadline, the nodes
+                share the extra time, so that the call ends on time even if all of them hang.
         """
         if left_s is None:
             return wait_s + ANSWER_WITHIN_S
@@ -435,7 +445,7 @@ class Retrier:
     async def pause(
         self, failures: Failures, patience: RetryBudget, *, is_in_doubt: bool = False
     ) -> ClientError | None:
-        """Wait until all nodes are to be asked again; return what they said where they are not."""
+        """Pause before the next round and return None, or return the error to give up with."""
         if failures.is_undecided:
             patience.wait()
         hopeless = failures.no_node() or (None if is_in_doubt else failures.hopeless())
@@ -457,23 +467,21 @@ class Retrier:
         retry_for_s: float | None = None,
         is_stored: bool = False,
     ) -> T:
-        """Ask the master, wherever it is.
+        """Find the master and send it a request, retrying as needed.
 
-        An append is sent again after silence only because it carries its key: the node knows
-        it again and stores it once (P6).
+        Resending an append after a timeout is safe only because of its idempotency key.
 
         Args:
-            make: the request to a URL.
-            decode: what the answer says; it raises `NotANodeError` where it says nothing.
-            within_s: when to give up at the latest; None leaves it to `retry_for_s` alone.
-            doubt: of an append.
-            retry_for_s: in place of both, once something that this client appended may be stored.
-            is_stored: the append was answered before, and is looked for.
+            make: builds the request for a URL.
+            decode: parses the response, or raises `NotANodeError`.
+            within_s: the call's time limit; with None, only the client's `retry_for_s` applies.
+            doubt: the state of an append; None for other requests.
+            retry_for_s: replaces both limits once any append of this client may be stored.
+            is_stored: the append was acknowledged earlier, and this request only looks it up.
 
         Raises:
-            InDoubtError: a request of an append may have been performed, and the time is up, or
-                the last answer does not tell.
-            ClientError: refused, or the time is up and nothing was stored.
+            InDoubtError: an attempt may have stored the append, and no response settled it.
+            ClientError: the request was rejected, or it timed out with nothing stored.
         """
         patience = self.patience(within_s)
         doubt = doubt or Doubt()
@@ -495,7 +503,7 @@ class Retrier:
                 verdict = await self._take(make(url), decode, doubt)
                 match verdict:
                     case Taken():
-                        master = verdict.answer.headers.get("log-master")  # another node asked it
+                        master = verdict.answer.headers.get("log-master")  # Set if forwarded.
                         self.nodes.is_master(master if master in self.nodes.urls else url)
                         if doubt.can_store:
                             await self._learn_others(url)
@@ -505,7 +513,7 @@ class Retrier:
                     case TryOtherNode():
                         failures.add(verdict)
                         if verdict.master is not None:
-                            # Behind a proxy nodes name each other by URLs that lead nowhere here.
+                            # Behind a proxy, a node may report a URL that we cannot reach.
                             is_ours = verdict.master in self.nodes.urls
                             queue.insert(0 if is_ours else len(queue), verdict.master)
                     case RetryLater():
@@ -522,21 +530,24 @@ class Retrier:
     async def _refused(
         self, url: str, error: ClientError, doubt: Doubt, *, within_s: float | None
     ) -> ClientError:
-        """Return what a call raises that the master refused."""
+        """Return the error to raise after the master rejected a request."""
         is_unmet = isinstance(error, PreconditionFailedError)
         if is_unmet and doubt.is_there and doubt.is_of_topics:
-            # Its topic may end right behind the append, and the log so far on that the key, by
-            # which the node would have known it, is forgotten.
+            # The topic's last entry may be this very append. The node cannot recognise it if the
+            # log has since grown enough for the key to be forgotten.
             health = await self._look_at(url, doubt, within_s=within_s)
             if not isinstance(health, Answer):
                 return doubt.unresolved(error)
         return doubt.ended_by(error)
 
     async def _look_at(self, url: str, doubt: Doubt, *, within_s: float | None) -> Verdict:
-        """Ask a node how it is: one that hangs must not get an append, nor one that forgot its key.
+        """Check a node's health before sending it an append.
+
+        A hung node would leave the append in doubt, and a node that has forgotten the key would
+        store it twice.
 
         Raises:
-            ClientError: the append is not to be sent any more.
+            ClientError: the append must not be sent again.
         """
         silence_s = min(STATUS_WITHIN_S, self.silence_s(0.0, left_s=within_s))
         try:
@@ -546,19 +557,19 @@ class Retrier:
         if isinstance(health, Answer):
             try:
                 node = decode_status(health)
-            except NotANodeError:  # something on the way may have a /health of its own
+            except NotANodeError:  # A proxy may serve its own /health.
                 return health
             self.nodes.told(node)
             doubt.look_at(node)
         return health
 
     async def _learn_others(self, url: str) -> None:
-        """Ask the only node that is known which others there are: later it may be gone."""
+        """Discover the other members if only one node is known, in case that node fails later."""
         if len(self.nodes.urls) == 1 and not self.nodes.is_told:
             self.nodes.told(await self.status(url))
 
     async def meet_others(self, failures: Failures) -> list[str]:
-        """Return another node of the log, if one is there, where all that are known are gone."""
+        """Return the URL of one reachable discovered member if all known nodes are down."""
         if failures.are_all_gone:
             for url in self.nodes.strangers:
                 node = await self.status(url)
@@ -567,7 +578,7 @@ class Retrier:
         return []
 
     async def status(self, url: str) -> NodeStatus | None:
-        """Return how a node is; None: it does not say."""
+        """Return a node's status, or None if it gives no valid response."""
         health = await self.ask(Call(url, HEALTH, STATUS_WITHIN_S))
         try:
             return decode_status(health) if isinstance(health, Answer) else None
@@ -582,7 +593,7 @@ class Retrier:
             verdict = await self.ask(wanted)
             if not isinstance(verdict, Answer):
                 return verdict
-            doubt.arises()  # it was taken, whatever the answer looks like
+            doubt.arises()  # The request succeeded, even if decoding fails.
             return Taken(decode(verdict), verdict)
         except NotANodeError as error:
             return TryOtherNode(error)
@@ -592,14 +603,14 @@ class Retrier:
     async def any_node(
         self, make: Callable[[str, float], Call], *, within_s: float | None, fresh_within_s: float
     ) -> Answer:
-        """Ask one node after the other, beginning with the one that answered last.
+        """Try each node in turn, starting with the one that served the last read.
 
         Args:
-            make: the request to a URL whose node may wait so many seconds until it is fresh.
+            make: builds the request from a URL and the seconds that the node may wait to catch up.
 
         Raises:
             NotFreshError: no node was fresh enough within `fresh_within_s`.
-            ClientError: refused, or the time is up.
+            ClientError: the request was rejected, or the time is up.
         """
         clock = self.surroundings.clock
         started = clock()
@@ -613,7 +624,7 @@ class Retrier:
                 url = queue.pop(0)
                 left_s = max(0.0, started + fresh_within_s - clock())
                 if failures.has_silent and fresh_within_s:
-                    left_s = max(left_s, FIRST_WAIT_S)  # whose time a silent one took
+                    left_s = max(left_s, FIRST_WAIT_S)  # An unreachable node used up the time.
                 verdict = await self.ask(make(url, min(left_s, wait_s)))
                 match verdict:
                     case Answer():
@@ -631,7 +642,7 @@ class Retrier:
             error = most_telling(failures.errors)
             is_late = clock() - started >= fresh_within_s
             if isinstance(error, NotFreshError) and not is_late:
-                patience.is_alive()  # waiting until a node is fresh is no failure
+                patience.is_alive()  # Waiting for a node to catch up is not a failure.
             pause_s = patience.pause_s(at_least_s=failures.after_s)
             if pause_s is None or (isinstance(error, NotFreshError) and is_late):
                 raise error

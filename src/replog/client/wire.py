@@ -1,6 +1,6 @@
-"""What a client asks of a node and gets from it, as values, and how they are written.
+"""The client's request and response types, and their HTTP encoding.
 
-PURE. docs/reference/http.md describes requests and answers.
+PURE. docs/reference/http.md describes the API.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ NDJSON = "application/x-ndjson"
 PROBLEM = "application/problem+json"
 
 ANSWER_WITHIN_S = 10.0
-"""How long a node may be silent beside the time that it was asked to wait."""
+"""The response timeout, on top of any time that the request asks the node to wait."""
 
 STATUS_WITHIN_S = 5.0
 
@@ -33,10 +33,10 @@ Value = str | int | float | None
 T = TypeVar("T")
 
 
-# --- what the calls of a client give back -------------------------------------------------------
+# --- results ------------------------------------------------------------------------------------
 
 WriteConcern: TypeAlias = int | Literal["majority", "all"]
-"""How many nodes, the master counted, must hold an entry on disk before the answer."""
+"""How many nodes, including the master, must have an entry on disk before it is acknowledged."""
 
 Level: TypeAlias = Literal["committed", "master"]
 
@@ -49,12 +49,12 @@ class Entry(
     omit_defaults=True,
     repr_omit_defaults=True,
 ):
-    """One message and its place in the log. Two are equal also if one lacks `time` and `by`.
+    """One entry of the log. Equality ignores `time` and `by`.
 
     Attributes:
-        topic: None where it has none, and where the read did not ask for topics.
+        topic: None if the entry has no topic, or if the read did not ask for topics.
         time: when it was stored, by the master's clock; None if the read did not ask for details.
-        by: the name of the token that appended it, if the nodes want tokens; as `time`.
+        by: the name of the token that appended it; None without authentication or details.
     """
 
     id: int
@@ -81,7 +81,7 @@ class Entry(
 
 
 Place: TypeAlias = int | str
-"""What names an entry: its id, or that and the log that it is of, such as "43-1f3a9c2b"."""
+"""An entry's id, or a cursor such as "43-1f3a9c2b", which also identifies the log."""
 
 Expect: TypeAlias = Place | Mapping[str, Place]
 """The condition of an append: the last entry of the log or its topic, or of each named topic."""
@@ -95,10 +95,10 @@ def is_place(text: str) -> bool:
 
 
 def id_and_log(place: Place) -> tuple[int, str]:
-    """Return the id in a place, and how the id of its log begins: "" where it does not say.
+    """Split a cursor into its id and its log id prefix, which is "" for a plain id.
 
     Raises:
-        ValueError: it is none.
+        ValueError: the value is neither an id nor a cursor.
     """
     found = _PLACE.fullmatch(str(place))
     if found is None:
@@ -107,7 +107,7 @@ def id_and_log(place: Place) -> tuple[int, str]:
 
 
 class Part(list[Entry]):
-    """Some entries in their order, and how the id of their log begins: "" if nobody told."""
+    """A list of entries in order, with the prefix of their log's id, or "" if that is unknown."""
 
     __slots__ = ("log",)
 
@@ -116,7 +116,7 @@ class Part(list[Entry]):
         self.log = log
 
     def place_behind(self, count: int) -> str:
-        """Return where to go on behind the first `count` of them."""
+        """Return the cursor for resuming after the first `count` entries."""
         next_id = self[count - 1].id + 1
         return f"{next_id}-{self.log}" if self.log else str(next_id)
 
@@ -126,8 +126,8 @@ class Topic(msgspec.Struct, frozen=True, gc=False):
 
     Attributes:
         topic: its name.
-        count: how many entries it has.
-        last_id: of its last entry: what an append to it expects.
+        count: its number of entries.
+        last_id: the id of its last entry, which is the `expect` for a conditional append.
     """
 
     topic: str
@@ -136,18 +136,18 @@ class Topic(msgspec.Struct, frozen=True, gc=False):
 
 
 SILENT_AFTER_S = 10.0
-"""Whoever runs a consumer says every 3 s that it lives."""
+"""When a lease holder counts as gone. A holder sends a heartbeat every 3 s."""
 
 
 class Consumer(msgspec.Struct, frozen=True, kw_only=True):
-    """A consumer, whose place the log keeps.
+    """A named consumer, whose offset is stored in the log.
 
     Attributes:
-        handled_id: every entry up to there was handled, or is among `failed`.
-        lag: how many entries stand behind that.
-        holder: the process that runs it; None for none.
-        heard_s: how long ago that was heard; None where the master did not say so.
-        failed: the entries that are set aside, each with its error.
+        handled_id: the offset. Every entry up to it was processed, or is in `failed`.
+        lag: the number of entries after the offset.
+        holder: the process that holds the lease, if any.
+        heard_s: seconds since the holder's last heartbeat; None if the master did not report it.
+        failed: the failed entries, each with its error.
     """
 
     name: str = msgspec.field(name="consumer")
@@ -159,7 +159,7 @@ class Consumer(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def is_silent(self) -> bool:
-        """Whether the process that ran it seems to be gone: another one gets the name at once."""
+        """Whether the holder has stopped sending heartbeats, so another process can take over."""
         return self.heard_s is not None and self.heard_s > SILENT_AFTER_S
 
 
@@ -172,17 +172,17 @@ class Leased(Consumer, frozen=True, kw_only=True):
 
 @dataclass(frozen=True, slots=True)
 class Appended:
-    """An entry that is stored.
+    """The result of an append.
 
     Attributes:
-        is_pending: it is not on as many nodes as asked for yet, and gets there by itself;
-            `wait_for` waits for it. Never append it again.
-        is_replayed: it was stored by an earlier request with the same key.
-        held: how many nodes hold it on disk, as far as the answer says.
-        nodes: how many nodes the cluster has; None where the answer does not say.
-        key: its idempotency key, the one that was given or one that was made.
-        required: how many nodes `w` asks for; None where the answer does not say.
-        holders: the URLs of nodes that hold it, where it had to be waited for.
+        is_pending: fewer than `w` nodes have the entry so far. Replication continues, and
+            `wait_for` waits for it. Do not append the entry again.
+        is_replayed: an earlier request with the same key stored the entry.
+        held: how many nodes are known to have the entry on disk.
+        nodes: the size of the cluster, or None if the response does not give it.
+        key: the idempotency key, whether given or generated.
+        required: how many nodes `w` requires, or None if the response does not give it.
+        holders: the URLs of the nodes that have the entry, if the client had to wait for them.
     """
 
     id: int
@@ -197,10 +197,10 @@ class Appended:
 
 @dataclass(frozen=True, slots=True)
 class AppendedMany:
-    """A batch that is stored: all of it, as the ids `first` to `last`. Else as `Appended`.
+    """The result of a batch append, with the ids `first` to `last`. See `Appended` for the rest.
 
     Attributes:
-        key: of the whole batch; None where the messages have keys of their own.
+        key: the batch's idempotency key, or None if each message has its own.
     """
 
     first: int
@@ -219,12 +219,12 @@ class AppendedMany:
 
 
 class Ack(msgspec.Struct, frozen=True, kw_only=True):
-    """One node that holds an entry on disk.
+    """One node that has an entry on disk.
 
     Attributes:
-        since: when the master learned of it, RFC 3339; None where it does not know.
-        last_id: of the node's durable log.
-        head: hash of the node's durable log.
+        since: when the master received the acknowledgement (RFC 3339), or None if unknown.
+        last_id: the last id of the node's durable log.
+        head: the hash of the node's durable log.
     """
 
     url: str
@@ -235,11 +235,11 @@ class Ack(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Acks(msgspec.Struct, frozen=True, kw_only=True):
-    """Which nodes hold an entry on disk.
+    """The nodes that have an entry on disk.
 
     Attributes:
-        required: how many nodes `w` asks for.
-        is_met: so many hold it.
+        required: how many nodes `w` requires.
+        is_met: at least that many nodes have the entry.
     """
 
     id: int
@@ -249,12 +249,12 @@ class Acks(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class SecondaryStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """A secondary as its master sees it; None is "not known".
+    """A secondary as its master sees it. A field is None if its value is unknown.
 
     Attributes:
-        delay_s: an injected delay.
-        problem: why its link was ended.
-        unreached: URLs of nodes that it does not reach, though they answer the master.
+        delay_s: the injected replication delay.
+        problem: why its replication connection was closed.
+        unreached: the URLs of nodes that the master can reach but this secondary cannot.
     """
 
     url: str
@@ -277,10 +277,10 @@ class MasterStatus(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Reach(msgspec.Struct, frozen=True, kw_only=True):
-    """How many nodes a master needs, where it needs any, and reaches.
+    """How many nodes a master needs for a quorum, and how many it reaches.
 
     Attributes:
-        voters: how many elect it.
+        voters: the number of voting nodes.
     """
 
     required: int | None = None
@@ -289,7 +289,7 @@ class Reach(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class DamagedRange(msgspec.Struct, frozen=True, kw_only=True):
-    """Entries from `first_id` on that do not verify on a node's disk."""
+    """A range of entries, starting at `first_id`, that is corrupt on a node's disk."""
 
     first_id: int | None = None
     segment: str | None = None
@@ -298,20 +298,20 @@ class DamagedRange(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class NodeStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """What one node says of itself.
+    """The status that one node reports.
 
     Attributes:
-        status: "ok", or the first reason why not.
-        committed_id: readers of this node see everything up to here.
-        head: hash of the durable log: equal heads mean identical logs.
-        secondaries: on a master, each of the others.
-        members: on a secondary, the URLs of all nodes, its master's first.
-        first_id: the first entry that it has.
-        missing_id: up to here entries are missing that nobody trimmed; 0 where none are.
-        trim_paused: on a master, why old entries stay beyond the limits, for people.
-        reasons: why it is not ready, and ways out, for people.
-        master: on a secondary, as far as one is known.
-        voting: None where the master is fixed.
+        status: "ok", or the first reason why the node is not healthy.
+        committed_id: the last id that is visible to this node's readers.
+        head: the hash of the durable log. Equal heads mean identical logs.
+        secondaries: on a master, the status of each secondary.
+        members: on a secondary, the URLs of all nodes, starting with the master's.
+        first_id: the first entry that the node has.
+        missing_id: the last of the oldest entries that are missing but were not trimmed, or 0.
+        trim_paused: on a master, a text that explains why retention is not deleting old entries.
+        reasons: texts that explain why the node is not ready, and what to do.
+        master: on a secondary, the status of its master, if it knows one.
+        voting: None if failover is disabled.
     """
 
     url: str = ""
@@ -338,10 +338,10 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True):
 
 @dataclass(frozen=True, slots=True)
 class Status:
-    """The nodes of a client, as they answer now.
+    """The current status of a client's nodes.
 
     Attributes:
-        unreachable: URLs that did not answer, with the reason.
+        unreachable: the URLs that did not respond, each with the reason.
     """
 
     nodes: tuple[NodeStatus, ...]
@@ -358,7 +358,7 @@ class Status:
 DEFAULT_URL = "http://127.0.0.1:8000"
 
 _LOGIN = re.compile(r"(?:(?<=//)|^(?!\w+://)).*@")
-"""What may be a name and a password in a text that is no URL."""
+"""Matches possible credentials in an invalid URL, so that error messages can hide them."""
 
 
 _NEXT_URL = re.compile(r"\s*,\s*(?=https?://)", re.IGNORECASE)
@@ -372,10 +372,10 @@ def split_urls(given: str | Sequence[str]) -> list[str]:
 
 
 def urls_of(given: str | Sequence[str]) -> tuple[str, ...]:
-    """Return the URLs of nodes, their scheme in small letters, without login and slash at the end.
+    """Return normalised node URLs: lower-case scheme, no credentials and no trailing slash.
 
     Raises:
-        ValueError: one of them is no URL of a node, or there is none.
+        ValueError: a URL is invalid, or none was given.
     """
     urls = []
     for text in split_urls(given):
@@ -391,10 +391,10 @@ def urls_of(given: str | Sequence[str]) -> tuple[str, ...]:
 
 
 def url_of(text: str) -> str | None:
-    """Return a URL as it is asked; None where it is none. A proxy may show a node under a path."""
+    """Return a normalised URL, or None if it is invalid. It may have a path, for use with a proxy."""
     try:
         parts = urlsplit(text)
-        is_host = bool(parts.hostname) and parts.port != 0  # raises ValueError where it is none
+        is_host = bool(parts.hostname) and parts.port != 0  # An invalid port raises ValueError.
     except ValueError:
         return None
     is_more = parts.query or parts.fragment or not text.isprintable() or " " in text
@@ -404,7 +404,7 @@ def url_of(text: str) -> str | None:
     return parts.scheme + text[len(parts.scheme) :].rstrip("/")
 
 
-# --- requests and answers -----------------------------------------------------------------------
+# --- requests and responses ---------------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)
@@ -425,8 +425,8 @@ class Call:
     """A request to one node.
 
     Attributes:
-        answer_within_s: how long the node may be silent; None is without limit.
-        bytes_max: about where a longer answer is cut; None takes it whole.
+        answer_within_s: the read timeout, or None for no limit.
+        bytes_max: the approximate size at which the response is cut off, or None for no limit.
     """
 
     url: str
@@ -437,7 +437,7 @@ class Call:
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """An answer, whole unless `is_cut`; the names of headers are in small letters."""
+    """An HTTP response, which is complete unless `is_cut`. Header names are in lower case."""
 
     url: str
     status: int
@@ -448,11 +448,11 @@ class Answer:
 
 @dataclass(frozen=True, slots=True)
 class Failed:
-    """No answer, or not a whole one.
+    """A request that got no complete response.
 
     Attributes:
         has_left: the request may have reached a node.
-        is_hopeless: it cannot be sent as it is, now or later.
+        is_hopeless: the request can never be sent, so a retry is pointless.
     """
 
     url: str
@@ -462,7 +462,7 @@ class Failed:
 
 
 def path_of(path: str, query: Mapping[str, Value]) -> str:
-    """Return `path` with those parameters that are given."""
+    """Return `path` with a query string of the parameters that are not None."""
     given = {name: value for name, value in query.items() if value is not None}
     return f"{path}?{urlencode(given)}" if given else path
 
@@ -472,11 +472,11 @@ def path_of(path: str, query: Mapping[str, Value]) -> str:
 
 @dataclass(frozen=True, slots=True)
 class AppendOptions:
-    """On which terms an append is made: what goes beside the messages.
+    """The options of an append.
 
     Attributes:
-        topic: of all messages.
-        has_own_topics: messages carry topics of their own.
+        topic: the topic of all messages.
+        has_own_topics: each message has its own topic instead.
     """
 
     w: WriteConcern | None = None
@@ -534,7 +534,7 @@ def append_request(message: str, key: str, terms: AppendOptions) -> Request:
     query: dict[str, Value] = {}
     if terms.expect is not None and not isinstance(terms.expect, Mapping):
         body["expect"], log = id_and_log(terms.expect)
-        if log:  # JSON has a number there, and a query may have a place
+        if log:  # The JSON field takes only an id, so a cursor goes into the query.
             query["expect"] = terms.expect
             del body["expect"]
     request = msgspec.json.encode(body)
@@ -560,11 +560,11 @@ def encode_batch(
 def batch_request(
     body: bytes, *, media_type: str, key: str | None, terms: AppendOptions
 ) -> Request:
-    """Return the append of a batch.
+    """Return the request that appends a batch.
 
     Args:
-        key: the whole batch's. It goes into the query, which takes any key as it stands: a header
-            has no room for spaces at its ends, quotes mean something else in it, and it is ASCII.
+        key: the batch's idempotency key. It goes into the query, because a header cannot carry
+            non-ASCII text, quotes or surrounding spaces unchanged.
     """
     query = {"key": key, **terms.query()}
     return Request("POST", terms.path(query), (("Content-Type", media_type),), body)
@@ -635,7 +635,7 @@ def _is_replayed(answer: Answer) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class Freshness:
-    """How fresh a read must be; `timeout_s` is how long it may take until it is, None is 10."""
+    """A read's consistency requirement. A node may take `timeout_s` (default 10) to meet it."""
 
     min_id: Place | None = None
     max_lag_s: float | None = None
@@ -643,7 +643,7 @@ class Freshness:
     timeout_s: float | None = None
 
     def query(self, wait_s: float) -> dict[str, Value]:
-        """Args: wait_s: how long the node may wait until it is so fresh."""
+        """Return the query parameters, allowing the node `wait_s` seconds to catch up."""
         lag = None if self.max_lag_s is None else round(1000 * self.max_lag_s)
         query: dict[str, Value] = {"min_id": self.min_id, "max_lag_ms": lag, "level": self.level}
         if any(value is not None for value in query.values()):
@@ -652,7 +652,7 @@ class Freshness:
 
 
 WITH_DETAILS = "all"
-"""Of the parameter `with`: an entry's topic, time and author."""
+"""The value of the parameter `with` that requests each entry's topic, time and author."""
 
 
 def page_request(where: Mapping[str, Value]) -> Request:
@@ -660,14 +660,14 @@ def page_request(where: Mapping[str, Value]) -> Request:
 
 
 def decode_page(answer: Answer) -> list[Entry]:
-    """Return the entries of a page; of one that was cut, those that are whole."""
+    """Return the entries of a page, without the partial last entry of a page that was cut off."""
     if not answer.body.endswith(b"\n") and answer.body and not answer.is_cut:
         raise NotANodeError(f"{answer.url} answered half a page: is this a node?")
     return Lines().feed(answer.body)
 
 
 def committed_of(answer: Answer) -> int:
-    """Return up to where the node shows the log."""
+    """Return the last committed id that the node reported."""
     text = answer.headers.get("log-committed", "")
     if not (text.isascii() and text.isdigit()):
         raise NotANodeError(f"{answer.url} answered without Log-Committed: is this a node?")
@@ -675,7 +675,7 @@ def committed_of(answer: Answer) -> int:
 
 
 def log_of(answer: Answer) -> str:
-    """Return how the id of the log begins that a page is of; "" where an older node answered."""
+    """Return the log id prefix of a page, or "" if the node is too old to send it."""
     return answer.headers.get("log-next", "").partition("-")[2]
 
 
@@ -694,17 +694,17 @@ def has_more(answer: Answer) -> bool:
 
 
 class Lines:
-    """Splits a stream of NDJSON into entries as it arrives; blank lines are signs of life."""
+    """Splits an NDJSON stream into entries as it arrives. Blank lines are heartbeats."""
 
     def __init__(self) -> None:
         self._rest: list[bytes] = []
         self._decoder = msgspec.json.Decoder(Entry)
 
     def feed(self, data: bytes) -> list[Entry]:
-        """Return the entries that are whole now.
+        """Return the entries that `data` completes.
 
         Raises:
-            NotANodeError: a line is no entry.
+            NotANodeError: a line is not an entry.
         """
         head, newline, tail = data.rpartition(b"\n")
         if not newline:
@@ -735,7 +735,7 @@ def consumer_request(method: str, name: str, body: object = None, *, below: str 
     )
 
 
-# --- receipts, status ---------------------------------------------------------------------------
+# --- acknowledgements, status -------------------------------------------------------------------
 
 
 def acks_request(id: Place, *, w: WriteConcern | None, wait_s: float | None) -> Request:
@@ -751,7 +751,7 @@ def decode_status(answer: Answer) -> NodeStatus:
 
 
 def decoded(answer: Answer, kind: type[T]) -> T:
-    """Raises: NotANodeError: the body is not what a node answers."""
+    """Decode a JSON body. Raises: NotANodeError if it does not match `kind`."""
     try:
         return msgspec.json.decode(answer.body, type=kind)
     except msgspec.MsgspecError as error:
@@ -760,8 +760,8 @@ def decoded(answer: Answer, kind: type[T]) -> T:
         ) from error
 
 
-# msgspec looks at a type when it meets it first, and crashes where two threads do so at once. An
-# import runs in one thread.
+# msgspec inspects a type on first use, and crashes if two threads do that at once. So the first use
+# happens here, during the import, which runs in one thread.
 for _kind in (
     Acks,
     Entry,
