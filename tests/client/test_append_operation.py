@@ -149,7 +149,7 @@ def test_what_waited_is_in_doubt_where_another_master_lacks_it():
     flow, _ = waiting(Table())
     step(flow, BROKEN)
     step(flow)
-    with pytest.raises(InDoubtError, match="lacks it") as caught:
+    with pytest.raises(InDoubtError, match="new master does not have it") as caught:
         step(flow, lacks_it(9))
     assert caught.value.key == "key-1"
     assert isinstance(caught.value.__cause__, PreconditionFailedError)
@@ -228,7 +228,7 @@ def test_nothing_is_sent_again_where_the_log_went_on_until_its_key_may_be_forgot
         assert sent(step(flow, health(last_id))).request.path == "/logs"
     step(flow, BROKEN)
     step(flow)
-    with pytest.raises(InDoubtError, match="look there first"):
+    with pytest.raises(InDoubtError, match="key: check the log first"):
         step(flow, health(KEY_WINDOW))
 
 
@@ -241,7 +241,7 @@ def test_the_first_append_asks_where_the_log_ends_before_anything_can_be_lost():
     assert sent(step(flow, health(500_000))).request.path == "/logs"
     step(flow, BROKEN)
     step(flow)
-    with pytest.raises(InDoubtError, match="look there first"):
+    with pytest.raises(InDoubtError, match="key: check the log first"):
         step(flow, health(500_000 + KEY_WINDOW))
 
 

@@ -345,7 +345,7 @@ def test_a_node_with_two_urls_is_one_node(desk):
     ],
 )
 def test_what_is_no_url_is_refused_at_once(urls):
-    with pytest.raises(ValueError, match="URL of a node"):
+    with pytest.raises(ValueError, match="node URL"):
         Client(urls)
 
 

@@ -42,7 +42,7 @@ def test_a_token_that_no_header_can_hold_is_named_and_not_shown(make_client, fau
 def test_a_header_with_a_line_end_is_not_shown(make_client):
     headers = {"Authorization": f"Bearer {TOKEN}\n"}
     with served(FakeCluster()) as url, make_client(url, headers=headers, retry_for=0) as client:
-        with pytest.raises(ClientError, match="a line end") as raised:
+        with pytest.raises(ClientError, match="a line break") as raised:
             client.append("x")
         assert TOKEN not in repr(raised.value)
 
@@ -68,7 +68,7 @@ def test_name_and_password_of_a_url_are_sent_as_meant_and_never_shown(make_clien
 
 def test_a_url_that_is_none_is_named_without_its_password():
     for text in ("htp://me:secret@a", "me:secret@a:1", "http://me:sec/ret@a?x"):
-        with pytest.raises(ValueError, match="no URL of a node") as raised:
+        with pytest.raises(ValueError, match="expected a node URL") as raised:
             Client(text)
         assert "ret@" not in str(raised.value)
     assert urls_of("http://a/@b") == ("http://a/@b",)

@@ -62,7 +62,7 @@ def test_a_lost_answer_is_not_forgotten_when_the_next_try_is_refused(desk, then)
 def test_a_good_answer_that_is_no_nodes_leaves_a_doubt(desk):
     desk.cluster.fail(A, page_of_a_proxy)
     with desk.client(A) as client:
-        with pytest.raises(InDoubtError, match="does not answer as a node") as caught:
+        with pytest.raises(InDoubtError, match="sent an unexpected response") as caught:
             client.append("m1")
         assert isinstance(caught.value.__cause__, NotANodeError)
         assert client.append("m1", key=caught.value.key).is_replayed
@@ -144,9 +144,9 @@ def test_what_can_never_be_sent_is_said_at_once_and_stores_nothing(make_client):
 
     transport = httpx2.MockTransport(refuse_to_write)
     with make_client(A, transport=transport) as client:
-        with pytest.raises(UnreachableError, match="such as a line end"):
+        with pytest.raises(UnreachableError, match="such as a line break"):
             client.append("m1")
-        with pytest.raises(UnreachableError, match="such as a line end"):
+        with pytest.raises(UnreachableError, match="such as a line break"):
             client.get(1)
 
 
@@ -182,7 +182,7 @@ def test_a_connection_that_docker_takes_for_a_node_that_starts_is_explained(make
         url = f"http://127.0.0.1:{listening.getsockname()[1]}"
         with (
             make_client(url, retry_for=0) as client,
-            pytest.raises(UnreachableError, match="as while a container starts"),
+            pytest.raises(UnreachableError, match="a container may be starting"),
         ):
             client.append("m1")
         listening.shutdown(socket.SHUT_RDWR)

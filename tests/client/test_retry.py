@@ -126,10 +126,15 @@ def test_what_is_no_node_is_passed_by_for_another_one(answer):
         (URL, 502, None, "does not reach the node: is that running"),
         (URL, 504, None, "nginx: proxy_read_timeout"),
         (URL, 418, None, "is this a node"),
-        ("http://a", 301, "https://a/logs?last=1", "use the URL https://a, where"),
-        ("http://a/log", 308, "/new/logs/7/acks", "use the URL http://a/new, where"),
+        ("http://a", 301, "https://a/logs?last=1", "use the URL https://a, to which"),
+        ("http://a/log", 308, "/new/logs/7/acks", "use the URL http://a/new, to which"),
         ("http://a/log/logs", 404, None, "use the URL http://a/log, without /logs"),
-        ("http://a", 302, "https://login.example/?to=a", "it sends to https://login.example/.to=a"),
+        (
+            "http://a",
+            302,
+            "https://login.example/?to=a",
+            "it redirects to https://login.example/.to=a",
+        ),
     ],
 )
 def test_what_something_else_answers_is_explained_with_the_way_out(url, status, location, way_out):

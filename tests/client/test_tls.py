@@ -54,8 +54,8 @@ def test_a_server_that_nobody_vouches_for_gets_no_append(stranger, cluster, make
 @pytest.mark.parametrize(
     ("name", "days", "told"),
     [
-        ("IP:127.0.0.1", -1, "certificate has expired: renew it"),
-        ("DNS:another.example", 30, "not valid for '127.0.0.1'.: use a URL with a name"),
+        ("IP:127.0.0.1", -1, "certificate has expired: renew the node"),
+        ("DNS:another.example", 30, "not valid for '127.0.0.1'.: use a host name"),
     ],
 )
 def test_a_certificate_that_is_refused_says_why_and_what_to_do(cluster, tmp_path, name, days, told):

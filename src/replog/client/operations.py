@@ -601,11 +601,11 @@ class AppendOperation(Generic[A]):
             return await self._store(terms, doubt, is_stored=True)
         except PreconditionFailedError as error:
             if not is_forgotten(ids[-1], error.last_id):
-                raise InDoubtError(f"another master lacks it: {error}", self.key) from error
+                raise InDoubtError(f"the new master does not have it: {error}", self.key) from error
             if self._keeper.is_gone or error.problem.url != self._keeper.url:
                 raise InDoubtError(
-                    f"it was entry {ids[-1]} of a master that is gone, and its key is forgotten "
-                    f"so far behind the end of the log: look whether it is there ({error})",
+                    f"it was entry {ids[-1]} of a master that is gone, and the log has grown "
+                    f"enough to forget its key: check the log first ({error})",
                     self.key,
                 ) from error
             return stored  # The key is forgotten, but the id is still valid.

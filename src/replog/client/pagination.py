@@ -343,8 +343,8 @@ class _Follower:
             return None
         if not node.log_id.startswith(self.log_id):
             raise OtherLogError(
-                f"{url} holds the log {node.log_id}, and {self.log_id} was followed. After `replog "
-                "restore`, go on with the place that it printed"
+                f"{url} holds the log {node.log_id}, but {self.log_id} was expected. After `replog "
+                "restore`, resume from the cursor that it printed"
             )
         self.asking.nodes.told(node)
         return node
@@ -360,7 +360,7 @@ class _Follower:
         if isinstance(opened, Answer | Failed):
             verdict = judge(opened)
             if isinstance(verdict, Answer):
-                verdict = RetryLater(UnreachableError(f"{node.url} answered, and no stream"))
+                verdict = RetryLater(UnreachableError(f"{node.url} responded without a stream"))
             failures.note(verdict)
             return None
         assert node.log_id is not None, "it was looked at"

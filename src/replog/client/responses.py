@@ -141,10 +141,10 @@ def _missing_feature(problem: Problem) -> str | None:
 
 
 WAYS_OUT: Mapping[int, str] = {
-    401: "it wants a login: give it in the URL, as https://user:password@host",
-    403: "it lets nobody in who asks like this",
+    401: "it requires a login: give it in the URL, as https://user:password@host",
+    403: "it denied access: check the proxy's access rules",
     404: "the node may be under a path there, or at another port",
-    413: "it takes no body so large: raise its limit (nginx: client_max_body_size 17m), or append "
+    413: "the body is too large for it: raise its limit (nginx: client_max_body_size 17m), or append "
     "smaller batches",
     502: "it does not reach the node: is that running?",
     503: "it does not reach the node: is that running?",
@@ -158,14 +158,16 @@ _OWN_PATH = re.compile(r"/(logs|health)([/?].*)?$")
 def strange(answer: Answer) -> str:
     """Describe a response that did not come from a node, and say what to do about it."""
     if not answer.body and answer.headers.get("content-type", "").startswith(PROBLEM):
-        why = ": the token has not the role for this" if answer.status == 403 else ""
+        why = ": the token does not have the required role" if answer.status == 403 else ""
         return f"{answer.url} answered {answer.status}{why}"  # A response to HEAD has no body.
     way = WAYS_OUT.get(answer.status, "is this a node?")
     if answer.status in range(300, 400) and "location" in answer.headers:
         target = urljoin(answer.url, answer.headers["location"])
         base = _OWN_PATH.sub("", target)
         way = (
-            f"it sends to {target}" if base == target else f"use the URL {base}, where it sends to"
+            f"it redirects to {target}"
+            if base == target
+            else f"use the URL {base}, to which it redirects"
         )
     elif answer.status in {400, 404, 405} and answer.url.endswith("/logs"):
         way = f"use the URL {answer.url.removesuffix('/logs')}, without /logs"

@@ -396,7 +396,7 @@ class Doubt:
         if self.is_there and is_forgotten(self.log_at, node.last_id):
             went = f"the log went from entry {self.log_at} to {node.last_id} meanwhile"
             raise InDoubtError(
-                f"{went}, and may have forgotten the key: look there first", self.key
+                f"{went}, and may have forgotten the key: check the log first", self.key
             )
 
     def ended_by(self, error: ClientError) -> ClientError:

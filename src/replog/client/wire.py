@@ -382,11 +382,11 @@ def urls_of(given: str | Sequence[str]) -> tuple[str, ...]:
         url = url_of(text)
         if url is None:
             shown = _LOGIN.sub("", text)
-            raise ValueError(f'got "{shown}", which is no URL of a node: one is {DEFAULT_URL}')
+            raise ValueError(f'got "{shown}", expected a node URL such as {DEFAULT_URL}')
         host = urlsplit(url).netloc
         urls.append(url.replace(host, host.rpartition("@")[2], 1))
     if not urls:
-        raise ValueError("give at least one URL of a node")
+        raise ValueError("give at least one node URL")
     return tuple(urls)
 
 
@@ -662,7 +662,7 @@ def page_request(where: Mapping[str, Value]) -> Request:
 def decode_page(answer: Answer) -> list[Entry]:
     """Return the entries of a page, without the partial last entry of a page that was cut off."""
     if not answer.body.endswith(b"\n") and answer.body and not answer.is_cut:
-        raise NotANodeError(f"{answer.url} answered half a page: is this a node?")
+        raise NotANodeError(f"{answer.url} sent an incomplete page: is this a node?")
     return Lines().feed(answer.body)
 
 
@@ -716,7 +716,7 @@ class Lines:
             return self._decoder.decode_lines(whole)
         except msgspec.MsgspecError as error:
             raise NotANodeError(
-                f"a line of the stream is no entry ({error}): is this a node?"
+                f"a line of the stream is not an entry ({error}): is this a node?"
             ) from error
 
 
@@ -756,7 +756,7 @@ def decoded(answer: Answer, kind: type[T]) -> T:
         return msgspec.json.decode(answer.body, type=kind)
     except msgspec.MsgspecError as error:
         raise NotANodeError(
-            f"{answer.url} does not answer as a node ({error}): is this one?"
+            f"{answer.url} sent an unexpected response ({error}): is this a node?"
         ) from error
 
 

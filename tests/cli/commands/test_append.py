@@ -123,8 +123,8 @@ LOOK = (
             Answer(b"<html>", status=502),
             "answered 502, and not as a node does: it does not reach the node: is that running?",
         ),
-        (Answer(b"<html>"), ": is this one?"),
-        (Answer(b"{}"), ": is this one?"),
+        (Answer(b"<html>"), ": is this a node?"),
+        (Answer(b"{}"), ": is this a node?"),
     ],
 )
 def test_an_answer_that_leaves_the_outcome_open_is_quoted_and_that_is_said(node, answer, said):
