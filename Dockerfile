@@ -11,8 +11,8 @@ RUN printf '%s\n' '#!/opt/replog/bin/python' 'from replog.__main__ import main' 
  && /opt/replog/bin/python -m compileall -q /opt/replog/lib/python3.12/site-packages/replog
 
 FROM python:3.12-slim
-# A fixed number, so that a volume or a bind mount can be given to it by number. A named volume
-# takes the owner of /data when it is first used.
+# The uid is fixed, so that you can chown a volume or a bind mount to it. A named volume
+# inherits the owner of /data when it is first used.
 RUN groupadd --gid 10001 replog \
  && useradd --uid 10001 --gid replog --no-create-home --home-dir /data --shell /usr/sbin/nologin replog \
  && install -d -o replog -g replog -m 0750 /data
@@ -26,8 +26,8 @@ USER replog
 WORKDIR /data
 VOLUME /data
 STOPSIGNAL SIGTERM
-# Kubernetes sets REPLOG_PORT=tcp://… beside a Service named replog: the node listens at 8000 then.
-# 400 is the answer of a node that speaks https: it lives, too.
+# Kubernetes sets REPLOG_PORT=tcp://… if a Service is named replog. The node then listens on 8000.
+# A node that accepts only HTTPS responds with 400, which also shows that it is alive.
 HEALTHCHECK --interval=5s --timeout=3s --start-period=15s --retries=3 \
   CMD ["python", "-IS", "-c", "import http.client, os; port = os.environ.get('REPLOG_PORT', ''); c = http.client.HTTPConnection('127.0.0.1', int(port) if port.isdigit() else 8000, timeout=2); c.request('GET', '/livez'); raise SystemExit(c.getresponse().status not in (200, 400))"]
 ENTRYPOINT ["replog"]

@@ -1,8 +1,8 @@
-# Needs make, and Python 3.11 or newer with its venv module; nothing else.
+# Requires only make, and Python 3.11 or newer with its venv module.
 .DEFAULT_GOAL := help
 SHELL := /bin/sh
 MAKEFLAGS += --no-print-directory
-unexport PYTHONDONTWRITEBYTECODE # of hundreds of processes each would compile all anew
+unexport PYTHONDONTWRITEBYTECODE # Otherwise each of hundreds of test processes recompiles its imports.
 
 VENV  := .venv
 PY    := $(VENV)/bin/python
@@ -15,12 +15,12 @@ FAST  := not slow and not processes and not docker
 OLDEST = $$(sed -n 's/^\([a-z0-9-]*\)>=\([0-9.]*\).*/\1==\2/p' requirements/*.in)
 ARGUMENTS := --write
 VERSIONS := 3.11 3.12 3.13 3.14
-CALLS := $(addprefix tests/,cli client http transport test_config.py test_tokens.py) # the tests of what calls libraries
+CALLS := $(addprefix tests/,cli client http transport test_config.py test_tokens.py) # tests of the code that calls libraries
 
-help: ## what can be made
+help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-11s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
-setup: $(TEST) ## set up .venv with everything that is needed
+setup: $(TEST) ## create .venv with all development dependencies
 	@:
 
 $(RUN): requirements/runtime.txt requirements/setup.sh
@@ -31,44 +31,44 @@ $(TEST): requirements/dev.txt requirements/setup.sh
 	@sh requirements/setup.sh $(VENV) dev
 	@touch $(RUN) $@
 
-up: $(RUN) ## start a master and two secondaries here; Ctrl-C ends them
+up: $(RUN) ## start a master and two secondaries locally; Ctrl-C stops them
 	@exec $(VENV)/bin/replog up --failover new
 
-test: $(TEST) ## what a change may break: three minutes on two cores
+test: $(TEST) ## run the main test suite (three minutes on two cores)
 	@echo "collecting 3,200 tests: the first results come within half a minute"
 	@$(PY) -m pytest -q -n auto --dist worksteal -m "not slow and not docker"
 
-test-long: $(TEST) ## the rest: a thousand histories, planted bugs, storms, Docker: about seven minutes
+test-long: $(TEST) ## run the simulation, planted-bug, stress and Docker tests (about seven minutes)
 	@$(PY) -m pytest -q -n auto --dist loadgroup -m "slow or docker"
 
-test-all: $(TEST) ## both in one run, as CI does
+test-all: $(TEST) ## run both test and test-long, as CI does
 	@$(PY) -m pytest -q -n auto --dist loadgroup
 
-check: $(TEST) ## format, lint, types, import contracts: half a minute
-	@$(PY) -m ruff format --check --quiet . || { echo "make format puts this right"; exit 1; }
+check: $(TEST) ## check formatting, lint, types and import contracts (half a minute)
+	@$(PY) -m ruff format --check --quiet . || { echo "run make format to fix this"; exit 1; }
 	@$(PY) -m ruff check --quiet .
 	@$(PY) -m mypy
 	@$(VENV)/bin/lint-imports --no-logo
 
-format: $(TEST) ## put the format right
+format: $(TEST) ## format the code and apply lint fixes
 	@$(PY) -m ruff format .
 	@$(PY) -m ruff check --fix --quiet .
 
-test-fast: $(TEST) ## the fast tests on each of Python 3.11 to 3.14 that is installed
+test-fast: $(TEST) ## run the fast tests on each installed Python from 3.11 to 3.14
 	@for version in $(VERSIONS); do \
-	  PYTHON="$$(sh requirements/setup.sh --find $$version)" || { echo "Python $$version: not here, skipped"; continue; }; \
+	  PYTHON="$$(sh requirements/setup.sh --find $$version)" || { echo "Python $$version: not installed, skipped"; continue; }; \
 	  export PYTHON; \
 	  $(MAKE) VENV=.venv-$$version setup && echo "Python $$version:" \
 	  && .venv-$$version/bin/python -m pytest -q -n auto --dist worksteal -m "$(FAST)" || exit 1; \
 	done
 
-test-oldest: ## the fast tests that call libraries, on the oldest that requirements/*.in allow
+test-oldest: ## test against the oldest library versions that requirements/*.in allow
 	@$(MAKE) VENV=.venv-oldest setup
 	@.venv-oldest/bin/python -m pip install --quiet --disable-pip-version-check $(OLDEST)
 	@.venv-oldest/bin/python -m pytest -q -n auto --dist worksteal -m "$(FAST)" $(CALLS)
 	@.venv-oldest/bin/python -m pytest -q -n auto -m "not slow" tests/mirror tests/notary tests/processes/test_metrics.py
 
-test-newest: $(TEST) ## the same tests on the newest libraries; the commands' options must not change
+test-newest: $(TEST) ## test against the newest library versions, and check that CLI options are unchanged
 	@$(MAKE) VENV=.venv-newest setup
 	@.venv-newest/bin/python -m pip install --quiet --disable-pip-version-check \
 	  --upgrade --upgrade-strategy eager -r requirements/runtime.in
@@ -77,23 +77,23 @@ test-newest: $(TEST) ## the same tests on the newest libraries; the commands' op
 	@diff -u .venv-newest/options-pinned.txt .venv-newest/options-newest.txt
 	@.venv-newest/bin/python -m pytest -q -n auto --dist worksteal -m "$(FAST)" $(CALLS)
 
-test-smoke: ## a short check of the Python that PYTHON names, including a real failover
+test-smoke: ## run a short check, including a real failover, on the interpreter in PYTHON
 	@PIP_COMPILE=0 sh requirements/setup.sh .venv-smoke
 	@.venv-smoke/bin/python -m pip install --quiet --disable-pip-version-check --no-compile \
 	  $$(grep -oE '^(pytest|pytest-xdist|hypothesis)==[^ ]+' requirements/dev.txt)
 	@.venv-smoke/bin/python -m pytest -q -n auto tests/processes/test_local_cluster_failover.py \
 	  tests/cli/test_main.py tests/cli/commands/test_serve.py tests/client/test_clients.py
 
-bench: $(TEST) ## what docs/reference/benchmarks.md reports, measured here
+bench: $(TEST) ## run the benchmarks of docs/reference/benchmarks.md on this machine
 	@$(PY) -m benchmarks
 
-bench-peers: $(TEST) ## this log beside etcd, JetStream, Redis: a quarter of an hour
+bench-peers: $(TEST) ## compare replog with etcd, JetStream and Redis (15 minutes)
 	@$(PY) -m benchmarks.peers $(ARGUMENTS)
 
-prove: $(TEST) ## what docs/internals/testing.md reports, in full: a day; goes on where it ended
+prove: $(TEST) ## run all reliability checks of docs/internals/testing.md (a day; resumable)
 	@$(PY) -m reliability --write $(ROWS)
 
-fuzz: $(TEST) ## grow reliability/corpus by inputs that reach new code, a minute a decoder (Linux)
+fuzz: $(TEST) ## add inputs that reach new code to reliability/corpus (a minute per decoder; Linux)
 	@$(PY) -m pip install --quiet --disable-pip-version-check --require-hashes -r requirements/fuzzing.txt
 	@$(PY) -m reliability.fuzzing.grow $(DECODERS)
 
@@ -108,10 +108,10 @@ $(DOCS): requirements/docs.txt | $(RUN)
 	@.venv-docs/bin/python -m pip install --quiet --disable-pip-version-check --require-hashes -r $<
 	@touch $@
 
-lock: ## resolve requirements/*.in anew into the hash-pinned requirements/*.txt
+lock: ## compile requirements/*.in into the hash-pinned requirements/*.txt
 	@sh requirements/lock.sh
 
-clean: ## remove what was set up and cached; replog-data stays
+clean: ## remove virtual environments, caches and build output, but not replog-data
 	@rm -rf .venv .venv-* .mypy_cache .ruff_cache .pytest_cache .import_linter_cache .hypothesis .cache build dist
 	@find src tests -name __pycache__ -type d -prune -exec rm -rf {} +
 

@@ -12,7 +12,7 @@ import hypothesis
 import pytest
 
 REQUIRE_DOCKER = "REPLOG_REQUIRE_DOCKER"
-"""Set to 1 (as .ci/run does) it turns a skipped Docker test into a failure."""
+"""If this variable is set, as in .ci/run, a skipped Docker test fails."""
 
 MARK_OF_DIRECTORY = {
     "tests/processes": pytest.mark.processes,
@@ -22,12 +22,12 @@ MARK_OF_DIRECTORY = {
 }
 
 NETWORK = frozenset({"tests/console", "tests/docker"})
-"""One after the other: a browser gives up its requests when an engine adds a network."""
+"""These never run in parallel: a browser aborts its requests when Docker adds a network."""
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Generator[None, object, object]:
-    """What is collected stays to the end: let no search for garbage go through it."""
+    """Keep the garbage collector from scanning collected tests, which live until the end."""
     gc.disable()
     try:
         return (yield)
@@ -46,12 +46,12 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             item.add_marker(mark)
         if directory in NETWORK:
             item.add_marker(pytest.mark.xdist_group("network"))
-    # Long ones first: the last worker is not left alone with them.
+    # Run slow tests first, so that the run does not end with one worker still busy.
     items.sort(key=lambda item: not any(map(item.get_closest_marker, ("docker", "slow"))))
 
 
 def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
-    """Tests wait as much as they compute: two at a time keep a core busy (147 s -> 115 s)."""
+    """Use two workers per core, because tests spend about half of their time waiting."""
     return 2 * (os.cpu_count() or 1)
 
 
@@ -61,14 +61,14 @@ hypothesis.settings.register_profile(
     suppress_health_check=[hypothesis.HealthCheck.too_slow],
     derandomize=True,  # seeded: the same change gets the same examples
 )
-hypothesis.settings.load_profile("patient")  # a busy machine is slow, and nothing is wrong
+hypothesis.settings.load_profile("patient")  # A slow, busy machine must not fail a test.
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Let signals reach the processes that tests start, also when the run is in the background.
+    """Let signals reach the processes that tests start, even if pytest runs in the background.
 
-    A shell starts what it puts in the background with SIGINT ignored, and nohup with SIGHUP;
-    children inherit that. A handler they do not inherit, and this run goes on all the same.
+    A shell starts background jobs with SIGINT ignored, and nohup ignores SIGHUP. Children inherit
+    an ignored signal but not a handler, so this installs handlers instead.
     """
     if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
         signal.signal(signal.SIGHUP, lambda *_: None)
@@ -90,7 +90,7 @@ def pytest_runtest_makereport(
 
 @pytest.fixture(autouse=True)
 def _signals_as_they_were() -> Generator[None, None, None]:
-    """A server command that was run inside this process keeps SIGTERM to its end, as it must."""
+    """Restore the SIGTERM handler, which a server command that runs in-process leaves installed."""
     before = signal.getsignal(signal.SIGTERM)
     yield
     signal.signal(signal.SIGTERM, before)
@@ -98,9 +98,9 @@ def _signals_as_they_were() -> Generator[None, None, None]:
 
 @pytest.fixture(autouse=True)
 def _no_settings_of_the_caller(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A REPLOG_PORT in a developer's shell must not decide what a test sees.
+    """Remove REPLOG_* variables, so that a developer's shell cannot affect the tests.
 
-    REPLOG_REQUIRE_DOCKER and names that begin with REPLOG_TEST_ are the tests' own.
+    REPLOG_REQUIRE_DOCKER and REPLOG_TEST_* are kept, because they configure the tests themselves.
     """
     for name in list(os.environ):
         if name.startswith("REPLOG_") and not name.startswith((REQUIRE_DOCKER, "REPLOG_TEST_")):
