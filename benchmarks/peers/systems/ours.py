@@ -25,7 +25,7 @@ class Ours:
         settings="a master and two secondaries, default settings; `POST /logs` at `w=all`",
         promise=(
             "All three nodes have called fdatasync on the entry: it survives power loss of all at "
-            "once. Fails over by itself where [failover](#when-the-master-falls) is on."
+            "once. Fails over by itself where [failover](#failover) is on."
         ),
         source="[Guarantees](../concepts.md)",
         is_synced=True,
