@@ -83,8 +83,7 @@ class OutdatedNodeError(RequestError):
 NODE_SPECIFIC_ERRORS = (
     SupersededError, LogFoundElsewhereError, TrimmedError, NotAllowedError, OtherLogError,
 )  # fmt: skip
-"""Another node may accept the request. A changed token file, for example, reaches each separately.
-"""
+"""Errors that another node may not give: a new token file, for example, arrives node by node."""
 
 Verdict: TypeAlias = Answer | TryOtherNode | RetryLater | PermanentFailure
 
@@ -144,7 +143,7 @@ WAYS_OUT: Mapping[int, str] = {
     401: "it requires a login: give it in the URL, as https://user:password@host",
     403: "it denied access: check the proxy's access rules",
     404: "the node may be under a path there, or at another port",
-    413: "the body is too large for it: raise its limit (nginx: client_max_body_size 17m), or append "
+    413: "the body is too large: raise its limit (nginx: client_max_body_size 17m), or append "
     "smaller batches",
     502: "it does not reach the node: is that running?",
     503: "it does not reach the node: is that running?",

@@ -391,7 +391,7 @@ def urls_of(given: str | Sequence[str]) -> tuple[str, ...]:
 
 
 def url_of(text: str) -> str | None:
-    """Return a normalised URL, or None if it is invalid. It may have a path, for use with a proxy."""
+    """Return a normalised URL, or None if it is invalid. A path is allowed, for proxies."""
     try:
         parts = urlsplit(text)
         is_host = bool(parts.hostname) and parts.port != 0  # An invalid port raises ValueError.
