@@ -215,6 +215,27 @@ def test_user_who_may_not_delete_is_refused_before_anything_is_appended(postgres
     assert outbox.stored() == []
 
 
+@pytest.mark.parametrize("column", ["topic", "message"])
+def test_bytea_column_is_refused_before_anything_is_appended(postgres_outbox, column):
+    outbox = postgres_outbox
+    outbox.execute(f"ALTER TABLE {outbox.name} ALTER {column} TYPE bytea USING {column}::bytea")
+    outbox.insert("waits")
+    ended = outbox.run("--until-empty")
+    assert (ended.returncode, f"column {column} " in ended.stderr) == (1, True), ended.stderr
+    assert outbox.count() == 1
+
+
+def test_delete_without_effect_is_an_error(postgres_outbox):
+    outbox = postgres_outbox
+    outbox.insert("stays")
+    outbox.execute("CREATE RULE keep AS ON DELETE TO {table} DO INSTEAD NOTHING")
+    with outbox.relay():
+        outbox.wait_for_output("had no effect")
+        outbox.execute("DROP RULE keep ON {table}")
+        outbox.wait_until_empty()
+    assert outbox.stored() == ["stays"]
+
+
 @pytest.mark.parametrize("option", [("--table", "a; DROP TABLE b"), ("-w", "most"), ("--url", ",")])
 def test_bad_option_is_a_usage_error_and_creates_nothing(tmp_path, option):
     assert replog("outbox", f"sqlite:{tmp_path / 'app.db'}", "--init", *option).returncode == 2

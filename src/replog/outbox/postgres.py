@@ -75,6 +75,15 @@ class PostgresDatabase:
             "WHERE batch IS NOT NULL"
         )
 
+    def check_column_types(self, table: str) -> None:
+        for column in ("topic", "message"):
+            is_bytea = f"pg_typeof((SELECT {column} FROM {table} LIMIT 0)) = 'bytea'::regtype"  # noqa: S608 - the name is validated
+            if self.execute(f"SELECT 1 WHERE {is_bytea}"):
+                raise DatabaseError(
+                    f"the column {column} of {table} has the type bytea, which the log would "
+                    "store as hex digits; change its type to text"
+                )
+
     def size_bytes_of(self, column: str) -> str:
         return f"octet_length(CAST({column} AS text))"
 

@@ -45,6 +45,9 @@ class SqliteDatabase:
             "WHERE batch IS NOT NULL"
         )
 
+    def check_column_types(self, table: str) -> None:
+        del table  # SQLite casts a blob to text without changing its bytes.
+
     def size_bytes_of(self, column: str) -> str:
         return f"length(CAST({column} AS blob))"
 

@@ -54,6 +54,9 @@ class Database(Protocol):
     def create_table(self, table: str) -> None:
         """Create the table and its index, unless they exist."""
 
+    def check_column_types(self, table: str) -> None:
+        """Raise DatabaseError if a cast to text would change a topic or a message."""
+
     def size_bytes_of(self, column: str) -> str:
         """Return an SQL expression for the size of a column's value as text."""
 
@@ -108,6 +111,7 @@ class OutboxTable:
                 f"{error}; the relay must select, update and delete rows in {self.name} "
                 "(id, topic, message, batch), and --init creates that table"
             ) from error
+        self.database.check_column_types(self.name)
 
     def claim(self) -> ClaimedBatch | None:
         """Return the batch that is already claimed, or claim a new one. None means no rows.
@@ -127,7 +131,13 @@ class OutboxTable:
     def delete(self, batch: ClaimedBatch) -> None:
         # The name is what counts, because SQLite reuses ids. The range lets the primary key help.
         ids = f"id BETWEEN {batch.rows[0].id} AND {batch.rows[-1].id}"
-        self.database.execute(f"DELETE FROM {self.name} WHERE {ids} AND batch = '{batch.name}'")
+        rows = f"{self.name} WHERE {ids} AND batch = '{batch.name}'"
+        self.database.execute(f"DELETE FROM {rows}")
+        # The number of deleted rows proves nothing, because another relay may have been faster.
+        if self.database.execute(f"SELECT 1 FROM {rows} LIMIT 1"):
+            raise DatabaseError(
+                f"a DELETE from {self.name} had no effect; check its row policies and triggers"
+            )
 
     def _claim_oldest(self) -> Sequence[Sequence[object]]:
         size = f"coalesce({self.database.size_bytes_of('message')}, 0)"
