@@ -8,7 +8,7 @@ import tracemalloc
 import zlib
 
 import pytest
-from google.protobuf.json_format import ParseDict
+from google.protobuf.json_format import MessageToJson, ParseDict
 from opentelemetry.proto.collector.logs.v1.logs_service_pb2 import ExportLogsServiceRequest
 
 from replog.http.limits import Limits
@@ -57,6 +57,12 @@ def test_body_is_split_into_records(media_type, body, expected):
 )
 def test_malformed_json_is_refused(body):
     assert refusal_status(batches, body) == 400
+
+
+def test_unpaired_surrogate_is_stored_as_text_with_the_rest_of_the_batch():
+    body = rb'"cut \ud83d" "\uDE00\ud83d\ude00" "\\ud83d" {"a":"\\\ud83d"}'
+    assert records(body) == [r"cut \ud83d", r"\uDE00😀", r"\ud83d", r'{"a":"\\\\ud83d"}']
+    assert refusal_status(batches, body + b"{") == 400
 
 
 def random_value(rng, depth=0):
@@ -152,6 +158,7 @@ def test_binary_cloud_event_is_stored_in_structured_form():
         "datacontenttype": "image/png",
         "data_base64": "iQ==",
     }
+    assert len(records(gzip.compress(b"a"), "application/gzip", fields=fields)) == 1
 
 
 def export(*log_records):
@@ -188,6 +195,28 @@ def test_otlp_gives_the_same_records_in_both_encodings():
         "span_id": "ab" * 8,
     }
     assert [*map(json.loads, from_protobuf)] == [full | shared, shared]
+
+
+def test_otlp_ids_in_base64_are_stored_in_hex():
+    message = ParseDict(export({}), ExportLogsServiceRequest())
+    record = message.resource_logs[0].scope_logs[0].log_records[0]
+    record.trace_id, record.span_id = b"\xab" * 16, b"\xcd" * 8
+    [stored] = map(json.loads, records(MessageToJson(message).encode(), is_otlp=True))
+    assert (stored["trace_id"], stored["span_id"]) == ("ab" * 16, "cd" * 8)
+
+
+@pytest.mark.parametrize(
+    ("name", "other"),
+    [
+        ("scopeLogs", "instrumentationLibraryLogs"),
+        ("scopeLogs", "scope_logs"),
+        ("logRecords", "log_records"),
+        ("logRecords", "logs"),
+    ],
+)
+def test_otlp_records_under_another_name_are_refused_and_not_dropped(name, other):
+    body = json.dumps(export({"severityNumber": 9})).replace(name, other)
+    assert refusal_status(batches, body.encode(), is_otlp=True) == 400
 
 
 def test_malformed_otlp_is_refused():

@@ -25,7 +25,13 @@ from replog.core.text import BYTE_ORDER_MARK
 from replog.http.json_body import quoted
 from replog.http.limits import ENTRY_GROWTH_BYTES, Limits
 from replog.http.problems import refusal
-from replog.http.routes.ingest_json import compact, elements, valid_utf8, values
+from replog.http.routes.ingest_json import (
+    compact,
+    elements,
+    escape_lone_surrogates,
+    valid_utf8,
+    values,
+)
 from replog.http.routes.ingest_otlp import otlp_records
 from replog.storage.format import encode_message
 
@@ -36,6 +42,8 @@ DELIVERY_IDS: Final = (b"idempotency-key", b"webhook-id", b"x-github-delivery", 
 _UNLABELLED: Final = ("", "application/x-www-form-urlencoded")
 """libcurl labels every body as a form, unless the program sets a content type."""
 
+_GZIP_MAGIC: Final = b"\x1f\x8b\x08"
+_WIDE_CHARSET = re.compile(rb';\s*charset="?utf-?(16|32)', re.IGNORECASE)
 _LINE = re.compile(rb"[^\n]+")
 _QUOTE: Final = ord('"')
 _decode_string = msgspec.json.Decoder(str).decode
@@ -69,8 +77,11 @@ class Delivery:
         """Refuse a content type or encoding that cannot be read."""
         kind = f"The content type {quoted(self.media_type)} is not supported."
         is_text = self.media_type in _UNLABELLED or self.media_type.startswith("text/")
+        is_wide = _WIDE_CHARSET.search(self.fields.get(b"content-type", b"")) is not None
         if self.encoding not in ("identity", "gzip", "deflate"):
             detail = f"The encoding {quoted(self.encoding)} is not supported. Use gzip or deflate."
+        elif is_wide and not self.is_binary_cloud_event:
+            detail = "UTF-16 and UTF-32 are not supported. Send the body as UTF-8."
         elif self.is_json:
             return
         elif b"origin" in self.fields or b"sec-fetch-site" in self.fields:
@@ -123,8 +134,11 @@ def _inflate_deflate(body: bytes, size_max: int) -> bytes:
 
 def parse_batches(body: bytes, delivery: Delivery, limits: Limits) -> list[Batch]:
     """Parse the whole body into batches that each fit the limits of an append."""
+    if body.startswith(_GZIP_MAGIC) and not delivery.is_binary_cloud_event:
+        detail = "The body is gzip data. Compress it once, and send Content-Encoding: gzip."
+        raise refusal("malformed-text", detail)
     try:
-        batches = _batches(_records(body, delivery), limits)
+        batches = _parse(body, delivery, limits)
     except (ValueError, RecursionError, msgspec.DecodeError) as error:
         cause = "it is nested too deeply" if isinstance(error, RecursionError) else str(error)[:200]
         detail = f"The body is not valid {'OTLP' if delivery.is_otlp else 'JSON'}: {cause}."
@@ -132,6 +146,18 @@ def parse_batches(body: bytes, delivery: Delivery, limits: Limits) -> list[Batch
         raise refusal("malformed-text" if is_protobuf else "malformed-json", detail) from error
     _assign_keys(batches, body, delivery)
     return batches
+
+
+def _parse(body: bytes, delivery: Delivery, limits: Limits) -> list[Batch]:
+    try:
+        return _batches(_records(body, delivery), limits)
+    except msgspec.DecodeError:
+        # JavaScript writes a lone surrogate when it cuts a string inside an emoji. That is valid
+        # JSON, but msgspec refuses it, and the sender would drop its whole batch.
+        escaped = escape_lone_surrogates(body)
+        if escaped == body:
+            raise
+    return _batches(_records(escaped, delivery), limits)
 
 
 def _batches(records: Iterable[bytes], limits: Limits) -> list[Batch]:

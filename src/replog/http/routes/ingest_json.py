@@ -29,6 +29,12 @@ _CHUNK_BYTES = 64 * 1024
 _TEXT_ESCAPES = {0xDC00 + byte: rf"\x{byte:x}" for byte in range(128, 256)}
 _JSON_ESCAPES = {code: "\\" + escape for code, escape in _TEXT_ESCAPES.items()}
 
+_HEX = "[0-9a-fA-F]"
+_ESCAPE = re.compile(
+    rf"\\(?:\\|u[dD][89abAB]{_HEX}{{2}}\\u[dD][c-fC-F]|(u[dD][89a-fA-F]{_HEX}{{2}}))".encode()
+)
+"""An escaped backslash, a surrogate pair, or (in the group) a surrogate that is not in a pair."""
+
 _decode_array = msgspec.json.Decoder(list[msgspec.Raw]).decode
 
 compact: partial[bytes] = partial(msgspec.json.format, indent=-1)
@@ -45,6 +51,16 @@ def valid_utf8(data: bytes, *, is_json: bool) -> bytes:
     chunks = (data[at : at + _CHUNK_BYTES] for at in range(0, len(data), _CHUNK_BYTES))
     texts = codecs.iterdecode(chunks, "utf-8", "surrogateescape")
     return b"".join(text.translate(escapes).encode() for text in texts)
+
+
+def escape_lone_surrogates(text: bytes) -> bytes:
+    r"""Escape the backslash of each `\uD800` to `\uDFFF` that is not in a pair."""
+    result, start = bytearray(), 0
+    for escape in _ESCAPE.finditer(text):
+        if escape[1]:
+            result += text[start : escape.start()] + b"\\"
+            start = escape.start()
+    return bytes(result) + text[start:]
 
 
 def values(text: bytes) -> Iterator[bytes]:

@@ -7,9 +7,10 @@ read only when it is needed and is written as text at once, so no tree of object
 from __future__ import annotations
 
 import struct
-from base64 import b64encode
+from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterable, Iterator
 from datetime import UTC, datetime
+from itertools import chain
 from typing import Final, Protocol, Self
 
 import msgspec
@@ -123,9 +124,16 @@ def _varint(data: memoryview, at: int) -> tuple[int, int]:
     raise ValueError("a protobuf number is incomplete")
 
 
+_OTHER_NAMES: Final = {
+    "scopeLogs": ("scope_logs", "instrumentationLibraryLogs"),
+    "logRecords": ("log_records", "logs"),
+}
+"""Names from the .proto files and from drafts of OTLP. Ignoring them would drop records."""
+
 _NULL: Final = msgspec.Raw(b"null")
+_JSON_NAMES: Final = (*_NUMBERS, *chain.from_iterable(_OTHER_NAMES.values()))
 _decode_fields = msgspec.json.Decoder(
-    msgspec.defstruct("_Fields", [(name, msgspec.Raw, _NULL) for name in _NUMBERS], gc=False)
+    msgspec.defstruct("_Fields", [(name, msgspec.Raw, _NULL) for name in _JSON_NAMES], gc=False)
 ).decode
 _decode_text = msgspec.json.Decoder(str).decode
 _decode_integer = msgspec.json.Decoder(int | bool | str).decode
@@ -150,6 +158,9 @@ class _Json:
         return type(self)(self._get(name, b"{}"))
 
     def each(self, name: str, _number: int | None = None, /) -> Iterator[Self]:
+        for other in _OTHER_NAMES.get(name, ()):
+            if self.has(other) and not self.has(name):
+                raise ValueError(f"{other} must be named {name}")
         array = bytes(self._get(name, b"[]"))
         if not array.startswith(b"["):
             raise ValueError(f"{name} is not an array")
@@ -170,7 +181,11 @@ class _Json:
         return float(_decode_double(self._get(name, b"0")))
 
     def binary(self, name: str, as_text: Callable[[bytes], str]) -> str:
-        return self.text(name).lower() if as_text is bytes.hex else self.text(name)
+        text = self.text(name)
+        if as_text is not bytes.hex:
+            return text
+        # OTLP requires ids in hex, but generic protobuf libraries write them in padded base64.
+        return b64decode(text, validate=True).hex() if text.endswith("=") else text.lower()
 
 
 def otlp_records(body: bytes, *, is_json: bool) -> Iterator[bytes]:
