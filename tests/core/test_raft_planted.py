@@ -1,6 +1,6 @@
 """The tests can see: each rule of elections, commit and lists is broken on purpose, and one fails.
 
-"Safety:" or `†` in the source marks a rule whose absence lost an entry or allowed two leaders.
+"Safety:" in the source marks a rule whose absence lost an entry or allowed two leaders.
 """
 
 from __future__ import annotations

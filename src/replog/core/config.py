@@ -1,7 +1,4 @@
-"""What a `Raft` starts from: the settings of its process and the contents of its data directory.
-
-PURE.
-"""
+"""What a `Raft` starts from: the settings of its process and the contents of its data directory."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""The errors of the environment, one tree: what happened, and what to do next.
+"""The exception hierarchy for failures of the environment.
 
-PURE. Programmer's errors are assertions, expected outcomes are values (CONTRIBUTING.md);
-what is left is here, and is translated once at each edge (HTTP, CLI).
+Programming errors are assertions, and expected outcomes are values (see CONTRIBUTING.md). The HTTP
+layer and the CLI each translate these exceptions once.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ if TYPE_CHECKING:  # `replog --help` needs no msgspec
 
 
 class ReplogError(Exception):
-    """Any failure of the environment. Its text is one sentence for a person."""
+    """A failure of the environment. The message is one sentence for the user."""
 
 
 class ConfigurationError(ReplogError):
@@ -21,15 +21,15 @@ class ConfigurationError(ReplogError):
 
 
 class StorageError(ReplogError):
-    """The disk did not do what was asked."""
+    """A disk operation failed."""
 
 
 class DiskFullError(StorageError):
-    """A write found no space and provably left nothing behind; free some space."""
+    """A write failed for lack of space and left nothing behind; free some space."""
 
 
 class SyncFailedError(StorageError):
-    """fdatasync failed: what was written is unknown, and the node must end (never retried)."""
+    """fdatasync failed. The disk's contents are unknown, so the node must exit and not retry."""
 
 
 class DirectoryLockedError(StorageError):
@@ -37,11 +37,11 @@ class DirectoryLockedError(StorageError):
 
 
 class DamagedLogError(StorageError):
-    """Bytes of the log do not verify (R13); its text names segment, id and byte offset."""
+    """Part of the log fails verification. The message gives the segment, id and byte offset."""
 
 
 class TrimmedError(DamagedLogError):
-    """The entries asked for stand before the first one of this node's log, `first_id`."""
+    """The requested entries are before `first_id`, the start of this node's log."""
 
     def __init__(self, first_id: EntryId) -> None:
         super().__init__(
@@ -56,4 +56,4 @@ class FormatError(StorageError):
 
 
 class WireError(ReplogError):
-    """Bytes on a link that are no message of the protocol."""
+    """Bytes received on a link are not a valid protocol message."""

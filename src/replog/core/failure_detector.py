@@ -1,7 +1,4 @@
-"""Health of the other end of a link, from its signs of life (R11).
-
-PURE.
-"""
+"""A timeout-based failure detector for the peer on a link (R11)."""
 
 from __future__ import annotations
 
@@ -12,9 +9,9 @@ from replog.core.types import Tick, ticks
 
 HEARTBEAT_INTERVAL = ticks(0.5)
 SUSPECTED_AFTER = ticks(2.0)
-"""Four missed heartbeats: a hiccup of a second is not worth a word."""
+"""Four missed heartbeats, so that a pause of one second is not reported."""
 UNHEALTHY_AFTER = ticks(5.0)
-"""Ten missed heartbeats: the link is declared down, whatever TCP says of it."""
+"""Ten missed heartbeats. The link is then closed, even if TCP considers it open."""
 
 
 class Health(StrEnum):
@@ -28,8 +25,8 @@ class FailureDetector:
     """The health of one peer over time.
 
     Attributes:
-        silent_since: tick of the last sign of life, or of the start where there was none.
-        ever_heard: False until the first sign of life.
+        silent_since: when the peer was last heard from, or when tracking began.
+        ever_heard: whether the peer has been heard from at all.
     """
 
     silent_since: Tick
@@ -37,21 +34,21 @@ class FailureDetector:
     ever_heard: bool = False
 
     def contact(self, now: Tick) -> bool:
-        """Note a sign of life; return whether the health changed."""
+        """Record that the peer was heard from. Return whether its health changed."""
         self.silent_since = now
         self.ever_heard = True
         return self.state is not Health.HEALTHY and self._become(Health.HEALTHY)
 
     def link_lost(self) -> bool:
-        """Note that the connection ended; return whether the health changed."""
+        """Record that the connection closed. Return whether the health changed."""
         return self.state is Health.HEALTHY and self._become(Health.SUSPECTED)
 
     def tick(self, now: Tick) -> bool:
-        """Let time pass; return whether the health changed."""
+        """Apply the timeouts. Return whether the health changed."""
         silence = now - self.silent_since
         if silence >= UNHEALTHY_AFTER:
             return self._become(Health.UNHEALTHY)
-        return silence >= SUSPECTED_AFTER and self.link_lost()  # either is a reason for doubt
+        return silence >= SUSPECTED_AFTER and self.link_lost()  # same effect as a lost link
 
     def _become(self, state: Health) -> bool:
         before, self.state = self.state, state

@@ -1,7 +1,6 @@
-"""The secondary: stores what follows on its proven log, shows what is committed (R2-R13).
+"""The follower: stores and acknowledges the leader's batches, and shows committed entries.
 
-PURE. `step` takes one event and returns the effects in the order in which the shell must
-perform them.
+`Handshake` handles a link until streaming starts, and `FollowerReads` handles waiting reads.
 """
 
 from __future__ import annotations
@@ -87,7 +86,7 @@ _committed_id: Callable[[Batches], EntryId] = attrgetter("committed_id")
 
 
 class Follower:
-    """The decisions of one secondary over its whole life.
+    """The state and decisions of a node while it is not the leader.
 
     Args:
         state: the node's state, which `Raft` owns.
@@ -104,7 +103,7 @@ class Follower:
         self._next_heartbeat = state.now
 
     def start(self) -> list[Effect]:
-        """Return what a secondary does before its first event: show what its note says."""
+        """Return the startup effects: show the stored commit index and log known damage."""
         out: list[Effect] = [MakeVisible(self.visible)]
         out += [
             LogMessage(LogLevel.ERROR, describe_damage(damage))
@@ -112,11 +111,11 @@ class Follower:
         ]
         return out
 
-    # --- what others ask ----------------------------------------------------------------
+    # --- interface for `Raft` -----------------------------------------------------------
 
     @property
     def has_master(self) -> bool:
-        """Whether a master is linked and gave a sign of life lately (P4, R11)."""
+        """Whether a leader is connected and was heard from recently (R11)."""
         return self.reading.has_master
 
     @property
@@ -125,17 +124,17 @@ class Follower:
         return self.state.visible
 
     def set_epoch_and_vote(self, epoch: Epoch, owner: NodeId, out: list[Effect]) -> None:
-        """Follow nobody below `epoch` from now on: see `Joining.promise`."""
+        """Persist an epoch and a vote; see `Handshake.set_epoch_and_vote`."""
         self._handshake.set_epoch_and_vote(epoch, owner, out)
 
     def truncate_damaged_tail(self, out: list[Effect]) -> None:
-        """Let the log end before damage that nobody can mend: see `Joining.give_up_end`."""
+        """Truncate a tail that cannot be repaired; see `Handshake.truncate_damaged_tail`."""
         self._handshake.truncate_damaged_tail(out)
 
     # --- events -------------------------------------------------------------------------
 
     def step(self, event: Event) -> list[Effect]:
-        """Take one event in; return what is to be done for it, in order."""
+        """Handle one event and return its effects, which must be performed in order."""
         out: list[Effect] = []
         match event:
             case Received():
@@ -149,10 +148,10 @@ class Follower:
             case RequestAbandoned():
                 self.reading.abandon(event.request)
             case BytesReceived():
-                if event.link == self.state.link:  # of a stranger whole words count alone
+                if event.link == self.state.link:  # on other links only complete messages count
                     self.health.contact(self.state.now)
             case Written() | MembersChanged():
-                pass  # Nothing leaves before it is durable.
+                pass  # Nothing is acknowledged before it is durable.
             case _:
                 self._link_or_disk(event, out)
         self._advance(out)
@@ -160,7 +159,7 @@ class Follower:
         return out
 
     def _link_or_disk(self, event: Event, out: list[Effect]) -> None:
-        """The events that come seldom."""
+        """Handle the events that are not on the hot path."""
         state = self.state
         match event:
             case LinkOpened():
@@ -170,7 +169,7 @@ class Follower:
             case InvalidFrameReceived():
                 self._received_bad(event, out)
             case StoreDelayed():
-                self.is_disk_full = True  # the shell said so
+                self.is_disk_full = True  # the node has already logged it
             case EpochStored():
                 self.is_disk_full = False
                 self._handshake.epoch_stored(event.epoch, out)
@@ -208,35 +207,35 @@ class Follower:
                 self.delay = event.delay
                 state.receive_buffer.shorten(now=state.now, delay=event.delay)
                 if state.link is not None:
-                    # The master's window must admit what is on its way for that long (R4).
+                    # The leader must resize its send window for the new delay (R4).
                     out.append(Send(state.link, self._heartbeat()))
             case StopRequested() | PersistFailed():
-                state.is_stopping = True  # who reads hears of it when all is taken in
+                state.is_stopping = True  # `_advance` then responds to waiting reads
             case _:
                 raise AssertionError(f"no event for a secondary: {event}")
 
     def _is_of_now(self, link: LinkId, epoch: Epoch) -> bool:
-        """Whether what came over `link` in `epoch` is its master's, and of this reign (R2)."""
+        """Return whether a message is from the current leader's link and epoch (R2)."""
         return link == self.state.link and epoch == self.state.epoch
 
     def _update_leader_commit(self, link: LinkId, news: CommitUpdate | Heartbeat) -> bool:
-        """Note what the master calls committed; False where another says it."""
+        """Record the leader's commit index. Return False if the sender is not the leader."""
         if not self._is_of_now(link, news.epoch):
             return False
         self.state.leader_commit = max(self.state.leader_commit, news.committed_id)
         return True
 
     def _forget_what_was_given_up(self, committed_id: EntryId) -> None:
-        """A master that serves has `committed_id` entries, and this node holds them all (R8).
+        """Lower the commit index to that of a serving leader whose entries are all here (R8).
 
-        More was committed once only where that was lost, and an operator went on without it.
+        It can only be higher if committed entries were lost and an operator accepted the loss.
         """
         state = self.state
         if state.good_id >= committed_id:
             state.lower_commit_id(max(committed_id, state.leader_commit))
 
     def _received_bad(self, event: InvalidFrameReceived, out: list[Effect]) -> None:
-        """Who sent it learns why the link ends: its own copy may have rotted (R5)."""
+        """Close the link and tell the sender why, because its own copy may be corrupt (R5)."""
         if self._handshake.is_open(event.link):
             out.append(Send(event.link, Refusal(RefusalKind.BAD_BYTES, event.reason)))
             self._handshake.close(event.link, event.reason, out)
@@ -248,7 +247,7 @@ class Follower:
         elif self._handshake.is_open(link):
             self._handshake.heard(link, is_question=isinstance(message, Probe | Fetch))
         else:
-            return  # A late word of a link that is gone (R2).
+            return  # The link has already closed (R2).
         match message:
             case Batches() | FetchEnd() if state.repair.is_asking and state.repair.heard(
                 link, message, state.now, out
@@ -259,7 +258,7 @@ class Follower:
             case CommitUpdate():
                 self._update_leader_commit(link, message)
             case Heartbeat() if link != state.link:
-                out.append(Send(link, Heartbeat(state.epoch)))  # who dialled watches the link (R1)
+                out.append(Send(link, Heartbeat(state.epoch)))  # the dialler times out silent links
             case Heartbeat():
                 is_proven = state.phase in {LinkPhase.STREAMING, LinkPhase.REPAIRING}
                 if message.first_id and is_proven and self._is_of_now(link, message.epoch):
@@ -287,7 +286,7 @@ class Follower:
             case Fetch():
                 self._fetch(link, message, out)
             case FetchEnd():
-                pass  # to what this node asks for no more
+                pass  # ends a fetch that was abandoned
             case Refusal():
                 if message.kind is RefusalKind.BAD_BYTES:
                     out.append(VerifySent(link))
@@ -298,7 +297,7 @@ class Follower:
     # --- batches ------------------------------------------------------------------------
 
     def _batches(self, link: LinkId, batches: Batches, out: list[Effect]) -> None:
-        """Take batches in, acknowledge what is held already, refuse the rest (R5)."""
+        """Buffer the next batches, check others for duplicates, or close the link (R5)."""
         state = self.state
         close = self._handshake.close
         if link != state.link:
@@ -313,10 +312,10 @@ class Follower:
                 state.receive_buffer.take(batches, now=state.now, delay=self.delay)
             else:
                 out.append(FindHeads(link, (batches.head,)))
-        # Otherwise they are of a stream that this node has ended with a new report.
+        # Otherwise they belong to a stream that this node ended by sending a new report.
 
     def _looked_up(self, event: HeadsFound, out: list[Effect]) -> None:
-        """Batches came that do not follow: are they held already? (R5)"""
+        """Acknowledge out-of-order batches if they are duplicates, or else close the link (R5)."""
         state = self.state
         if event.link != state.link or state.phase is not LinkPhase.STREAMING:
             return
@@ -327,9 +326,9 @@ class Follower:
             self._handshake.close(event.link, reason, out)
 
     def _persisted(self, head: Head, out: list[Effect]) -> None:
-        """Everything up to `head` is on disk: acknowledge it cumulatively (R5)."""
+        """Acknowledge everything up to `head`, which is now durable (R5)."""
         state = self.state
-        # R3: what a master called committed, and is held here, is never cut back again.
+        # Raise the commit index now, so that these entries can never be truncated (R3).
         news = max(map(_committed_id, state.receive_buffer.storing), default=NO_ENTRY)
         state.raise_commit_id(min(news, head.last_id))
         state.receive_buffer.stored()
@@ -338,7 +337,7 @@ class Follower:
             self.is_disk_full = False
             out.append(LogMessage(LogLevel.WARNING, "the disk takes batches again"))
         if state.phase is LinkPhase.STREAMING:
-            # What was taken in on this link follows, by hash, on what was proven common.
+            # The hash chain links these batches to the prefix that was matched on this link.
             assert state.link is not None
             state.verified_id = head.last_id
             out.append(self._acknowledgement(state.link))
@@ -351,7 +350,7 @@ class Follower:
         return Send(link, Acknowledgement(head, repair.damaged_from, repair.missing_id))
 
     def _fetch(self, link: LinkId, fetch: Fetch, out: list[Effect]) -> None:
-        """Give durable batches to a master that lost them, or to a restore (R8, R9, R13)."""
+        """Send durable batches to a node that lost them, or to a restore (R8, R9, R13)."""
         good = self.state.good_id
         through = good if fetch.through is None else EntryId(min(fetch.through, good))
         epoch = self.state.epoch
@@ -359,7 +358,7 @@ class Follower:
 
     def _damage_found(self, damage: Damage, out: list[Effect]) -> None:
         if self.state.repair.found(damage, out):
-            # R13: what is damaged is not shown, and nobody waits for it.
+            # Hide the damaged entries, and stop reads from waiting for them (R13).
             self.reading.damaged(self.state.good_id)
             out.append(MakeVisible(self.visible))
             self._handshake.rejoin(out)
@@ -368,15 +367,15 @@ class Follower:
         state = self.state
         state.repair.repaired(event.damage)
         if not state.repair.damage or event.head.last_id > state.durable.last_id:
-            state.durable = event.head  # without damage the log ends there, and no later
+            state.durable = event.head  # with no damage left, this is the true end of the log
         out.append(LogMessage(LogLevel.WARNING, f"repaired from entry {event.damage.first_id} on"))
         self._handshake.rejoin(out)
         out.append(MakeVisible(self.visible))
 
-    # --- what is shown ------------------------------------------------------------------
+    # --- visibility ---------------------------------------------------------------------
 
     def _advance(self, out: list[Effect]) -> None:
-        """Show the lowest of the news, what is durable and what is proven common (R7)."""
+        """Show the entries that are committed, durable here and matched with the leader (R7)."""
         state = self.state
         shown = EntryId(min(state.leader_commit, state.durable.last_id, state.verified_id))
         if shown > state.shown:
@@ -386,7 +385,7 @@ class Follower:
         self.reading.advance(out)
 
     def _masters(self, *phases: LinkPhase) -> list[LinkId]:
-        """Return the master's link, if it has come so far."""
+        """Return the leader's link as a list if it is in one of `phases`, or else an empty list."""
         link = self.state.link
         return [link] if link is not None and self.state.phase in phases else []
 
@@ -402,7 +401,7 @@ class Follower:
         self._handshake.tick(out)
         is_silent = self.health.tick(now) and self.health.state is Health.UNHEALTHY
         if is_silent and state.link is not None:
-            # R11 declares the link down, whatever TCP says of it.
+            # TCP may still consider the connection open, for example to a paused host (R11).
             self._handshake.close(state.link, "no sign of life from the master for 5 s", out)
         masters = self._masters(LinkPhase.REPAIRING, LinkPhase.STREAMING)
         state.repair.tick((*state.opened, *masters), now, out)

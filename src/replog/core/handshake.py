@@ -1,8 +1,4 @@
-"""The secondary: stores what follows on its proven log, shows what is committed (R2-R13).
-
-PURE. `step` takes one event and returns the effects in the order in which the shell must
-perform them.
-"""
+"""The follower's side of a new link: hello, welcome, log report and truncation (R2, R3, R8)."""
 
 from __future__ import annotations
 
@@ -48,44 +44,41 @@ from replog.core.types import (
     ticks,
 )
 
-# --- the way into a stream: welcome, epoch, report, cut, stream (R2, R3, R8) -------------------
-
 GREETING_WITHIN = ticks(10.0)
-"""A link that is no master's yet and says nothing for so long is closed: who opened it is none."""
+"""The idle timeout of a link on which no leader has sent `Welcome`."""
 
 ASKING_WITHIN = ticks(600.0)
-"""… or for so long after a question: a restore takes what it was given, over whatever network,
-and stores it before it asks again."""
+"""That timeout after a probe or fetch. A restore stores each response before it asks again."""
 
 GREETING_MAX = 64
-"""Links that are no master's yet; beyond, the one that is nearest to its end is closed (P10)."""
+"""The limit of links without a `Welcome`. The one closest to its timeout is closed first."""
 
 SAID_MAX = 100
-"""Lines remembered in order not to say them at each dial of a master."""
+"""How many log lines are remembered, so that they are not repeated at each redial."""
 
 
 class Handshake:
-    """The links of a secondary, of which one at most is its master's."""
+    """Tracks a follower's incoming links, of which at most one is the leader's."""
 
     def __init__(self, state: RaftState, health: FailureDetector) -> None:
         self._state = state
         self._health = health
         self._greeting: dict[LinkId, Tick] = {}
-        """Until when each of them may say nothing."""
+        """The idle deadline of each link that has had no `Welcome`."""
         self._is_epoch_stored = True
         self._is_cutting = False
         self._reports = 0
-        """How many were sent on the master's present link."""
+        """The number of reports sent on the leader's current link."""
         self._said: set[str] = set()
 
     def is_open(self, link: LinkId) -> bool:
-        """Whether a word of this link still counts: not so once it was closed (R2)."""
+        """Return whether the link is open. Messages from a closed link must be ignored (R2)."""
         return link == self._state.link or link in self._greeting
 
     # --- links --------------------------------------------------------------------------
 
     def opened(self, link: LinkId, delay: Tick, out: list[Effect]) -> None:
-        """Say who this node is; its head comes later (R2, R8)."""
+        """Send `Hello`. The head is reported only once the leader's epoch is stored (R2, R8)."""
         state = self._state
         if len(self._greeting) >= GREETING_MAX:
             nearest = min(self._greeting, key=self._greeting.__getitem__)
@@ -107,24 +100,24 @@ class Handshake:
         out.append(Send(link, hello))
 
     def heard(self, link: LinkId, *, is_question: bool) -> None:
-        """Note a sign of life on an open link that is no master's yet."""
+        """Extend the idle deadline of an open link that is not the leader's."""
         assert link in self._greeting, f"link {link} is gone, or a master's"
         within = ASKING_WITHIN if is_question else GREETING_WITHIN
         self._greeting[link] = max(self._greeting[link], Tick(self._state.now + within))
 
     def tick(self, out: list[Effect]) -> None:
-        """Close the links that never became a master's and are silent."""
+        """Close the links without a `Welcome` whose idle deadline has passed."""
         now = self._state.now
         for link in [link for link, until in self._greeting.items() if now >= until]:
             self.close(link, "no welcome, and no word for long", out)
 
     def close(self, link: LinkId, reason: str, out: list[Effect]) -> None:
-        """End a link; its dialler starts again from a hello."""
+        """Close a link. The dialler reconnects and starts a new handshake."""
         out.append(CloseLink(link, reason))
         self.closed(link, reason, out)
 
     def closed(self, link: LinkId, reason: str, out: list[Effect]) -> None:
-        """Forget a link, and what it brought that is not being stored (R2)."""
+        """Forget a link, and drop its batches that are not already being persisted (R2)."""
         state = self._state
         self._greeting.pop(link, None)
         if link != state.link:
@@ -136,7 +129,7 @@ class Handshake:
         self._say(LogMessage(LogLevel.WARNING, text, LogEvent.LINK_LOST), out)
 
     def _say(self, message: LogMessage, out: list[Effect]) -> None:
-        """Say each thing once until a stream starts: what fails is dialled again for ever."""
+        """Log a message only once until streaming starts, because redials would repeat it."""
         if len(self._said) >= SAID_MAX:
             self._said.clear()
         if message.text not in self._said:
@@ -144,14 +137,14 @@ class Handshake:
             out.append(message)
 
     def refused(self, refusal: Refusal, out: list[Effect]) -> None:
-        """The master will not go on; it may say so at each of its dials."""
+        """Log the leader's refusal, which may be repeated on every redial."""
         text = f"the master refused this node: {refusal.detail}"
         self._say(LogMessage(LogLevel.ERROR, text), out)
 
     # --- welcome and report -------------------------------------------------------------
 
     def welcomed(self, link: LinkId, welcome: Welcome, out: list[Effect]) -> None:
-        """Accept a master's epoch, or refuse the master (R8)."""
+        """Accept and persist a leader's epoch, or refuse that leader (R8)."""
         state = self._state
         refusal = self._refusal(welcome)
         if refusal is not None:
@@ -161,7 +154,7 @@ class Handshake:
             self.close(link, refusal.detail, out)
             return
         if state.link is not None and state.link != link:
-            # R2: an earlier link is closed before the head is told.
+            # Close the old link before reporting, or its late batches could move the head (R2).
             self.close(state.link, "a newer link took its place", out)
         self._greeting.pop(link, None)
         if state.link != link:
@@ -190,10 +183,10 @@ class Handshake:
         self.rejoin(out)
 
     def set_epoch_and_vote(self, epoch: Epoch, owner: NodeId, out: list[Effect]) -> None:
-        """Follow nobody below `epoch` any more, whoever reigns in it (Raft, section 3.4).
+        """Persist an epoch and a vote, and reject leaders of lower epochs (Raft, section 3.4).
 
-        What the present master sent and is not acknowledged yet never is: a candidate may have been
-        told that this log ends before it.
+        Safety: the current leader's link is closed first. Otherwise this node could acknowledge,
+        and so help commit, a batch that the candidate it votes for does not have.
         """
         state = self._state
         if state.link is not None:
@@ -209,7 +202,7 @@ class Handshake:
         if state.log_id is not None and welcome.log_id != state.log_id:
             detail = f"this node holds log {state.log_id}, not {welcome.log_id}"
             return Refusal(RefusalKind.OTHER_LOG, detail)
-        # Whoever only heard of an epoch has promised itself to nobody in it.
+        # A node that has only heard of an epoch has not accepted a leader for it.
         has_master = bool(state.epoch_owner) and not state.is_elected
         is_others = has_master and state.epoch_owner != epoch_owner(
             welcome.node_id, welcome.incarnation
@@ -220,13 +213,13 @@ class Handshake:
         return None
 
     def epoch_stored(self, epoch: Epoch, out: list[Effect]) -> None:
-        """An epoch is durable here: the head may be told to the master that it is of."""
+        """Report the log to the leader if the stored epoch is still the current one."""
         if epoch == self._state.epoch:
             self._is_epoch_stored = True
             self.maybe_report(out)
 
     def rejoin(self, out: list[Effect]) -> None:
-        """Begin the proof of the own log anew on the present link (R3)."""
+        """Restart log matching on the leader's current link (R3)."""
         if self._state.link is None:
             return
         self._forget_proof(LinkPhase.JOINING)
@@ -240,7 +233,7 @@ class Handshake:
         state.receive_buffer.restart(state.durable)
 
     def maybe_report(self, out: list[Effect]) -> None:
-        """Tell the durable head, once nothing can change it any more (R2, R8)."""
+        """Send `LogReport` once the epoch is durable and no write can change the head (R2, R8)."""
         state = self._state
         if state.phase is not LinkPhase.JOINING or not self._is_epoch_stored:
             return
@@ -258,15 +251,15 @@ class Handshake:
         self._reports += 1
         out.append(Send(state.link, report))
 
-    # --- what the proof led to ----------------------------------------------------------
+    # --- outcomes of log matching -------------------------------------------------------
 
     def stream_started(self, link: LinkId, after: Head, out: list[Effect]) -> None:
-        """The whole log is proven common with the master's (R7)."""
+        """Handle `StreamStart`: the log matches the leader's, so stream or repair (R7, R13)."""
         state = self._state
         if link != state.link:
             return
         if state.phase in {LinkPhase.STREAMING, LinkPhase.REPAIRING}:
-            # It goes by a report that is not the last one, and may wait for what is mended.
+            # The leader used a stale report, and may wait for a repair that is already done.
             self.close(link, "the stream began twice", out)
             return
         if state.phase is not LinkPhase.PROVING:
@@ -281,26 +274,26 @@ class Handshake:
         if not state.repair.damage:
             state.phase = LinkPhase.STREAMING
         elif state.repair.damage[0].last_id is None:
-            # R13: nothing good follows, so the master's stream can take its place; what is
-            # there goes to the quarantine, whether or not the master's log goes as far.
+            # No intact batch follows the damage, so the leader's stream can replace it. The tail
+            # is quarantined even if the leader's log is shorter (R13).
             self._truncate(after, out)
         else:
             state.phase = LinkPhase.REPAIRING
             state.repair.begin(link, state.now, out)
 
     def cut(self, link: LinkId, cut: Truncate, out: list[Effect]) -> None:
-        """Give up what is not of the master's log, if none of it was committed (R3).
+        """Truncate as the leader requests, or refuse if that would remove committed entries (R3).
 
-        That of a trimmed log may lack committed ones, too: this node was away for too long.
+        Committed entries may be removed only if the leader has trimmed all of them.
         """
         state, to = self._state, cut.to
         if link != state.link or state.phase is not LinkPhase.PROVING:
             return
         if to.last_id > state.durable.last_id or to == state.durable:
-            # It answers an earlier report: what was to go has gone.
+            # The request is for an earlier report, and the truncation has already happened.
             self.close(link, f"nothing stands behind {to} any more", out)
             return
-        held_id = min(state.known_committed, state.durable.last_id)  # it may have lost its end
+        held_id = min(state.known_committed, state.durable.last_id)  # the tail may be lost
         if to.last_id < held_id and cut.first_id <= held_id:
             detail = (
                 f"cannot cut back to {to}: entry {held_id} is known to be "
@@ -309,13 +302,13 @@ class Handshake:
             out.append(Send(link, Refusal(RefusalKind.DIVERGED, detail)))
             self.close(link, detail, out)
             return
-        # An elected master has all that was committed, unless an operator went on without it.
+        # An elected leader has every committed entry, unless an operator forced a take-over.
         is_spare = state.is_elected and state.epoch - state.durable.epoch < TAKE_OVER_STEP
         is_trimmed = state.durable.last_id < cut.first_id
         self._truncate(to, out, is_trimmed=is_trimmed, is_spare=is_spare)
 
     def maybe_part(self, link: LinkId, beat: Heartbeat, out: list[Effect]) -> None:
-        """Give up what stands behind damage beyond the log of a master that serves (R3)."""
+        """Truncate at a damaged range that extends past the end of a serving leader's log (R3)."""
         state = self._state
         beyond = state.repair.beyond(link, beat.committed_id)
         if link == state.link and beat.epoch == state.epoch and beyond is not None:
@@ -323,17 +316,17 @@ class Handshake:
             self._part(beyond, EntryId(beyond.last_id + 1), out)
 
     def led_elsewhere(self, damage: Damage, out: list[Effect]) -> None:
-        """The master's batches for a damaged range do not lead to what stands behind it (R3).
+        """Handle a repair whose batches do not chain to the batches after the damage (R3).
 
-        The hash of the range's last entry is known from there: the master has another one.
+        The leader then has a different entry at the end of the damaged range.
         """
         assert damage.last_id is not None, "good batches stand behind it"
         self._part(damage, damage.last_id, out)
 
     def _part(self, damage: Damage, differs_from: EntryId, out: list[Effect]) -> None:
-        """Give up a damaged range and what is behind it, as an uncommitted remainder is.
+        """Truncate a damaged range and everything after it, as an uncommitted tail.
 
-        But where one from `differs_from` on is known to be committed the logs have diverged.
+        If an entry from `differs_from` on is known to be committed, refuse the leader instead.
         """
         state = self._state
         if state.phase is not LinkPhase.REPAIRING:
@@ -350,7 +343,7 @@ class Handshake:
         self.close(state.link, detail, out)
 
     def truncate_damaged_tail(self, out: list[Effect]) -> None:
-        """Cut off damage that nothing good follows: without a master nobody else does."""
+        """Truncate damage that no intact batch follows, without waiting for a leader."""
         damage = self._state.repair.damage
         if damage and damage[0].last_id is None and not self._is_cutting:
             self._truncate(damage[0].before, out)
@@ -364,17 +357,17 @@ class Handshake:
         out.append(TruncateLog(to, is_trimmed, is_spare))
 
     def cut_refused(self, out: list[Effect]) -> None:
-        """Damage was found below the cut meanwhile: report that, it is to be mended first."""
+        """Report again, because damage before the truncation point must be repaired first."""
         self._is_cutting = False
         self.maybe_report(out)
 
     def cut_done(self, head: Head, out: list[Effect]) -> None:
-        """The log ends at `head` now: report anew (R3, R14)."""
+        """Adopt `head` as the end of the truncated log, and report again (R3, R14)."""
         state = self._state
         self._is_cutting = False
         is_shorter = state.durable != head
         state.durable = head
-        # Damage at the end was a reason for the cut: what it took is shown once it is here again.
+        # Truncating a damaged tail can remove visible entries. They reappear once refetched.
         if head.last_id < state.shown:
             state.shown = head.last_id
             out.append(MakeVisible(head.last_id))

@@ -1,6 +1,6 @@
-"""The list of nodes that share a log, as the log itself keeps it.
+"""Cluster membership (Raft: configuration), as stored in the log.
 
-PURE. A log without a list has one voter: its master.
+A log without a membership has one voter, its leader.
 """
 
 from __future__ import annotations
@@ -11,13 +11,13 @@ from replog.core.types import NO_ENTRY, EntryId, NodeId
 
 
 class Member(msgspec.Struct, frozen=True, gc=False, rename={"has_vote": "vote"}):
-    """One node. As JSON it stands in the log: docs/internals/storage-format.md.
+    """One node of the cluster. docs/internals/storage-format.md defines its JSON form.
 
     Attributes:
-        node_id: of its data directory: votes belong to it, never to a URL.
-        url: where clients reach it.
-        peer_url: where the other nodes dial it.
-        has_vote: it takes part in elections and commit; a copy only follows.
+        node_id: the id of its data directory. A vote belongs to this id, never to a URL.
+        url: its address for clients.
+        peer_url: its address for other nodes.
+        has_vote: True for a voter, False for a learner.
     """
 
     node_id: NodeId
@@ -29,12 +29,12 @@ class Member(msgspec.Struct, frozen=True, gc=False, rename={"has_vote": "vote"})
 class Members(
     msgspec.Struct, frozen=True, gc=False, omit_defaults=True, rename={"first_id": "first"}
 ):
-    """All nodes, copies too; and where the log begins.
+    """The voters and learners of a log, and the log start.
 
     Attributes:
-        number: 1 for the first list of a log; each later one has the next. 0 names no nodes: the
-            master is fixed, and only says where the log begins.
-        first_id: the first entry that the log keeps; 0 where it was never trimmed.
+        number: counts the memberships of a log from 1. Number 0 has no nodes; a fixed master uses
+            it to record only the log start.
+        first_id: the first entry that the log keeps; 0 if it was never trimmed.
     """
 
     number: int
@@ -43,5 +43,5 @@ class Members(
 
     @property
     def voters(self) -> frozenset[NodeId]:
-        """The nodes of whose votes and disks a majority decides."""
+        """The ids of the nodes that count for elections and commits."""
         return frozenset(node.node_id for node in self.nodes if node.has_vote)

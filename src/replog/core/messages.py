@@ -1,32 +1,26 @@
-"""What the two ends of a link say to each other (R1-R13).
+"""The messages that nodes exchange on a link.
 
-PURE. `transport.codec` makes a frame of each; the simulator carries them as they are. Their names
-and fields are the protocol: a later version may add fields with a default, and nothing else.
+`transport.codec` encodes them as frames, and the simulator passes them unencoded. Their tags and
+field names are the wire protocol: a later version may only add fields that have a default.
 
-One link, in order:
+The messages on one link, in order (docs/internals/protocol.md has the rules):
 
-    secondary                                   master
-    Hello          who I am, the highest epoch I know      (R2)
-                   who reigns, in which epoch    Welcome   (R8)
-                   … the epoch is stored durably …
-    Report         my durable head, note, damage           (R3)
-                   do we share this?             Probe     (R3, any number)
-    ProbeAnswer
-                   give me what extends my log   Fetch     (R8 adoption, R13)
-    Batches, FetchEnd
-                   cut back to here              Cut       (R3, R14)
-    Report         … after the cut
-                   your head is proven; go on    StreamStart
-                   the log                       Batches   (R4)
-    Acknowledgement  my durable head                       (R5, R6)
-                   what is committed             CommitNews (R7)
-    Heartbeat      both ways                     Heartbeat (R11)
-    ReadBarrier    what is committed now?                  (P4, for a read that asks)
-                   so much                       ReadMark
-                   do I still reign?             Confirm   (P4, where masters are elected)
-    Confirmed      nobody else is known here
-    VoteRequest    asked over a link that the candidate opened, answered by a Vote
-    Refusal        either may end it, saying why           (R8, R2)
+    follower            leader
+    Hello                                   node id and highest known epoch (R2)
+                        Welcome             the leader's epoch, which the follower stores (R8)
+    LogReport                               durable head, commit index and damage (R3)
+    ProbeAnswer         Probe               search for the last common batch (R3)
+    Batches, FetchEnd   Fetch               adoption or repair (R8, R13)
+                        Truncate            followed by a new LogReport (R3, R14)
+                        StreamStart         the logs match
+    Acknowledgement     Batches             replication (R4 to R6)
+                        CommitUpdate        the commit index (R7)
+    Heartbeat           Heartbeat           failure detection (R11)
+    ReadIndexRequest    ReadIndexResponse   fresh reads on a follower
+    LeaderCheckAck      LeaderCheck         confirms an elected leader
+    Refusal             Refusal             closes the link with a reason (R2, R8)
+
+A candidate sends `VoteRequest` on the links that it dialled, and receives `VoteResponse`.
 """
 
 from __future__ import annotations
@@ -55,26 +49,26 @@ from replog.core.types import (
 )
 
 NO_TICK = Tick(0)
-"""Before a secondary has said its time on a link."""
+"""The value of `Heartbeat.at` when there is no follower tick to echo."""
 
 FORMAT = 1
-"""The format of the log and of the links: another one is refused (R2)."""
+"""The version of the log and link format. A peer with a different one is refused (R2)."""
 
 FETCH_BYTES = 8 * 1024 * 1024
-"""Most bytes of one answer to a `Fetch`: the asking node holds them in memory (P10)."""
+"""The size limit of one response to `Fetch`, which the requester holds in memory."""
 
 
 class Damage(msgspec.Struct, frozen=True, gc=False):
-    """A range of the log that does not verify (R13): named, never served, never cut.
+    """A range of the log that fails verification. It is reported and never served (R13).
 
     Attributes:
-        before: the last good batch end below the range; the node counts up to here only.
-        last_id: last id of the range where good batches follow it, else None.
-        segment: file name of the segment in which it starts.
-        offset: byte offset in that file at which the first bad batch starts.
-        reason: what did not verify, for people.
-        claimed_id: the highest id that the durable mark or a line in the range that ends as
-            a trailer does speaks of: what may have been acknowledged.
+        before: the last intact batch end before the range. The node counts only up to it.
+        last_id: the last id of the range if intact batches follow it, otherwise None.
+        segment: the file name of the segment in which the range starts.
+        offset: the byte offset of the first bad batch in that file.
+        reason: a human-readable description of the failure.
+        claimed_id: the highest id that may have been acknowledged, according to the durable mark or
+            to anything in the range that looks like a trailer.
     """
 
     before: Head
@@ -90,12 +84,12 @@ class Damage(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def has_entries(self) -> bool:
-        """Whether it covers an id; it may be of batches without entries alone."""
+        """Whether the range contains an entry, rather than only empty batches."""
         return self.last_id is None or self.last_id >= self.first_id
 
     @property
     def order(self) -> tuple[Position, str, int]:
-        """What grows along a log: the offset, where batches cover no id."""
+        """A sort key in log order. The file offset orders empty batches, which share an id."""
         return self.before.position, self.segment, self.offset
 
 
@@ -106,17 +100,18 @@ def _type_of(name: str) -> str:
 class WireMessage(
     msgspec.Struct, frozen=True, gc=False, tag_field="type", tag=_type_of, omit_defaults=True
 ):
-    """A message. In JSON its `type` is the name of its class: `read-mark`."""
+    """The base of all messages. The JSON `type` is the class name in kebab case, or its `tag`."""
 
 
 class Hello(WireMessage, frozen=True):
-    """The secondary's first word on a link. It holds no head: see `Report` (R8).
+    """The follower's first message on a link. Its head follows later, in `LogReport` (R8).
 
-    For a restore (R9): `members` are the URLs that its last master told it, and `lost_id` is
-    the id up to which its log went, where that does not verify any more to there, else 0.
-    `committed_id` is what it knows never to be taken back: a master from a backup must know.
-    `url` is where clients reach it, if that is not where it was dialled. `answers` says that it
-    answers each heartbeat, whoever dials it: a link on which nothing comes back is dead.
+    Attributes:
+        members: the node URLs from its last leader, for a restore (R9).
+        lost_id: the id that its log once reached, if it no longer verifies that far; otherwise 0.
+        committed_id: its commit index, from which a leader restored from a backup detects a loss.
+        url: its address for clients, if that differs from the dialled one.
+        answers: it responds to every heartbeat on any link, so a silent link is dead.
     """
 
     format: Count
@@ -133,14 +128,15 @@ class Hello(WireMessage, frozen=True):
 
 
 class Welcome(WireMessage, frozen=True):
-    """The master's answer: its epoch, stored durably before this is sent (R8).
+    """The leader's response to `Hello`. Its epoch is durable before this is sent (R8).
 
-    `members` are the URLs of all nodes, the master's first: what a restore needs (R9).
-    `reign` tells this run of the node from one on a copy of its directory. `accepted` is where
-    the log ended when an operator last let it go on as it was: what was known to be committed
-    beyond, in earlier epochs, is so no more. `peer_url` is where nodes reach the master, "" being
-    `url`, which may mean something to clients alone. `elects` says that the nodes elect their
-    master, or will once all of them have the log.
+    Attributes:
+        members: the URLs of all nodes, the leader's first, for a restore (R9).
+        incarnation: distinguishes this process from one on a copy of its directory.
+        accepted: the epoch and last id at which a loss was last accepted. Higher commit indexes
+            from earlier epochs are void.
+        peer_url: the leader's address for other nodes; empty if that is `url`.
+        elects: failover is enabled, or will be once all nodes have caught up.
     """
 
     log_id: LogId
@@ -155,16 +151,14 @@ class Welcome(WireMessage, frozen=True):
 
 
 class LogReport(WireMessage, frozen=True, tag="report"):
-    """The secondary's durable log, told after the link's epoch is stored durably (R8).
+    """The state of the follower's durable log, sent once it has stored the link's epoch (R8).
 
     Attributes:
-        number: how many reports it sent before on this link. One that comes again behind a
-            later one says nothing any more, and no answer to it must be taken for one to that.
-        committed_id: up to where it knows entries to be committed; beyond its head where its
-            disk lost some.
-        log_end: where its last good batch ends that stands behind damage; None without damage.
-        missing_id: entries up to here are missing before its first one; 0 where none are.
-        may_lack: it lost its end, and cannot know what it had acknowledged there.
+        number: counts the reports on this link, so that the leader can ignore a stale one.
+        committed_id: its commit index, which is past `head` if its disk lost entries.
+        log_end: the end of its last intact batch after the damage; None if there is no damage.
+        missing_id: the last id that is missing before its log start; 0 if none is.
+        has_lost_tail: it lost its tail and cannot know what it had acknowledged.
     """
 
     head: Head
@@ -176,30 +170,30 @@ class LogReport(WireMessage, frozen=True, tag="report"):
     has_lost_tail: bool = field(default=False, name="may_lack")
 
     def parting(self, shared_id: EntryId) -> Position:
-        """Return where this log parts from one that shares it up to there, and its last epoch."""
+        """Return this log's last epoch with `shared_id`, the id after which it diverges."""
         return Position(self.end.epoch, shared_id)
 
     @property
     def end(self) -> Position:
-        """Where its last good batch ends, behind damage or not."""
+        """The end of the follower's last intact batch, even if that comes after damage."""
         return self.log_end or self.head.position
 
     @property
     def held_id(self) -> EntryId:
-        """The last entry that it holds and knows to be committed."""
+        """The last entry that the follower both holds and knows to be committed."""
         return min(self.committed_id, self.end.last_id)
 
 
 class Probe(WireMessage, frozen=True):
-    """Asks which batch ends of the secondary's log surround `id` (R3)."""
+    """Asks the follower for the batch ends on either side of `id` (R3)."""
 
     id: EntryId
 
 
 class ProbeAnswer(WireMessage, frozen=True):
-    """`below.last_id <= id < above.last_id`; above is None at the end of the log.
+    """The batch ends with `below.last_id <= id < above.last_id`; `above` is None at the log's end.
 
-    `level` are the batch ends before `below` that share its id: what opens an epoch has no entry.
+    `level` holds the earlier batch ends with the same id as `below`, which empty batches cause.
     """
 
     id: EntryId
@@ -209,14 +203,14 @@ class ProbeAnswer(WireMessage, frozen=True):
 
     @property
     def heads(self) -> tuple[Head, ...]:
-        """All of them, in the order of the log."""
+        """All batch ends in this response, in log order."""
         return (*self.level, self.below, *(() if self.above is None else (self.above,)))
 
 
 class Fetch(WireMessage, frozen=True):
-    """Asks for the batches after `after`, to the end or up to `through` (R8, R13).
+    """Requests the batches after `after`, up to `through` or the end of the log (R8, R13).
 
-    After None: for the segment that holds `through`, from its beginning on, up to there.
+    If `after` is None, the range starts at the beginning of the segment that holds `through`.
     """
 
     after: Head | None
@@ -224,11 +218,10 @@ class Fetch(WireMessage, frozen=True):
 
 
 class FetchEnd(WireMessage, frozen=True):
-    """Ends the answer to a `Fetch`: after it the asked node sends nothing by itself.
+    """Ends the response to a `Fetch`.
 
-    `after` is the head up to which it sent; where it holds more, ask again from there.
-    `found` is False where the asked node's log has no batch that ends at the asked head, or does
-    not hold the asked segment.
+    `after` is the last head sent; fetch again from there for more. `found` is False if the
+    responder does not have the requested head or segment.
     """
 
     after: Head
@@ -236,10 +229,10 @@ class FetchEnd(WireMessage, frozen=True):
 
 
 class Truncate(WireMessage, frozen=True, tag="cut"):
-    """Orders the secondary back to `to`, the last batch that both hold (R3).
+    """Tells the follower to truncate its log to `to`, the last common batch (R3).
 
-    `first_id`: its whole log stands before the first entry of the master's, which was trimmed; it
-    gives up what it knows to be committed, too, and is filled anew. Else 0.
+    A non-zero `first_id` is the start of the leader's trimmed log. The follower then discards even
+    its committed entries, which are all before that id, and receives the log again.
     """
 
     to: Head
@@ -247,17 +240,17 @@ class Truncate(WireMessage, frozen=True, tag="cut"):
 
 
 class StreamStart(WireMessage, frozen=True):
-    """The secondary's whole log is proven common up to `after`, its head (R7)."""
+    """Tells the follower that its whole log, up to `after`, matches the leader's (R7)."""
 
     after: Head
 
 
 class Batches(WireMessage, frozen=True):
-    """Whole batches of one segment, as the bytes that stand in its file (R4).
+    """Whole batches from one segment, exactly as stored (Raft: AppendEntries; R4).
 
-    `payload` follows directly on `after` and ends at `head`; where it opens a segment it
-    begins with that segment's header line. `committed_id` is commit news (R7).
-    `epoch` is the link's, not the batches' own (R5, R8).
+    `payload` directly follows `after` and ends at `head`. At the start of a segment it includes the
+    header line. `committed_id` is the leader's commit index (R7). `epoch` is the epoch of the link,
+    not of the batches (R5, R8).
     """
 
     epoch: Epoch
@@ -268,16 +261,16 @@ class Batches(WireMessage, frozen=True):
 
 
 class CommitUpdate(WireMessage, frozen=True, tag="commit-news"):
-    """Every entry up to `committed_id` can never be taken back any more (R7)."""
+    """The leader's commit index, sent when no batch carries it (R7)."""
 
     epoch: Epoch
     committed_id: EntryId
 
 
 class Acknowledgement(WireMessage, frozen=True):
-    """The secondary's durable head, cumulative (R5); counted up to `damaged_from` - 1.
+    """The follower's durable head. Acknowledgements are cumulative (R5).
 
-    `missing_id` is that of `Report`, as it is now.
+    Entries from `damaged_from` on, and up to `missing_id`, do not count as stored.
     """
 
     head: Head
@@ -286,15 +279,15 @@ class Acknowledgement(WireMessage, frozen=True):
 
 
 class Heartbeat(WireMessage, frozen=True):
-    """A sign of life (R11).
+    """A periodic liveness message, sent in both directions (R11).
 
     Attributes:
-        delay_s: the secondary's injected delay; 0 from a master.
-        committed_id: what the master has committed; 0 from a secondary.
-        at: the secondary's tick when it sent this. A master repeats the last one that it
-            heard on the link: its word is as fresh as that, however long it was on its way.
-        first_id: what stands before is deleted on all nodes: the master's log says so, committed.
-        time_ms, keeps: the clock and the limits of the node that sent this, for `node.keeper`.
+        delay_s: the follower's injected delay; 0 from a leader.
+        committed_id: the leader's commit index; 0 from a follower.
+        at: the follower's tick when it sent this. The leader echoes a tick that it received, which
+            tells the follower how fresh `committed_id` is, whatever the network delay.
+        first_id: the committed log start. Every node deletes the segments before it.
+        time_ms, keeps: the sender's wall clock and retention limits, for the retention task.
     """
 
     epoch: Epoch
@@ -307,9 +300,9 @@ class Heartbeat(WireMessage, frozen=True):
 
 
 class ReadIndexRequest(WireMessage, frozen=True, tag="read-barrier"):
-    """A secondary asks what is committed now: what it shows then is as fresh as that (P4).
+    """A follower asks for the leader's current commit index (Raft, section 6.4).
 
-    `number` grows on each link, one question being on its way at a time.
+    `number` increases on each link, and one request is in flight at a time.
     """
 
     epoch: Epoch
@@ -317,9 +310,9 @@ class ReadIndexRequest(WireMessage, frozen=True, tag="read-barrier"):
 
 
 class ReadIndexResponse(WireMessage, frozen=True, tag="read-mark"):
-    """The answer to `ReadBarrier`: what was committed when it came.
+    """The leader's commit index, as of the arrival of the `ReadIndexRequest` or later.
 
-    None where this master cannot say so, because another one may reign (R8).
+    `committed_id` is None if the leader cannot rule out a rival (R8).
     """
 
     epoch: Epoch
@@ -328,14 +321,14 @@ class ReadIndexResponse(WireMessage, frozen=True, tag="read-mark"):
 
 
 class VoteRequest(WireMessage, frozen=True):
-    """A node that hears no master asks to be the next one (Raft, section 3.4; 9.6 for trials).
+    """A candidate asks for a vote (Raft, section 3.4) or a pre-vote (section 9.6).
 
     Attributes:
-        epoch: in which it would reign.
-        candidate: who asks: the node and its run.
-        reach: how far its log goes.
-        is_trial: it asks only whether it would get the vote, and nobody promises anything.
-        accepts_loss: an operator goes on with its log, whatever was committed beyond.
+        epoch: the epoch in which it would lead.
+        candidate: its node id and incarnation.
+        recency: how up to date its log is.
+        is_pre_vote: it only asks whether it would get the vote, and the voter stores nothing.
+        accepts_loss: an operator chose its log, even if it lacks committed entries.
     """
 
     epoch: Epoch
@@ -346,11 +339,13 @@ class VoteRequest(WireMessage, frozen=True):
 
 
 class VoteResponse(WireMessage, frozen=True, tag="vote"):
-    """The answer to a `VoteRequest`; a promise is on disk before this is sent.
+    """The response to a `VoteRequest`. A real vote is durable before this is sent.
 
-    `epoch` and `is_trial` are those of the request, `known` is the highest epoch known there.
-    `may_lack`: that node lost its end, so that its vote counts only where all voters vote.
-    `voters`: whom its own list names.
+    Attributes:
+        epoch, is_pre_vote: copied from the request.
+        voter_epoch: the highest epoch that the voter knows.
+        has_lost_tail: the voter lost its tail, so its vote counts only in a unanimous election.
+        voters: the voters in its own latest membership.
     """
 
     epoch: Epoch
@@ -362,10 +357,10 @@ class VoteResponse(WireMessage, frozen=True, tag="vote"):
 
 
 class LeaderCheck(WireMessage, frozen=True, tag="confirm"):
-    """The master asks whether it still reigns: a majority says so before a read may rely on it.
+    """The leader asks for confirmation of its leadership. A fresh read needs that from a majority.
 
-    `nodes`: where no list says yet who votes, the URLs to dial, so that the answer tells who is
-    reached there.
+    Before the first membership, `nodes` lists URLs for the follower to dial, so that it can report
+    which nodes it reaches.
     """
 
     epoch: Epoch
@@ -374,9 +369,9 @@ class LeaderCheck(WireMessage, frozen=True, tag="confirm"):
 
 
 class LeaderCheckAck(WireMessage, frozen=True, tag="confirmed"):
-    """No higher epoch was known there when the question `number` came.
+    """Confirms that the follower knew no higher epoch when check `number` arrived.
 
-    `reaches`: the nodes that answer there where the list says that they are dialled.
+    `reaches` lists the nodes that the follower can reach at their peer URLs.
     """
 
     epoch: Epoch
@@ -385,41 +380,41 @@ class LeaderCheckAck(WireMessage, frozen=True, tag="confirmed"):
 
 
 class CaughtUp(WireMessage, frozen=True, tag="whole"):
-    """A node that had lost its end has all that was here when it joined: it counts again."""
+    """Tells a follower that lost its tail that it has caught up and counts again."""
 
     epoch: Epoch
 
 
 class TimeoutNow(WireMessage, frozen=True, tag="stand-now"):
-    """The master hands over: stand at once (Raft, section 3.10)."""
+    """Tells the transferee of a leadership transfer to campaign at once (Raft, section 3.10)."""
 
     epoch: Epoch
 
 
 class RefusalKind(StrEnum):
-    """Why an end of a link will not go on with it."""
+    """Why a node refuses to continue on a link."""
 
     STALE_EPOCH = "stale-epoch"
-    """R8: a higher epoch is known, or the same one from another master."""
+    """A higher epoch is known, or the same epoch from another leader (R8)."""
     OTHER_LOG = "other-log"
-    """R3: both hold logs, with different log ids."""
+    """The two nodes have different log ids (R3)."""
     DIVERGED = "diverged"
-    """R3: the logs differ in what one of them knows to be committed."""
+    """The logs differ in entries that one node knows to be committed (R3)."""
     SAME_NODE = "same-node"
-    """R2: this node_id is linked already, or is the master's own."""
+    """This node id is already connected, or is the leader's own (R2)."""
     NOT_A_SECONDARY = "not-a-secondary"
     """The dialled node is a master."""
     FORMAT = "format"
-    """The other end speaks a format that is not known here."""
+    """The peer uses an unknown format version."""
     BAD_BYTES = "bad-bytes"
-    """R5: what came does not verify. Who sent it reads it once more: it may have rotted (R13)."""
+    """Received bytes failed verification. The sender then checks its own copy (R5, R13)."""
 
 
 class Refusal(WireMessage, frozen=True):
-    """The last word on a link that is closed on purpose.
+    """The last message on a link that is closed deliberately.
 
-    `epoch` and its owner are the ones that forbid it; of a master that was taken for a
-    secondary, and reigns, its own, in the log `log_id`.
+    For STALE_EPOCH, `epoch` and `epoch_owner` name the conflicting epoch. A leader that was dialled
+    as a follower sends its own epoch and `log_id`.
     """
 
     kind: RefusalKind

@@ -1,7 +1,4 @@
-"""What the master knows of one secondary: its link, its log, what it holds durably.
-
-PURE.
-"""
+"""The leader's view of one follower: link state, match index and send window (backpressure)."""
 
 from __future__ import annotations
 
@@ -16,22 +13,21 @@ from replog.core.messages import Hello, LogReport, ProbeAnswer
 from replog.core.types import GENESIS, NO_ENTRY, EntryId, Head, NodeId, Position, Tick
 
 WINDOW_BYTES = 4 * 1024 * 1024
-"""Bytes on their way to one secondary: about 10 ms of a fast disk, small beside a node."""
+"""The limit of unacknowledged bytes per follower: about 10 ms of writing on a fast disk."""
 WINDOW_BYTES_MAX = 32 * 1024 * 1024
-"""However long the injected delay: the secondary holds as much in memory (P10)."""
+"""The limit for any injected delay, because the follower buffers the window in memory."""
 FRAME_BYTES = 1024 * 1024
-"""Most bytes of one `Batches` message, unless one batch alone is larger (R4)."""
+"""The size limit of a `Batches` message, unless a single batch is larger (R4)."""
 WORTH_BYTES = FRAME_BYTES // 2
-"""Less room than that in a window waits for an acknowledgement: what little fits into the rest
-of it would cost as many steps of both nodes as a whole frame."""
+"""With less free window than this, wait: a small frame costs as many steps as a full one."""
 
 
 HISTORY_MAX = 4096
-"""Acknowledgements of one secondary whose time is remembered: about 0.5 MB."""
+"""How many acknowledgement times are kept per follower (about 0.5 MB)."""
 
 
 class LinkState(StrEnum):
-    """How far a link has come; only STREAMING counts for a write concern."""
+    """The state of the leader's link to a follower. Only STREAMING receives new batches."""
 
     DOWN = "down"
     GREETING = "greeting"
@@ -45,7 +41,7 @@ class LinkState(StrEnum):
 
 
 class ChainMismatchError(Exception):
-    """An acknowledgement carries a head that this master never sent (P7)."""
+    """A follower acknowledged a head that this leader never sent."""
 
 
 def _new_history() -> deque[tuple[EntryId, Tick]]:
@@ -54,31 +50,32 @@ def _new_history() -> deque[tuple[EntryId, Tick]]:
 
 @dataclass(slots=True)
 class Peer:
-    """One configured secondary.
+    """The replication progress of one follower.
 
     Attributes:
-        link: the present connection, None while there is none.
-        hello, report: what the secondary said on the present link.
-        reported: whether it ever proved its log since this master opened an epoch.
-        is_this_master: it is this master itself, under another name.
-        verdict: why the last link was ended on purpose; kept while it is dialled again.
-        search: the running search for the last common batch.
-        searched_at: end of the master's log when the running proof began.
-        no_donor_until: it could not give what it was asked for; asked again later (R8, R13).
-        sent: end of what is on its way or there.
-        unacknowledged: ends and sizes of frames on their way. Invariant: ascending, the
-            last one is `sent`, and `in_flight` is the sum of the sizes.
-        is_sending: a `SendBatches` has not come back yet.
-        acknowledged: durable head on the present link; None while nothing is proven (R6).
-        last_known: durable head that it told last, on whatever link; for people only.
-        told_id: up to where it ever said entries to be committed, held or lost, on whatever link.
-        parted_at: the last id that its log shares with this one, where it then knows others to be
-            committed, and the epoch that it goes to; None where it does not, or was emptied since.
-        missing_id: entries up to here are missing in its log, and do not count.
-        told_committed: commit news that has been sent on this link.
-        heard_at: the tick, of its own, of its last heartbeat on this link.
-        opened_at: the tick, of this node, at which the link was opened.
-        history: the last acknowledgements on the present link: up to which id, and when.
+        link: the current connection, if any.
+        hello, report: what the follower sent on the current link.
+        reported: its undamaged log has matched at least once since this leader opened its epoch.
+        is_this_master: the URL turned out to be another address of this leader.
+        verdict: why the last link was refused; kept while the follower is redialled.
+        search: the search for the last common batch, while it runs.
+        searched_at: the leader's durable head when log matching began.
+        no_donor_until: after a failed fetch, when it may be a donor again (R8, R13).
+        sent: the end of the last batch sent (Raft: nextIndex - 1).
+        unacknowledged: the heads and sizes of the frames in flight. Invariant: they ascend, the
+            last head is `sent`, and `in_flight` is the sum of the sizes.
+        is_sending: a `SendBatches` effect is outstanding.
+        match_head: its durable head, verified on the current link (Raft: matchIndex); None until
+            the logs have been matched (R6).
+        last_known: its last reported head on any link; only for display.
+        told_id: the highest commit index that it reported on any link, even for entries it lost.
+        parted_at: if its committed entries diverge from this log, its last epoch and the last
+            shared id. It is reset once the logs match again.
+        missing_id: it lacks the entries up to this id, and does not count for them.
+        sent_commit: the highest commit index sent on this link.
+        heard_at: the follower's own tick from its last heartbeat on this link.
+        opened_at: this node's tick when the link opened.
+        history: the id and arrival tick of recent acknowledgements on this link.
     """
 
     index: PeerIndex
@@ -115,36 +112,37 @@ class Peer:
 
     @property
     def is_active(self) -> bool:
-        """Whether it counts for a quorum right now (R11).
+        """Whether the follower counts for a quorum right now (R11).
 
-        One that is ahead is cut by the first batch, which could not be made without it.
+        A follower that is ahead counts too. It is truncated only by the epoch's first batch, which
+        may need this follower for its quorum.
         """
         is_proven = self.state in {LinkState.STREAMING, LinkState.AHEAD}
         return is_proven and self.health.state is Health.HEALTHY
 
     @property
     def shown_state(self) -> LinkState:
-        """The state for people: a verdict outlives the link on which it fell."""
+        """The state to display. A refusal stays visible while the follower is redialled."""
         if self.verdict is not None and self.state in {LinkState.DOWN, LinkState.GREETING}:
             return self.verdict
         return self.state
 
     @property
     def has_spoken(self) -> bool:
-        """Whether it told, since this master started, what its log holds (R8)."""
+        """Whether the follower has reported its log since this leader started (R8)."""
         tells_now = self.state in {LinkState.AHEAD, LinkState.REPAIRING}
         is_known = self.reported or self.is_this_master or tells_now
         return is_known or self.verdict is LinkState.DIVERGED
 
     @property
     def is_kept_waiting(self) -> bool:
-        """Whether it has greeted and waits for a welcome: it has nothing to say till then."""
+        """Whether the follower has sent `Hello` and is silent only because it awaits `Welcome`."""
         return self.state is LinkState.GREETING and self.hello is not None
 
     def is_silent(self, now: Tick) -> bool:
-        """Whether a word was due on the present link, and none came for too long (R11).
+        """Return whether the current link has timed out (R11).
 
-        Counted from its opening at least: it may be unhealthy since before, and has its time.
+        The timeout starts no earlier than the link, so that an unhealthy peer can reconnect.
         """
         if self.link is None or self.is_kept_waiting:
             return False
@@ -152,7 +150,7 @@ class Peer:
 
     @property
     def counted_id(self) -> EntryId:
-        """The last id that counts for a write concern: on the present link only (R10)."""
+        """The last id that counts for a write concern; 0 unless verified on this link (R10)."""
         if self.match_head is None:
             return EntryId(0)
         if self.damaged_from is not None:
@@ -160,31 +158,31 @@ class Peer:
         return self.match_head.last_id
 
     def holds(self, id: EntryId) -> bool:
-        """Whether the entry counts as held there (R10)."""
+        """Return whether this follower counts as having the entry (R10)."""
         return self.missing_id < id <= self.counted_id
 
     @property
     def window(self) -> int:
-        """Bytes that may be on their way: grows with an injected delay (R4)."""
+        """The limit of unacknowledged bytes. It grows with an injected delay (R4)."""
         if not self.delay_s:
             return WINDOW_BYTES
         return min(int(WINDOW_BYTES * (1 + 2 * self.delay_s)), WINDOW_BYTES_MAX)
 
     @property
     def room(self) -> int:
-        """Bytes that the next frame may have; 0 where an acknowledgement must come first (R4)."""
+        """The size limit of the next frame; 0 if an acknowledgement must arrive first (R4)."""
         room = self.window - self.in_flight
         return 0 if self.in_flight and room < WORTH_BYTES else min(room, FRAME_BYTES)
 
     def link_opened(self, link: LinkId, now: Tick) -> None:
-        """Begin a link: nothing of an earlier one is known any more (R6)."""
+        """Start a new link and discard the progress of the previous one (R6)."""
         self._forget()
         self.opened_at = now
         self.link = link
         self.state = LinkState.GREETING
 
     def link_closed(self) -> None:
-        """End the link: progress is unknown until the next report proves it anew (R6)."""
+        """Discard the progress, because the follower may lose data before it reconnects (R6)."""
         self._forget()
         self.link = None
         self.state = LinkState.DOWN
@@ -196,7 +194,7 @@ class Peer:
         self.restart_proof()
 
     def restart_proof(self) -> None:
-        """Forget what was proven of the secondary's log: a new report decides (R3)."""
+        """Discard the match index and the frames in flight, before a new report (R3)."""
         self.report = None
         self.search = None
         self.unacknowledged.clear()
@@ -207,22 +205,22 @@ class Peer:
         self.history.clear()
 
     def start_stream(self, after: Head, *, committed: EntryId, now: Tick) -> None:
-        """The secondary's whole log is proven common up to `after`, durably (R3)."""
+        """Start streaming after `after`, up to which the follower's durable log matches (R3)."""
         self.sent = after
         self.history.append((after.last_id, now))
         self.match_head = after
         self.last_known = after
         self.sent_commit = committed
         if self.report is not None and self.report.damage:
-            return  # what stands behind the damage may be what it was refused for
+            return  # the entries after the damage may still diverge
         if self.verdict is LinkState.DIVERGED and self.report is not None:
-            self.told_id = self.report.committed_id  # the log that it spoke of is gone
+            self.told_id = self.report.committed_id  # its divergent log has been replaced
         self.verdict = None
         self.parted_at = None
         self.problem = ""
 
     def frame_sent(self, head: Head, size: int, *, committed: EntryId) -> None:
-        """Note that a frame ending at `head` is on its way."""
+        """Record a frame in flight that ends at `head`."""
         self.is_sending = False
         self.sent = head
         self.unacknowledged.append((head, size))
@@ -230,9 +228,9 @@ class Peer:
         self.sent_commit = max(self.sent_commit, committed)
 
     def held_since(self, id: EntryId) -> Tick | None:
-        """Return when the master learnt that the secondary holds `id`, on the present link.
+        """Return when the follower acknowledged `id` on the current link.
 
-        None where it does not, or where that is longer ago than is remembered.
+        Returns None if it has not, or if that acknowledgement has left `history`.
         """
         place = bisect_left(self.history, (id, Tick(0)))
         is_forgotten = place == 0 and len(self.history) == HISTORY_MAX
@@ -241,11 +239,11 @@ class Peer:
         return self.history[place][1]
 
     def acknowledge(self, head: Head, *, now: Tick) -> None:
-        """Take in a durable head of the secondary.
+        """Advance the match index to `head` and free the send window up to it.
 
         Raises:
-            ChainMismatchError: the head is none that was sent (P7): the logs differ, and
-                nothing of it may be counted.
+            ChainMismatchError: `head` was never sent. The logs differ, and the caller must stop
+                counting this follower.
         """
         if head == self.match_head:
             return
@@ -261,25 +259,24 @@ class Peer:
 
 
 def new_peer(index: int, url: str, now: Tick) -> Peer:
-    """Return a secondary that has not been heard of yet."""
     return Peer(index=PeerIndex(index), url=url, health=FailureDetector(silent_since=now))
 
 
-# --- where two logs part (R3) -----------------------------------------------------------------
+# --- finding the last common batch (R3) -------------------------------------------------------
 # A hash covers every byte before it, so "both hold the batch that ends here, with this hash" is
-# true up to some batch and false after it: a search over ids finds that batch in a number of
-# questions that grows with the logarithm of what differs.
+# true up to some batch and false after it. A search over ids finds that batch in a number of
+# probes that is logarithmic in the length of the divergent tail.
 
 
 @dataclass(slots=True)
 class MatchSearch:
-    """The search for one secondary's log.
+    """The search for the last batch that a follower's log shares with the leader's.
 
     Attributes:
         shared: a batch end that both logs are known to hold.
-        differs: a batch end of the secondary that the master does not hold.
-        probed: what the secondary answered last.
-        floor: the last id that is missing before the master's first entry: it compares none below.
+        differs: a batch end of the follower that the leader does not hold.
+        probed: the follower's last response.
+        floor: the last id before the leader's log start. Nothing below it can be compared.
     """
 
     differs: Head
@@ -289,11 +286,10 @@ class MatchSearch:
     _step: int = 1
 
     def next_probe(self, *, own_last_id: EntryId) -> EntryId:
-        """Return the id to ask about next.
+        """Return the id to probe next.
 
-        The end of the master's own log comes first where the secondary's goes beyond it:
-        most often that is where they meet. Then backwards from what differs in growing steps,
-        as what differs is short most often.
+        If the follower's log is longer, the leader's last id comes first, as the likeliest match.
+        The search then steps back exponentially, because the divergent tail is usually short.
         """
         below = self.differs.last_id - self._step
         if own_last_id < self.differs.last_id and self._step == 1:
@@ -304,7 +300,7 @@ class MatchSearch:
         return EntryId(max(below, self.shared.last_id, self.floor))
 
     def learn(self, heads: tuple[Head, ...], present: tuple[bool, ...]) -> bool:
-        """Take in which of the ends in `probed` the master holds, in their order.
+        """Narrow the search, given which of the probed heads are in the leader's log.
 
         Returns whether `shared` is now the last common batch.
         """
@@ -313,12 +309,12 @@ class MatchSearch:
         held = dict(zip(heads, present, strict=True))
         level = (*self.probed.level, below)
         if not held[below]:
-            # Among ends that share an id the logs may part: what opens an epoch has no entry.
+            # Empty batches share an id, and the logs may diverge between two of them.
             shared = [head for head in level if held[head]]
             if shared:
                 self.shared = shared[-1]
                 return True
-            # The secondary's log may begin later as well: then it names the same end again.
+            # A follower whose log starts later returns the same head again, so stop there.
             is_lowest = below.last_id < self.floor or below.last_id >= self.differs.last_id
             self.differs = level[0]
             return is_lowest

@@ -1,7 +1,4 @@
-"""When a read may go on: what is committed, and what its client asks for beyond it (P4, R7).
-
-PURE.
-"""
+"""Decides when a read may proceed: follower reads, `min_id`, `max_lag` and read index (R7)."""
 
 from __future__ import annotations
 
@@ -18,16 +15,18 @@ from replog.core.state import LinkPhase, RaftState
 from replog.core.types import NO_ENTRY, EntryId, Tick, earliest_deadline, ticks
 
 ASK_AFTER = ticks(0.05)
-"""How long a read waits for news before the master is asked what is committed: far longer than
-a sync takes, so that under load nobody asks."""
+"""How long a read waits for a commit update before the follower requests a read index.
+
+This is much longer than a sync, so that a busy cluster sends no such requests.
+"""
 
 
 class FollowerReads:
-    """The reads of a secondary, and how long ago it was level with its master.
+    """Tracks a follower's waiting reads and its replication lag.
 
     Attributes:
-        level_at: when this node showed everything that its master had committed, last; None
-            where it never did since it started. In monotonic time (R11: no wall clock decides).
+        level_at: the last tick at which this node showed all that its leader had committed; None if
+            it has not caught up since it started.
     """
 
     def __init__(self, state: RaftState, health: FailureDetector) -> None:
@@ -45,10 +44,10 @@ class FollowerReads:
 
     @property
     def has_master(self) -> bool:
-        """Whether a master is linked and gave a sign of life lately (P4, R11).
+        """Whether reads can expect commit updates from a leader (R11).
 
-        One that does not take this log up, as it waits for an operator or for this node's disk,
-        gives no news either, for however long it lives. A stopping node waits for none any more.
+        A live leader that is stuck in the handshake, waiting for an operator or for this node's
+        disk, sends none. A stopping node no longer waits for any.
         """
         state = self._state
         is_alive = state.link is not None and self._health.state is not Health.UNHEALTHY
@@ -57,11 +56,11 @@ class FollowerReads:
 
     @property
     def lag(self) -> Tick | None:
-        """Ticks since this node was level with its master."""
+        """Ticks since this node was last caught up with its leader."""
         return None if self.level_at is None else Tick(self._state.now - self.level_at)
 
     def requested(self, event: ReadRequested, out: list[Effect]) -> None:
-        """Show what is committed; wait while more may have been acknowledged (R7, P4)."""
+        """Serve a read, or queue it until all possibly acknowledged entries are visible (R7)."""
         state = self._state
         asks_more = event.min_id or event.is_linearizable or event.max_lag is not None
         if not asks_more:
@@ -92,7 +91,7 @@ class FollowerReads:
         return max_lag is not None and (self.lag is None or self.lag > max_lag)
 
     def _reached(self, read: FreshRead, out: list[Effect]) -> None:
-        """Answer a read that shows what it waited for; it may have waited too long for its lag."""
+        """Serve a read whose target is visible, unless it now needs a newer target."""
         if read.is_alone and self.has_master:
             read.is_alone, read.needed = False, max(read.needed, self._state.good_id)
             if read.needed > self._state.visible:
@@ -116,10 +115,10 @@ class FollowerReads:
         return self.has_master and self._state.phase is LinkPhase.STREAMING
 
     def _ask(self, out: list[Effect]) -> int:
-        """Ask the master what is committed; return the number of the question.
+        """Request a read index, and return the number of the request to wait for.
 
-        One question is on its way at a time: what it was asked before a read arrived says
-        nothing about that read, so that one joins the next.
+        One request is in flight at a time. It proves nothing about a read that arrived after it was
+        sent, so such a read waits for the next one.
         """
         if self._asked_at is not None:
             return self._barrier + 1
@@ -131,7 +130,7 @@ class FollowerReads:
         return self._barrier
 
     def marked(self, mark: ReadIndexResponse, out: list[Effect]) -> None:
-        """The master's answer: what it had committed when it was asked, or later."""
+        """Handle the leader's read index response."""
         if mark.number != self._barrier or self._asked_at is None:
             return
         asked_at, self._asked_at = self._asked_at, None
@@ -144,16 +143,16 @@ class FollowerReads:
             self._ask(out)
 
     def heard(self, committed_id: EntryId, *, at: Tick) -> None:
-        """The master had committed no more than that at `at`, a tick of this node.
+        """Record that the leader's commit index was at most `committed_id` at local tick `at`.
 
-        What it says was true when it said it, not when it arrived: `at` was on its way there
-        before it spoke.
+        `at` is when this node sent the message that the leader responded to. Using the arrival time
+        instead would make a follower on a slow link look fresher than it is.
         """
         if self._heard is None:
             self._heard = (committed_id, at)
 
     def advance(self, out: list[Effect]) -> None:
-        """Let reads go on that may, after whatever happened."""
+        """Update the lag and serve the reads that may proceed. Called after every event."""
         state = self._state
         if state.phase is LinkPhase.STREAMING:
             self._taken_up_at = state.now
@@ -173,7 +172,7 @@ class FollowerReads:
                 self._answer(request, out)
             self._release(out)
         if self._has_targets and not self.has_master:
-            # As any read: what else was acknowledged will not be known without a master (P4).
+            # Without a leader there are no commit updates, so wait only for `min_id`.
             self._has_targets = False
             self._fresh.clip(NO_ENTRY)
         if self._fresh.waiting:
@@ -188,10 +187,10 @@ class FollowerReads:
                     self._answer(request, out, is_met=False)
 
     def _release(self, out: list[Effect]) -> None:
-        """Let reads go on that show all that was committed when they arrived, though more is here.
+        """Serve the reads that see all that was committed when they arrived.
 
-        News of that comes with the next batch, or when the master's disk is done with one; a
-        disk that takes seconds is not waited for, but the master is asked.
+        A commit update waits for the leader's sync. If that takes longer than `ASK_AFTER`, the
+        follower requests a read index instead.
         """
         if self.level_at is not None:
             for request in self._waiting.arrived_before(self.level_at):
@@ -203,25 +202,25 @@ class FollowerReads:
             self._ask(out)
 
     def _give_up(self, out: list[Effect]) -> None:
-        """There is no master to ask: who waits for its word will not get it."""
+        """Fail the reads that wait for a read index, because no leader can supply one."""
         self._asked_at = None
         for request in self._fresh.unanswerable():
             self._answer(request, out, is_met=False)
 
     def clip(self, good_id: EntryId) -> None:
-        """The log goes no further than that now: nobody waits for what is gone (R3, R13)."""
-        if good_id < self._state.shown:  # all was trimmed: it is level with nobody any more
+        """Stop reads from waiting for entries after `good_id`, which are gone (R3, R13)."""
+        if good_id < self._state.shown:  # the whole log was trimmed, so it is not caught up
             self.level_at = None
         self._waiting.clip(good_id)
         self._fresh.clip(good_id)
 
     def damaged(self, good_id: EntryId) -> None:
-        """Less is shown than was: this node is not level with anybody any more (R13)."""
+        """Handle damage that hides entries: this node is no longer caught up (R13)."""
         self.clip(good_id)
         self.level_at = None
 
     def abandon(self, request: RequestId) -> None:
-        """The client hung up."""
+        """Forget a read whose client disconnected."""
         self._waiting.abandon(request)
         self._fresh.abandon(request)
 
@@ -234,7 +233,7 @@ class FollowerReads:
 
 
 class WaitingReads:
-    """The waiting reads, in the order in which they arrived, and so of the ids they wait for."""
+    """Plain reads that wait for a commit update, in order of arrival and so of target id."""
 
     def __init__(self) -> None:
         self.targets: OrderedDict[RequestId, EntryId] = OrderedDict()
@@ -242,17 +241,17 @@ class WaitingReads:
 
     @property
     def oldest(self) -> Tick | None:
-        """When the read arrived that has waited longest."""
+        """The arrival tick of the oldest waiting read."""
         first = next(iter(self.targets), None)
         return None if first is None else self._arrived[first]
 
     def add(self, request: RequestId, target: EntryId, *, arrived: Tick) -> None:
-        """Let `request` wait until `target` is shown; both ascend from call to call."""
+        """Queue `request` until `target` is visible. `target` and `arrived` must not decrease."""
         self.targets[request] = target
         self._arrived[request] = arrived
 
     def reached(self, shown: EntryId) -> Iterator[RequestId]:
-        """Remove and yield the reads that wait for nothing beyond `shown`."""
+        """Remove and yield the reads whose target is at most `shown`."""
         while self.targets:
             request = next(iter(self.targets))
             if self.targets[request] > shown:
@@ -261,7 +260,7 @@ class WaitingReads:
             yield request
 
     def arrived_before(self, level_at: Tick) -> Iterator[RequestId]:
-        """Remove and yield the reads that arrived before everything committed was shown."""
+        """Remove and yield the reads that arrived before this node was last caught up."""
         while self.targets:
             request = next(iter(self.targets))
             if self._arrived[request] >= level_at:
@@ -270,35 +269,35 @@ class WaitingReads:
             yield request
 
     def all(self) -> Iterator[RequestId]:
-        """Remove and yield every read: what they wait for will not be known."""
+        """Remove and yield every read."""
         while self.targets:
             request = next(iter(self.targets))
             self.abandon(request)
             yield request
 
     def clip(self, durable: EntryId) -> None:
-        """The log was cut back to `durable`: nobody waits for what is gone (R3)."""
+        """Lower each target to `durable`, the end of the truncated log (R3)."""
         for request, target in self.targets.items():
             self.targets[request] = min(target, durable)
 
     def abandon(self, request: RequestId) -> None:
-        """Forget a read whose client hung up."""
+        """Forget a read, if it is waiting."""
         self.targets.pop(request, None)
         self._arrived.pop(request, None)
 
 
 @dataclass(slots=True)
 class FreshRead:
-    """A read that asks for more than what is committed here.
+    """A read with a freshness requirement: `min_id`, `max_lag` or linearizability.
 
     Attributes:
-        asked: the client asks for it: its `min_id`, or what the master called committed since.
-        needed: this node shows it before the read goes on: that, and what may have been
-            acknowledged when it came (P4).
-        barrier: number of the question to the master whose answer is awaited; None for none.
-        deadline: when it is given up as not met; None waits without limit.
-        max_lag: how long ago this node may have been level when it is answered; None for any.
-        is_alone: no master was there, when it came or since, who knew what else was acknowledged.
+        asked: the id that the client requires: its `min_id`, or the read index if that is higher.
+        needed: the id that must be visible before the read proceeds: `asked`, and any entry that
+            may have been acknowledged when the read arrived.
+        barrier: the number of the read index request or leader check that it awaits, if any.
+        deadline: when the read fails; None for no limit.
+        max_lag: the highest lag allowed when the read is served; None for no limit.
+        is_alone: there was no leader at some point since it arrived, so `needed` may be too low.
     """
 
     request: RequestId
@@ -311,7 +310,7 @@ class FreshRead:
 
 
 class FreshReads:
-    """The waiting reads that ask for more, however many: each event looks at who is due."""
+    """Waiting `FreshRead`s, indexed so that an event touches only those that are due."""
 
     def __init__(self) -> None:
         self.waiting: dict[RequestId, FreshRead] = {}
@@ -320,7 +319,6 @@ class FreshReads:
         self._by_barrier: dict[int, list[RequestId]] = {}
 
     def add(self, read: FreshRead) -> None:
-        """Take a read in."""
         self.waiting[read.request] = read
         if read.deadline is not None:
             heapq.heappush(self._by_deadline, (read.deadline, read.request))
@@ -330,11 +328,11 @@ class FreshReads:
             self._by_barrier.setdefault(read.barrier, []).append(read.request)
 
     def awaits(self, barrier: int) -> bool:
-        """Whether somebody waits for the answer to this question."""
+        """Return whether a read waits for the response to request number `barrier`."""
         return barrier in self._by_barrier
 
     def marked(self, barrier: int, committed_id: EntryId) -> None:
-        """The master has said what is committed: that much must be shown, and no more (P4)."""
+        """Set the target of the reads that waited for `barrier` to the read index."""
         for request in self._by_barrier.pop(barrier, ()):
             read = self.waiting.get(request)
             if read is not None:
@@ -343,7 +341,7 @@ class FreshReads:
                 heapq.heappush(self._by_id, (read.needed, request))
 
     def reached(self, shown: EntryId) -> list[FreshRead]:
-        """Remove and return the reads that wait for nothing beyond `shown`."""
+        """Remove and return the reads whose target is at most `shown`."""
         reads = []
         while self._by_id and self._by_id[0][0] <= shown:
             read = self.waiting.pop(heapq.heappop(self._by_id)[1], None)
@@ -353,7 +351,7 @@ class FreshReads:
         return reads
 
     def expired(self, now: Tick) -> Iterator[RequestId]:
-        """Remove and yield the reads that have waited long enough."""
+        """Remove and yield the reads whose deadline has passed."""
         while self._by_deadline and self._by_deadline[0][0] <= now:
             request = heapq.heappop(self._by_deadline)[1]
             if self.waiting.pop(request, None) is not None:
@@ -361,7 +359,7 @@ class FreshReads:
                 yield request
 
     def clip(self, good_id: EntryId) -> None:
-        """Nobody waits for more than that but who asked for it: it is gone, or never known."""
+        """Lower each target to `good_id`, but not below the id that the client requires."""
         for read in self.waiting.values():
             read.needed, read.is_alone = max(read.asked, min(read.needed, good_id)), True
         known = [read for read in self.waiting.values() if read.barrier is None]
@@ -369,7 +367,7 @@ class FreshReads:
         heapq.heapify(self._by_id)
 
     def unanswerable(self) -> Iterator[RequestId]:
-        """Remove and yield the reads that wait for a word of the master: there is none."""
+        """Remove and yield the reads that wait for a read index."""
         for requests in self._by_barrier.values():
             for request in requests:
                 if self.waiting.pop(request, None) is not None:
@@ -384,12 +382,12 @@ class FreshReads:
         yield from waiting
 
     def abandon(self, request: RequestId) -> None:
-        """Forget a read whose client hung up."""
+        """Forget a read whose client disconnected."""
         if self.waiting.pop(request, None) is not None:
             self._sweep()
 
     def _sweep(self) -> None:
-        """Drop places of reads that are gone, before they add up (P10)."""
+        """Drop the heap items of finished reads, to bound memory."""
         limit = 2 * len(self.waiting) + 64
         if len(self._by_id) > limit:
             self._by_id = [place for place in self._by_id if place[1] in self.waiting]

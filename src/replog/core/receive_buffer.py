@@ -1,7 +1,4 @@
-"""Batches that arrived at a secondary and are not durable yet (R5, R12).
-
-PURE.
-"""
+"""Batches that a follower has received but not yet made durable (R5, R12)."""
 
 from __future__ import annotations
 
@@ -13,22 +10,22 @@ from replog.core.messages import Batches
 from replog.core.types import GENESIS, Head, Tick, ticks
 
 STORE_BYTES = 4 * 1024 * 1024
-"""Most bytes that one fdatasync covers, unless one message alone is larger."""
+"""The most bytes that one fdatasync covers, unless a single message is larger."""
 RETRY_AFTER = ticks(1.0)
-"""How long a full disk is left alone before the same batches are tried again."""
+"""How long to wait before writing the same batches to a full disk again."""
 
 
 @dataclass(slots=True)
 class ReceiveBuffer:
-    """The way of batches from the link to the disk.
+    """The queue of batches between the link and the disk.
 
     Attributes:
-        expected: end of everything taken in; what comes next must follow on it.
-        held: batches whose injected latency has not passed, with the tick when it has (R12).
-        ready: batches that may be stored. Invariant: storing, ready and held, in this
-            order, form one gapless chain that ends at `expected`.
-        storing: what the disk works on; empty while it is idle.
-        is_own: the disk works on a batch that this node made as master, until a moment ago.
+        expected: the end of the last batch received. The next batch must follow it.
+        held: batches under an injected delay, each with its release tick (R12).
+        ready: batches that may be stored. Invariant: `storing`, `ready` and `held`, in this order,
+            form a gapless chain that ends at `expected`.
+        storing: the batches being persisted; empty while the disk is idle.
+        is_own: the disk is still persisting a batch from this node's time as leader.
     """
 
     expected: Head = GENESIS
@@ -43,34 +40,34 @@ class ReceiveBuffer:
         return self.is_own or bool(self.storing)
 
     def restart(self, head: Head) -> None:
-        """Begin a stream at `head`; what is not being stored is dropped (R2)."""
+        """Start a stream at `head`, and drop the batches that are not being persisted (R2)."""
         self.held.clear()
         self.ready.clear()
         self.retry_at = None
         self.expected = head
 
     def take(self, batches: Batches, *, now: Tick, delay: Tick) -> None:
-        """Take in batches that follow on `expected`; latency, not throughput (R12)."""
+        """Buffer batches that follow `expected`. A delay affects only latency (R12)."""
         assert batches.after == self.expected, (batches.after, self.expected)
         self.expected = batches.head
         if delay or self.held:
-            # One tick more: `now` may be almost a tick old, and a wait is never cut short.
+            # Add a tick, because `now` may be almost a tick old and the delay is a minimum.
             self.held.append((Tick(now + delay + 1), batches))
         else:
             self.ready.append(batches)
 
     def shorten(self, *, now: Tick, delay: Tick) -> None:
-        """Hold nothing longer than a new delay would: one that is taken back is gone (R12)."""
+        """Apply a reduced delay to the batches that are already held (R12)."""
         latest = Tick(now + delay + 1)
         self.held = deque((min(due, latest), batches) for due, batches in self.held)
 
     def release(self, now: Tick) -> None:
-        """Let go of what was held long enough."""
+        """Move the batches whose delay has passed to `ready`."""
         while self.held and self.held[0][0] <= now:
             self.ready.append(self.held.popleft()[1])
 
     def store(self, now: Tick, out: list[Effect]) -> None:
-        """Hand everything that is ready to the disk: one fdatasync for all of it (R5)."""
+        """Persist up to `STORE_BYTES` of ready batches with a single fdatasync (R5)."""
         if not self.ready or self.is_storing:
             return
         if self.retry_at is not None and now < self.retry_at:
@@ -85,14 +82,14 @@ class ReceiveBuffer:
         out.append(PersistBatches(self.storing))
 
     def stored(self) -> None:
-        """The disk is idle again: what it worked on is durable."""
+        """Record that the write in flight is durable."""
         self.storing = ()
         self.is_own = False
 
     def refused(self, now: Tick, *, is_same_stream: bool) -> None:
-        """The disk was full: nothing was stored; the same batches wait for their turn.
+        """Requeue the batches that the disk rejected, to retry after `RETRY_AFTER`.
 
-        Those of a stream that has ended are dropped with it (R2).
+        They are dropped instead if their stream has ended (R2).
         """
         if is_same_stream:
             self.ready.extendleft(reversed(self.storing))

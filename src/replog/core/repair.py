@@ -1,6 +1,6 @@
-"""What a node lacks of its log, asked back from the nodes that are linked (R13).
+"""Fetches damaged or missing ranges of the log from connected nodes (R13).
 
-PURE. Whoever is asked, the disk takes only bytes that close the chain.
+Any node may supply a range, because storage accepts only bytes that fit the hash chain.
 """
 
 from __future__ import annotations
@@ -16,29 +16,28 @@ from replog.core.types import NO_ENTRY, EntryId, Head, Tick, ticks
 DiskEvent = LogStartChanged | DamageRepaired | RepairFailed
 
 ASK_AGAIN_AFTER = ticks(5.0)
-"""How long nobody is asked again once no node could help."""
+"""How long to wait after every connected node has failed to supply a range."""
 
 GO_ON_AFTER = ticks(0.2)
-"""The pause before the next node is asked, or for the next segment: others have a turn."""
+"""The pause before trying the next node or segment, which leaves time for other work."""
 
 
 @dataclass(slots=True)
 class LogRepair:
-    """What one log lacks, of which one range at a time is asked for.
+    """Tracks the damaged and missing ranges of a log, and fetches one at a time.
 
-    Damaged ranges come first. What is missing before the first entry is no damage: the log serves
-    and grows without it. It comes back a segment at a time, the last one first, so that whatever is
-    there then is a log.
+    Damaged ranges come first. Segments missing before the log start are not damage: the log serves
+    and grows without them. They are fetched newest first, so that the log never has a gap.
 
     Attributes:
-        damage: in order of ids.
-        missing: None where the log begins with entry 1.
-        link: over which a range was asked for last.
-        is_asking: it has not been answered by a `FetchEnd` yet.
-        arrived: what came of the range, in order.
-        is_storing: the disk puts it in its place.
-        asks_beyond: nothing came that ends with the range: whatever comes after `_after` is asked
-            for, which tells whether another history stands behind the range.
+        damage: the damaged ranges, in order of ids.
+        missing: the range missing before the log start, if any.
+        link: the link of the last fetch.
+        is_asking: that fetch has had no `FetchEnd` yet.
+        arrived: the batches received for the range, in order.
+        is_storing: a `Repair` effect is outstanding.
+        asks_beyond: the peer has no batch that ends where the range does, so the fetch has no upper
+            bound. The response shows whether the logs diverge there.
     """
 
     damage: list[Damage] = field(default_factory=list)
@@ -62,11 +61,11 @@ class LogRepair:
 
     @property
     def missing_id(self) -> EntryId:
-        """The last id that is missing before the first one; 0 where none is."""
+        """The last id that is missing before the log start; 0 if none is."""
         return NO_ENTRY if self.missing is None else EntryId(self.missing.last_id or NO_ENTRY)
 
     def found(self, damage: Damage, out: list[Effect]) -> bool:
-        """Note a range; False where it was known."""
+        """Record a damaged range. Return False if it was already known."""
         ranges = merge_damage(self.damage, damage)
         if ranges is None:
             return False
@@ -76,11 +75,11 @@ class LogRepair:
         return True
 
     def forget_from(self, head: Head) -> None:
-        """The log was cut back to `head`: ranges beyond it are in the quarantine."""
+        """Forget the ranges that a truncation to `head` has removed."""
         self.damage = [other for other in self.damage if other.before.last_id < head.last_id]
 
     def _moved(self, event: LogStartChanged, out: list[Effect]) -> None:
-        """Note where the log begins now."""
+        """Record the new log start, and log which entries went missing or came back."""
         before, self.missing = self.missing_id, event.missing
         if event.missing is not None and self.missing_id > before:
             text = f"entries {event.missing.first_id} to {self.missing_id} are missing"
@@ -90,21 +89,22 @@ class LogRepair:
             text = f"entries {self.missing_id + 1} to {before} are here again"
             out.append(LogMessage(LogLevel.WARNING, text))
 
-    # --- asking -------------------------------------------------------------------------
+    # --- fetching -----------------------------------------------------------------------
 
     def begin(self, link: LinkId, now: Tick, out: list[Effect]) -> None:
-        """Ask a node that was just linked, whoever was asked before."""
+        """Fetch from a newly connected node without waiting for the retry delay."""
         self._again_at = now
         self.tick((link,), now, out)
 
     def tick(self, links: Sequence[LinkId], now: Tick, out: list[Effect]) -> None:
-        """Ask one of the nodes that can answer, each in its turn."""
+        """Start a fetch if one is due, trying each of `links` in turn."""
         if self.is_storing:
             return
         self.is_asking &= self.link in links
         wanted = self.damage[0] if self.damage else self.missing
         if wanted is None or wanted.last_id is None:
-            return  # behind an open end nothing closes the chain: a master's stream follows on it
+            # A damaged tail has no later hash to verify against. The leader's stream replaces it.
+            return
         if self.is_asking or not links or now < self._again_at:
             return
         self._untried = [link for link in self._untried if link in links] or list(links)
@@ -122,7 +122,7 @@ class LogRepair:
     def heard(
         self, link: LinkId, message: Batches | FetchEnd, now: Tick, out: list[Effect]
     ) -> bool:
-        """Take in an answer; False where it is one to something else."""
+        """Handle part of a fetch response. Return False if it does not belong to this repair."""
         wanted = self._wanted
         if link != self.link or not self.is_asking or wanted is None or wanted.last_id is None:
             return False
@@ -150,7 +150,7 @@ class LogRepair:
         return end.found and not self.asks_beyond and not self._is_beginning
 
     def _rest(self, now: Tick, why: str, out: list[Effect]) -> None:
-        """Ask the next node soon, or all of them later; say what is new about damage."""
+        """Schedule the next attempt, and log a new reason for failure once all nodes were tried."""
         self.is_asking = self.is_storing = False
         self._again_at = Tick(now + (GO_ON_AFTER if self._untried else ASK_AGAIN_AFTER))
         if not (self._is_beginning or self._untried or why == self.last_said):
@@ -158,10 +158,10 @@ class LogRepair:
             out.append(LogMessage(LogLevel.ERROR, why))
 
     def beyond(self, link: LinkId, committed_id: EntryId) -> Damage | None:
-        """Return the first range where the master behind `link` ends before it does.
+        """Return the first damaged range if it extends past the log of the leader on `link`.
 
-        `committed_id`: where the log of that master ends, which serves. It had nothing for the
-        range, so what stands behind that was committed by nobody.
+        `committed_id` is the end of that serving leader's log. The leader could not supply the
+        range, so the entries after the range were never committed.
         """
         had_nothing = self.asks_beyond and link == self.link and not self.is_asking
         if not had_nothing or self.is_storing or self._wanted not in self.damage[:1]:
@@ -172,7 +172,7 @@ class LogRepair:
     # --- the disk -----------------------------------------------------------------------
 
     def told(self, event: DiskEvent, now: Tick, out: list[Effect]) -> bool:
-        """Take in what the disk says of the beginning; False where it is of a damaged range."""
+        """Handle a disk event about the log start. Return False if it is about a damaged range."""
         if isinstance(event, LogStartChanged):
             self._moved(event, out)
             return True
@@ -194,14 +194,14 @@ class LogRepair:
         self._rest(now, f"repair failed: {reason}; trying on", out)
 
 
-# --- damage, said to people -------------------------------------------------------------------
+# --- merging and describing damage ------------------------------------------------------------
 
 
 def merge_damage(known: Sequence[Damage], found: Damage) -> list[Damage] | None:
-    """Return the damaged ranges, in order of ids, with one more; None where it was known.
+    """Return the damaged ranges with `found` added, in order; None if it was already known.
 
-    What turns out to be longer than it was known to be takes the place of its parts: a
-    repair of one of them cannot close the chain while the other is damaged.
+    A range replaces those that it contains, because repairing only one part could not complete the
+    hash chain.
     """
     if any((other.before, other.last_id) == (found.before, found.last_id) for other in known):
         return None
@@ -215,7 +215,7 @@ def _is_part(one: Damage, whole: Damage) -> bool:
 
 
 def describe_damage(damage: Damage) -> str:
-    """Return one line that names a damaged range exactly (R13)."""
+    """Return one line with the location and cause of a damaged range (R13)."""
     last = "the end" if damage.last_id is None else f"entry {damage.last_id}"
     range_ = f"entry {damage.first_id} to {last}"
     if not damage.has_entries:

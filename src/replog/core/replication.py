@@ -1,7 +1,4 @@
-"""The master's links: greeting, proof, stream and health of each secondary (R2-R6, R11).
-
-PURE.
-"""
+"""The leader's side of each link: handshake, log matching, streaming and health (R2-R6, R11)."""
 
 from __future__ import annotations
 
@@ -62,14 +59,15 @@ _missing_id: Callable[[Peer], EntryId] = attrgetter("missing_id")
 
 
 class Replicator:
-    """All configured secondaries of one master.
+    """Replicates one leader's log to all of its followers.
 
     Attributes:
-        listed: the nodes that count, where the log names them; who joins or leaves only follows.
+        listed: the node ids in the membership; None if there is none. Other peers receive the log
+            but do not count for write concerns.
     """
 
     def __init__(self, state: RaftState, urls: Iterable[str], *, elects: bool) -> None:
-        """Prepare for them; `elects`: the nodes elect their master, or will once all are level."""
+        """Create a peer for each URL. `elects` says that failover is, or will be, enabled."""
         self._state, self._elects = state, elects
         self.epoch = Epoch(0)
         self.peers = [new_peer(index, url, state.now) for index, url in enumerate(urls)]
@@ -79,19 +77,19 @@ class Replicator:
         self._urls: tuple[str, ...] = ()
 
     def apply_membership(self, members: Members | None) -> None:
-        """Count the nodes of a list from now on, and name them to others."""
+        """Count the nodes of `members` from now on, and send their URLs in each `Welcome`."""
         nodes = () if members is None else members.nodes
         self.listed = None if members is None else frozenset(node.node_id for node in nodes)
         self._urls = tuple(node.url for node in nodes if node.node_id != self._state.node_id)
 
     def add(self, url: str) -> None:
-        """Take another secondary in, behind those that are known."""
+        """Add a peer with the next free index."""
         self.peers.append(new_peer(len(self.peers), url, self._state.now))
 
     # --- opening and closing ------------------------------------------------------------
 
     def peer_of(self, link: LinkId) -> Peer | None:
-        """Return the peer behind a present link; None for one that is gone (R2)."""
+        """Return the peer on an open link, or None if the link has closed (R2)."""
         return self._by_link.get(link)
 
     def opened(self, link: LinkId, index: PeerIndex, out: list[Effect]) -> None:
@@ -122,7 +120,7 @@ class Replicator:
     def refuse(
         self, peer: Peer, refusal: Refusal, out: list[Effect], *, verdict: LinkState
     ) -> None:
-        """End a link on purpose, saying why to both sides; it will be dialled again (R1)."""
+        """Close a link, log the reason and send it to the peer. The peer is dialled again (R1)."""
         assert peer.link is not None
         link = peer.link
         if peer.problem != refusal.detail:
@@ -136,15 +134,15 @@ class Replicator:
         peer.health.link_lost()
 
     def drop(self, peer: Peer, reason: str, out: list[Effect]) -> None:
-        """Close the present link; the next one starts from a hello."""
+        """Close the peer's link. The next one starts with a new handshake."""
         assert peer.link is not None
         out.append(CloseLink(peer.link, reason))
         self.closed(peer.link, reason, out)
 
-    # --- greeting -----------------------------------------------------------------------
+    # --- handshake ----------------------------------------------------------------------
 
     def greeted(self, peer: Peer, hello: Hello, out: list[Effect]) -> bool:
-        """Take in a first word; return False where the link was refused for it (R2, R3)."""
+        """Validate a `Hello`. Return False if the link was refused (R2, R3)."""
         state = self._state
         if hello.format != FORMAT:
             detail = f"{peer.url} writes format {hello.format}, this node format {FORMAT}"
@@ -171,7 +169,7 @@ class Replicator:
         return True
 
     def welcome(self, peer: Peer, accepted: Position | None, out: list[Effect]) -> None:
-        """Tell a greeted secondary the epoch, which is durable here (R8)."""
+        """Send the epoch to a follower. The epoch must already be durable here (R8)."""
         state = self._state
         assert peer.link is not None
         assert state.log_id is not None
@@ -181,10 +179,10 @@ class Replicator:
         who = (state.log_id, state.node_id, self.epoch, state.url, members, state.incarnation)
         out.append(Send(peer.link, Welcome(*who, accepted, state.peer_url, self._elects)))
 
-    # --- proof --------------------------------------------------------------------------
+    # --- log matching -------------------------------------------------------------------
 
     def reported(self, peer: Peer, report: LogReport, out: list[Effect]) -> None:
-        """Look the secondary's head up in the own chain (R3)."""
+        """Start log matching by looking up the follower's head in this log (R3)."""
         assert peer.link is not None
         if peer.report is not None and report.number < peer.report.number:
             return
@@ -201,13 +199,13 @@ class Replicator:
             out.append(FindHeads(peer.link, (report.head,)))
 
     def looked_up(self, peer: Peer, event: HeadsFound, out: list[Effect]) -> None:
-        """Go on with the proof of one secondary's log (R3)."""
+        """Continue log matching with the result of a lookup in this log (R3)."""
         report = peer.report
         if peer.state is not LinkState.PROVING or report is None:
             return
         if peer.search is None:
             if event.heads != (report.head,):
-                return  # Answers a question about an earlier report.
+                return  # This result is for an earlier report.
             if event.present[0]:
                 self._start_stream(peer, report.head, out)
                 return
@@ -218,7 +216,7 @@ class Replicator:
             return
         probed = peer.search.probed
         if probed is None or event.heads != probed.heads:
-            return  # Answers what was asked before.
+            return  # This result is for an earlier probe.
         if peer.search.learn(event.heads, event.present):
             self._part(peer, peer.search.shared, report, out)
         else:
@@ -238,22 +236,22 @@ class Replicator:
         out.append(FindHeads(peer.link, answer.heads))
 
     def _part(self, peer: Peer, shared: Head, report: LogReport, out: list[Effect]) -> None:
-        """The logs are common up to `shared` and differ after it: decide (R3, R8)."""
+        """Stream, adopt, truncate or refuse, given the last batch that both logs share (R3, R8)."""
         assert peer.link is not None
         state = self._state
         peer.search = None
-        if shared == report.head:  # the own log grew up to there while the search went on
+        if shared == report.head:  # this log grew to that head during the search
             self._start_stream(peer, shared, out)
             return
         if state.may_adopt and (state.is_persisting or shared == state.durable):
-            # It goes on where the own log ends, or will be proven anew when that has grown.
+            # The follower extends this log, or is matched again after the write in flight.
             peer.state = LinkState.AHEAD
             return
         if state.may_adopt and peer.searched_at != state.durable:
             self.reported(peer, report, out)
             return
         if state.damage and shared.last_id >= state.good_id:
-            # R13: what is at or behind the own damage cannot be judged; its log may mend it.
+            # Nothing from the damage on can be compared, and this follower may repair it (R13).
             peer.state = LinkState.AHEAD
             return
         if state.retention.refills(shared, report):
@@ -297,10 +295,10 @@ class Replicator:
         ]
 
     def reconsider(self, out: list[Effect]) -> None:
-        """Prove the logs that go beyond the own one once more.
+        """Repeat log matching for the followers that are ahead of this log.
 
-        The own log grew by adoption or repair; or its first batch is being made, and what
-        goes beyond it in another way can only be cut (R3, R8).
+        Call this when the log has grown by adoption or repair, or when the epoch's first batch is
+        formed. After that batch, a follower's extra entries can only be truncated (R3, R8).
         """
         for peer in self.peers:
             if peer.state is LinkState.AHEAD and peer.report is not None:
@@ -309,10 +307,10 @@ class Replicator:
     def _start_stream(self, peer: Peer, after: Head, out: list[Effect]) -> None:
         assert peer.link is not None
         assert peer.report is not None
-        peer.reported |= not peer.report.damage  # behind damage there may be more
+        peer.reported |= not peer.report.damage  # more entries may follow the damage
         committed = self._state.committed_id
         peer.start_stream(after, committed=committed, now=self._state.now)
-        # A damaged secondary repairs itself first: its disk cannot take a stream yet (R13).
+        # A follower must repair its damage before it can store new batches (R13).
         peer.state = LinkState.REPAIRING if peer.report.damage else LinkState.STREAMING
         if not peer.problem:
             out.append(LogMessage(LogLevel.INFO, f"{peer.url} rejoined from entry {after.last_id}"))
@@ -320,7 +318,8 @@ class Replicator:
             Send(peer.link, StreamStart(after)),
             Send(peer.link, CommitUpdate(self.epoch, committed)),
         ]
-        if self._state.retention.first_id:  # before it takes for missing what was trimmed
+        # Send the log start now, or the follower would treat trimmed entries as missing.
+        if self._state.retention.first_id:
             out.append(Send(peer.link, self._heartbeat(peer, is_authoritative=False)))
         self.pump(peer, out)
 
@@ -331,7 +330,7 @@ class Replicator:
             self.pump(peer, out)
 
     def wrote(self, before: Head, written: Written, out: list[Effect]) -> None:
-        """Send a batch that was written just now, as it is, to each one that has all before it."""
+        """Send a newly written batch from memory to each follower that is caught up."""
         state, committed = self._state, self._state.committed_id
         batch = Batches(self.epoch, before, written.head, committed, written.payload)
         for peer in self.peers:
@@ -344,10 +343,10 @@ class Replicator:
             peer.frame_sent(written.head, written.size, committed=committed)
 
     def pump(self, peer: Peer, out: list[Effect]) -> bool:
-        """Send what was written and fits the window (R4); False where nothing is to be sent."""
+        """Send written batches that fit the send window. Return False if none were sent (R4)."""
         state = self._state
         if (
-            peer.sent is state.written  # as it is most of the time
+            peer.sent is state.written  # the common case
             or peer.state is not LinkState.STREAMING
             or state.holds_back
             or peer.is_sending
@@ -374,7 +373,7 @@ class Replicator:
         if peer is None or not peer.is_sending or (event.after or peer.sent) != peer.sent:
             return
         if not event.size:
-            peer.is_sending = False  # R13: the range is damaged; its repair pumps again.
+            peer.is_sending = False  # the range is damaged; sending resumes after repair (R13)
             return
         peer.frame_sent(event.head, event.size, committed=event.committed_id)
         if not self.pump(peer, out):
@@ -382,7 +381,7 @@ class Replicator:
             self._tell(peer, out)
 
     def acknowledged(self, peer: Peer, ack: Acknowledgement, out: list[Effect]) -> bool:
-        """Count an acknowledgement after comparing its hash (R6); True where it counts."""
+        """Advance the match index if the acknowledged hash matches. Return whether it did (R6)."""
         if peer.state not in {LinkState.STREAMING, LinkState.REPAIRING}:
             return False
         peer.damaged_from = ack.damaged_from
@@ -400,9 +399,9 @@ class Replicator:
         return True
 
     def broadcast_commit(self, out: list[Effect], *, batch_follows: bool) -> None:
-        """Send commit news to who holds something that it allows to show (R7).
+        """Send the commit index to each follower that can make more entries visible with it (R7).
 
-        Where a batch follows at once it carries the news for free.
+        If `batch_follows`, caught-up followers get it with that batch instead.
         """
         state = self._state
         for peer in self.peers:
@@ -427,9 +426,9 @@ class Replicator:
             self._say_health(peer, out)
 
     def tick(self, now: Tick, out: list[Effect], *, is_authoritative: bool) -> None:
-        """Send heartbeats, and declare links down that showed no sign of life (R11).
+        """Send heartbeats and close the links that have timed out (R11).
 
-        Where `is_supreme`, a secondary that shows what is committed here is level.
+        Only an authoritative leader echoes a follower's tick, from which the follower measures lag.
         """
         is_beat = now >= self._next_heartbeat
         if is_beat:
@@ -451,19 +450,19 @@ class Replicator:
         return Heartbeat(self.epoch, committed_id=self._state.visible, at=at, first_id=first_id)
 
     def _say_health(self, peer: Peer, out: list[Effect]) -> None:
-        """Say a health that was not said last: who is refused comes and goes unsaid."""
+        """Log the peer's health if it differs from the last one logged."""
         if peer.health.state is not peer.said_health:
-            # Who hears at a level that it is away must hear there that it is back.
+            # Log recovery at the same level as failure, so that a filter shows both.
             is_first = peer.said_health is None and peer.health.state is Health.HEALTHY
             peer.said_health = peer.health.state
             level = LogLevel.INFO if is_first else LogLevel.WARNING
             said = "is there" if is_first else _SAID_OF_HEALTH[peer.health.state]
             out.append(LogMessage(level, f"{peer.url} {said}", LogEvent.PEER_HEALTH_CHANGED))
 
-    # --- what is known ------------------------------------------------------------------
+    # --- write concern and quorum counts ------------------------------------------------
 
     def counted(self) -> list[EntryId]:
-        """The durable ids that count for a write concern, the master's first (R10)."""
+        """Return the durable ids that count for a write concern, the leader's first (R10)."""
         counted = [peer.counted_id for peer in self._listed if peer.match_head is not None]
         return [self._state.good_id, *counted]
 
@@ -475,23 +474,23 @@ class Replicator:
 
     @property
     def missing_id(self) -> EntryId:
-        """Up to where some node may lack entries before the first one that it has."""
+        """The highest id that any counted node is missing before its log start."""
         repair = self._state.repair
         own = repair.missing_id if repair.missing else NO_ENTRY
         return max((own, *map(_missing_id, self._listed)))
 
     def lack(self, last_id: EntryId) -> int:
-        """Return how many of the `counted` nodes lack an entry before the first one they have."""
+        """Return how many counted nodes lack `last_id` because it is before their log start."""
         is_own = self._state.repair.missing_id >= last_id
         lacking = (peer.missing_id >= last_id and peer.counted_id > 0 for peer in self._listed)
         return is_own + sum(lacking)
 
     def holders(self, last_id: EntryId) -> tuple[str, ...]:
-        """URLs of the nodes that hold `last_id` durably, the master's first."""
+        """Return the URLs of the nodes that hold `last_id` durably, the leader's first."""
         is_here = self._state.repair.missing_id < last_id <= self._state.good_id
         own = (self._state.url,) if is_here else ()
         return own + tuple(peer.url for peer in self._listed if peer.holds(last_id))
 
     def reachable(self) -> int:
-        """Nodes that take part right now, the master counted (R11)."""
+        """Return the number of active nodes, including the leader (R11)."""
         return 1 + sum(peer.is_active for peer in self.peers)

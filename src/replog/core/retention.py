@@ -1,7 +1,7 @@
-"""Where the log begins: the log itself decides, so that the files of all nodes stay identical.
+"""Retention: chooses the log start and records it in the log.
 
-PURE. A batch without entries says with which entry the log begins from now on. Once that is
-committed, every node deletes the whole segments before it.
+A trim is an empty batch that names the new first entry. Once it is committed, every node deletes
+the whole segments before that entry, so the files of all nodes stay identical.
 """
 
 from __future__ import annotations
@@ -18,19 +18,19 @@ from replog.core.messages import LogReport
 from replog.core.types import GENESIS, NO_ENTRY, EntryId, Head, Tick, ticks
 
 TRIM_EVERY = ticks(0.5)
-"""How often the disk is told again: it may have been full."""
+"""How often `Trim` is repeated, because a full disk may have made it fail."""
 
 
 def first_id_after_trim(trimmed_id: EntryId) -> EntryId:
-    """Return with which entry a log begins of which a disk has deleted all up to `trimmed_id`.
+    """Return the log start after the entries up to `trimmed_id` were deleted; 0 if none were.
 
-    That was committed then. 0 is a log that was never trimmed.
+    Only a committed trim deletes entries, so the result is committed too.
     """
     return EntryId(trimmed_id + 1) if trimmed_id else NO_ENTRY
 
 
 def unpack_membership(members: Members | None) -> tuple[EntryId, Members | None]:
-    """Return with which entry a log begins by its newest list, and the list if it names nodes."""
+    """Return the log start that `members` records, and `members` itself if it has nodes."""
     if members is None:
         return NO_ENTRY, None
     return members.first_id, members if members.number else None
@@ -38,12 +38,12 @@ def unpack_membership(members: Members | None) -> tuple[EntryId, Members | None]
 
 @dataclass(slots=True)
 class Retention:
-    """What a master knows of the beginning of its log; 0 is one that was never trimmed.
+    """The leader's view of the log start. An id of 0 means that the log was never trimmed.
 
     Attributes:
-        logged_id: with which entry it is to begin, by the newest batch that says so.
-        first_id: the same by a committed batch: what is before may be deleted, on any node.
-        wanted_id: what the next such batch is to say; None where none is wanted.
+        logged_id: the log start according to the latest trim, committed or not.
+        first_id: the committed log start. Any node may delete the entries before it.
+        wanted_id: the log start that the next trim should record, if one is requested.
     """
 
     logged_id: EntryId = NO_ENTRY
@@ -52,20 +52,20 @@ class Retention:
     _tells_at: Tick = Tick(0)
 
     def is_due(self, now: Tick) -> bool:
-        """Whether the disk is to hear where the log begins, once that is committed."""
+        """Return whether it is time to emit `Trim`, provided that the trim is committed."""
         return self.logged_id > NO_ENTRY and now >= self._tells_at
 
     def committed(self, now: Tick) -> Trim:
-        """The newest batch that says where the log begins is committed."""
+        """Record that the latest trim is committed, and return the effect that applies it."""
         self.first_id = self.logged_id
         self._tells_at = Tick(now + TRIM_EVERY)
         return Trim(self.first_id)
 
     def take_wanted(self, members: Members | None) -> Members:
-        """Return what the next batch brings: the list of nodes again, and the beginning.
+        """Return the membership for the next empty batch, with the requested log start.
 
-        The list would otherwise go with its segment. One that names no nodes has to say where the
-        log begins, also where it was never trimmed.
+        The nodes are repeated because the old membership may be deleted with its segment. A
+        membership without nodes must name a log start, even if the log was never trimmed.
         """
         first_id = max(self.wanted_id or NO_ENTRY, self.logged_id)
         self.wanted_id, self._tells_at = None, Tick(0)
@@ -74,33 +74,30 @@ class Retention:
         return structs.replace(members, number=members.number + 1, first_id=first_id)
 
     def refills(self, shared: Head, report: LogReport) -> bool:
-        """Whether a node was away for too long: all that it knows to be committed is deleted here.
+        """Return whether a follower must discard its log, because all it has committed is trimmed.
 
-        It begins anew with the first segment. A new master needs that before it can commit: its
-        majority may not be complete without this node. Logs of one id share their first batch, so
-        that nothing is shared shows that this disk has deleted it, and that was committed.
+        It then starts again from the leader's first segment. This cannot wait for a commit, because
+        a new leader may need that follower for its majority. It is safe: logs with one log id share
+        their first batch, so sharing nothing proves that a committed trim deleted it here.
         """
         return shared == GENESIS and report.held_id < self.logged_id
 
 
-# --- limits: what may go by itself ------------------------------------------------------------
+# --- automatic retention ----------------------------------------------------------------------
 
 YOUNG_MS = 10 * 60 * 1000
-"""Nothing younger goes: retries of an append find its idempotency key for so long."""
+"""Younger entries are never trimmed automatically, so that retries find their idempotency keys."""
 
 CLOCK_APART_MS = 60 * 1000
 CLOCK_JUMP_MS = 60 * 60 * 1000
 
 
 ONLY_WHOLE_FILES = "only whole files go"
-"""Begins the reason why the limits delete nothing yet though all is well."""
+"""The prefix of the status text when a limit is exceeded but no whole segment can be deleted."""
 
 
 class RetentionPolicy(NamedTuple):
-    """How much of the log is kept: a segment goes as soon as one of them allows it.
-
-    None is no limit.
-    """
+    """Retention limits. A segment is deleted once any one allows it; None means no limit."""
 
     entries: int | None = None
     bytes: int | None = None
@@ -111,24 +108,24 @@ class RetentionPolicy(NamedTuple):
         return self != RetentionPolicy()
 
     def are_exceeded(self, *, entries: int, size: int) -> bool:
-        """Return whether a log has more than is kept, its age left aside."""
+        """Return whether a log exceeds the entry limit or the size limit."""
         limits = ((self.entries, entries), (self.bytes, size))
         return any(limit is not None and has > limit for limit, has in limits)
 
     @property
     def seal_after_ms(self) -> int | None:
-        """After how long a segment ends though it is small: what is in it goes together."""
+        """The age at which a small segment is sealed, because only sealed segments can expire."""
         return None if self.age_ms is None else max(self.age_ms // 10, CLOCK_JUMP_MS)
 
     def __str__(self) -> str:
-        """Return what nodes compare: each tells its own to the others."""
+        """Return the form that nodes exchange in heartbeats to compare their limits."""
         return " ".join(str(limit or 0) for limit in self)
 
 
 class OldSegment(NamedTuple):
-    """A sealed segment: its last entry, its size, and when its last batch was made.
+    """A sealed segment: its last id, its size and the timestamp of its last batch.
 
-    Times are those of the log, which sort as text.
+    Timestamps are in the log's format, which sorts as text.
     """
 
     last_id: EntryId
@@ -145,13 +142,13 @@ def first_kept(
     young_since: bytes,
     old_until: bytes,
 ) -> EntryId:
-    """Return with which entry the log is to begin; 0 where nothing may go.
+    """Return the new log start under `limits`, or 0 if no segment may be deleted.
 
     Args:
-        segments: those that are sealed, in order.
-        last_id, size: of the whole log.
-        young_since: what was made then or later stays, whatever the limits say.
-        old_until: what was made then or before may go for its age; b"" is nothing.
+        segments: the sealed segments, oldest first.
+        last_id, size: the last id and the size of the whole log.
+        young_since: segments with this timestamp or a later one are always kept.
+        old_until: segments with this timestamp or an earlier one have expired; b"" for none.
     """
     first_id = NO_ENTRY
     for each in segments:
@@ -170,12 +167,12 @@ def first_kept(
 def doubt_of_clock(
     *, now_ms: int, last_time_ms: int, jumped_ms: int, apart_ms: Mapping[str, int]
 ) -> str:
-    """Return why a clock may be wrong, "" where it is not: one must not empty a log.
+    """Return why the wall clock looks wrong, or "". A wrong clock could expire the whole log.
 
     Args:
-        last_time_ms: when the last batch of the log was made.
-        jumped_ms: how much more time passed by this clock than by the machine's steady one.
-        apart_ms: how far the clocks of linked nodes are ahead of this one.
+        last_time_ms: the timestamp of the log's last batch.
+        jumped_ms: how much further the wall clock has advanced than the monotonic clock.
+        apart_ms: how far each connected node's clock is ahead of this one.
     """
     if now_ms < last_time_ms:
         return "this node's clock is behind the last entry of the log"

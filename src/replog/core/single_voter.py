@@ -1,7 +1,46 @@
-"""A master that alone has a vote, from the start of its process on (R7 to R9).
+"""Startup and recovery of a leader that is the only voter (R7 to R9).
 
-PURE. What is durable here is committed, so nobody but its copies can say that its log is whole. It
-asks them before it gives an id, and takes over what extends its log.
+A log has one voter if its master is fixed, or until its first membership is appended. There is no
+election, and an entry is committed once it is on the leader's disk. Raft assumes that this disk
+never loses data. Here it may be damaged, replaced or restored from a backup, and then only the
+followers have the missing entries. A leader that simply continued would reuse their ids.
+
+The leader therefore goes through the phases of `StartupPhase` before it accepts appends:
+
+1. GATHERING: dial all followers and wait up to `GATHER_MAX` for each to send `Hello` or to refuse
+   the connection. A leader whose followers are down starts at once.
+2. OPENING: store an epoch above every epoch that it has stored or heard of. Followers store it
+   before they report their logs, so an earlier leader cannot extend a log that has been reported.
+3. FILLING: compare logs. If a follower's log extends this one, fetch the extra batches from the
+   most up-to-date follower (the donor) and adopt them.
+4. SERVING: accept appends, once no follower is known to hold more.
+
+Five safety rules apply. Each follows from a scenario:
+
+Lost tail. Suppose that the leader loses entries 8 to 10, follower A has up to 8 and B up to 10.
+Serving after hearing only A would reuse ids 9 and 10. So a leader with evidence of a loss waits for
+all followers (`must_hear_all`). The evidence is a damaged tail, a follower's higher commit index,
+an unknown epoch of this same node, or a take-over. The flag is persisted, because after adopting
+entry 8 and restarting, the log would look intact.
+
+Two leaders. An old leader may return after a take-over, or two processes may run on copies of one
+directory. An epoch therefore belongs to a node and its incarnation. A leader that learns of a rival
+epoch at or above its own becomes read-only (`superseded`). If it has appended nothing, and the
+epoch is from an earlier run of this node or `--take-over` was given, it opens a higher epoch
+instead. It does so once per follower, or two live processes would outbid each other forever.
+
+Lost disk. A leader with an empty directory would start a second log with the same ids. It creates
+none if a follower holds a log, and becomes read-only if one shows up later (`foreign`).
+
+Divergence. A leader restored from a backup may append while the followers are down. If a follower
+later reports different committed entries, neither log is truncated. The leader becomes read-only
+until an operator chooses one (`disputed`).
+
+Accepted loss. `--accept-loss` continues with this log. The leader persists the epoch and last id at
+which it did so (`accepted`), as it does after a completed recovery. It then ignores commit indexes
+from earlier epochs, which would otherwise block it whenever an old follower returns.
+
+Limit: a leader cannot detect a loss that leaves no trace on its disk while all followers are down.
 """
 
 from __future__ import annotations
@@ -82,21 +121,21 @@ from replog.core.types import (
 from replog.core.write_concern import WriteConcern, majority
 
 GATHER_MAX = ticks(2.0)
-"""How long a copy that neither answers nor refuses holds a start up."""
+"""How long startup waits for a follower that neither responds nor refuses the connection."""
 FRESH_GATHER_MIN = ticks(1.0)
-"""How long an empty directory redials who refused before it opens a log (R9)."""
+"""How long a leader with an empty directory redials followers before it creates a log (R9)."""
 MENDED_WITHIN = ticks(30.0)
-"""How long a master that may begin with a loss waits for copies that repair their logs."""
+"""How long a leader started with `--accept-loss` waits for followers that are repairing."""
 DONOR_BACKOFF = ticks(5.0)
-"""How long a copy that could not give what is missing is not asked again."""
+"""How long a donor is skipped after a failed fetch."""
 SILENT_AFTER = ticks(10.0)
-"""A disk that reads nothing for so long hangs; heartbeats go on all the same."""
+"""How long a fetch may make no progress. A donor with a hung disk still sends heartbeats."""
 BEATS_BYTES = 4096
-"""More than heartbeats have between two looks at what came."""
+"""A `BytesReceived` above this size is more than heartbeats, so a fetch is making progress."""
 
 
 def epoch_above(known: Epoch, *, takes_over: bool) -> Epoch:
-    """Return the epoch of a new reign over a log that is known to have had `known`."""
+    """Return the epoch for a new leader, given the highest `known` epoch."""
     return Epoch(known + (TAKE_OVER_STEP if takes_over else 1))
 
 
@@ -104,26 +143,26 @@ NOT_PROVEN = frozenset({LinkState.PROVING, LinkState.CUTTING})
 
 
 class StartupPhase(StrEnum):
-    """Where it stands between its start and its first append."""
+    """The leader's progress from process start to accepting appends."""
 
     GATHERING = "gathering"
-    """It waits for each copy's first word."""
+    """Waiting for each follower's `Hello`."""
     OPENING = "opening"
-    """Its epoch is on its way to the disk."""
+    """Waiting for the new epoch to become durable."""
     FILLING = "filling"
-    """The copies prove their logs, and it takes over what it lacks."""
+    """Comparing logs with the followers and adopting missing batches."""
     SERVING = "serving"
 
 
 @dataclass(frozen=True, slots=True)
 class SingleVoterOptions:
-    """What only the sole master of a log needs to know at its start.
+    """Settings and stored state that apply only while this node is the only voter.
 
     Attributes:
-        is_fixed: nobody else ever gets a vote in that log.
-        follows: its directory is still a copy's, and does not know all that is committed.
-        accepted: see `Sole`.
-        requires_quorum: appends are refused while a majority is out of reach (R11).
+        is_fixed: no other node ever becomes a voter.
+        follows: the directory was last used by a follower, so its commit index may be stale.
+        accepted: see `SingleVoterLeader`.
+        requires_quorum: appends are refused while a majority is unreachable (R11).
     """
 
     is_fixed: bool = False
@@ -133,18 +172,19 @@ class SingleVoterOptions:
 
 
 class SingleVoterLeader(Leader):
-    """The decisions of the only voter of a log. Once others vote too, it is a `Leader` like any.
+    """A leader that is the only voter. It behaves like `Leader` once there are other voters.
 
     Attributes:
-        own: whose the epochs of this run are.
-        heard: what each copy said first, on its last link; None where its dial failed.
-        claimed: the epoch of this reign; `epoch` is the highest one that is stored.
-        must_hear_all: others may hold acknowledged entries that this log lacks: each has to say.
-        incomplete: why the log may lack entries, "" where it does not.
-        superseded: why another master reigns, "" where none does.
-        foreign: what another log is that somebody showed, "" where nobody did (R9).
-        accepted: where this log ended when it was last settled that it goes on as it is, and in
-            which epoch; what others know of before does not count any more.
+        own: the owner of the epochs that this process opens: node id and incarnation.
+        heard: the epoch and owner that each follower last reported; None if its dial failed.
+        claimed: the epoch being opened. `epoch` catches up once it is durable.
+        must_hear_all: followers may hold acknowledged entries that this log lacks, so all of them
+            must report before the leader serves.
+        incomplete: why the log may lack entries; empty if it is complete.
+        superseded: describes the rival leader's epoch; empty if there is none.
+        foreign: describes a different log found on a peer; empty if there is none (R9).
+        accepted: the epoch and last id at which a loss was last resolved. Commit indexes from
+            earlier epochs are ignored.
     """
 
     phase = StartupPhase.GATHERING
@@ -187,7 +227,7 @@ class SingleVoterLeader(Leader):
         self._fresh_log_id, self._is_fresh = fresh_log_id, state.log_id is None
         self._takes_over, self._accepts_loss = takes_over, accepts_loss
         self._requires_quorum = terms.requires_quorum
-        self._is_serving = True  # it needs no batch of its epoch to know what is committed
+        self._is_serving = True  # a single voter knows its commit index without a no-op
         state.commits_alone = not terms.follows
         is_anothers = owner is not None and node_of(owner) != state.node_id
         self._ends_another = takes_over and not self._is_fresh
@@ -202,13 +242,13 @@ class SingleVoterLeader(Leader):
             self.superseded = f"this directory follows epoch {self.epoch} of another master"
 
     def begin_alone(self, out: list[Effect]) -> None:
-        """Do what a sole master does before its first event."""
+        """Start up. Must be called before the first event."""
         if not self._commit(out):
-            out.append(MakeVisible(self.state.visible))  # as each master says at its start
+            out.append(MakeVisible(self.state.visible))  # every leader reports this at startup
         self._say_deposed(out)
         self._maybe_open(out)
 
-    # --- what the appends ask -------------------------------------------------------------
+    # --- state read by the append pipeline ------------------------------------------------
 
     @property
     def quorum_required(self) -> int:
@@ -266,7 +306,7 @@ class SingleVoterLeader(Leader):
     def _handle_rare_event(self, event: Event, out: list[Effect]) -> None:
         match event:
             case StoreDelayed():
-                # Nothing can be appended before: who waits for that is told why.
+                # Appends wait for the epoch, so tell their clients why it is delayed.
                 self._disk_refused(event.reason, what="this master's epoch")
             case EpochStored():
                 self._epoch_stored(event.epoch, out)
@@ -281,7 +321,7 @@ class SingleVoterLeader(Leader):
             case PersistFailed():
                 super()._handle_rare_event(
                     event, out
-                )  # what the disk holds is unknown, and the node ends
+                )  # the disk's contents are unknown, so the node exits
                 self.end(Refused(RefusalReason.STOPPING, "the node is stopping"), out)
             case _:
                 super()._handle_rare_event(event, out)
@@ -293,7 +333,7 @@ class SingleVoterLeader(Leader):
                 self._store(out)
                 self._go_on(out)
             case HeadsFound() if (peer := self.replicas.peer_of(event.link)) is not None:
-                self._moved(peer, out)  # it may have been refused for what was found
+                self._moved(peer, out)  # the lookup may have shown divergence
 
     def _received(self, peer: Peer, message: Message, out: list[Effect]) -> None:
         if self.has_other_voters:
@@ -322,7 +362,7 @@ class SingleVoterLeader(Leader):
         self.appending.answers.deposed(out)
 
     def end(self, why: Refused, out: list[Effect]) -> None:
-        """Let the running batch be stored if nobody else decides what the log is."""
+        """Stop, but let the batch in flight finish if no other node can undo it."""
         if self.has_other_voters:
             super().end(why, out)
             return
@@ -331,10 +371,10 @@ class SingleVoterLeader(Leader):
         self.end_reads(out)
         self.end_places(out)
 
-    # --- who reigns -----------------------------------------------------------------------
+    # --- rival leaders and other logs -----------------------------------------------------
 
     def refuse_master(self) -> Refusal:
-        """Return what a master is told that takes this node for a copy (R8)."""
+        """Return the refusal for another leader that dials this node as a follower (R8)."""
         detail = "this node is a master; it takes no links"
         if self.phase in {StartupPhase.GATHERING, StartupPhase.OPENING} or self.superseded:
             return Refusal(RefusalKind.NOT_A_SECONDARY, detail)
@@ -342,13 +382,13 @@ class SingleVoterLeader(Leader):
         return Refusal(RefusalKind.NOT_A_SECONDARY, detail, *who)
 
     def greeted(self, link: LinkId, index: PeerIndex, hello: Hello, out: list[Effect]) -> None:
-        """Take in the first word of a copy (R2, R8, R9)."""
+        """Handle a follower's `Hello`, which may reveal a rival epoch or another log (R8, R9)."""
         if self.has_other_voters:
             super().greeted(link, index, hello, out)
             return
         peer = self.replicas.peers[index]
         if peer.link == link and peer.hello is not None:
-            return  # it comes once more
+            return  # duplicate
         if peer.link != link:
             self.replicas.opened(link, index, out)
         self.replicas.contact(peer, out)
@@ -357,7 +397,8 @@ class SingleVoterLeader(Leader):
             self._meet_foreign(peer, f"{peer.url} holds a log already ({hello.log_id})", out)
         else:
             if self._foreign_at == index:
-                self.foreign, self._foreign_at = "", None  # it was emptied; others say it again
+                # That follower was wiped. Any other one with a foreign log will report it again.
+                self.foreign, self._foreign_at = "", None
             if hello.epoch_owner:
                 self._meet(peer, hello.epoch, hello.epoch_owner, out)
             self._told(peer, hello.epoch, hello.committed_id, out)
@@ -367,11 +408,11 @@ class SingleVoterLeader(Leader):
                 self.replicas.refuse(peer, refusal, out, verdict=LinkState.REFUSED)
             elif self.phase in {StartupPhase.FILLING, StartupPhase.SERVING}:
                 self.replicas.welcome(peer, self.accepted, out)
-        self._store(out)  # a new link may have taken the place of the giver's
+        self._store(out)  # this link may have replaced the donor's
         self._maybe_open(out)
 
     def _refused(self, peer: Peer, refusal: Refusal, out: list[Effect]) -> None:
-        """The other end will not go on with this master (R8), or with what it was sent (R5)."""
+        """Handle a peer's refusal of this leader (R8) or of bytes that did not verify (R5)."""
         assert peer.link is not None
         if refusal.kind is RefusalKind.BAD_BYTES:
             text = f"{peer.url} refused what it was sent: {refusal.detail}; verifying it again"
@@ -390,22 +431,22 @@ class SingleVoterLeader(Leader):
         is_diverged = refusal.kind in {RefusalKind.DIVERGED, RefusalKind.OTHER_LOG}
         if refusal.kind is RefusalKind.DIVERGED and peer.report and peer.report.damage:
             peer.parted_at = peer.report.parting(peer.report.head.last_id)
-        if peer.link is not None:  # else an epoch above was opened, and all begin anew
+        if peer.link is not None:  # otherwise a higher epoch was opened and all links restart
             verdict = LinkState.DIVERGED if is_diverged else LinkState.REFUSED
             self.replicas.refuse(peer, refusal, out, verdict=verdict)
         self._moved(peer, out)
 
     def _meet(self, peer: Peer, epoch: Epoch, owner: NodeId, out: list[Effect]) -> None:
-        """Somebody knows a reign: give way to one that this is not above, or stand above it.
+        """Handle an epoch that a peer reports: ignore it, open a higher one, or become read-only.
 
-        That is safe while nothing was made in this reign, for an earlier run of this node, which an
-        older copy of its directory does not know of, and where an operator said so. It is done once
-        for each copy: of two processes that live one must give up.
+        Opening a higher epoch is safe only before this epoch's first batch, and only after
+        `--take-over` or if an earlier run of this node owns the epoch (a restored backup does not
+        know that run). It happens once per follower, so that one of two live processes gives up.
         """
         self.heard[peer.index] = epoch, owner
         is_gathering = self.phase is StartupPhase.GATHERING
         known = (self.epoch, self._owner) if is_gathering else (self.claimed, self.own)
-        if is_gathering:  # the latest reign that anybody knows of decides
+        if is_gathering:  # the highest epoch that any follower knows decides
             epoch, owner = max(word for word in self.heard.values() if word is not None)
             self.superseded = ""
         if self.superseded or epoch < known[0] or (epoch, owner) == known or self._is_fresh_start:
@@ -414,7 +455,8 @@ class SingleVoterLeader(Leader):
         may_stand = is_own or (self._takes_over and not self.has_served)
         if may_stand and not self.state.has_first_batch and peer.index not in self._stood_above:
             if is_own and self._accepts_loss and not self.has_served:
-                self._accepts_loss = False  # a flag that was used up since looks like a new one
+                # The backup predates the record that the flag was used, so the flag may be stale.
+                self._accepts_loss = False
                 text = "this directory is from a backup: it is asked first what is missing, and "
                 out.append(
                     LogMessage(
@@ -431,7 +473,7 @@ class SingleVoterLeader(Leader):
         self._is_own_rival = is_own
         who = "another run of this node" if is_own else f"node {owner}"
         self.superseded = f"epoch {epoch} was opened by {who}"
-        self._is_noted = True  # a later start of this one must ask what was stored there
+        self._is_noted = True  # the next start must ask for what the rival stored
         out.append(StoreTailLoss(is_settled=False))
         self._say_deposed(out)
 
@@ -440,7 +482,7 @@ class SingleVoterLeader(Leader):
         return self._is_fresh and self.phase is StartupPhase.GATHERING
 
     def _meet_foreign(self, peer: Peer, foreign: str, out: list[Effect]) -> None:
-        """Another log is there: a master with nothing of its own may have lost that one (R9)."""
+        """Record that a peer holds a different log, which this leader may have lost (R9)."""
         if self.foreign:
             return
         self.foreign, self._foreign_at = foreign, peer.index
@@ -450,9 +492,9 @@ class SingleVoterLeader(Leader):
 
     @property
     def _lost_its_log(self) -> bool:
-        """Whether it began its log alone, and the `foreign` one may be the right one (R9).
+        """Whether the `foreign` log may be the real one, and this one a replacement (R9).
 
-        Or it learnt that in an earlier run, and no operator has decided since.
+        That is so if no follower ever shared this log, or if a suspected loss is unresolved.
         """
         is_settled = self.state.members or self._accepts_loss or self.accepted is not None
         return self._is_fresh or self.must_hear_all or not is_settled
@@ -460,14 +502,14 @@ class SingleVoterLeader(Leader):
     # --- the epoch ------------------------------------------------------------------------
 
     def _maybe_open(self, out: list[Effect]) -> None:
-        """Open the epoch once enough was heard (R8, R9)."""
+        """Open the epoch once all followers have responded or the wait is over (R8, R9)."""
         is_foreign = self._is_fresh and self.foreign
         if self.phase is not StartupPhase.GATHERING or self.superseded or is_foreign:
             return
         have_answered = len(self.heard) == len(self.replicas.peers)
         within = Tick(0) if have_answered else GATHER_MAX
         if self._is_fresh and have_answered and None in self.heard.values():
-            within = FRESH_GATHER_MIN  # they could still speak, and have a log
+            within = FRESH_GATHER_MIN  # an unreachable follower may yet report a log
         if self.state.now - self._began < within:
             return
         if self.state.log_id is None:
@@ -487,7 +529,7 @@ class SingleVoterLeader(Leader):
         out.append(StoreEpoch(self.claimed, self.own, self.must_hear_all, accepted))
 
     def _open_anew(self, why: str, out: list[Effect]) -> None:
-        """Begin the reign again in a higher epoch: what the copies told before may be old."""
+        """Restart in a higher epoch and discard the followers' reports, which may be stale."""
         out.append(LogMessage(LogLevel.WARNING, why))
         for peer in self.replicas.peers:
             peer.reported = False
@@ -497,10 +539,10 @@ class SingleVoterLeader(Leader):
         self._claim(out)
 
     def _epoch_stored(self, epoch: Epoch, out: list[Effect]) -> None:
-        """The epoch is durable: tell it to who has greeted."""
+        """Welcome the waiting followers, now that the epoch is durable."""
         self.disk_refuses = ""
         if epoch != self.claimed:
-            return  # a later one is being stored
+            return  # a higher epoch is being stored
         self.epoch = self.replicas.epoch = epoch
         self._owner = self.own
         out.append(LogMessage(LogLevel.INFO, f"epoch {epoch} opened"))
@@ -510,15 +552,15 @@ class SingleVoterLeader(Leader):
         self._look_again()
         self._go_on(out)
 
-    # --- what the copies hold -------------------------------------------------------------
+    # --- comparing logs -------------------------------------------------------------------
 
     def _look_again(self) -> None:
-        """Give no ids until what a copy spoke of is here, or an operator has decided."""
+        """Stop assigning ids until the missing entries are adopted or their loss is accepted."""
         self.phase = StartupPhase.FILLING
         self._until = Tick(self.state.now + GATHER_MAX)
 
     def _mark_tail_lost(self, out: list[Effect]) -> None:
-        """This log was longer once: hear all who may know what followed, at the next start too."""
+        """Require reports from all followers before serving, also after a restart."""
         if not self._accepts_loss:
             self.must_hear_all = True
             if not self._is_noted:
@@ -526,14 +568,14 @@ class SingleVoterLeader(Leader):
                 out.append(StoreTailLoss(is_settled=False))
 
     def _told(self, peer: Peer, epoch: Epoch, committed_id: EntryId, out: list[Effect]) -> None:
-        """A copy knows so much to be committed; what was known before a settled loss is void."""
+        """Record a follower's commit index, unless it predates an accepted loss."""
         if self.accepted is None or epoch >= self.accepted.epoch:
             peer.told_id = max(peer.told_id, committed_id)
             if committed_id > self.state.durable.last_id and not self.state.damage:
                 self._mark_tail_lost(out)
 
     def _is_settled(self, parted_at: Position) -> bool:
-        """Whether a log that parts from this one there was given up knowingly."""
+        """Return whether a divergence at `parted_at` is covered by an accepted loss."""
         if self._accepts_loss and not self.has_served:
             return True
         last = self.accepted
@@ -541,18 +583,19 @@ class SingleVoterLeader(Leader):
         return is_before and last is not None and parted_at.last_id <= last.last_id
 
     def _moved(self, peer: Peer, out: list[Effect]) -> None:
-        """A copy's log was proven, or found to differ."""
+        """Continue startup after a follower's log was found to match, extend or diverge."""
         if peer.state in {LinkState.STREAMING, LinkState.REPAIRING}:
             urls = (self.state.url, *(other.url for other in self.replicas.peers))
             if self.state.members != urls:
                 self.state.members = urls
                 out.append(StoreMembers(urls))
-        if peer.state is LinkState.AHEAD and peer.report is not None:  # it is not lost after all
+        # If the follower has entries after all, an accepted loss must not hide them.
+        if peer.state is LinkState.AHEAD and peer.report is not None:
             peer.told_id = max(peer.told_id, min(peer.report.committed_id, reach(peer)))
         self._go_on(out)
 
     def _missing(self, out: list[Effect]) -> str:
-        """Return what this log lacks, or may lack, "" for nothing."""
+        """Return why this log may lack entries, or "" if it is complete."""
         peers, own = self.replicas.peers, self.state.durable
         if disputed(peers, self._is_settled):
             self._mark_tail_lost(out)
@@ -562,13 +605,13 @@ class SingleVoterLeader(Leader):
             until = self._began + MENDED_WITHIN if is_mending else self._until
             beyond = beyond if self.state.now < until else ""
         silent = unheard(peers) if self.must_hear_all else ""
-        has_more = any(peer.state is LinkState.AHEAD for peer in peers)  # so another one is missed
+        has_more = any(peer.state is LinkState.AHEAD for peer in peers)
         if (deposed := self.deposed()) is not None:
             return deposed.detail
         return (silent if has_more else beyond) or silent or beyond
 
     def _go_on(self, out: list[Effect]) -> None:
-        """Take over what is missing; take appends while nothing is."""
+        """Fetch missing batches from a donor, or start serving if nothing is missing."""
         state, peers = self.state, self.replicas.peers
         if (
             self.phase in {StartupPhase.GATHERING, StartupPhase.OPENING}
@@ -580,7 +623,7 @@ class SingleVoterLeader(Leader):
             self._maybe_cut(state.damage[0], out)
             return
         missing = self._missing(out)
-        # A copy may be ahead of this disk with what it was sent: that is nobody else's.
+        # A follower may also be ahead just because it synced this leader's own batch first.
         next_id = EntryId(state.durable.last_id + 1)
         giver = self._best(Position(NO_EPOCH, next_id)) if state.may_adopt else None
         if self.phase is StartupPhase.SERVING and (missing or giver):
@@ -594,7 +637,7 @@ class SingleVoterLeader(Leader):
             self._fetch_from_donor(giver, out)
         elif not missing and (is_late or all(one.state is not LinkState.AHEAD for one in peers)):
             self._serve(out)
-        elif missing and is_late:  # else somebody may come back, or mend what he has
+        elif missing and is_late:  # until then a follower may return or finish a repair
             if not self.incomplete:
                 out.append(LogMessage(LogLevel.ERROR, f"read-only: {missing}"))
             self.incomplete = missing
@@ -602,26 +645,26 @@ class SingleVoterLeader(Leader):
     def _serve(self, out: list[Effect]) -> None:
         state = self.state
         self.incomplete, self.phase, self.must_hear_all = "", StartupPhase.SERVING, False
-        if not state.commits_alone:  # all of a secondary's log counts from now on
+        if not state.commits_alone:  # a former follower's whole log is now committed
             state.commits_alone = True
-            self._is_noted = True  # by that word its directory becomes a master's
+            self._is_noted = True  # `StoreTailLoss` marks the directory as a leader's
             self._commit(out)
         is_decided = (self._takes_over or self._accepts_loss) and not self.has_served
         if is_decided or self._is_noted:
-            # Who was heard has no more; who was left out is not believed when he comes back.
+            # The followers that reported have nothing more. Ignore later claims by the others.
             self._is_noted = False
             self.accepted = Position(self.epoch, state.durable.last_id)
             out.append(StoreTailLoss(is_settled=True, accepted=self.accepted))
-        # R8: after a take-over, a restore or a loss, and at each start from then on.
+        # End leases from before a take-over, restore or loss, also at each later start (R8).
         since = NO_EPOCH if self.accepted is None else self.accepted.epoch
         self.offsets.end_leases(before=max(since, Epoch(self.epoch - TAKE_OVER_STEP + 1)))
         self.has_served = True
         out.append(LogMessage(LogLevel.INFO, f"serving; the last entry is {state.durable.last_id}"))
 
-    # --- taking over ----------------------------------------------------------------------
+    # --- adopting batches from a donor ----------------------------------------------------
 
     def _best(self, above: Position) -> Peer | None:
-        """Return the copy that goes furthest, if that is above `above` and it can be asked."""
+        """Return the available follower with the most up-to-date log, if it reaches `above`."""
         now, peers = self.state.now, self.replicas.peers
         willing = [one for one in peers if one.no_donor_until is None or now >= one.no_donor_until]
         ends = {one.index: end for one in willing if (end := end_of(one)) is not None}
@@ -629,11 +672,12 @@ class SingleVoterLeader(Leader):
         return peers[max(able, key=ends.__getitem__)] if able else None
 
     def _fetch_from_donor(self, giver: Peer, out: list[Effect]) -> None:
-        """Ask the copy that goes furthest for what follows on this log."""
+        """Request the batches that follow this log's durable head."""
         assert giver.link is not None, "it is proven on its link"
         own = self.state.durable
         if giver.no_donor_until is None:
-            self.incomplete = ""  # it comes in a moment; from who failed, when it is here
+            # Let appends wait for the fetch. After a failed one, refuse them until data arrives.
+            self.incomplete = ""
         self._donor, self._donor_link, self._asked_at = giver, giver.link, self.state.now
         self._intake.restart(own)
         self._asked_after = own
@@ -641,7 +685,7 @@ class SingleVoterLeader(Leader):
         out += [LogMessage(LogLevel.WARNING, text), Send(giver.link, Fetch(own, None))]
 
     def _handle_fetched(self, peer: Peer, message: Batches | FetchEnd, out: list[Effect]) -> None:
-        """The giver answers, window by window; after each it is seen anew who goes furthest."""
+        """Handle part of the donor's response. The donor is chosen again after each `FetchEnd`."""
         intake, now = self._intake, self.state.now
         if peer is not self._donor or peer.link != self._donor_link:
             return
@@ -659,11 +703,11 @@ class SingleVoterLeader(Leader):
         if not message.found or intake.expected == self._asked_after:
             self._give_up(peer, out)
             return
-        self._donor_link = None  # that was all of it
+        self._donor_link = None  # the response is complete
         self._store(out)
 
     def _store(self, out: list[Effect]) -> None:
-        """Have the disk take what came; go on when it has all."""
+        """Persist the fetched batches, and finish the fetch once all of them are durable."""
         giver, intake, now = self._donor, self._intake, self.state.now
         if giver is None:
             return
@@ -678,25 +722,26 @@ class SingleVoterLeader(Leader):
             self._finish(out)
 
     def _give_up(self, peer: Peer, out: list[Effect]) -> None:
-        """Leave a copy alone for a while that could not give what it was asked for."""
+        """End a failed fetch and skip that donor for `DONOR_BACKOFF`."""
         peer.no_donor_until = Tick(self.state.now + DONOR_BACKOFF)
         self._donor_link = None
         self._store(out)
 
     def _finish(self, out: list[Effect]) -> None:
-        """See anew who goes beyond this log; each has as long for its proof as at the start."""
+        """Compare logs again after a fetch or repair, with a new deadline for the followers."""
         self._donor = None
         self._until = Tick(self.state.now + GATHER_MAX)
         self.replicas.reconsider(out)
         self._go_on(out)
 
     def _maybe_cut(self, damage: Damage, out: list[Effect]) -> None:
-        """Give up a rotten end, behind which nothing closes the chain, once it can be had whole.
+        """Truncate a damaged tail once a follower is known to hold all of it.
 
-        All who may hold it have to be heard: the first one that answers may have another end.
+        No later hash exists to verify a replacement against. All followers must therefore report
+        first, because the first one to respond may have a different or shorter tail.
         """
         if damage.last_id is not None or self._is_cutting:
-            return  # it is mended as on any node
+            return  # `LogRepair` handles a range that intact batches follow
         if unheard(self.replicas.peers) and not self._accepts_loss:
             return
         own = self.state.durable
@@ -709,7 +754,7 @@ class SingleVoterLeader(Leader):
             out.append(TruncateLog(damage.before))
 
     def _end_lost(self, head: Head, out: list[Effect]) -> None:
-        """The rotten end is gone: take over the right one as after a start."""
+        """Restart in a new epoch after truncating a damaged tail, to adopt the intact one."""
         state = self.state
         self._is_cutting = False
         state.written = state.durable = head
@@ -718,25 +763,25 @@ class SingleVoterLeader(Leader):
         self._open_anew(f"the end of the log is lost behind {head.last_id}: asking for it", out)
 
     def damaged(self, out: list[Effect]) -> None:
-        """A read or the scrubber found a range that does not verify any more (R13)."""
+        """Hide a range that a read or the scrubber found to be damaged (R13)."""
         self._commit(out)
         self._go_on(out)
 
     def repaired(self, head: Head, out: list[Effect]) -> None:
-        """A damaged range verifies again; the log may go further now (R13)."""
+        """Resume after a damaged range was repaired, which may have extended the log (R13)."""
         state = self.state
         if head.last_id > state.written.last_id:
             state.written = head
         for peer in self.replicas.peers:
             if peer.state is LinkState.PROVING and peer.report is not None:
-                # What was looked up for it may still come, and be of the damaged log.
+                # A lookup in flight may still describe the damaged log.
                 self.replicas.drop(peer, "the log is mended: where both meet is asked anew", out)
         self._commit(out)
         self._finish(out)
         self.replicas.pump_all(out)
         self._answer(out, is_more=True)
 
-    # --- its disk ---------------------------------------------------------------------------
+    # --- disk -------------------------------------------------------------------------------
 
     def _persisted(self, head: Head, out: list[Effect]) -> None:
         if not self._intake.is_storing:
@@ -756,17 +801,17 @@ class SingleVoterLeader(Leader):
     def _persist_refused(self, event: PersistRefused, out: list[Effect]) -> None:
         if self._intake.is_storing:
             self._intake.refused(self.state.now, is_same_stream=True)
-        # R8: until one is in the log, what a copy holds beyond it is still taken over.
+        # Adoption stays possible until a batch of this epoch is in the log (R8).
         self.state.has_first_batch &= self.state.durable.epoch == self.epoch
         super()._persist_refused(event, out)
 
-    # --- what it shows ----------------------------------------------------------------------
+    # --- visibility -------------------------------------------------------------------------
 
     @property
     def is_authoritative(self) -> bool:
-        """Whether all that is committed is shown here: no other one reigns, nothing is damaged.
+        """Whether all committed entries are visible here: no rival leader and no damage.
 
-        Out of reach of a required quorum another one may reign, and this one would not hear of it.
+        Without a required quorum the answer is no, because a rival could exist unnoticed.
         """
         if self.has_other_voters:
             return super().is_authoritative
@@ -774,9 +819,9 @@ class SingleVoterLeader(Leader):
         return is_whole and self.deposed() is None and not self._missed_quorum()
 
     def _commit(self, out: list[Effect]) -> bool:
-        """Note what is committed, then show it: a kill must not take back what was seen.
+        """Store the commit index, then make it visible, so that a crash cannot undo a read.
 
-        What damage hides was committed all the same: the note stays where it is.
+        Entries hidden by damage are still committed, so damage never lowers the stored index.
         """
         if self.has_other_voters:
             return super()._commit(out)
@@ -795,18 +840,18 @@ class SingleVoterLeader(Leader):
         if self.has_other_voters:
             super()._answer_read(request, out, is_met=is_met)
             return
-        # P4: who takes over shows no more at first than was known to him, as if he were cut off.
+        # During a take-over the commit index may be stale, so report that there is no master.
         is_authoritative = self.is_authoritative
         has_master = self.state.commits_alone and (is_authoritative or self.deposed() is None)
         lag = NO_LAG if is_authoritative else None
         out.append(AnswerRead(request, self.state.visible, has_master, is_met, lag))
 
 
-# --- how far a copy goes ------------------------------------------------------------------------
+# --- what a follower can supply -----------------------------------------------------------------
 
 
 def end_of(peer: Peer) -> Position | None:
-    """Return where a copy's log ends that it could give; None while nothing of it is proven."""
+    """Return the end of the intact log that a follower could supply; None if unverified."""
     if peer.state is LinkState.AHEAD and peer.report is not None:
         head = peer.report.head
     elif peer.state is LinkState.STREAMING and peer.match_head is not None:
@@ -818,16 +863,16 @@ def end_of(peer: Peer) -> Position | None:
 
 
 def reach(peer: Peer) -> EntryId:
-    """Return the last id that a copy could give."""
+    """Return the last id that a follower could supply."""
     end = end_of(peer)
     return NO_ENTRY if end is None else end.last_id
 
 
-# --- why a master without other voters takes no appends, and the ways out ----------------------
+# --- why a single voter refuses appends, and what the operator can do --------------------------
 
 
 def superseded_by(why: str, *, is_own_node: bool) -> str:
-    """Return that another master reigns."""
+    """Return the error text for a leader that has a rival."""
     if is_own_node:
         return (
             f"{why}, before a backup took its place, or on a copy of its directory; make sure that "
@@ -841,7 +886,7 @@ def superseded_by(why: str, *, is_own_node: bool) -> str:
 
 
 def other_log(found: str, *, has_log: bool) -> str:
-    """Return which other log was found."""
+    """Return the error text for a leader that found a different log."""
     go_on = "; to go on with this log instead, start this node with --accept-loss"
     return (
         f"{found}; if this master lost its disk, bring the log back with: "
@@ -850,7 +895,7 @@ def other_log(found: str, *, has_log: bool) -> str:
 
 
 def damaged_log(damage: Damage, peers: Sequence[Peer]) -> str:
-    """Return what is damaged."""
+    """Return the error text for a leader whose log is damaged."""
     others = ", ".join(peer.url for peer in peers)
     once = (
         f"once all of {others} have said what they hold"
@@ -869,9 +914,9 @@ def damaged_log(damage: Damage, peers: Sequence[Peer]) -> str:
 
 
 def unheard(peers: Sequence[Peer]) -> str:
-    """Return who may hold what this log lacks and has not said so, "" where nobody may.
+    """Return the error text naming followers that have yet to report, or "" if all have.
 
-    After a loss, or another's reign, a refused connection is no answer.
+    After a loss or a take-over, a refused connection does not count as a report.
     """
     silent = [peer for peer in peers if not peer.has_spoken]
     if not silent:
@@ -898,9 +943,9 @@ def unheard(peers: Sequence[Peer]) -> str:
 
 
 def disputed(peers: Sequence[Peer], is_settled: Callable[[Position], bool]) -> str:
-    """Return who knows entries to be committed in whose place this log has others, "" for nobody.
+    """Return the error text naming a follower whose committed entries differ, or "" if none.
 
-    Ids were given twice then: behind a backup that was put back, or by an old master that went on.
+    Ids were then assigned twice, after a restore or by an old leader that kept running.
     """
     for peer in peers:
         if peer.parted_at is not None and not is_settled(peer.parted_at):
@@ -915,12 +960,12 @@ def disputed(peers: Sequence[Peer], is_settled: Callable[[Position], bool]) -> s
 
 
 def lacking(peers: Sequence[Peer], own: Head, *, is_shorter: bool) -> str:
-    """Return what stood after `own`, as others say, "" for nothing.
+    """Return the error text for entries known to exist after `own`, or "" if there are none.
 
-    Who said that it is committed may be away by now: the ids were given all the same.
+    A follower's commit index counts even if it is down now, because those ids were assigned.
 
     Args:
-        is_shorter: this log was longer once: any entry that follows may have been answered.
+        is_shorter: this log lost its tail, so any later entry may have been acknowledged.
     """
     told = {
         peer.url: peer.told_id
@@ -941,9 +986,10 @@ def lacking(peers: Sequence[Peer], own: Head, *, is_shorter: bool) -> str:
 
 
 def claim(peer: Peer, own: Head, *, is_shorter: bool) -> EntryId:
-    """Return up to where a copy holds entries that must not be given up, committed or not."""
+    """Return the last id that a follower holds and that must be kept, committed or not."""
     report = peer.report
     if peer.state is LinkState.REPAIRING and report is not None and report.log_end is not None:
-        last_id = report.damage[0].last_id  # it mends that from here, and what is behind it counts
+        # Once it has repaired that range from this log, the entries after the range count.
+        last_id = report.damage[0].last_id
         return report.log_end.last_id if last_id and last_id <= own.last_id else NO_ENTRY
     return reach(peer) if is_shorter and peer.state is LinkState.AHEAD else NO_ENTRY

@@ -1,25 +1,21 @@
-"""Text that others sent, where people read it.
-
-PURE.
-"""
+"""Helpers for checking and displaying untrusted text."""
 
 from __future__ import annotations
 
 import re
 
 BYTE_ORDER_MARK = b"\xef\xbb\xbf"
-"""What Windows programs write before a text in UTF-8; it is no part of the text."""
+"""The prefix that Windows programs write before UTF-8 text. It is not part of the text."""
 
 _PLAIN_IN_UTF_16 = re.compile(rb"\0(?:[^\0]\0){3}|(?<=\r)\0\n\0|\0\r\0(?=\n)")
-"""Four plain characters in a row, or a line end of Windows; it begins with a zero."""
+"""Matches four Latin characters or a CRLF in UTF-16, starting at a zero byte."""
 
 
 def wide_encoding_of(data: bytes) -> str | None:
-    """Return which UTF-16 or UTF-32 a text begins as, by iconv's names; None where it is neither.
+    """Return the iconv name of the encoding if `data` is UTF-16 or UTF-32, otherwise None.
 
-    Without a mark of its own it is known by four plain characters in a row, or by a line end of
-    Windows: every second byte of them is zero, and UTF-8 takes that for text. Fewer zeros may well
-    be those of a text in UTF-8.
+    Without a byte order mark, UTF-16 is recognised by four Latin characters in a row or by a CRLF.
+    Every second byte of those is zero, which is also valid UTF-8, so fewer zeros prove nothing.
     """
     if data.startswith((b"\xff\xfe\0\0", b"\0\0\xfe\xff")):
         return "UTF-32"
@@ -32,12 +28,12 @@ def wide_encoding_of(data: bytes) -> str | None:
 
 
 def without_login(text: str) -> str:
-    """Return a URL as it may be shown, without the name and password in it: logs are kept."""
+    """Return a URL with its user name and password masked, so that it is safe to log."""
     return re.sub("//.*@", "//USER:PASSWORD@", text)
 
 
 def printable(text: str) -> str:
-    """Return `text` on one line, with what could steer a terminal written as an escape."""
+    """Return `text` on one line, with terminal control characters escaped."""
     if text.isprintable():
         return text
     return "".join(c if c.isprintable() else repr(c)[1:-1] for c in text)

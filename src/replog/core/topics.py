@@ -1,7 +1,4 @@
-"""Topics of entries, and where they end: an append may want to be the next of its topic.
-
-PURE.
-"""
+"""Topics, and a cache of each topic's last id for conditional appends."""
 
 from __future__ import annotations
 
@@ -14,7 +11,7 @@ from typing import cast
 from replog.core.types import EntryId
 
 Topics = Mapping[str, Sequence[EntryId]]
-"""The topics of a batch by name, each with its entries, ascending."""
+"""Maps each topic of a batch to the ids of its entries, in ascending order."""
 
 NO_TOPICS: Topics = MappingProxyType({})
 
@@ -25,30 +22,29 @@ Condition = EntryId | TopicConditions
 """What an append expects; see `AppendRequested.expect`."""
 
 KNOWN_TOPICS_MAX = 10_000
-"""3 MB at the most; whoever writes to a topic again soon needs no look at the log."""
+"""The capacity of the `TopicEnds` cache (at most 3 MB)."""
 
 
 @dataclass(slots=True)
 class TopicEnds:
-    """The last entries of the topics that conditional appends named lately.
+    """An LRU cache of the last id of each topic that a conditional append has named.
 
-    The log is asked for each of them once. From then on all that joins them is stored by this
-    master, and told here.
+    A topic is looked up in the log once. After that, `stored` keeps its last id current.
     """
 
     _known: OrderedDict[str, EntryId] = field(default_factory=OrderedDict)
     _asked: dict[str, EntryId] = field(default_factory=dict)
-    """With the last entry that was stored since; 0 is none."""
+    """Topics being looked up, each with the last id stored since the lookup began, or 0."""
 
     def of(self, topic: str) -> EntryId | None:
-        """Return the last entry of a topic, 0 where it has none; None where it is not known."""
+        """Return a topic's last id: 0 if the topic is empty, None if it is not cached."""
         last_id = self._known.get(topic)
         if last_id is not None:
             self._known.move_to_end(topic)
         return last_id
 
     def ask(self, topic: str) -> bool:
-        """Say whether the log is to be asked now for a topic that is not known."""
+        """Mark a topic as being looked up. Return False if a lookup is already running."""
         if topic in self._asked:
             return False
         self._asked[topic] = EntryId(0)
@@ -59,7 +55,7 @@ class TopicEnds:
         return not self._asked.keys().isdisjoint(topics)
 
     def found(self, topic: str, last_id: EntryId | None) -> None:
-        """Take in what the log said; None where it could not tell."""
+        """Record the result of a lookup. `last_id` is None if the lookup failed."""
         since = self._asked.pop(topic, None)
         if last_id is None or since is None:
             return
@@ -68,13 +64,13 @@ class TopicEnds:
             self._known.popitem(last=False)
 
     def stored(self, topics: Topics) -> None:
-        """Take in the entries of a batch that is durable."""
+        """Update the cache with a batch that has become durable."""
         for ends in (self._known, self._asked):
             for topic in ends.keys() & topics.keys():
                 ends[topic] = topics[topic][-1]
 
     def forget(self) -> None:
-        """The log got entries that this master did not store."""
+        """Clear the cache, because the log has gained entries that this leader did not append."""
         self._known.clear()
         self._asked.clear()
 
@@ -84,13 +80,13 @@ def add_topics(
     first_id: EntryId,
     names: Iterable[str | None],
 ) -> None:
-    """Add the entries from `first_id` on, which have these topics, to those of their batch."""
+    """Add the entries from `first_id` on, whose topics are `names`, to a batch's `topics`."""
     for entry_id, name in cast("Iterator[tuple[EntryId, str | None]]", enumerate(names, first_id)):
         if name is None:
             continue
         ids = topics.get(name)
         if ids is None:
-            topics[name] = (entry_id,)  # most have no other in the batch, and a list costs more
+            topics[name] = (entry_id,)  # usually the only entry; a tuple is cheaper than a list
         elif isinstance(ids, tuple):
             topics[name] = [*ids, entry_id]
         else:

@@ -1,7 +1,4 @@
-"""The words of the log as types: ids, epochs, positions, heads.
-
-PURE.
-"""
+"""The basic types of the log: ids, epochs, ticks, positions and heads."""
 
 from __future__ import annotations
 
@@ -12,13 +9,13 @@ from typing import Annotated, NamedTuple, NewType
 from msgspec import Meta, Struct
 
 Count = Annotated[int, Meta(ge=0, le=2**63 - 1)]
-"""What other nodes and files may give as a number."""
+"""A non-negative 64-bit integer. The range is checked when a message or file is decoded."""
 
 EntryId = NewType("EntryId", Count)
-"""The place of an entry: 1, 2, 3 … without gaps; 0 is "before the first"."""
+"""An entry's number (Raft: log index): 1, 2, 3 … without gaps. 0 means no entry."""
 
 Epoch = NewType("Epoch", Count)
-"""One reign of one master; only ever grows; 0 is "none yet"."""
+"""A period with at most one leader (Raft: term). It only increases; 0 means none yet."""
 
 Tick = NewType("Tick", Count)
 """Monotonic time in units of `TICK_S` since the node started."""
@@ -30,23 +27,27 @@ NO_ENTRY = EntryId(0)
 """Before the first entry."""
 
 NO_EPOCH = Epoch(0)
-"""Below every epoch that a master opens."""
+"""Lower than every epoch that a leader opens."""
 
 TAKE_OVER_STEP = 1000
-"""How far above what is known a take-over opens its epoch: an old master that nobody heard opens
-the next one at each start, and must not come out on top when it is back."""
+"""How far a take-over raises the epoch.
+
+An isolated old leader adds one to its epoch at each restart, and must still be lower on its return.
+"""
 
 Authors = tuple[tuple[EntryId, str | None], ...]
-"""Who appended the entries of a batch: from each of these on it was that one; None is unknown, as
-are those before the first. A name is that of an access token."""
+"""The authors of a batch, as pairs of first id and access token name.
+
+Each pair applies until the next one. The author is unknown for None and before the first pair.
+"""
 
 Incarnation = NewType("Incarnation", str)
-"""One run of one master. Two processes on copies of a directory share a node_id, not this."""
+"""Identifies one process of a node. Processes on copies of a directory share only the node id."""
 
 NO_INCARNATION = Incarnation("")
 
 TICK_S = 0.01
-"""Seconds a tick: fine enough for an injected delay, coarse enough to cost nothing."""
+"""Seconds per tick: fine enough for an injected delay, and coarse enough to be cheap."""
 
 HASH_BYTES = 32
 
@@ -57,38 +58,37 @@ def ticks(seconds: float) -> Tick:
 
 
 def earliest_deadline(now: Tick, *spans: Tick | None) -> Tick | None:
-    """Return when the shortest of waits that begin now is over; None where none ends.
+    """Return the deadline of the shortest of `spans`, starting now; None if all are None.
 
-    One tick more than its span: `now` may be almost a tick old, and a wait is never cut
-    short. One of 0 ticks is over at once.
+    One tick is added, because `now` may be almost a tick old. A span of 0 expires at once.
     """
     ends = [Tick(now + span + 1) if span else now for span in spans if span is not None]
     return min(ends) if ends else None
 
 
 def epoch_owner(node_id: NodeId, reign: Incarnation) -> NodeId:
-    """Return whose an epoch is that `node_id` opens in the run `reign` (R8)."""
+    """Return the owner of an epoch that this incarnation of `node_id` opens (R8)."""
     return NodeId(f"{node_id}/{reign}") if reign else node_id
 
 
 def node_of(owner: NodeId) -> NodeId:
-    """Return the node behind an epoch's owner, whichever its run."""
+    """Return the node id of an epoch owner, without the incarnation."""
     return NodeId(owner.partition("/")[0])
 
 
 @dataclass(frozen=True, slots=True, order=True)
 class Position:
-    """How far a log goes: by epoch first, then by id (Raft's "more up to date")."""
+    """The end of a log, ordered by epoch and then by id (Raft: "more up to date")."""
 
     epoch: Epoch
     last_id: EntryId
 
 
 class LogRecency(NamedTuple):
-    """How far a log goes, to compare those of two nodes (Raft, section 3.6.1).
+    """How up to date a log is, for comparison in elections (Raft, section 3.6.1).
 
-    Each batch raises one of the three, and none ever falls: batches without entries open an epoch
-    or bring a list.
+    Every batch raises one of the fields and lowers none, because an empty batch either opens an
+    epoch or carries a membership.
     """
 
     epoch: Epoch
@@ -97,10 +97,10 @@ class LogRecency(NamedTuple):
 
 
 class Head(Struct, frozen=True, gc=False, eq=False):
-    """The end of a batch: its position, and the hash of every byte up to there.
+    """The end of a batch: its position, and the hash of the whole log up to it.
 
-    The hash covers the epoch: where a log begins behind removed segments, only the hash of the
-    batch before it is known, and `epoch` is 0.
+    Equality ignores `epoch`, which the hash covers. For the batch before a trimmed log's start only
+    the hash is known, and `epoch` is 0.
     """
 
     epoch: Epoch
@@ -112,7 +112,7 @@ class Head(Struct, frozen=True, gc=False, eq=False):
             return NotImplemented
         return self is other or (self.hash == other.hash and self.last_id == other.last_id)
 
-    def __ne__(self, other: object) -> bool:  # that of structs compares the epoch, too
+    def __ne__(self, other: object) -> bool:  # the inherited one would compare the epoch
         return not self == other
 
     def __hash__(self) -> int:

@@ -1,7 +1,4 @@
-"""Write concern: how many nodes must hold an entry before its client is answered.
-
-PURE.
-"""
+"""Write concern: how many nodes must store an entry before the append succeeds."""
 
 from __future__ import annotations
 
@@ -12,17 +9,14 @@ if TYPE_CHECKING:  # `replog --help` needs no msgspec
     from replog.core.types import EntryId
 
 WriteConcern = int | Literal["majority", "all"]
-"""As a client gives it: 1..n, "majority" or "all" (R10)."""
+"""The client's `w`: a number of nodes, "majority" or "all" (R10)."""
 
 
 def copies_needed(concern: WriteConcern, *, nodes: int, voters: int | None = None) -> int | None:
-    """Return how many of `nodes` configured nodes `concern` asks for.
+    """Return how many nodes `concern` requires, or None if it can never be met (R10).
 
-    A majority is one of the `voters`, where the nodes elect their master.
-
-    Returns None where no number of nodes can meet it: the append is then refused before
-    anything is stored (R10). `nodes` counts the master and every configured secondary,
-    those that are down included.
+    `nodes` includes the leader and the followers that are down. With failover, "majority" refers to
+    the number of `voters`.
     """
     if concern == "all":
         return nodes
@@ -32,20 +26,18 @@ def copies_needed(concern: WriteConcern, *, nodes: int, voters: int | None = Non
 
 
 def majority(nodes: int) -> int:
-    """Return the smallest number of nodes of which any two sets share one."""
+    """Return the smallest size at which any two subsets of `nodes` nodes overlap."""
     return nodes // 2 + 1
 
 
 def acknowledged_id(durable: Iterable[EntryId], *, copies: int) -> EntryId:
     """Return the highest id that at least `copies` nodes hold on disk.
 
-    Counting from the fullest log down, the log at rank `copies` bounds what the slowest
-    of the needed nodes holds: Raft's commit rule with a free quorum size
-    (Ongaro & Ousterhout 2014, section 5.3).
+    This is Raft's commit rule with a variable quorum size (Ongaro & Ousterhout 2014, section 5.3).
 
     Args:
-        durable: last durable id of every node that may be counted, the master included.
-        copies: number of nodes, at least 1; 0 is returned where fewer are counted.
+        durable: the last durable id of each node that counts, including the leader.
+        copies: at least 1. The result is 0 if `durable` has fewer items.
     """
     ranked = sorted(durable, reverse=True)
     return ranked[copies - 1] if copies <= len(ranked) else cast("EntryId", 0)

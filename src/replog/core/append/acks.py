@@ -1,7 +1,4 @@
-"""From a client's append to its answer: conditions, keys, ids, write concern (R7, R10, P6).
-
-PURE.
-"""
+"""Completes appends when their write concern is met or their timeout passes (R10)."""
 
 from __future__ import annotations
 
@@ -25,11 +22,9 @@ from replog.core.state import RaftState
 from replog.core.types import EntryId, Tick
 from replog.core.write_concern import acknowledged_id
 
-# --- who is answered, and when (R10) ---------------------------------------------------------
-
 
 class AckTracker:
-    """The appends of one master that are durable here, and who asks about such ones."""
+    """Tracks the requests that wait for entries, already durable here, to be replicated."""
 
     def __init__(self, state: RaftState, replicas: Replicator, leader: LeaderView) -> None:
         self._state = state
@@ -41,11 +36,11 @@ class AckTracker:
 
     @property
     def is_idle(self) -> bool:
-        """Whether nobody waits for another node."""
+        """Whether no request is waiting for acknowledgements."""
         return not self._waiters.waiting
 
     def wait(self, append: Append, out: list[Effect]) -> None:
-        """Let who asks about stored entries wait for its own write concern."""
+        """Add a request for already stored entries, and complete it at once if possible."""
         self.add(append)
         self.met(out)
         if self._leader.is_stopping:
@@ -54,16 +49,16 @@ class AckTracker:
             self.late(out)
 
     def met(self, out: list[Effect]) -> None:
-        """Answer every append whose write concern is met now (R10)."""
+        """Complete every append whose write concern is now met (R10)."""
         if not self._waiters.waiting:
             return
         counted = self._replicas.counted()
-        # P2: the master is always among those that hold an entry.
+        # Success always requires the entry to be committed and intact on the leader.
         good = min(counted[0], self._state.committed_id)
-        nodes = self._leader.nodes  # fewer, where one has left since an append came for all
+        nodes = self._leader.nodes  # may have shrunk since an append asked for all nodes
         everywhere = min(counted)
         too_early: list[Append] = []
-        missing_id: EntryId | None = None  # seldom is anybody met
+        missing_id: EntryId | None = None  # computed lazily, because most calls complete nothing
         for append in self._waiters.done(
             lambda copies: EntryId(min(good, acknowledged_id(counted, copies=min(copies, nodes))))
         ):
@@ -74,7 +69,8 @@ class AckTracker:
                 missing_id = self._replicas.missing_id
             if last_id <= missing_id:
                 acks -= self._replicas.lack(last_id)
-                if acks < min(append.copies, nodes):  # an old entry, which comes back to them
+                # some nodes have yet to refetch this old entry
+                if acks < min(append.copies, nodes):
                     too_early.append(append)
                     continue
             stored = Stored(append.first_id, last_id, acks, nodes, append.is_replayed)
@@ -83,9 +79,9 @@ class AckTracker:
             self.add(append)
 
     def late(self, out: list[Effect]) -> None:
-        """Answer who gave a timeout that has passed."""
+        """Respond with `Pending` to the appends whose timeout has passed."""
         state = self._state
-        # Whoever waits for other disks to commit may wait for ever; an own one is done soon.
+        # With other voters a commit may never come, so written entries can time out too.
         durable = state.durable.last_id if state.commits_alone else state.written.last_id
         committed = state.committed_id
         for append in self._waiters.expired(state.now, durable=durable, committed=committed):
@@ -98,7 +94,7 @@ class AckTracker:
         *,
         undurable: InDoubtReason = InDoubtReason.DISK_FAILED,
     ) -> None:
-        """Answer one: it is stored; or `undurable` says why it may not be, where it is not here."""
+        """Respond with `Pending`. `undurable` is the doubt to report if it is not durable here."""
         holders = self._replicas.holders(append.last_id)
         doubt = InDoubtReason.DEPOSED if self._leader.deposed() else None
         if not self._state.commits_alone and append.last_id > self._state.committed_id:
@@ -109,21 +105,21 @@ class AckTracker:
         out.append(AnswerAppend(append.asked.request, Pending(*entries, doubt=doubt)))
 
     def deposed(self, out: list[Effect]) -> None:
-        """Let nobody wait for nodes that follow another master, or another log (R8)."""
+        """Stop all waiting if the followers now belong to another leader or log (R8)."""
         if self._waiters.waiting and self._leader.deposed():
             self.all_pending(out)
 
     def all_pending(self, out: list[Effect]) -> None:
-        """Answer who waits for other nodes: it is stored, and will get there."""
+        """Respond with `Pending` to every waiting append."""
         for append in self._waiters.all():
             self.pending(append, out)
 
 
 class Waiters:
-    """The waiting appends, in order of ids within each number of copies.
+    """The waiting appends, in one heap of ids for each required number of copies.
 
-    An acknowledgement looks at the lowest waiter of each number of copies only, so that it
-    costs no more with many clients waiting than with one (P8). No task, no thread.
+    An acknowledgement checks only the top of each heap, so its cost does not grow with the number
+    of clients that keep waiting.
     """
 
     def __init__(self) -> None:
@@ -132,7 +128,7 @@ class Waiters:
         self._deadlines: list[tuple[Tick, RequestId]] = []
 
     def add(self, append: Append) -> None:
-        """Take a waiter in; who asks about an old entry comes after those of later ones."""
+        """Add a waiter. Waiters need not arrive in order of ids."""
         request = append.asked.request
         self.waiting[request] = append
         heap = self._by_copies.get(append.copies)
@@ -143,7 +139,7 @@ class Waiters:
             heapq.heappush(self._deadlines, (append.deadline, request))
 
     def done(self, acknowledged: Callable[[int], EntryId]) -> Iterator[Append]:
-        """Remove and yield the waiters that are met.
+        """Remove and yield the waiters whose write concern is met.
 
         `acknowledged(copies)` is the highest id that `copies` nodes hold durably.
         """
@@ -161,8 +157,8 @@ class Waiters:
     def expired(self, now: Tick, *, durable: EntryId, committed: EntryId) -> Iterator[Append]:
         """Remove and yield the waiters whose deadline has passed and that are durable here.
 
-        A client that gave a timeout of 0 is told no earlier than the commit. One that is not
-        durable yet has no honest answer: it is asked about again.
+        A timeout of 0 still waits for the commit. A waiter that is not durable yet has no known
+        outcome, so it stays for the next call.
         """
         undecided = []
         while self._deadlines and self._deadlines[0][0] <= now:
@@ -183,7 +179,7 @@ class Waiters:
             yield self._remove(append)
 
     def abandon(self, request: RequestId) -> bool:
-        """Forget a waiter whose client hung up; return whether there was one."""
+        """Forget a waiter whose client disconnected. Return whether it was waiting."""
         append = self.waiting.get(request)
         if append is None:
             return False
@@ -194,7 +190,7 @@ class Waiters:
         del self.waiting[append.asked.request]
         heap = self._by_copies[append.copies]
         if len(heap) > 2 * len(self.waiting) + 64:
-            # What is answered early leaves its number behind; swept before it adds up (P10).
+            # Appends that complete early leave stale heap items. Drop them to bound memory.
             kept = [place for place in heap if place[1] in self.waiting]
             heapq.heapify(kept)
             self._by_copies[append.copies] = kept
@@ -202,7 +198,7 @@ class Waiters:
         return append
 
     def _sweep_deadlines(self) -> None:
-        """Drop deadlines of what is answered, before they add up (P10)."""
+        """Drop the deadlines of completed appends, to bound memory."""
         if len(self._deadlines) > 2 * len(self.waiting) + 64:
             self._deadlines = [due for due in self._deadlines if due[1] in self.waiting]
             heapq.heapify(self._deadlines)

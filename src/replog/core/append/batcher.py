@@ -1,7 +1,4 @@
-"""From a client's append to its answer: conditions, keys, ids, write concern (R7, R10, P6).
-
-PURE.
-"""
+"""Group commit: forms batches from queued appends and checks their conditions (R7)."""
 
 from __future__ import annotations
 
@@ -19,14 +16,12 @@ from replog.core.events import (
 from replog.core.topics import NO_TOPICS, TopicEnds, Topics, add_topics
 from replog.core.types import NO_ENTRY, Authors, EntryId
 
-# --- group commit (R7) ------------------------------------------------------------------------
-
 BATCH_BYTES_TARGET = 1024 * 1024
 """Group commit closes a batch here, unless one request alone is larger."""
 ENTRY_OVERHEAD_BYTES = 32
-"""Room for `{"id":…,"message":…}` around a message, generously."""
+"""An upper bound for the `{"id":…,"message":…}` around a message."""
 KEY_OVERHEAD_BYTES = 24
-"""Room for `"id":"…",` around a key, with the longest id; a topic takes no more."""
+"""An upper bound for the `"id":"…",` around a key or topic in the trailer."""
 
 
 def encoded_size(
@@ -34,7 +29,7 @@ def encoded_size(
     keys: tuple[str | None, ...] = (),
     topics: tuple[str | None, ...] = (),
 ) -> int:
-    """Return an upper bound of what `messages` take as entry lines, and the rest in the trailer."""
+    """Return an upper bound for the stored size of `messages` with their keys and topics."""
     size = ENTRY_OVERHEAD_BYTES * len(messages)
     size += len(messages[0]) if len(messages) == 1 else sum(map(len, messages))
     for terms in (keys, topics):
@@ -45,14 +40,14 @@ def encoded_size(
 
 @dataclass(slots=True)
 class Batcher:
-    """The queue before the disk, and the batch on the disk.
+    """The queue of appends, and the batch that is being persisted.
 
     Attributes:
-        queue: appends without ids, in order of arrival; provably not stored. By request: of
-            10,000 that hang up each costs the same (P8).
-        running: the appends of the batch that is being persisted, with their ids.
-        keys, topics, authors: of that batch.
-        ends: where topics end.
+        queue: appends that have no ids and are not stored, in order of arrival. They are keyed by
+            request, so that removing one is O(1).
+        running: the appends of the batch being persisted, with their ids.
+        keys, topics, authors: the metadata of that batch.
+        ends: the cached last id of each topic.
     """
 
     queue: OrderedDict[RequestId, Append] = field(default_factory=OrderedDict)
@@ -88,10 +83,10 @@ class Batcher:
         return unmet
 
     def take_unmet(self, last_id: EntryId, first_id: EntryId) -> Iterator[Append]:
-        """Remove and yield the oldest queued appends that the log does not suit, or may not.
+        """Remove and yield leading appends whose conditions fail or cannot be checked.
 
-        No batch may be running: `last_id` is the log's, durably. Whoever knows a topic up to an
-        entry before `first_id`, with which the log begins, may lack some that are not here.
+        No batch may be running, so that `last_id` is the durable end of the log. A condition on an
+        entry before `first_id`, the log start, cannot be checked.
         """
         assert not self.running, "the log's end is not known"
         while self.queue:
@@ -101,12 +96,11 @@ class Batcher:
             yield self.queue.popitem(last=False)[1]
 
     def form(self, first_id: EntryId, start_id: EntryId = NO_ENTRY) -> tuple[bytes, ...]:
-        """Give ids to the oldest queued appends; return the messages of the batch.
+        """Assign ids to the oldest queued appends, and return the messages of the batch.
 
-        The queue must not be empty and no batch may be running. An append that expects
-        another end of the log than it would find ends the batch: whether the log has moved on
-        is certain only when what comes before it is durable. So does one that expects an entry
-        before `start_id`, where the log starts.
+        The queue must not be empty, and no batch may be running. The batch ends before an append
+        whose condition fails, because that failure is certain only once the earlier appends are
+        durable. It also ends before one that expects an entry before `start_id`, the log start.
         """
         assert self.queue, "no append to make a batch of"
         assert not self.running, "one batch at a time"
@@ -144,7 +138,7 @@ class Batcher:
         return tuple(messages)
 
     def take_running(self) -> list[Append]:
-        """Remove and return the appends of the running batch: their fate is known."""
+        """Remove and return the appends of the running batch, once its outcome is known."""
         running, self.running = self.running, {}
         return [*running.values()]
 
@@ -156,14 +150,14 @@ class Batcher:
         return keyed
 
     def take_queue(self) -> list[Append]:
-        """Remove and return the queued appends: they will not be stored."""
+        """Remove and return all queued appends, which will not be stored."""
         queue, self.queue = self.queue, OrderedDict()
         return [*queue.values()]
 
     def abandon(self, request: RequestId) -> Append | None:
-        """The client hung up: what has an id is stored all the same.
+        """Handle a client's disconnect. An append that already has ids is still stored.
 
-        Returns the append that was dropped from the queue, if one was.
+        Returns the append if it was removed from the queue.
         """
         if request in self.running:
             self.running[request].is_gone = True

@@ -1,6 +1,6 @@
-"""From a client's append to its answer: conditions, keys, ids, write concern (R7, R10, P6).
+"""The window of recent idempotency keys, and the appends that wait for a key in flight.
 
-PURE.
+The window holds only hashes. Every hit is confirmed in the log, so a collision costs one read.
 """
 
 from __future__ import annotations
@@ -15,23 +15,19 @@ from replog.core.events import (
 )
 from replog.core.types import NO_ENTRY, EntryId
 
-# --- idempotency keys (P6) --------------------------------------------------------------------
-# The window is derived data and is never trusted: what it says may be stored is confirmed in the
-# log before it counts, so two keys of one hash cost a read and nothing else.
-
 KEY_WINDOW_ENTRIES = 100_000
-"""Entries behind the last one whose keys are known: about 30 MB where each has one."""
+"""How many recent entries have their keys remembered: about 30 MB if each has a key."""
 
 
 @dataclass(slots=True)
 class KeyWindow:
-    """The keys of the last `entries` entries, as hashes.
+    """The hashes of the idempotency keys of the most recent entries.
 
     Attributes:
-        entries: how far back a key is known.
-        is_loaded: the log's keys were read; until then every append with a key is held.
-        is_loading: they are being read.
-        number: counts how often the window was forgotten: answers of before are recognised.
+        entries: the size of the window.
+        is_loaded: the keys have been read from the log. Until then, appends with keys wait.
+        is_loading: a `LoadKeys` effect is outstanding.
+        number: increases at each reset, so that stale lookup results are recognised.
     """
 
     entries: int = KEY_WINDOW_ENTRIES
@@ -42,14 +38,14 @@ class KeyWindow:
     _in_flight: dict[str, dict[RequestId, Append]] = field(default_factory=dict)
     _held_by: dict[RequestId, str] = field(default_factory=dict)
 
-    # --- what is stored -----------------------------------------------------------------
+    # --- stored keys --------------------------------------------------------------------
 
     def first_id(self, last_id: EntryId) -> EntryId:
         """Return where the window begins in a log that ends at `last_id`."""
         return EntryId(max(1, last_id - self.entries + 1))
 
     def load(self, keys: Iterable[tuple[EntryId, str]]) -> None:
-        """Take the keys that the log holds, in order of their ids."""
+        """Fill the window with the keys read from the log, in order of ids."""
         self._ids.clear()
         self.is_loading = False
         self.is_loaded = True
@@ -57,18 +53,18 @@ class KeyWindow:
             self._add(entry_id, key, first_id=NO_ENTRY)
 
     def forget(self) -> None:
-        """The log got entries that were not appended here: its keys are read anew (R8)."""
+        """Reset the window, because the log has gained entries that were not appended here (R8)."""
         self._ids.clear()
         self.is_loaded = self.is_loading = False
         self.number += 1
 
     def stored(self, keys: Iterable[tuple[EntryId, str]], *, last_id: EntryId) -> None:
-        """Add the keys of a batch that is durable; what left the window is dropped (P10)."""
+        """Add the keys of a durable batch, and evict those that have left the window."""
         first_id = self.first_id(last_id)
         for entry_id, key in keys:
             self._add(entry_id, key, first_id=first_id)
-        # The oldest is at hand in an `OrderedDict` only: a plain one walks the place of each
-        # that was taken out before it.
+        # An `OrderedDict` finds its oldest item in O(1). A plain dict would scan the slots of
+        # all items deleted before it.
         while self._ids:
             oldest = next(iter(self._ids))
             if self._ids[oldest][-1] >= first_id:
@@ -76,7 +72,7 @@ class KeyWindow:
             del self._ids[oldest]
 
     def _add(self, entry_id: EntryId, key: str, *, first_id: EntryId) -> None:
-        # Taken out and put in again: the order is that of the last id of each hash.
+        # Remove and reinsert, to keep the hashes ordered by their last id.
         number = hash(key)
         before = self._ids.pop(number, None)
         if before is None:
@@ -87,9 +83,9 @@ class KeyWindow:
     def candidates(
         self, keys: tuple[str | None, ...], *, last_id: EntryId
     ) -> tuple[tuple[EntryId, ...], ...] | None:
-        """Return for each of `keys` the ids in the window whose key it may be, ascending.
+        """Return, for each of `keys`, the ascending ids in the window whose key has the same hash.
 
-        None where there is none for any of them.
+        Returns None if no key has a match.
         """
         found = [() if key is None else self._ids.get(hash(key), ()) for key in keys]
         if not any(found):
@@ -98,18 +94,17 @@ class KeyWindow:
         within = tuple(tuple(known for known in ids if known >= first_id) for ids in found)
         return within if any(within) else None
 
-    # --- what is on its way -------------------------------------------------------------
+    # --- keys in flight -----------------------------------------------------------------
 
     @property
     def has_held(self) -> bool:
-        """Whether anybody waits for the append that has its key."""
+        """Whether any append waits for another one with the same key."""
         return bool(self._held_by)
 
     def begin_new(self, keys: tuple[str | None, ...]) -> bool:
-        """Begin the only one of `keys`, which nobody has and which is not stored.
+        """Mark a single, unseen key as in flight. This is the fast path for most appends.
 
-        So it is with nearly every append. Where this returns False, nothing was begun, and
-        `holder_of` and `candidates` tell more.
+        If it returns False, nothing has changed, and the caller uses `holder_of` and `candidates`.
         """
         key = keys[0] if len(keys) == 1 else None
         if key is None or key in self._in_flight or hash(key) in self._ids:
@@ -118,33 +113,32 @@ class KeyWindow:
         return True
 
     def holder_of(self, keys: Iterable[str | None]) -> str | None:
-        """Return one of `keys` that an unanswered append has already, None if none has."""
+        """Return one of `keys` that is already in flight, or None."""
         for key in keys:
             if key is not None and key in self._in_flight:
                 return key
         return None
 
     def begin(self, keys: Iterable[str | None]) -> None:
-        """An append with these keys is on its way to the disk, or being looked for there."""
+        """Mark `keys` as in flight while their append is looked up or stored."""
         for key in keys:
             if key is not None:
                 self._in_flight.setdefault(key, {})
 
     def hold(self, key: str, append: Append) -> None:
-        """Let an append wait for the one that has its key: it gets the same outcome."""
+        """Make `append` wait for the outcome of the append in flight with `key`."""
         self._in_flight[key][append.asked.request] = append
         self._held_by[append.asked.request] = key
 
     def held(self) -> Iterator[Append]:
-        """Yield who waits for an append that has its key."""
+        """Yield the appends that wait for a key in flight."""
         for request, key in self._held_by.items():
             yield self._in_flight[key][request]
 
     def end(self, keys: Iterable[str | None]) -> list[Append]:
-        """The fate of these keys is known: return who waited for it, in order of arrival.
+        """Release `keys`, and return the appends that waited for them, in order of arrival.
 
-        All of them are taken out before any is looked at again: the first one may begin the
-        same key anew.
+        All waiters are removed before any is retried, because the first may take the key again.
         """
         held: list[Append] = []
         for key in keys:
@@ -155,14 +149,14 @@ class KeyWindow:
         return held
 
     def abandon(self, request: RequestId) -> None:
-        """A client that waited for a key hung up."""
+        """Forget a waiting append whose client disconnected."""
         key = self._held_by.pop(request, None)
         if key is not None:
             del self._in_flight[key][request]
 
 
 def keys_of(first_id: EntryId, keys: tuple[str | None, ...]) -> tuple[tuple[EntryId, str], ...]:
-    """Return the keys of a run of entries from `first_id` on, with the ids that have one."""
+    """Return the id and key of each entry that has a key, numbering from `first_id`."""
     if len(keys) == 1 and keys[0] is not None:  # nearly every append with a key
         return ((first_id, keys[0]),)
     pairs = enumerate(keys, first_id)
@@ -170,5 +164,5 @@ def keys_of(first_id: EntryId, keys: tuple[str | None, ...]) -> tuple[tuple[Entr
 
 
 def first_found(found: tuple[EntryId, ...]) -> EntryId:
-    """Return the lowest id under which one of an append's keys is stored; 0 where none is."""
+    """Return the lowest id at which one of an append's keys is stored, or 0."""
     return min((entry_id for entry_id in found if entry_id), default=NO_ENTRY)

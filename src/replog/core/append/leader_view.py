@@ -1,7 +1,4 @@
-"""What the handling of appends reads from the leader that owns it.
-
-PURE.
-"""
+"""The interface through which the append modules read the leader's state."""
 
 from __future__ import annotations
 

@@ -1,7 +1,4 @@
-"""From a client's append to its answer: conditions, keys, ids, write concern (R7, R10, P6).
-
-PURE.
-"""
+"""An append from request to response: validation, deduplication, conditions and batching."""
 
 from __future__ import annotations
 
@@ -50,42 +47,46 @@ from replog.core.types import EntryId, Tick, earliest_deadline, ticks
 from replog.core.write_concern import WriteConcern, copies_needed
 
 LATE_AFTER = ticks(0.7)
-"""How long after its timeout an append is answered that is not durable here: a node that passed it
-on waits for less than a second, too."""
+"""The grace period after its timeout for an append that is not durable here yet.
+
+It is shorter than the time that a forwarding node waits for the response.
+"""
 STOP_WAITS = ticks(0.15)
-"""How long a stopping master waits for its disk before it answers the running batch's clients:
-the server breaks their connections off after 0.3 s."""
+"""How long a stopping leader waits for its disk before it responds for the running batch.
+
+The HTTP server closes the clients' connections after 0.3 s.
+"""
 LATE_EVERY = ticks(0.1)
-"""How often such appends are looked through."""
+"""How often the appends are checked against `LATE_AFTER`."""
 
 _READABLE = frozenset({RefusalReason.NO_QUORUM, RefusalReason.DISK_FULL})
-"""Why a master may not store while its log and its links are as they should be."""
+"""Refusal reasons under which the leader can still look up idempotency keys in its log."""
 
 
 def _unlooked(blocked: Refused | None, keys: tuple[str | None, ...]) -> Refused | None:
-    """Return why an append is refused without looking for its keys (P6).
+    """Return the refusal to give without looking up the append's keys, if any.
 
-    A master that only cannot store now still answers for what it has stored before.
+    A leader that is only unable to write still recognises retries of stored appends.
     """
     may_be_stored = keys and blocked is not None and blocked.reason in _READABLE
     return None if may_be_stored else blocked
 
 
 class AppendLookup(Enum):
-    """What the log is asked before a batch can take an append."""
+    """A lookup in the log that an append must wait for before it can join a batch."""
 
     ALL_KEYS = auto()
-    """Which keys does it hold? Those of this append are not begun yet."""
+    """Loading the key window. The append's own keys are not marked as in flight yet."""
     OWN_KEYS = auto()
-    """Is this append stored already?"""
+    """Checking whether this append is already stored."""
     END_OF_TOPIC = auto()
 
 
 class AppendPipeline:
-    """The appends of one master, from their arrival to their answers.
+    """Handles one leader's appends from arrival to response.
 
     Attributes:
-        answers: who waits for other nodes, and hears of them.
+        answers: the appends that wait for their write concern.
     """
 
     def __init__(
@@ -109,14 +110,14 @@ class AppendPipeline:
         self._asking: dict[AppendLookup, dict[RequestId, Append]] = {
             one: {} for one in AppendLookup
         }
-        """The appends that wait for a word of the log: nobody else does."""
+        """The appends that wait for each kind of lookup. They do not block other appends."""
         self._cited: list[tuple[EntryId, AnswerAppend]] = []
-        """Refusals that name an entry which may still be taken back."""
+        """Refusals that are held back until the entry that they name is committed."""
 
     # --- arrival ------------------------------------------------------------------------
 
     def requested(self, appends: Iterable[AppendRequested], out: list[Effect]) -> None:
-        """Queue appends that came together, or refuse them before anything is stored (R10, R11)."""
+        """Queue appends that arrived together, or refuse them without storing (R10, R11)."""
         blocked, now, queue = self._leader.blocked(), self._state.now, self._batches.queue
         for asked in appends:
             copies = self.copies_of(asked.concern)
@@ -130,7 +131,7 @@ class AppendPipeline:
             )
             if asked.keys:
                 self._take_in(append, out)
-            elif asked.expect is None:  # nearly each
+            elif asked.expect is None:  # the common case
                 queue[asked.request] = append
             else:
                 self._queue(append, out)
@@ -147,9 +148,9 @@ class AppendPipeline:
         out += [FindTopic(topic, last_id, number) for topic in unknown if ends.ask(topic)]
 
     def topic_found(self, event: TopicFound, out: list[Effect]) -> None:
-        """The log has told where a topic ends, or that it cannot tell now."""
+        """Queue or refuse the appends that waited for this topic's last id."""
         if event.number != self._window.number:
-            return  # It tells of a log of before an adoption.
+            return  # The result predates an adoption.
         self._batches.ends.found(event.topic, event.last_id)
         asking = self._asking[AppendLookup.END_OF_TOPIC]
         for append in [one for one in asking.values() if event.topic in one.conditions]:
@@ -165,8 +166,8 @@ class AppendPipeline:
             self._end_keys(append, out)
 
     def acks_awaited(self, event: AcksAwaited, out: list[Effect]) -> None:
-        """Let a client wait until a stored entry is on as many nodes as it wants (P2)."""
-        refused = self._leader.deposed()  # what its successor has is not known here
+        """Make a client wait until a stored entry meets its write concern."""
+        refused = self._leader.deposed()  # the new leader's log is unknown here
         missing_id = self._state.repair.missing_id
         if refused is None and not missing_id < event.id <= self._state.good_id:
             is_serving = self._leader.is_serving
@@ -179,7 +180,7 @@ class AppendPipeline:
             self.answers.wait(Append(asked, copies, deadline, event.id, event.id), out)
 
     def copies_of(self, concern: WriteConcern | None) -> int | None:
-        """Return how many nodes a write concern asks for; None where it cannot be met."""
+        """Return how many nodes a write concern requires, or None if it cannot be met."""
         concern = self._default_concern if concern is None else concern
         voters = None if self._leader.members is None else len(self._leader.voters)
         return copies_needed(concern, nodes=self._leader.nodes, voters=voters)
@@ -187,7 +188,7 @@ class AppendPipeline:
     def _copies(
         self, asked: AppendRequested | AcksAwaited, refused: Refused | None, out: list[Effect]
     ) -> int | None:
-        """Return how many nodes are asked for; None where the request was refused."""
+        """Return how many nodes the request requires, or refuse it and return None."""
         copies = self.copies_of(asked.concern)
         if copies is None:
             nodes = self._leader.nodes
@@ -202,7 +203,7 @@ class AppendPipeline:
         return copies
 
     def abandon(self, request: RequestId, out: list[Effect]) -> None:
-        """The client hung up. What has an id stays stored; what has none is dropped."""
+        """Handle a client's disconnect. Its append is dropped unless it already has ids."""
         if self._asking[AppendLookup.ALL_KEYS].pop(request, None) is not None:
             return
         dropped = (
@@ -215,10 +216,10 @@ class AppendPipeline:
         elif not self.answers.abandon(request):
             self._window.abandon(request)
 
-    # --- keys (P6) ----------------------------------------------------------------------
+    # --- idempotency keys ---------------------------------------------------------------
 
     def _take_in(self, append: Append, out: list[Effect]) -> None:
-        """Queue an append with keys, unless it may be stored, or on its way, already."""
+        """Queue an append with keys, unless one of them is in flight or may be stored."""
         window, asked = self._window, append.asked
         if not window.is_loaded:
             self._asking[AppendLookup.ALL_KEYS][asked.request] = append
@@ -241,7 +242,7 @@ class AppendPipeline:
         out.append(ConfirmKeys(asked.request, *terms))
 
     def _answer_or_load(self, out: list[Effect]) -> None:
-        """Refuse who waits for the keys where they cannot be had: nobody waits for a repair."""
+        """Load the key window, or refuse its waiters if that would have to wait for a repair."""
         refused = self._leader.blocked()
         is_readable = refused is None or refused.reason in _READABLE
         if refused is not None and is_readable and not self._leader.is_serving:
@@ -259,7 +260,7 @@ class AppendPipeline:
         return taken
 
     def _maybe_load(self, out: list[Effect]) -> None:
-        """Have the window read, once somebody needs it: a start does not wait for it."""
+        """Load the key window on first use, so that startup does not wait for it."""
         window, is_needed = self._window, bool(self._asking[AppendLookup.ALL_KEYS])
         if not is_needed or window.is_loading or not self._leader.is_serving:
             return
@@ -269,11 +270,11 @@ class AppendPipeline:
         out.append(LoadKeys(window.first_id(last_id), last_id, window.number))
 
     def keys_loaded(self, event: KeysLoaded, out: list[Effect]) -> None:
-        """The log's keys are known: go on with who waited for that."""
+        """Fill the key window and resume the appends that waited for it."""
         if event.number != self._window.number:
-            return  # It tells of a log of before an adoption.
+            return  # The result predates an adoption.
         if event.keys is None:
-            self._window.is_loading = False  # R13: read again, unless damage is still known.
+            self._window.is_loading = False  # retried unless the log is still damaged (R13)
             if event.problem:
                 self._refuse_unloaded(unread(event.problem), out)
             return
@@ -282,18 +283,18 @@ class AppendPipeline:
             self._take_in_again(append, out)
 
     def keys_confirmed(self, event: KeysConfirmed, out: list[Effect]) -> None:
-        """The log has told whether an append's keys are stored, and with its messages."""
+        """Replay, refuse or queue an append, depending on what is stored under its keys."""
         if event.number != self._window.number:
-            return  # It tells of a log of before an adoption.
+            return  # The result predates an adoption.
         append = self._asking[AppendLookup.OWN_KEYS].pop(event.request, None)
         if append is None:
-            return  # Its client hung up.
+            return  # The client disconnected.
         found = event.found
         if found is None:
             refused = self._leader.blocked() or unread(event.problem)
             out.append(AnswerAppend(event.request, refused))
         elif not any(found):
-            self._queue(append, out)  # Another key of the same hash.
+            self._queue(append, out)  # It was a hash collision.
             return
         elif event.is_same:
             place, known = next((at, known) for at, known in enumerate(found) if known)
@@ -308,12 +309,12 @@ class AppendPipeline:
         self._end_keys(append, out)
 
     def _end_keys(self, append: Append, out: list[Effect]) -> None:
-        """The fate of an append is known: who waited with the same key asks anew."""
+        """Release an append's keys, and retry the appends that waited for them."""
         for held in self._window.end(append.asked.keys):
             self._take_in_again(held, out)
 
     def _end_stored(self, append: Append, out: list[Effect]) -> None:
-        """An append is stored under its keys: who waits with the same ones is told at once (P8)."""
+        """Release a stored append's keys, and resolve its duplicates without reading the log."""
         for held in self._window.end(append.asked.keys):
             if held.is_same(append):
                 self.answers.wait(held.replays(append.first_id, append.last_id), out)
@@ -333,12 +334,12 @@ class AppendPipeline:
     def _refuse_for(
         self, entry_id: EntryId, request: RequestId, refused: Refused, out: list[Effect]
     ) -> None:
-        """Refuse an append because of an entry, once that can never be taken back."""
+        """Refuse an append because of an entry, but only once that entry is committed."""
         self._cited.append((entry_id, AnswerAppend(request, refused)))
         self.tell_cited(out)
 
     def tell_cited(self, out: list[Effect]) -> None:
-        """Answer the refusals whose entries are committed by now."""
+        """Send the held refusals whose entries are now committed."""
         if self._cited:
             committed_id = self._state.committed_id
             out += [answer for entry_id, answer in self._cited if entry_id <= committed_id]
@@ -348,11 +349,11 @@ class AppendPipeline:
 
     @property
     def may_go_on(self) -> bool:
-        """Whether a step may begin a batch; while the disk is at one, ticks look after the rest."""
+        """Whether `persist_next` has work now. During a write, ticks handle the queue."""
         return not self._state.is_persisting or bool(self._asking[AppendLookup.ALL_KEYS])
 
     def persist_next(self, out: list[Effect]) -> None:
-        """Make a batch of what is queued: group commit, one batch at a time (R7)."""
+        """Form and persist a batch from the queue, unless one is already being persisted (R7)."""
         state, batches = self._state, self._batches
         if self._asking[AppendLookup.ALL_KEYS]:
             self._answer_or_load(out)
@@ -409,18 +410,17 @@ class AppendPipeline:
             self._end_keys(append, out)
 
     def late(self, out: list[Effect]) -> None:
-        """Answer who waited far too long for this master's disk (R10).
+        """Respond to the appends that are `LATE_AFTER` past their timeout and not durable (R10).
 
-        An append without an id is refused: it is not stored. What becomes of the running batch
-        only the disk knows. A timeout is no reason to give up what an ordinary sync is about to
-        store: nobody waits longer here but for a hung disk, or for a master that does not serve.
+        An append without ids is refused, and one in the running batch is in doubt. The grace period
+        lets a normal sync finish, so this only affects a hung disk or a leader that is not serving.
         """
         now = self._state.now
         if now < self._look_for_late_at:
             return
         self._look_for_late_at = Tick(now + LATE_EVERY)
         is_serving, by = self._leader.is_serving, Tick(now - LATE_AFTER)
-        waiting = (  # who waits for another one's key first: it would take that one's place
+        waiting = (  # duplicates first, or they would replace the append that they wait for
             *self._window.held(),
             *(append for asking in self._asking.values() for append in asking.values()),
             *self._batches.queue.values(),
@@ -447,14 +447,14 @@ class AppendPipeline:
 
     @property
     def will_persist(self) -> bool:
-        """Whether a batch follows at once: something is queued, and it may be stored."""
+        """Whether a queued append can be stored, so that another batch follows at once."""
         if not self._batches.queue or self._leader.blocked() is not None:
             return False
         last_id, suits = self._state.durable.last_id, self._batches.suits
         return any(suits(append, last_id) for append in self._batches.queue.values())
 
     def adopted(self, out: list[Effect]) -> None:
-        """Entries came that were not appended here: whose keys they have is read anew (R8)."""
+        """Reset the key and topic caches after an adoption, and recheck waiting appends (R8)."""
         self._window.forget()
         self._batches.ends.forget()
         self._batches.queue.update(self._take_asking(AppendLookup.END_OF_TOPIC))
@@ -467,11 +467,11 @@ class AppendPipeline:
             self._end_keys(append, out)
 
     def persisted(self, out: list[Effect]) -> None:
-        """The running batch is durable here: its appends wait for the other nodes."""
+        """Hand the appends of the batch that became durable to the `AckTracker`."""
         batches, window = self._batches, self._window
         running: list[Append] = batches.take_running()
         if not running:
-            return  # it had no entries
+            return  # an empty batch
         keyed: list[Append] = []
         if batches.topics:
             batches.ends.stored(batches.topics)
@@ -488,16 +488,16 @@ class AppendPipeline:
             self._end_stored(append, out)
 
     def refused(self, refused: Refused, out: list[Effect]) -> None:
-        """The running batch is proved not stored."""
+        """Refuse the appends of the running batch, which is certainly not stored."""
         running = self._batches.take_running()
         out += [AnswerAppend(one.asked.request, refused) for one in running if not one.is_gone]
         for append in running:
             self._end_keys(append, out)
 
     def failed(self, out: list[Effect], why: InDoubtReason = InDoubtReason.DISK_FAILED) -> None:
-        """What became of the running batch is unknown: its clients are told its ids.
+        """Report the running batch's appends as in doubt, with their ids.
 
-        So are those who sent the same again: it may be stored, and "refused" would be a lie.
+        Waiting retries of those appends get the same response, because they may be stored too.
         """
         running = self._batches.take_running()
         for append in running:
@@ -511,12 +511,12 @@ class AppendPipeline:
                 else:
                     self._asking[AppendLookup.ALL_KEYS][held.asked.request] = held
 
-    # --- the end ------------------------------------------------------------------------
+    # --- shutdown -----------------------------------------------------------------------
 
     def stop(self, out: list[Effect]) -> None:
-        """Answer who waits: stored, not yet at the write concern, or not stored at all.
+        """Respond to all waiting appends: `Pending` if they are stored, otherwise `Refused`.
 
-        Who has the key of an append that is on its way to the disk waits for that.
+        The running batch, and retries that wait for its keys, get `STOP_WAITS` to finish.
         """
         self._stops_at = Tick(self._state.now + STOP_WAITS)
         self.persist_next(out)

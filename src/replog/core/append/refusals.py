@@ -1,7 +1,4 @@
-"""From a client's append to its answer: conditions, keys, ids, write concern (R7, R10, P6).
-
-PURE.
-"""
+"""Builds the refusals of appends and of waits for acknowledgements."""
 
 from __future__ import annotations
 
@@ -15,8 +12,6 @@ from replog.core.effects import (
 from replog.core.messages import Damage
 from replog.core.repair import describe_damage
 from replog.core.types import EntryId
-
-# --- refusals for what an append or a receipt asks --------------------------------------------
 
 _STILL_ASKS = "the master still asks its secondaries what they hold"
 
@@ -55,9 +50,9 @@ def trimmed(append: Append, topic: str, first_id: EntryId) -> Refused:
 def unknown_id(
     id: EntryId, last_id: EntryId, damage: Sequence[Damage], *, is_serving: bool
 ) -> Refused:
-    """Return that an entry is not there, or why nobody knows that yet.
+    """Return the refusal for an id that is not in the log, or not known to be.
 
-    Damage may hide it; and a master that does not serve yet may still be given it (R8).
+    Damage may hide the entry, and a leader that is not serving yet may still adopt it (R8).
     """
     if damage and id > last_id:
         hidden = f"until that is repaired nobody knows whether there is an entry {id}"
@@ -69,14 +64,14 @@ def unknown_id(
 
 
 def unread(problem: str) -> Refused:
-    """Return that nobody can say now whether a key is stored."""
+    """Return the refusal for an append whose idempotency key cannot be looked up."""
     if problem:
         return Refused(RefusalReason.DISK_FULL, f"the log's keys cannot be read: {problem}")
     return Refused(RefusalReason.DAMAGED, "damage hides whether the key is stored; try again")
 
 
 def too_late(*, is_serving: bool, is_keyed: bool) -> Refused:
-    """Return that an append was not stored within its timeout."""
+    """Return the refusal for an append that timed out before it was given ids."""
     why = "the master's disk is not done with what came before"
     if not is_serving:
         why = _STILL_ASKS
@@ -86,10 +81,10 @@ def too_late(*, is_serving: bool, is_keyed: bool) -> Refused:
 
 
 def unserved(refused: Refused) -> Refused:
-    """Return that a master which does not serve yet cannot know whether a key is stored.
+    """Return the refusal for an append with a key while the leader is not serving yet.
 
-    What its secondaries hold beyond its own log joins that first (R8): "not stored" might
-    turn out to be untrue.
+    The leader may still adopt an entry with that key from a follower (R8), so it must not claim
+    that the append is not stored.
     """
     detail = (
         f"{refused.detail}; until then it is not known whether the key is stored, and nothing "
@@ -99,7 +94,7 @@ def unserved(refused: Refused) -> Refused:
 
 
 def reused(entry_id: EntryId, append: Append) -> Refused:
-    """Return that an append has a key which stands for something else."""
+    """Return the refusal for an append whose key is already used for different content."""
     several = len(append.asked.messages) > 1
     what = "these entries together" if several else "this message"
     detail = (

@@ -1,7 +1,4 @@
-"""From a client's append to its answer: conditions, keys, ids, write concern (R7, R10, P6).
-
-PURE.
-"""
+"""The leader's record of one append request."""
 
 from __future__ import annotations
 
@@ -15,14 +12,15 @@ from replog.core.types import NO_ENTRY, EntryId, Tick
 
 
 class Append(msgspec.Struct, gc=False):
-    """An append, or a question for a receipt, from its arrival to its answer.
+    """An append, or a wait for acknowledgements, from its arrival to its response.
 
     Attributes:
-        copies: so many nodes, the master counted, must hold `last_id` durably (R10).
-        deadline: when its client is told what is known by then; None for no limit.
-        first_id, last_id: its entries; 0 while it is provably not stored.
-        is_replayed: an earlier append with the same keys stored them (P6).
-        is_gone: its client hung up, or was answered before the disk was done.
+        asked: the client's request.
+        copies: how many nodes, including the leader, must hold `last_id` durably (R10).
+        deadline: when the client gets the outcome known so far; None for no limit.
+        first_id, last_id: the ids of its entries; 0 while it is certainly not stored.
+        is_replayed: an earlier append with the same idempotency keys stored the entries.
+        is_gone: the client disconnected, or got its response before the disk finished.
     """
 
     asked: AppendRequested
@@ -50,15 +48,15 @@ class Append(msgspec.Struct, gc=False):
         return next((topic for topic, expected in conditions if 0 < expected < start_id), None)
 
     def is_same(self, other: Append) -> bool:
-        """Whether both bring the same messages, keys and topics."""
+        """Return whether both appends have the same messages, keys and topics."""
         one, two = self.asked, other.asked
         return (one.keys, one.messages, one.topics) == (two.keys, two.messages, two.topics)
 
     def is_late(self, by: Tick) -> bool:
-        """Whether its client was to be told something by then."""
+        """Return whether the deadline is at or before `by`."""
         return self.deadline is not None and self.deadline <= by
 
     def replays(self, first_id: EntryId, last_id: EntryId) -> Append:
-        """Return it as one whose entries an earlier append has stored."""
+        """Mark this append as a replay of already stored entries, and return it."""
         self.first_id, self.last_id, self.is_replayed = first_id, last_id, True
         return self
