@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from replog.core import effects as do
 from replog.core import events as ev
 from replog.core.events import LinkId, RequestId
-from replog.core.handshake import SAID_MAX
+from replog.core.handshake import LOGGED_LINES_MAX
 from replog.core.messages import (
     Acknowledgement,
     Batches,
@@ -613,10 +613,10 @@ def test_the_end_is_noted(end: ev.Event) -> None:
 
 def test_what_fails_in_ever_new_words_is_said_on_and_not_kept() -> None:
     desk = streaming()
-    for number in range(2 * SAID_MAX):
+    for number in range(2 * LOGGED_LINES_MAX):
         effects = desk.receive(Refusal(RefusalKind.OTHER_LOG, f"reason {number}"))
         assert said(effects) == [f"the master refused this node: reason {number}"]
-    assert len(desk.core._handshake._said) <= SAID_MAX
+    assert len(desk.core._handshake._logged) <= LOGGED_LINES_MAX
 
 
 @pytest.mark.parametrize(

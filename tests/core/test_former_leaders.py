@@ -14,7 +14,7 @@ from replog.core.effects import Stored
 from replog.core.events import LinkId, PeerIndex, ReadRequested, RequestId
 from replog.core.messages import Hello, Refusal, RefusalKind
 from replog.core.progress import LinkState
-from replog.core.single_voter import TAKE_OVER_STEP, StartupPhase, unheard
+from replog.core.single_voter import TAKE_OVER_STEP, StartupPhase, describe_unreported
 from replog.core.types import GENESIS, Epoch, LogId, NodeId
 from tests.core.harness.disk import Disk, chain
 from tests.core.harness.lone_follower import answered
@@ -306,12 +306,12 @@ def test_who_is_here_and_cannot_tell_what_it_holds_is_not_to_be_started() -> Non
     """Its disk is full: it cannot note the epoch, and so not report."""
     world = dormant(take_over=True)
     greet(world, 0, hello("s1"))
-    assert "start it" in unheard(world.master.replicas.peers)
+    assert "start it" in describe_unreported(world.master.replicas.peers)
     greet(world, 1, hello("s2"))
-    assert "it is here" in unheard(world.master.replicas.peers)
+    assert "it is here" in describe_unreported(world.master.replicas.peers)
 
 
 def test_who_is_refused_is_no_answer_and_why_is_said() -> None:
     world = dormant(take_over=True)
     greet(world, 0, hello("m"))
-    assert "is the same node as this master" in unheard(world.master.replicas.peers)
+    assert "is the same node as this master" in describe_unreported(world.master.replicas.peers)

@@ -131,7 +131,7 @@ BUGS = (
     ),
     Bug(
         "a master reads without asking whether it still reigns",
-        Leader, "_read", "needs_word = event.is_linearizable", "needs_word = False",
+        Leader, "_read", "needs_leader_check = event.is_linearizable", "needs_leader_check = False",
         orders.an_old_master_reads,
     ),
     Bug(
@@ -187,7 +187,7 @@ BUGS = (
     ),
     Bug(
         "rot is mended by a master alone, which nobody can become",
-        Follower, "_ticked", "(*state.opened, *masters)", "masters",
+        Follower, "_handle_tick", "(*state.opened, *masters)", "masters",
         some_rotten_logs,
     ),
     Bug(
@@ -226,8 +226,8 @@ BUGS = (
     ),
     Bug(
         "the clock of a node's former process speaks for the next one",
-        Leader, "_received", "self._ticks[peer.link] = message.at",
-        "self._ticks.update({other: message.at for other in range(1000)})",
+        Leader, "_received", "self._follower_ticks[peer.link] = message.at",
+        "self._follower_ticks.update({other: message.at for other in range(1000)})",
     ),
     Bug(
         "a candidate starts a new epoch although no majority has stored the last one",

@@ -19,7 +19,7 @@ from replog.core.messages import (
     StreamStart,
     Truncate,
 )
-from replog.core.reads import ASK_AFTER
+from replog.core.reads import READ_INDEX_AFTER
 from replog.core.types import EntryId, Epoch, Tick
 from tests.core.harness.disk import frame
 from tests.core.harness.lone_follower import (
@@ -313,10 +313,10 @@ def test_a_read_behind_a_long_sync_of_the_master_asks_what_is_committed() -> Non
     desk = desk_with(2, committed=2, now=100)
     desk.store(LOG[2], committed=2)
     assert not answered(desk.step(ReadRequested(ONE))), "it may have been acknowledged"
-    assert ReadIndexRequest(Epoch(1), 1) not in sent(desk.step(ev.Ticked(Tick(99 + ASK_AFTER)))), (
-        "news may come"
-    )
-    assert ReadIndexRequest(Epoch(1), 1) in sent(desk.step(ev.Ticked(Tick(100 + ASK_AFTER))))
+    assert ReadIndexRequest(Epoch(1), 1) not in sent(
+        desk.step(ev.Ticked(Tick(99 + READ_INDEX_AFTER)))
+    ), "news may come"
+    assert ReadIndexRequest(Epoch(1), 1) in sent(desk.step(ev.Ticked(Tick(100 + READ_INDEX_AFTER))))
     (answer,) = answered(desk.receive(mark(1, 2)))
     assert (answer.request, answer.committed_id, answer.is_met) == (ONE, 2, True)
 
@@ -325,7 +325,7 @@ def test_a_read_behind_a_long_sync_waits_for_what_the_master_calls_committed() -
     desk = desk_with(2, committed=2, now=100)
     desk.store(LOG[2], committed=2)
     desk.step(ReadRequested(ONE))
-    desk.step(ev.Ticked(Tick(100 + ASK_AFTER)))
+    desk.step(ev.Ticked(Tick(100 + READ_INDEX_AFTER)))
     (answer,) = answered([*desk.receive(mark(1, 3)), *desk.receive(news(3))])
     assert (answer.request, answer.committed_id) == (ONE, 3)
 
@@ -334,10 +334,12 @@ def test_what_the_master_was_asked_before_a_read_arrived_lets_it_not_go_on() -> 
     desk = desk_with(2, committed=2, now=100)
     desk.store(LOG[2], committed=2)
     desk.step(ReadRequested(ONE))
-    desk.step(ev.Ticked(Tick(100 + ASK_AFTER)))
+    desk.step(ev.Ticked(Tick(100 + READ_INDEX_AFTER)))
     desk.step(ReadRequested(TWO))
     assert [answer.request for answer in answered(desk.receive(mark(1, 2)))] == [ONE]
-    assert ReadIndexRequest(Epoch(1), 2) in sent(desk.step(ev.Ticked(Tick(100 + 2 * ASK_AFTER))))
+    assert ReadIndexRequest(Epoch(1), 2) in sent(
+        desk.step(ev.Ticked(Tick(100 + 2 * READ_INDEX_AFTER)))
+    )
     assert [answer.request for answer in answered(desk.receive(mark(2, 2)))] == [TWO]
 
 
@@ -346,7 +348,7 @@ def test_a_read_behind_a_long_sync_waits_on_where_the_master_may_not_say() -> No
     desk = desk_with(2, committed=2, now=100)
     desk.store(LOG[2], committed=2)
     desk.step(ReadRequested(ONE))
-    desk.step(ev.Ticked(Tick(100 + ASK_AFTER)))
+    desk.step(ev.Ticked(Tick(100 + READ_INDEX_AFTER)))
     assert not answered(desk.receive(mark(1, None)))
     (answer,) = answered(desk.step(ev.LinkClosed(LINK, "gone")))
     assert not answer.has_master

@@ -23,7 +23,7 @@ from replog.core.messages import (
     RefusalKind,
     StreamStart,
 )
-from replog.core.progress import WINDOW_BYTES, WINDOW_BYTES_MAX, WORTH_BYTES, LinkState
+from replog.core.progress import FRAME_BYTES_MIN, WINDOW_BYTES, WINDOW_BYTES_MAX, LinkState
 from replog.core.types import GENESIS, EntryId, Epoch, LogId, Tick
 from tests.core.harness.disk import Batch, chain
 from tests.core.harness.lone_follower import is_closed, said, sent
@@ -195,7 +195,7 @@ def test_a_stream_starts_only_at_a_proven_head() -> None:
 # --- R4: the window -------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("rest", [0, 1, WORTH_BYTES - 1])
+@pytest.mark.parametrize("rest", [0, 1, FRAME_BYTES_MIN - 1])
 def test_a_full_window_waits_for_an_acknowledgement(rest: int) -> None:
     """Also one that is nearly full: what would fit into its rest is not worth a frame."""
     world = serving_world(1, slow_reads=True)
@@ -228,7 +228,7 @@ def test_a_window_grows_with_the_delay_of_its_secondary(delay_s: float) -> None:
     first = world.nodes[0].disk.log[0].head
     world.nodes[0].reading.clear()
     window = min(int(WINDOW_BYTES * (1 + 2 * delay_s)), WINDOW_BYTES_MAX)
-    for size, is_room in ((window - WORTH_BYTES, True), (window - WORTH_BYTES + 1, False)):
+    for size, is_room in ((window - FRAME_BYTES_MIN, True), (window - FRAME_BYTES_MIN + 1, False)):
         there = pickle.loads(pickle.dumps(world))
         effects = there.master.step(ev.BatchesSent(link, first, size, EntryId(0), GENESIS))
         assert any(isinstance(effect, do.SendBatches) for effect in effects) is is_room

@@ -45,7 +45,7 @@ def hear_and_lose_the_witness(world: World) -> None:
     """Let the first secondary say what it holds, and go before it can give any of it."""
     world.unreachable = {2}
     world.dial_all()
-    while world.master.replicas.peers[0].told_id == 0:
+    while world.master.replicas.peers[0].reported_commit_id == 0:
         world.act(next(iter(world.internal())))
     world.unreachable = {1, 2}
     world.cut(1)

@@ -8,7 +8,7 @@ from __future__ import annotations
 from replog.core import effects as do
 from replog.core import events as ev
 from replog.core.events import LinkId
-from replog.core.handshake import GREETING_MAX
+from replog.core.handshake import HANDSHAKES_MAX
 from replog.core.messages import Fetch, Heartbeat, Welcome
 from replog.core.types import GENESIS, EntryId, Epoch, LogId, NodeId, Tick, ticks
 from tests.core.harness.lone_follower import LINK, LOG, Desk, sent
@@ -57,7 +57,7 @@ def test_who_asks_for_batches_may_take_minutes_to_take_and_store_them() -> None:
 def test_of_too_many_strangers_the_one_that_was_silent_longest_goes() -> None:
     desk = Desk(2)
     desk.stream()
-    for number in range(GREETING_MAX):
+    for number in range(HANDSHAKES_MAX):
         at(desk, number / 100)
         assert not closed(desk.step(ev.LinkOpened(LinkId(100 + number))))
     desk.receive(Fetch(GENESIS, None), link=LinkId(100))

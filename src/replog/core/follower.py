@@ -142,7 +142,7 @@ class Follower:
             case Persisted():
                 self._persisted(event.head, out)
             case Ticked():
-                self._ticked(event.now, out)
+                self._handle_tick(event.now, out)
             case ReadRequested():
                 self.reading.requested(event, out)
             case RequestAbandoned():
@@ -153,12 +153,12 @@ class Follower:
             case Written() | MembersChanged():
                 pass  # Nothing is acknowledged before it is durable.
             case _:
-                self._link_or_disk(event, out)
+                self._handle_rare_event(event, out)
         self._advance(out)
         self.state.receive_buffer.store(self.state.now, out)
         return out
 
-    def _link_or_disk(self, event: Event, out: list[Effect]) -> None:
+    def _handle_rare_event(self, event: Event, out: list[Effect]) -> None:
         """Handle the events that are not on the hot path."""
         state = self.state
         match event:
@@ -167,7 +167,7 @@ class Follower:
             case LinkClosed():
                 self._handshake.closed(event.link, event.reason, out)
             case InvalidFrameReceived():
-                self._received_bad(event, out)
+                self._handle_invalid_frame(event, out)
             case StoreDelayed():
                 self.is_disk_full = True  # the node has already logged it
             case EpochStored():
@@ -183,25 +183,25 @@ class Follower:
                     )
                 self._handshake.maybe_report(out)
             case HeadsFound():
-                self._looked_up(event, out)
+                self._handle_heads_found(event, out)
             case LogTruncated():
                 self.is_disk_full = False
                 self.reading.clip(event.head.last_id)
-                self._handshake.cut_done(event.head, out)
+                self._handshake.handle_truncated(event.head, out)
             case TruncateRefused():
-                self._handshake.cut_refused(out)
+                self._handshake.handle_truncate_refused(out)
             case DamageFound():
-                self._damage_found(event.damage, out)
+                self._handle_damage_found(event.damage, out)
             case LogStartChanged() | DamageRepaired() | RepairFailed() if state.repair.told(
                 event, state.now, out
             ):
-                out += map(self._acknowledgement, self._masters(LinkPhase.STREAMING))
+                out += map(self._acknowledgement, self._leader_links(LinkPhase.STREAMING))
             case DamageRepaired():
-                self._damage_repaired(event, out)
+                self._handle_damage_repaired(event, out)
             case RepairFailed():
                 state.repair.failed(state.now, event.reason, out)
                 if event.leads_elsewhere and state.repair.link == state.link:
-                    self._handshake.led_elsewhere(event.damage, out)
+                    self._handshake.handle_divergent_repair(event.damage, out)
                 self._handshake.maybe_report(out)
             case DelayChanged():
                 self.delay = event.delay
@@ -214,18 +214,18 @@ class Follower:
             case _:
                 raise AssertionError(f"no event for a secondary: {event}")
 
-    def _is_of_now(self, link: LinkId, epoch: Epoch) -> bool:
+    def _is_from_leader(self, link: LinkId, epoch: Epoch) -> bool:
         """Return whether a message is from the current leader's link and epoch (R2)."""
         return link == self.state.link and epoch == self.state.epoch
 
-    def _update_leader_commit(self, link: LinkId, news: CommitUpdate | Heartbeat) -> bool:
+    def _update_leader_commit(self, link: LinkId, update: CommitUpdate | Heartbeat) -> bool:
         """Record the leader's commit index. Return False if the sender is not the leader."""
-        if not self._is_of_now(link, news.epoch):
+        if not self._is_from_leader(link, update.epoch):
             return False
-        self.state.leader_commit = max(self.state.leader_commit, news.committed_id)
+        self.state.leader_commit = max(self.state.leader_commit, update.committed_id)
         return True
 
-    def _forget_what_was_given_up(self, committed_id: EntryId) -> None:
+    def _apply_accepted_loss(self, committed_id: EntryId) -> None:
         """Lower the commit index to that of a serving leader whose entries are all here (R8).
 
         It can only be higher if committed entries were lost and an operator accepted the loss.
@@ -234,7 +234,7 @@ class Follower:
         if state.good_id >= committed_id:
             state.lower_commit_id(max(committed_id, state.leader_commit))
 
-    def _received_bad(self, event: InvalidFrameReceived, out: list[Effect]) -> None:
+    def _handle_invalid_frame(self, event: InvalidFrameReceived, out: list[Effect]) -> None:
         """Close the link and tell the sender why, because its own copy may be corrupt (R5)."""
         if self._handshake.is_open(event.link):
             out.append(Send(event.link, Refusal(RefusalKind.BAD_BYTES, event.reason)))
@@ -254,26 +254,26 @@ class Follower:
             ):
                 pass
             case Batches():
-                self._batches(link, message, out)
+                self._handle_batches(link, message, out)
             case CommitUpdate():
                 self._update_leader_commit(link, message)
             case Heartbeat() if link != state.link:
                 out.append(Send(link, Heartbeat(state.epoch)))  # the dialler times out silent links
             case Heartbeat():
-                is_proven = state.phase in {LinkPhase.STREAMING, LinkPhase.REPAIRING}
-                if message.first_id and is_proven and self._is_of_now(link, message.epoch):
+                is_matched = state.phase in {LinkPhase.STREAMING, LinkPhase.REPAIRING}
+                if message.first_id and is_matched and self._is_from_leader(link, message.epoch):
                     state.retention.first_id = max(state.retention.first_id, message.first_id)
                     out.append(Trim(message.first_id))
-                is_news = state.phase is LinkPhase.STREAMING and self._update_leader_commit(
+                is_current = state.phase is LinkPhase.STREAMING and self._update_leader_commit(
                     link, message
                 )
-                if is_news and message.at:
-                    self._forget_what_was_given_up(message.committed_id)
+                if is_current and message.at:
+                    self._apply_accepted_loss(message.committed_id)
                     self.reading.heard(message.committed_id, at=message.at)
                 elif message.at and state.phase is LinkPhase.REPAIRING:
-                    self._handshake.maybe_part(link, message, out)
+                    self._handshake.maybe_truncate_past_leader(link, message, out)
             case ReadIndexResponse():
-                if self._is_of_now(link, message.epoch):
+                if self._is_from_leader(link, message.epoch):
                     self.reading.marked(message, out)
             case Welcome():
                 self._handshake.welcomed(link, message, out)
@@ -284,7 +284,7 @@ class Follower:
             case Truncate():
                 self._handshake.cut(link, message, out)
             case Fetch():
-                self._fetch(link, message, out)
+                self._handle_fetch(link, message, out)
             case FetchEnd():
                 pass  # ends a fetch that was abandoned
             case Refusal():
@@ -296,7 +296,7 @@ class Follower:
 
     # --- batches ------------------------------------------------------------------------
 
-    def _batches(self, link: LinkId, batches: Batches, out: list[Effect]) -> None:
+    def _handle_batches(self, link: LinkId, batches: Batches, out: list[Effect]) -> None:
         """Buffer the next batches, check others for duplicates, or close the link (R5)."""
         state = self.state
         close = self._handshake.close
@@ -314,7 +314,7 @@ class Follower:
                 out.append(FindHeads(link, (batches.head,)))
         # Otherwise they belong to a stream that this node ended by sending a new report.
 
-    def _looked_up(self, event: HeadsFound, out: list[Effect]) -> None:
+    def _handle_heads_found(self, event: HeadsFound, out: list[Effect]) -> None:
         """Acknowledge out-of-order batches if they are duplicates, or else close the link (R5)."""
         state = self.state
         if event.link != state.link or state.phase is not LinkPhase.STREAMING:
@@ -329,8 +329,8 @@ class Follower:
         """Acknowledge everything up to `head`, which is now durable (R5)."""
         state = self.state
         # Raise the commit index now, so that these entries can never be truncated (R3).
-        news = max(map(_committed_id, state.receive_buffer.storing), default=NO_ENTRY)
-        state.raise_commit_id(min(news, head.last_id))
+        update = max(map(_committed_id, state.receive_buffer.storing), default=NO_ENTRY)
+        state.raise_commit_id(min(update, head.last_id))
         state.receive_buffer.stored()
         state.durable = head
         if self.is_disk_full:
@@ -349,21 +349,21 @@ class Follower:
             return Send(link, Acknowledgement(head))
         return Send(link, Acknowledgement(head, repair.damaged_from, repair.missing_id))
 
-    def _fetch(self, link: LinkId, fetch: Fetch, out: list[Effect]) -> None:
+    def _handle_fetch(self, link: LinkId, fetch: Fetch, out: list[Effect]) -> None:
         """Send durable batches to a node that lost them, or to a restore (R8, R9, R13)."""
         good = self.state.good_id
         through = good if fetch.through is None else EntryId(min(fetch.through, good))
         epoch = self.state.epoch
         out.append(AnswerFetch(link, fetch.after, through, FETCH_BYTES, epoch, self.visible))
 
-    def _damage_found(self, damage: Damage, out: list[Effect]) -> None:
+    def _handle_damage_found(self, damage: Damage, out: list[Effect]) -> None:
         if self.state.repair.found(damage, out):
             # Hide the damaged entries, and stop reads from waiting for them (R13).
             self.reading.damaged(self.state.good_id)
             out.append(MakeVisible(self.visible))
             self._handshake.rejoin(out)
 
-    def _damage_repaired(self, event: DamageRepaired, out: list[Effect]) -> None:
+    def _handle_damage_repaired(self, event: DamageRepaired, out: list[Effect]) -> None:
         state = self.state
         state.repair.repaired(event.damage)
         if not state.repair.damage or event.head.last_id > state.durable.last_id:
@@ -384,7 +384,7 @@ class Follower:
             out += [StoreCommitId(shown), MakeVisible(state.visible)]
         self.reading.advance(out)
 
-    def _masters(self, *phases: LinkPhase) -> list[LinkId]:
+    def _leader_links(self, *phases: LinkPhase) -> list[LinkId]:
         """Return the leader's link as a list if it is in one of `phases`, or else an empty list."""
         link = self.state.link
         return [link] if link is not None and self.state.phase in phases else []
@@ -394,7 +394,7 @@ class Follower:
     def _heartbeat(self) -> Heartbeat:
         return Heartbeat(self.state.epoch, self.delay * TICK_S, at=self.state.now)
 
-    def _ticked(self, now: Tick, out: list[Effect]) -> None:
+    def _handle_tick(self, now: Tick, out: list[Effect]) -> None:
         state = self.state
         state.now = now
         state.receive_buffer.release(now)
@@ -403,7 +403,7 @@ class Follower:
         if is_silent and state.link is not None:
             # TCP may still consider the connection open, for example to a paused host (R11).
             self._handshake.close(state.link, "no sign of life from the master for 5 s", out)
-        masters = self._masters(LinkPhase.REPAIRING, LinkPhase.STREAMING)
+        masters = self._leader_links(LinkPhase.REPAIRING, LinkPhase.STREAMING)
         state.repair.tick((*state.opened, *masters), now, out)
         if state.link is not None and now >= self._next_heartbeat:
             self._next_heartbeat = Tick(now + HEARTBEAT_INTERVAL)

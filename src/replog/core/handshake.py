@@ -47,13 +47,13 @@ from replog.core.types import (
 GREETING_WITHIN = ticks(10.0)
 """The idle timeout of a link on which no leader has sent `Welcome`."""
 
-ASKING_WITHIN = ticks(600.0)
+FETCH_IDLE_TIMEOUT = ticks(600.0)
 """That timeout after a probe or fetch. A restore stores each response before it asks again."""
 
-GREETING_MAX = 64
+HANDSHAKES_MAX = 64
 """The limit of links without a `Welcome`. The one closest to its timeout is closed first."""
 
-SAID_MAX = 100
+LOGGED_LINES_MAX = 100
 """How many log lines are remembered, so that they are not repeated at each redial."""
 
 
@@ -63,27 +63,27 @@ class Handshake:
     def __init__(self, state: RaftState, health: FailureDetector) -> None:
         self._state = state
         self._health = health
-        self._greeting: dict[LinkId, Tick] = {}
+        self._idle_deadlines: dict[LinkId, Tick] = {}
         """The idle deadline of each link that has had no `Welcome`."""
         self._is_epoch_stored = True
-        self._is_cutting = False
+        self._is_truncating = False
         self._reports = 0
         """The number of reports sent on the leader's current link."""
-        self._said: set[str] = set()
+        self._logged: set[str] = set()
 
     def is_open(self, link: LinkId) -> bool:
         """Return whether the link is open. Messages from a closed link must be ignored (R2)."""
-        return link == self._state.link or link in self._greeting
+        return link == self._state.link or link in self._idle_deadlines
 
     # --- links --------------------------------------------------------------------------
 
     def opened(self, link: LinkId, delay: Tick, out: list[Effect]) -> None:
         """Send `Hello`. The head is reported only once the leader's epoch is stored (R2, R8)."""
         state = self._state
-        if len(self._greeting) >= GREETING_MAX:
-            nearest = min(self._greeting, key=self._greeting.__getitem__)
-            self.close(nearest, f"{GREETING_MAX} links wait for a welcome", out)
-        self._greeting[link] = Tick(state.now + GREETING_WITHIN)
+        if len(self._idle_deadlines) >= HANDSHAKES_MAX:
+            nearest = min(self._idle_deadlines, key=self._idle_deadlines.__getitem__)
+            self.close(nearest, f"{HANDSHAKES_MAX} links wait for a welcome", out)
+        self._idle_deadlines[link] = Tick(state.now + GREETING_WITHIN)
         hello = Hello(
             FORMAT,
             state.node_id,
@@ -101,14 +101,14 @@ class Handshake:
 
     def heard(self, link: LinkId, *, is_question: bool) -> None:
         """Extend the idle deadline of an open link that is not the leader's."""
-        assert link in self._greeting, f"link {link} is gone, or a master's"
-        within = ASKING_WITHIN if is_question else GREETING_WITHIN
-        self._greeting[link] = max(self._greeting[link], Tick(self._state.now + within))
+        assert link in self._idle_deadlines, f"link {link} is gone, or a master's"
+        within = FETCH_IDLE_TIMEOUT if is_question else GREETING_WITHIN
+        self._idle_deadlines[link] = max(self._idle_deadlines[link], Tick(self._state.now + within))
 
     def tick(self, out: list[Effect]) -> None:
         """Close the links without a `Welcome` whose idle deadline has passed."""
         now = self._state.now
-        for link in [link for link, until in self._greeting.items() if now >= until]:
+        for link in [link for link, until in self._idle_deadlines.items() if now >= until]:
             self.close(link, "no welcome, and no word for long", out)
 
     def close(self, link: LinkId, reason: str, out: list[Effect]) -> None:
@@ -119,27 +119,27 @@ class Handshake:
     def closed(self, link: LinkId, reason: str, out: list[Effect]) -> None:
         """Forget a link, and drop its batches that are not already being persisted (R2)."""
         state = self._state
-        self._greeting.pop(link, None)
+        self._idle_deadlines.pop(link, None)
         if link != state.link:
             return
         state.link = None
-        self._forget_proof(LinkPhase.ALONE)
+        self._reset_matching(LinkPhase.ALONE)
         self._health.link_lost()
         text = f"link to master {state.master_url} ended: {reason}"
-        self._say(LogMessage(LogLevel.WARNING, text, LogEvent.LINK_LOST), out)
+        self._log_once(LogMessage(LogLevel.WARNING, text, LogEvent.LINK_LOST), out)
 
-    def _say(self, message: LogMessage, out: list[Effect]) -> None:
+    def _log_once(self, message: LogMessage, out: list[Effect]) -> None:
         """Log a message only once until streaming starts, because redials would repeat it."""
-        if len(self._said) >= SAID_MAX:
-            self._said.clear()
-        if message.text not in self._said:
-            self._said.add(message.text)
+        if len(self._logged) >= LOGGED_LINES_MAX:
+            self._logged.clear()
+        if message.text not in self._logged:
+            self._logged.add(message.text)
             out.append(message)
 
     def refused(self, refusal: Refusal, out: list[Effect]) -> None:
         """Log the leader's refusal, which may be repeated on every redial."""
         text = f"the master refused this node: {refusal.detail}"
-        self._say(LogMessage(LogLevel.ERROR, text), out)
+        self._log_once(LogMessage(LogLevel.ERROR, text), out)
 
     # --- welcome and report -------------------------------------------------------------
 
@@ -149,14 +149,14 @@ class Handshake:
         refusal = self._refusal(welcome)
         if refusal is not None:
             text = f"refused master {welcome.url}: {refusal.detail}"
-            self._say(LogMessage(LogLevel.WARNING, text, LogEvent.LINK_REFUSED), out)
+            self._log_once(LogMessage(LogLevel.WARNING, text, LogEvent.LINK_REFUSED), out)
             out.append(Send(link, refusal))
             self.close(link, refusal.detail, out)
             return
         if state.link is not None and state.link != link:
             # Close the old link before reporting, or its late batches could move the head (R2).
             self.close(state.link, "a newer link took its place", out)
-        self._greeting.pop(link, None)
+        self._idle_deadlines.pop(link, None)
         if state.link != link:
             self._reports = 0
         state.link = link
@@ -165,7 +165,7 @@ class Handshake:
         self._health.contact(state.now)
         text = f"following master {welcome.url} in epoch {welcome.epoch}"
         fields: dict[str, str | int] = {"peer": welcome.url, "epoch": welcome.epoch}
-        self._say(LogMessage(LogLevel.INFO, text, LogEvent.MASTER_ACCEPTED, fields), out)
+        self._log_once(LogMessage(LogLevel.INFO, text, LogEvent.MASTER_ACCEPTED, fields), out)
         if state.log_id is None:
             state.log_id = welcome.log_id
             out.append(StoreLogId(welcome.log_id))
@@ -204,10 +204,10 @@ class Handshake:
             return Refusal(RefusalKind.OTHER_LOG, detail)
         # A node that has only heard of an epoch has not accepted a leader for it.
         has_master = bool(state.epoch_owner) and not state.is_elected
-        is_others = has_master and state.epoch_owner != epoch_owner(
+        has_other_owner = has_master and state.epoch_owner != epoch_owner(
             welcome.node_id, welcome.incarnation
         )
-        if welcome.epoch < state.epoch or (welcome.epoch == state.epoch and is_others):
+        if welcome.epoch < state.epoch or (welcome.epoch == state.epoch and has_other_owner):
             detail = f"epoch {state.epoch} of node {state.epoch_owner} is known here"
             return Refusal(RefusalKind.STALE_EPOCH, detail, state.epoch, state.epoch_owner)
         return None
@@ -222,10 +222,10 @@ class Handshake:
         """Restart log matching on the leader's current link (R3)."""
         if self._state.link is None:
             return
-        self._forget_proof(LinkPhase.JOINING)
+        self._reset_matching(LinkPhase.JOINING)
         self.maybe_report(out)
 
-    def _forget_proof(self, phase: LinkPhase) -> None:
+    def _reset_matching(self, phase: LinkPhase) -> None:
         state = self._state
         state.phase = phase
         state.verified_id = NO_ENTRY
@@ -237,7 +237,7 @@ class Handshake:
         state = self._state
         if state.phase is not LinkPhase.JOINING or not self._is_epoch_stored:
             return
-        if state.receive_buffer.is_storing or self._is_cutting or state.repair.is_storing:
+        if state.receive_buffer.is_storing or self._is_truncating or state.repair.is_storing:
             return
         assert state.link is not None
         state.phase = LinkPhase.PROVING
@@ -246,8 +246,8 @@ class Handshake:
         damage = tuple(state.repair.damage)
         log_end = state.durable.position if damage else None
         missing_id = state.repair.missing_id
-        told = (self._reports, log_end, missing_id, state.has_lost_tail)
-        report = LogReport(head, state.known_committed, damage, *told)
+        details = (self._reports, log_end, missing_id, state.has_lost_tail)
+        report = LogReport(head, state.known_committed, damage, *details)
         self._reports += 1
         out.append(Send(state.link, report))
 
@@ -268,7 +268,7 @@ class Handshake:
             self.close(link, f"a stream after {after} does not fit {state.good_head}", out)
             return
         if not state.repair.damage:
-            self._said.clear()
+            self._logged.clear()
         state.verified_id = after.last_id
         state.receive_buffer.restart(after)
         if not state.repair.damage:
@@ -307,23 +307,25 @@ class Handshake:
         is_trimmed = state.durable.last_id < cut.first_id
         self._truncate(to, out, is_trimmed=is_trimmed, is_spare=is_spare)
 
-    def maybe_part(self, link: LinkId, beat: Heartbeat, out: list[Effect]) -> None:
+    def maybe_truncate_past_leader(
+        self, link: LinkId, heartbeat: Heartbeat, out: list[Effect]
+    ) -> None:
         """Truncate at a damaged range that extends past the end of a serving leader's log (R3)."""
         state = self._state
-        beyond = state.repair.beyond(link, beat.committed_id)
-        if link == state.link and beat.epoch == state.epoch and beyond is not None:
+        beyond = state.repair.beyond(link, heartbeat.committed_id)
+        if link == state.link and heartbeat.epoch == state.epoch and beyond is not None:
             assert beyond.last_id is not None, "good batches stand behind it"
-            self._part(beyond, EntryId(beyond.last_id + 1), out)
+            self._truncate_or_refuse(beyond, EntryId(beyond.last_id + 1), out)
 
-    def led_elsewhere(self, damage: Damage, out: list[Effect]) -> None:
+    def handle_divergent_repair(self, damage: Damage, out: list[Effect]) -> None:
         """Handle a repair whose batches do not chain to the batches after the damage (R3).
 
         The leader then has a different entry at the end of the damaged range.
         """
         assert damage.last_id is not None, "good batches stand behind it"
-        self._part(damage, damage.last_id, out)
+        self._truncate_or_refuse(damage, damage.last_id, out)
 
-    def _part(self, damage: Damage, differs_from: EntryId, out: list[Effect]) -> None:
+    def _truncate_or_refuse(self, damage: Damage, differs_from: EntryId, out: list[Effect]) -> None:
         """Truncate a damaged range and everything after it, as an uncommitted tail.
 
         If an entry from `differs_from` on is known to be committed, refuse the leader instead.
@@ -345,26 +347,26 @@ class Handshake:
     def truncate_damaged_tail(self, out: list[Effect]) -> None:
         """Truncate damage that no intact batch follows, without waiting for a leader."""
         damage = self._state.repair.damage
-        if damage and damage[0].last_id is None and not self._is_cutting:
+        if damage and damage[0].last_id is None and not self._is_truncating:
             self._truncate(damage[0].before, out)
 
     def _truncate(
         self, to: Head, out: list[Effect], *, is_trimmed: bool = False, is_spare: bool = False
     ) -> None:
-        self._is_cutting = True
+        self._is_truncating = True
         if self._state.link is not None:
             self._state.phase = LinkPhase.JOINING
         out.append(TruncateLog(to, is_trimmed, is_spare))
 
-    def cut_refused(self, out: list[Effect]) -> None:
+    def handle_truncate_refused(self, out: list[Effect]) -> None:
         """Report again, because damage before the truncation point must be repaired first."""
-        self._is_cutting = False
+        self._is_truncating = False
         self.maybe_report(out)
 
-    def cut_done(self, head: Head, out: list[Effect]) -> None:
+    def handle_truncated(self, head: Head, out: list[Effect]) -> None:
         """Adopt `head` as the end of the truncated log, and report again (R3, R14)."""
         state = self._state
-        self._is_cutting = False
+        self._is_truncating = False
         is_shorter = state.durable != head
         state.durable = head
         # Truncating a damaged tail can remove visible entries. They reappear once refetched.

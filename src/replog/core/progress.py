@@ -18,7 +18,7 @@ WINDOW_BYTES_MAX = 32 * 1024 * 1024
 """The limit for any injected delay, because the follower buffers the window in memory."""
 FRAME_BYTES = 1024 * 1024
 """The size limit of a `Batches` message, unless a single batch is larger (R4)."""
-WORTH_BYTES = FRAME_BYTES // 2
+FRAME_BYTES_MIN = FRAME_BYTES // 2
 """With less free window than this, wait: a small frame costs as many steps as a full one."""
 
 
@@ -68,7 +68,8 @@ class Peer:
         match_head: its durable head, verified on the current link (Raft: matchIndex); None until
             the logs have been matched (R6).
         last_known: its last reported head on any link; only for display.
-        told_id: the highest commit index that it reported on any link, even for entries it lost.
+        reported_commit_id: the highest commit index that it reported on any link, even for entries
+            it lost.
         parted_at: if its committed entries diverge from this log, its last epoch and the last
             shared id. It is reset once the logs match again.
         missing_id: it lacks the entries up to this id, and does not count for them.
@@ -100,7 +101,7 @@ class Peer:
     match_head: Head | None = None
     damaged_from: EntryId | None = None
     missing_id: EntryId = NO_ENTRY
-    told_id: EntryId = NO_ENTRY
+    reported_commit_id: EntryId = NO_ENTRY
     parted_at: Position | None = None
     sent_commit: EntryId = NO_ENTRY
     delay_s: float = 0.0
@@ -108,7 +109,7 @@ class Peer:
     opened_at: Tick = Tick(0)
     last_known: Head | None = None
     history: deque[tuple[EntryId, Tick]] = field(default_factory=_new_history)
-    said_health: Health | None = None
+    logged_health: Health | None = None
 
     @property
     def is_active(self) -> bool:
@@ -128,14 +129,14 @@ class Peer:
         return self.state
 
     @property
-    def has_spoken(self) -> bool:
+    def has_reported(self) -> bool:
         """Whether the follower has reported its log since this leader started (R8)."""
         tells_now = self.state in {LinkState.AHEAD, LinkState.REPAIRING}
         is_known = self.reported or self.is_this_master or tells_now
         return is_known or self.verdict is LinkState.DIVERGED
 
     @property
-    def is_kept_waiting(self) -> bool:
+    def is_awaiting_welcome(self) -> bool:
         """Whether the follower has sent `Hello` and is silent only because it awaits `Welcome`."""
         return self.state is LinkState.GREETING and self.hello is not None
 
@@ -144,7 +145,7 @@ class Peer:
 
         The timeout starts no earlier than the link, so that an unhealthy peer can reconnect.
         """
-        if self.link is None or self.is_kept_waiting:
+        if self.link is None or self.is_awaiting_welcome:
             return False
         return now - max(self.opened_at, self.health.silent_since) >= UNHEALTHY_AFTER
 
@@ -172,7 +173,7 @@ class Peer:
     def room(self) -> int:
         """The size limit of the next frame; 0 if an acknowledgement must arrive first (R4)."""
         room = self.window - self.in_flight
-        return 0 if self.in_flight and room < WORTH_BYTES else min(room, FRAME_BYTES)
+        return 0 if self.in_flight and room < FRAME_BYTES_MIN else min(room, FRAME_BYTES)
 
     def link_opened(self, link: LinkId, now: Tick) -> None:
         """Start a new link and discard the progress of the previous one (R6)."""
@@ -191,9 +192,9 @@ class Peer:
         self.node_id = None
         self.heard_at = Tick(0)
         self.hello = None
-        self.restart_proof()
+        self.restart_matching()
 
-    def restart_proof(self) -> None:
+    def restart_matching(self) -> None:
         """Discard the match index and the frames in flight, before a new report (R3)."""
         self.report = None
         self.search = None
@@ -214,7 +215,9 @@ class Peer:
         if self.report is not None and self.report.damage:
             return  # the entries after the damage may still diverge
         if self.verdict is LinkState.DIVERGED and self.report is not None:
-            self.told_id = self.report.committed_id  # its divergent log has been replaced
+            self.reported_commit_id = (
+                self.report.committed_id
+            )  # its divergent log has been replaced
         self.verdict = None
         self.parted_at = None
         self.problem = ""
@@ -232,11 +235,11 @@ class Peer:
 
         Returns None if it has not, or if that acknowledgement has left `history`.
         """
-        place = bisect_left(self.history, (id, Tick(0)))
-        is_forgotten = place == 0 and len(self.history) == HISTORY_MAX
-        if place == len(self.history) or is_forgotten:
+        position = bisect_left(self.history, (id, Tick(0)))
+        is_forgotten = position == 0 and len(self.history) == HISTORY_MAX
+        if position == len(self.history) or is_forgotten:
             return None
-        return self.history[place][1]
+        return self.history[position][1]
 
     def acknowledge(self, head: Head, *, now: Tick) -> None:
         """Advance the match index to `head` and free the send window up to it.

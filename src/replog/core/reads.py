@@ -14,7 +14,7 @@ from replog.core.messages import ReadIndexRequest, ReadIndexResponse
 from replog.core.state import LinkPhase, RaftState
 from replog.core.types import NO_ENTRY, EntryId, Tick, earliest_deadline, ticks
 
-ASK_AFTER = ticks(0.05)
+READ_INDEX_AFTER = ticks(0.05)
 """How long a read waits for a commit update before the follower requests a read index.
 
 This is much longer than a sync, so that a busy cluster sends no such requests.
@@ -25,8 +25,8 @@ class FollowerReads:
     """Tracks a follower's waiting reads and its replication lag.
 
     Attributes:
-        level_at: the last tick at which this node showed all that its leader had committed; None if
-            it has not caught up since it started.
+        caught_up_at: the last tick at which this node showed all that its leader had committed;
+            None if it has not caught up since it started.
     """
 
     def __init__(self, state: RaftState, health: FailureDetector) -> None:
@@ -35,12 +35,12 @@ class FollowerReads:
         self._waiting = WaitingReads()
         self._fresh = FreshReads()
         self._has_targets = False
-        self._barrier = 0
-        self._taken_up_at = state.now
+        self._request_number = 0
+        self._last_served_at = state.now
         self._asked_at: Tick | None = None
         self._ask_again_at = state.now
-        self._heard: tuple[EntryId, Tick] | None = None
-        self.level_at: Tick | None = None
+        self._leader_commit_at: tuple[EntryId, Tick] | None = None
+        self.caught_up_at: Tick | None = None
 
     @property
     def has_master(self) -> bool:
@@ -51,13 +51,13 @@ class FollowerReads:
         """
         state = self._state
         is_alive = state.link is not None and self._health.state is not Health.UNHEALTHY
-        gives_news = state.now - self._taken_up_at < UNHEALTHY_AFTER
-        return is_alive and gives_news and not state.is_stopping
+        sends_updates = state.now - self._last_served_at < UNHEALTHY_AFTER
+        return is_alive and sends_updates and not state.is_stopping
 
     @property
     def lag(self) -> Tick | None:
         """Ticks since this node was last caught up with its leader."""
-        return None if self.level_at is None else Tick(self._state.now - self.level_at)
+        return None if self.caught_up_at is None else Tick(self._state.now - self.caught_up_at)
 
     def requested(self, event: ReadRequested, out: list[Effect]) -> None:
         """Serve a read, or queue it until all possibly acknowledged entries are visible (R7)."""
@@ -69,9 +69,9 @@ class FollowerReads:
             else:
                 self._waiting.add(event.request, state.good_id, arrived=state.now)
             return
-        is_late = self._is_late(event.max_lag)
+        is_late = self._exceeds_lag(event.max_lag)
         asks_master = event.is_linearizable or is_late
-        if asks_master and not self._can_ask:
+        if asks_master and not self._can_request_read_index:
             self._answer(event.request, out, is_met=False)
             return
         target = state.good_id if self.has_master else NO_ENTRY
@@ -80,14 +80,14 @@ class FollowerReads:
             event.request,
             event.min_id,
             max(target, event.min_id),
-            self._ask(out) if asks_master else None,
+            self._request_read_index(out) if asks_master else None,
             earliest_deadline(state.now, event.timeout, event.max_lag if is_late else None),
             event.max_lag,
             is_alone=not self.has_master,
         )
         self._fresh.add(read)
 
-    def _is_late(self, max_lag: Tick | None) -> bool:
+    def _exceeds_lag(self, max_lag: Tick | None) -> bool:
         return max_lag is not None and (self.lag is None or self.lag > max_lag)
 
     def _reached(self, read: FreshRead, out: list[Effect]) -> None:
@@ -98,49 +98,49 @@ class FollowerReads:
                 self._has_targets = True
                 self._fresh.add(read)
                 return
-        if not self._is_late(read.max_lag):
+        if not self._exceeds_lag(read.max_lag):
             self._answer(read.request, out)
             return
-        if not self._can_ask:
+        if not self._can_request_read_index:
             self._answer(read.request, out, is_met=False)
             return
         assert read.max_lag is not None
         soon = Tick(self._state.now + read.max_lag)
         read.deadline = soon if read.deadline is None else min(read.deadline, soon)
-        read.barrier = self._ask(out)
+        read.barrier = self._request_read_index(out)
         self._fresh.add(read)
 
     @property
-    def _can_ask(self) -> bool:
+    def _can_request_read_index(self) -> bool:
         return self.has_master and self._state.phase is LinkPhase.STREAMING
 
-    def _ask(self, out: list[Effect]) -> int:
+    def _request_read_index(self, out: list[Effect]) -> int:
         """Request a read index, and return the number of the request to wait for.
 
         One request is in flight at a time. It proves nothing about a read that arrived after it was
         sent, so such a read waits for the next one.
         """
         if self._asked_at is not None:
-            return self._barrier + 1
+            return self._request_number + 1
         state = self._state
         assert state.link is not None
-        self._barrier += 1
+        self._request_number += 1
         self._asked_at = state.now
-        out.append(Send(state.link, ReadIndexRequest(state.epoch, self._barrier)))
-        return self._barrier
+        out.append(Send(state.link, ReadIndexRequest(state.epoch, self._request_number)))
+        return self._request_number
 
-    def marked(self, mark: ReadIndexResponse, out: list[Effect]) -> None:
+    def marked(self, response: ReadIndexResponse, out: list[Effect]) -> None:
         """Handle the leader's read index response."""
-        if mark.number != self._barrier or self._asked_at is None:
+        if response.number != self._request_number or self._asked_at is None:
             return
         asked_at, self._asked_at = self._asked_at, None
-        if mark.committed_id is None:
-            self._give_up(out)
+        if response.committed_id is None:
+            self._fail_read_index_waiters(out)
             return
-        self.heard(mark.committed_id, at=asked_at)
-        self._fresh.marked(mark.number, mark.committed_id)
-        if self._fresh.awaits(self._barrier + 1):
-            self._ask(out)
+        self.heard(response.committed_id, at=asked_at)
+        self._fresh.marked(response.number, response.committed_id)
+        if self._fresh.awaits(self._request_number + 1):
+            self._request_read_index(out)
 
     def heard(self, committed_id: EntryId, *, at: Tick) -> None:
         """Record that the leader's commit index was at most `committed_id` at local tick `at`.
@@ -148,21 +148,23 @@ class FollowerReads:
         `at` is when this node sent the message that the leader responded to. Using the arrival time
         instead would make a follower on a slow link look fresher than it is.
         """
-        if self._heard is None:
-            self._heard = (committed_id, at)
+        if self._leader_commit_at is None:
+            self._leader_commit_at = (committed_id, at)
 
     def advance(self, out: list[Effect]) -> None:
         """Update the lag and serve the reads that may proceed. Called after every event."""
         state = self._state
         if state.phase is LinkPhase.STREAMING:
-            self._taken_up_at = state.now
-            if self._heard is not None and state.visible >= self._heard[0]:
-                self.level_at = max(self.level_at or self._heard[1], self._heard[1])
-                self._heard = None
+            self._last_served_at = state.now
+            if self._leader_commit_at is not None and state.visible >= self._leader_commit_at[0]:
+                self.caught_up_at = max(
+                    self.caught_up_at or self._leader_commit_at[1], self._leader_commit_at[1]
+                )
+                self._leader_commit_at = None
         else:
             if state.phase not in {LinkPhase.JOINING, LinkPhase.PROVING}:
-                self._taken_up_at = state.now
-            self._heard = self._asked_at = None
+                self._last_served_at = state.now
+            self._leader_commit_at = self._asked_at = None
         if not (self._waiting.targets or self._fresh.waiting or self._has_targets):
             return
         visible = state.visible
@@ -177,7 +179,7 @@ class FollowerReads:
             self._fresh.clip(NO_ENTRY)
         if self._fresh.waiting:
             if self._state.phase is not LinkPhase.STREAMING or not self.has_master:
-                self._give_up(out)
+                self._fail_read_index_waiters(out)
             for read in self._fresh.reached(visible):
                 self._reached(read, out)
             for request in self._fresh.expired(self._state.now):
@@ -189,19 +191,26 @@ class FollowerReads:
     def _release(self, out: list[Effect]) -> None:
         """Serve the reads that see all that was committed when they arrived.
 
-        A commit update waits for the leader's sync. If that takes longer than `ASK_AFTER`, the
-        follower requests a read index instead.
+        A commit update waits for the leader's sync. If that takes longer than `READ_INDEX_AFTER`,
+        the follower requests a read index instead.
         """
-        if self.level_at is not None:
-            for request in self._waiting.arrived_before(self.level_at):
+        if self.caught_up_at is not None:
+            for request in self._waiting.arrived_before(self.caught_up_at):
                 self._answer(request, out)
         oldest, now = self._waiting.oldest, self._state.now
-        is_due = oldest is not None and now >= max(Tick(oldest + ASK_AFTER), self._ask_again_at)
-        if is_due and self._can_ask and self._heard is None and self._asked_at is None:
-            self._ask_again_at = Tick(now + ASK_AFTER)
-            self._ask(out)
+        is_due = oldest is not None and now >= max(
+            Tick(oldest + READ_INDEX_AFTER), self._ask_again_at
+        )
+        if (
+            is_due
+            and self._can_request_read_index
+            and self._leader_commit_at is None
+            and self._asked_at is None
+        ):
+            self._ask_again_at = Tick(now + READ_INDEX_AFTER)
+            self._request_read_index(out)
 
-    def _give_up(self, out: list[Effect]) -> None:
+    def _fail_read_index_waiters(self, out: list[Effect]) -> None:
         """Fail the reads that wait for a read index, because no leader can supply one."""
         self._asked_at = None
         for request in self._fresh.unanswerable():
@@ -210,14 +219,14 @@ class FollowerReads:
     def clip(self, good_id: EntryId) -> None:
         """Stop reads from waiting for entries after `good_id`, which are gone (R3, R13)."""
         if good_id < self._state.shown:  # the whole log was trimmed, so it is not caught up
-            self.level_at = None
+            self.caught_up_at = None
         self._waiting.clip(good_id)
         self._fresh.clip(good_id)
 
     def damaged(self, good_id: EntryId) -> None:
         """Handle damage that hides entries: this node is no longer caught up (R13)."""
         self.clip(good_id)
-        self.level_at = None
+        self.caught_up_at = None
 
     def abandon(self, request: RequestId) -> None:
         """Forget a read whose client disconnected."""
@@ -259,11 +268,11 @@ class WaitingReads:
             self.abandon(request)
             yield request
 
-    def arrived_before(self, level_at: Tick) -> Iterator[RequestId]:
+    def arrived_before(self, caught_up_at: Tick) -> Iterator[RequestId]:
         """Remove and yield the reads that arrived before this node was last caught up."""
         while self.targets:
             request = next(iter(self.targets))
-            if self._arrived[request] >= level_at:
+            if self._arrived[request] >= caught_up_at:
                 return
             self.abandon(request)
             yield request
@@ -316,7 +325,7 @@ class FreshReads:
         self.waiting: dict[RequestId, FreshRead] = {}
         self._by_id: list[tuple[EntryId, RequestId]] = []
         self._by_deadline: list[tuple[Tick, RequestId]] = []
-        self._by_barrier: dict[int, list[RequestId]] = {}
+        self._by_round: dict[int, list[RequestId]] = {}
 
     def add(self, read: FreshRead) -> None:
         self.waiting[read.request] = read
@@ -325,15 +334,15 @@ class FreshReads:
         if read.barrier is None:
             heapq.heappush(self._by_id, (read.needed, read.request))
         else:
-            self._by_barrier.setdefault(read.barrier, []).append(read.request)
+            self._by_round.setdefault(read.barrier, []).append(read.request)
 
     def awaits(self, barrier: int) -> bool:
         """Return whether a read waits for the response to request number `barrier`."""
-        return barrier in self._by_barrier
+        return barrier in self._by_round
 
     def marked(self, barrier: int, committed_id: EntryId) -> None:
         """Set the target of the reads that waited for `barrier` to the read index."""
-        for request in self._by_barrier.pop(barrier, ()):
+        for request in self._by_round.pop(barrier, ()):
             read = self.waiting.get(request)
             if read is not None:
                 read.barrier = None
@@ -368,17 +377,17 @@ class FreshReads:
 
     def unanswerable(self) -> Iterator[RequestId]:
         """Remove and yield the reads that wait for a read index."""
-        for requests in self._by_barrier.values():
+        for requests in self._by_round.values():
             for request in requests:
                 if self.waiting.pop(request, None) is not None:
                     yield request
-        self._by_barrier.clear()
+        self._by_round.clear()
 
     def all(self) -> Iterator[RequestId]:
         """Remove and yield every read."""
         waiting, self.waiting = self.waiting, {}
         self._sweep()
-        self._by_barrier.clear()
+        self._by_round.clear()
         yield from waiting
 
     def abandon(self, request: RequestId) -> None:
@@ -390,7 +399,7 @@ class FreshReads:
         """Drop the heap items of finished reads, to bound memory."""
         limit = 2 * len(self.waiting) + 64
         if len(self._by_id) > limit:
-            self._by_id = [place for place in self._by_id if place[1] in self.waiting]
+            self._by_id = [item for item in self._by_id if item[1] in self.waiting]
             heapq.heapify(self._by_id)
         if len(self._by_deadline) > limit:
             self._by_deadline = [due for due in self._by_deadline if due[1] in self.waiting]

@@ -15,10 +15,10 @@ from replog.core.types import NO_ENTRY, EntryId, Head, Tick, ticks
 
 DiskEvent = LogStartChanged | DamageRepaired | RepairFailed
 
-ASK_AGAIN_AFTER = ticks(5.0)
+RETRY_AFTER = ticks(5.0)
 """How long to wait after every connected node has failed to supply a range."""
 
-GO_ON_AFTER = ticks(0.2)
+NEXT_FETCH_AFTER = ticks(0.2)
 """The pause before trying the next node or segment, which leaves time for other work."""
 
 
@@ -36,8 +36,8 @@ class LogRepair:
         is_asking: that fetch has had no `FetchEnd` yet.
         arrived: the batches received for the range, in order.
         is_storing: a `Repair` effect is outstanding.
-        asks_beyond: the peer has no batch that ends where the range does, so the fetch has no upper
-            bound. The response shows whether the logs diverge there.
+        is_open_ended: the peer has no batch that ends where the range does, so the fetch has no
+            upper bound. The response shows whether the logs diverge there.
     """
 
     damage: list[Damage] = field(default_factory=list)
@@ -46,14 +46,14 @@ class LogRepair:
     is_asking: bool = False
     arrived: list[Batches] = field(default_factory=list)
     is_storing: bool = False
-    asks_beyond: bool = False
+    is_open_ended: bool = False
     last_said: str = ""
     _wanted: Damage | None = None
-    _is_beginning: bool = False
+    _is_log_start: bool = False
     _after: Head | None = None
     _has_grown: bool = False
     _untried: list[LinkId] = field(default_factory=list)
-    _again_at: Tick = Tick(0)
+    _retry_at: Tick = Tick(0)
 
     @property
     def damaged_from(self) -> EntryId | None:
@@ -70,7 +70,7 @@ class LogRepair:
         if ranges is None:
             return False
         self.damage = ranges
-        self._again_at = Tick(0)
+        self._retry_at = Tick(0)
         out.append(LogMessage(LogLevel.ERROR, describe_damage(damage)))
         return True
 
@@ -78,7 +78,7 @@ class LogRepair:
         """Forget the ranges that a truncation to `head` has removed."""
         self.damage = [other for other in self.damage if other.before.last_id < head.last_id]
 
-    def _moved(self, event: LogStartChanged, out: list[Effect]) -> None:
+    def _handle_log_start(self, event: LogStartChanged, out: list[Effect]) -> None:
         """Record the new log start, and log which entries went missing or came back."""
         before, self.missing = self.missing_id, event.missing
         if event.missing is not None and self.missing_id > before:
@@ -93,7 +93,7 @@ class LogRepair:
 
     def begin(self, link: LinkId, now: Tick, out: list[Effect]) -> None:
         """Fetch from a newly connected node without waiting for the retry delay."""
-        self._again_at = now
+        self._retry_at = now
         self.tick((link,), now, out)
 
     def tick(self, links: Sequence[LinkId], now: Tick, out: list[Effect]) -> None:
@@ -105,19 +105,19 @@ class LogRepair:
         if wanted is None or wanted.last_id is None:
             # A damaged tail has no later hash to verify against. The leader's stream replaces it.
             return
-        if self.is_asking or not links or now < self._again_at:
+        if self.is_asking or not links or now < self._retry_at:
             return
         self._untried = [link for link in self._untried if link in links] or list(links)
         self.link = self._untried.pop(0)
-        self._wanted, self._is_beginning = wanted, not self.damage
-        self._after = None if self._is_beginning else wanted.before
-        self.asks_beyond = False
+        self._wanted, self._is_log_start = wanted, not self.damage
+        self._after = None if self._is_log_start else wanted.before
+        self.is_open_ended = False
         self.arrived.clear()
-        self._ask(self.link, wanted, out)
+        self._fetch(self.link, wanted, out)
 
-    def _ask(self, link: LinkId, wanted: Damage, out: list[Effect]) -> None:
+    def _fetch(self, link: LinkId, wanted: Damage, out: list[Effect]) -> None:
         self.is_asking, self._has_grown = True, False
-        out.append(Send(link, Fetch(self._after, None if self.asks_beyond else wanted.last_id)))
+        out.append(Send(link, Fetch(self._after, None if self.is_open_ended else wanted.last_id)))
 
     def heard(
         self, link: LinkId, message: Batches | FetchEnd, now: Tick, out: list[Effect]
@@ -127,7 +127,7 @@ class LogRepair:
         if link != self.link or not self.is_asking or wanted is None or wanted.last_id is None:
             return False
         end = message.head if isinstance(message, Batches) else message.after
-        if end.last_id > wanted.last_id and not self.asks_beyond:
+        if end.last_id > wanted.last_id and not self.is_open_ended:
             return False
         if isinstance(message, Batches):
             if self._after not in {None, message.after}:
@@ -139,21 +139,21 @@ class LogRepair:
             self.is_asking, self.is_storing = False, True
             out.append(Repair(wanted, tuple(self.arrived)))
             self.arrived.clear()
-        elif self._has_grown or self._may_ask_beyond(message):
-            self.asks_beyond = not self._has_grown
-            self._ask(link, wanted, out)
+        elif self._has_grown or self._can_fetch_open_ended(message):
+            self.is_open_ended = not self._has_grown
+            self._fetch(link, wanted, out)
         else:
-            self._rest(now, "no linked node can give the damaged range now; trying on", out)
+            self._back_off(now, "no linked node can give the damaged range now; trying on", out)
         return True
 
-    def _may_ask_beyond(self, end: FetchEnd) -> bool:
-        return end.found and not self.asks_beyond and not self._is_beginning
+    def _can_fetch_open_ended(self, end: FetchEnd) -> bool:
+        return end.found and not self.is_open_ended and not self._is_log_start
 
-    def _rest(self, now: Tick, why: str, out: list[Effect]) -> None:
+    def _back_off(self, now: Tick, why: str, out: list[Effect]) -> None:
         """Schedule the next attempt, and log a new reason for failure once all nodes were tried."""
         self.is_asking = self.is_storing = False
-        self._again_at = Tick(now + (GO_ON_AFTER if self._untried else ASK_AGAIN_AFTER))
-        if not (self._is_beginning or self._untried or why == self.last_said):
+        self._retry_at = Tick(now + (NEXT_FETCH_AFTER if self._untried else RETRY_AFTER))
+        if not (self._is_log_start or self._untried or why == self.last_said):
             self.last_said = why
             out.append(LogMessage(LogLevel.ERROR, why))
 
@@ -163,7 +163,7 @@ class LogRepair:
         `committed_id` is the end of that serving leader's log. The leader could not supply the
         range, so the entries after the range were never committed.
         """
-        had_nothing = self.asks_beyond and link == self.link and not self.is_asking
+        had_nothing = self.is_open_ended and link == self.link and not self.is_asking
         if not had_nothing or self.is_storing or self._wanted not in self.damage[:1]:
             return None
         last_id = self.damage[0].last_id
@@ -174,15 +174,15 @@ class LogRepair:
     def told(self, event: DiskEvent, now: Tick, out: list[Effect]) -> bool:
         """Handle a disk event about the log start. Return False if it is about a damaged range."""
         if isinstance(event, LogStartChanged):
-            self._moved(event, out)
+            self._handle_log_start(event, out)
             return True
-        if not self._is_beginning or event.damage != self._wanted:
+        if not self._is_log_start or event.damage != self._wanted:
             return False
         if isinstance(event, RepairFailed):
-            self._rest(now, event.reason, out)
+            self._back_off(now, event.reason, out)
         else:
             self.is_storing = False
-            self._again_at = Tick(now + GO_ON_AFTER)
+            self._retry_at = Tick(now + NEXT_FETCH_AFTER)
         return True
 
     def repaired(self, damage: Damage) -> None:
@@ -191,7 +191,7 @@ class LogRepair:
         self.damage = [other for other in self.damage if other.before != damage.before]
 
     def failed(self, now: Tick, reason: str, out: list[Effect]) -> None:
-        self._rest(now, f"repair failed: {reason}; trying on", out)
+        self._back_off(now, f"repair failed: {reason}; trying on", out)
 
 
 # --- merging and describing damage ------------------------------------------------------------

@@ -48,7 +48,7 @@ WELCOMED = frozenset(
         LinkState.STREAMING,
     }
 )
-_SAID_OF_HEALTH = {
+_HEALTH_TEXT = {
     Health.HEALTHY: "is back",
     Health.SUSPECTED: "may be away",
     Health.UNHEALTHY: "is away",
@@ -108,7 +108,7 @@ class Replicator:
             out.append(LogMessage(LogLevel.WARNING, text, LogEvent.LINK_LOST))
         peer.link_closed()
         if peer.health.link_lost():
-            self._say_health(peer, out)
+            self._log_health(peer, out)
 
     def dial_failed(self, index: PeerIndex, reason: str, out: list[Effect]) -> None:
         peer = self.peers[index]
@@ -176,8 +176,8 @@ class Replicator:
         members = (state.url, *(self._urls or (other.url for other in self.peers)))
         peer.state = LinkState.PROVING
         self.contact(peer, out)
-        who = (state.log_id, state.node_id, self.epoch, state.url, members, state.incarnation)
-        out.append(Send(peer.link, Welcome(*who, accepted, state.peer_url, self._elects)))
+        identity = (state.log_id, state.node_id, self.epoch, state.url, members, state.incarnation)
+        out.append(Send(peer.link, Welcome(*identity, accepted, state.peer_url, self._elects)))
 
     # --- log matching -------------------------------------------------------------------
 
@@ -186,7 +186,7 @@ class Replicator:
         assert peer.link is not None
         if peer.report is not None and report.number < peer.report.number:
             return
-        peer.restart_proof()
+        peer.restart_matching()
         peer.report = report
         peer.searched_at = self._state.durable
         peer.last_known = report.head
@@ -218,7 +218,7 @@ class Replicator:
         if probed is None or event.heads != probed.heads:
             return  # This result is for an earlier probe.
         if peer.search.learn(event.heads, event.present):
-            self._part(peer, peer.search.shared, report, out)
+            self._resolve_mismatch(peer, peer.search.shared, report, out)
         else:
             self._probe(peer, out)
 
@@ -235,7 +235,9 @@ class Replicator:
         peer.search.probed = answer
         out.append(FindHeads(peer.link, answer.heads))
 
-    def _part(self, peer: Peer, shared: Head, report: LogReport, out: list[Effect]) -> None:
+    def _resolve_mismatch(
+        self, peer: Peer, shared: Head, report: LogReport, out: list[Effect]
+    ) -> None:
         """Stream, adopt, truncate or refuse, given the last batch that both logs share (R3, R8)."""
         assert peer.link is not None
         state = self._state
@@ -334,8 +336,12 @@ class Replicator:
         state, committed = self._state, self._state.committed_id
         batch = Batches(self.epoch, before, written.head, committed, written.payload)
         for peer in self.peers:
-            is_level = peer.sent is before and peer.state is LinkState.STREAMING
-            if not (is_level and written.payload and peer.room) or peer.is_sending or state.damage:
+            is_caught_up = peer.sent is before and peer.state is LinkState.STREAMING
+            if (
+                not (is_caught_up and written.payload and peer.room)
+                or peer.is_sending
+                or state.damage
+            ):
                 self.pump(peer, out)
                 continue
             assert peer.link is not None
@@ -378,7 +384,7 @@ class Replicator:
         peer.frame_sent(event.head, event.size, committed=event.committed_id)
         if not self.pump(peer, out):
             # The batch may have become durable here while its frame was read from disk.
-            self._tell(peer, out)
+            self._send_commit_update(peer, out)
 
     def acknowledged(self, peer: Peer, ack: Acknowledgement, out: list[Effect]) -> bool:
         """Advance the match index if the acknowledged hash matches. Return whether it did (R6)."""
@@ -407,12 +413,12 @@ class Replicator:
         for peer in self.peers:
             if peer.state is not LinkState.STREAMING:
                 continue
-            is_level = peer.sent == state.written and peer.room > 0
-            if batch_follows and is_level:
+            is_caught_up = peer.sent == state.written and peer.room > 0
+            if batch_follows and is_caught_up:
                 continue
-            self._tell(peer, out)
+            self._send_commit_update(peer, out)
 
-    def _tell(self, peer: Peer, out: list[Effect]) -> None:
+    def _send_commit_update(self, peer: Peer, out: list[Effect]) -> None:
         committed = self._state.committed_id
         if peer.sent_commit < min(peer.sent.last_id, committed):
             assert peer.link is not None
@@ -423,23 +429,23 @@ class Replicator:
 
     def contact(self, peer: Peer, out: list[Effect]) -> None:
         if peer.health.contact(self._state.now):
-            self._say_health(peer, out)
+            self._log_health(peer, out)
 
     def tick(self, now: Tick, out: list[Effect], *, is_authoritative: bool) -> None:
         """Send heartbeats and close the links that have timed out (R11).
 
         Only an authoritative leader echoes a follower's tick, from which the follower measures lag.
         """
-        is_beat = now >= self._next_heartbeat
-        if is_beat:
+        is_heartbeat_due = now >= self._next_heartbeat
+        if is_heartbeat_due:
             self._next_heartbeat = Tick(now + HEARTBEAT_INTERVAL)
         for peer in self.peers:
-            if not peer.is_kept_waiting and peer.health.tick(now):
-                self._say_health(peer, out)
+            if not peer.is_awaiting_welcome and peer.health.tick(now):
+                self._log_health(peer, out)
             if peer.is_silent(now):
                 self.drop(peer, "no sign of life for 5 s", out)
-            is_greeted = peer.state in WELCOMED or peer.is_kept_waiting
-            if is_beat and is_greeted and peer.link is not None:
+            is_greeted = peer.state in WELCOMED or peer.is_awaiting_welcome
+            if is_heartbeat_due and is_greeted and peer.link is not None:
                 out.append(
                     Send(peer.link, self._heartbeat(peer, is_authoritative=is_authoritative))
                 )
@@ -449,15 +455,15 @@ class Replicator:
         first_id = self._state.retention.first_id
         return Heartbeat(self.epoch, committed_id=self._state.visible, at=at, first_id=first_id)
 
-    def _say_health(self, peer: Peer, out: list[Effect]) -> None:
+    def _log_health(self, peer: Peer, out: list[Effect]) -> None:
         """Log the peer's health if it differs from the last one logged."""
-        if peer.health.state is not peer.said_health:
+        if peer.health.state is not peer.logged_health:
             # Log recovery at the same level as failure, so that a filter shows both.
-            is_first = peer.said_health is None and peer.health.state is Health.HEALTHY
-            peer.said_health = peer.health.state
+            is_first = peer.logged_health is None and peer.health.state is Health.HEALTHY
+            peer.logged_health = peer.health.state
             level = LogLevel.INFO if is_first else LogLevel.WARNING
-            said = "is there" if is_first else _SAID_OF_HEALTH[peer.health.state]
-            out.append(LogMessage(level, f"{peer.url} {said}", LogEvent.PEER_HEALTH_CHANGED))
+            status = "is there" if is_first else _HEALTH_TEXT[peer.health.state]
+            out.append(LogMessage(level, f"{peer.url} {status}", LogEvent.PEER_HEALTH_CHANGED))
 
     # --- write concern and quorum counts ------------------------------------------------
 

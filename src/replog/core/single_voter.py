@@ -7,21 +7,20 @@ followers have the missing entries. A leader that simply continued would reuse t
 
 The leader therefore goes through the phases of `StartupPhase` before it accepts appends:
 
-1. GATHERING: dial all followers and wait up to `GATHER_MAX` for each to send `Hello` or to refuse
-   the connection. A leader whose followers are down starts at once.
-2. OPENING: store an epoch above every epoch that it has stored or heard of. Followers store it
-   before they report their logs, so an earlier leader cannot extend a log that has been reported.
-3. FILLING: compare logs. If a follower's log extends this one, fetch the extra batches from the
-   most up-to-date follower (the donor) and adopt them.
-4. SERVING: accept appends, once no follower is known to hold more.
+1. GATHERING: dial all followers and wait up to `HELLO_WAIT_MAX` for each to send `Hello` or to
+refuse the connection. A leader whose followers are down starts at once. 2. OPENING: store an epoch
+above every epoch that it has stored or heard of. Followers store it before they report their logs,
+so an earlier leader cannot extend a log that has been reported. 3. FILLING: compare logs. If a
+follower's log extends this one, fetch the extra batches from the most up-to-date follower (the
+donor) and adopt them. 4. SERVING: accept appends, once no follower is known to hold more.
 
 Five safety rules apply. Each follows from a scenario:
 
 Lost tail. Suppose that the leader loses entries 8 to 10, follower A has up to 8 and B up to 10.
 Serving after hearing only A would reuse ids 9 and 10. So a leader with evidence of a loss waits for
-all followers (`must_hear_all`). The evidence is a damaged tail, a follower's higher commit index,
-an unknown epoch of this same node, or a take-over. The flag is persisted, because after adopting
-entry 8 and restarting, the log would look intact.
+all followers (`needs_all_reports`). The evidence is a damaged tail, a follower's higher commit
+index, an unknown epoch of this same node, or a take-over. The flag is persisted, because after
+adopting entry 8 and restarting, the log would look intact.
 
 Two leaders. An old leader may return after a take-over, or two processes may run on copies of one
 directory. An epoch therefore belongs to a node and its incarnation. A leader that learns of a rival
@@ -34,7 +33,7 @@ none if a follower holds a log, and becomes read-only if one shows up later (`fo
 
 Divergence. A leader restored from a backup may append while the followers are down. If a follower
 later reports different committed entries, neither log is truncated. The leader becomes read-only
-until an operator chooses one (`disputed`).
+until an operator chooses one (`describe_divergence`).
 
 Accepted loss. `--accept-loss` continues with this log. The leader persists the epoch and last id at
 which it did so (`accepted`), as it does after a completed recovery. It then ignores commit indexes
@@ -120,17 +119,17 @@ from replog.core.types import (
 )
 from replog.core.write_concern import WriteConcern, majority
 
-GATHER_MAX = ticks(2.0)
+HELLO_WAIT_MAX = ticks(2.0)
 """How long startup waits for a follower that neither responds nor refuses the connection."""
-FRESH_GATHER_MIN = ticks(1.0)
+EMPTY_LOG_WAIT_MIN = ticks(1.0)
 """How long a leader with an empty directory redials followers before it creates a log (R9)."""
-MENDED_WITHIN = ticks(30.0)
+REPAIR_WAIT_MAX = ticks(30.0)
 """How long a leader started with `--accept-loss` waits for followers that are repairing."""
 DONOR_BACKOFF = ticks(5.0)
 """How long a donor is skipped after a failed fetch."""
-SILENT_AFTER = ticks(10.0)
+FETCH_TIMEOUT = ticks(10.0)
 """How long a fetch may make no progress. A donor with a hung disk still sends heartbeats."""
-BEATS_BYTES = 4096
+HEARTBEAT_BYTES_MAX = 4096
 """A `BytesReceived` above this size is more than heartbeats, so a fetch is making progress."""
 
 
@@ -139,7 +138,7 @@ def epoch_above(known: Epoch, *, takes_over: bool) -> Epoch:
     return Epoch(known + (TAKE_OVER_STEP if takes_over else 1))
 
 
-NOT_PROVEN = frozenset({LinkState.PROVING, LinkState.CUTTING})
+UNMATCHED_STATES = frozenset({LinkState.PROVING, LinkState.CUTTING})
 
 
 class StartupPhase(StrEnum):
@@ -176,10 +175,10 @@ class SingleVoterLeader(Leader):
 
     Attributes:
         own: the owner of the epochs that this process opens: node id and incarnation.
-        heard: the epoch and owner that each follower last reported; None if its dial failed.
+        peer_epochs: the epoch and owner that each follower reported; None if its dial failed.
         claimed: the epoch being opened. `epoch` catches up once it is durable.
-        must_hear_all: followers may hold acknowledged entries that this log lacks, so all of them
-            must report before the leader serves.
+        needs_all_reports: followers may hold acknowledged entries that this log lacks, so all of
+            them must report before the leader serves.
         incomplete: why the log may lack entries; empty if it is complete.
         superseded: describes the rival leader's epoch; empty if there is none.
         foreign: describes a different log found on a peer; empty if there is none (R9).
@@ -191,12 +190,12 @@ class SingleVoterLeader(Leader):
     claimed = NO_EPOCH
     incomplete = superseded = foreign = ""
     has_served = False
-    _is_own_rival = _is_cutting = False
+    _is_own_rival = _is_truncating = False
     _foreign_at: PeerIndex | None = None
     _donor: Peer | None = None
     _donor_link: LinkId | None = None
-    _asked_after = GENESIS
-    _asked_at = Tick(0)
+    _fetch_start = GENESIS
+    _fetch_progress_at = Tick(0)
 
     def __init__(
         self,
@@ -229,23 +228,23 @@ class SingleVoterLeader(Leader):
         self._requires_quorum = terms.requires_quorum
         self._is_serving = True  # a single voter knows its commit index without a no-op
         state.commits_alone = not terms.follows
-        is_anothers = owner is not None and node_of(owner) != state.node_id
-        self._ends_another = takes_over and not self._is_fresh
-        self.must_hear_all = self._is_noted = (
-            has_lost_tail or self._ends_another
+        has_other_owner = owner is not None and node_of(owner) != state.node_id
+        self._replaces_leader = takes_over and not self._is_fresh
+        self.needs_all_reports = self._is_tail_loss_stored = (
+            has_lost_tail or self._replaces_leader
         ) and not accepts_loss
-        self.heard: dict[PeerIndex, tuple[Epoch, NodeId] | None] = {}
-        self._stood_above: set[PeerIndex] = set()
-        self._began = self._until = state.now
-        self._intake = ReceiveBuffer(expected=state.durable)
-        if is_anothers and not self._ends_another:
+        self.peer_epochs: dict[PeerIndex, tuple[Epoch, NodeId] | None] = {}
+        self._outbid_peers: set[PeerIndex] = set()
+        self._started_at = self._wait_until = state.now
+        self._receive_buffer = ReceiveBuffer(expected=state.durable)
+        if has_other_owner and not self._replaces_leader:
             self.superseded = f"this directory follows epoch {self.epoch} of another master"
 
-    def begin_alone(self, out: list[Effect]) -> None:
+    def start_single_voter(self, out: list[Effect]) -> None:
         """Start up. Must be called before the first event."""
         if not self._commit(out):
             out.append(MakeVisible(self.state.visible))  # every leader reports this at startup
-        self._say_deposed(out)
+        self._log_if_deposed(out)
         self._maybe_open(out)
 
     # --- state read by the append pipeline ------------------------------------------------
@@ -262,28 +261,28 @@ class SingleVoterLeader(Leader):
 
     def deposed(self) -> Refused | None:
         if self.foreign and self._lost_its_log:
-            detail = other_log(self.foreign, has_log=self.state.log_id is not None)
+            detail = describe_foreign_log(self.foreign, has_log=self.state.log_id is not None)
         elif self.superseded:
-            detail = superseded_by(self.superseded, is_own_node=self._is_own_rival)
+            detail = describe_rival(self.superseded, is_own_node=self._is_own_rival)
             return Refused(RefusalReason.SUPERSEDED, detail)
         else:
-            detail = disputed(self.replicas.peers, self._is_settled)
+            detail = describe_divergence(self.replicas.peers, self._is_settled)
         return Refused(RefusalReason.LOG_FOUND_ELSEWHERE, detail) if detail else None
 
-    def _say_deposed(self, out: list[Effect]) -> None:
+    def _log_if_deposed(self, out: list[Effect]) -> None:
         if (deposed := self.deposed()) is not None:
             out.append(LogMessage(LogLevel.ERROR, f"read-only: {deposed.detail}"))
 
     def blocked(self) -> Refused | None:
         refused = self._ended or self.deposed()
         if refused is None and (self.incomplete or self.state.repair.damage):
-            refused = self._lack()
+            refused = self._incomplete_refusal()
         return refused or super().blocked()
 
-    def _lack(self) -> Refused:
+    def _incomplete_refusal(self) -> Refused:
         detail, repair = self.incomplete, self.state.repair
         if repair.damage:
-            detail = damaged_log(repair.damage[0], self.replicas.peers)
+            detail = describe_damaged_log(repair.damage[0], self.replicas.peers)
             if repair.last_said:
                 detail += f". The last try to repair it failed: {repair.last_said}"
         return Refused(RefusalReason.DAMAGED, detail)
@@ -294,11 +293,11 @@ class SingleVoterLeader(Leader):
         reachable = self.replicas.reachable()
         if reachable >= self.quorum_required:
             return ""
-        away = ", ".join(peer.url for peer in self.replicas.peers if not peer.is_active)
+        unreachable = ", ".join(peer.url for peer in self.replicas.peers if not peer.is_active)
         return (
             f"{reachable} of {self.nodes} nodes are reachable, "
             f"{self.quorum_required} are required, and nothing was stored; start the "
-            f"missing nodes ({away}) or mend the way to them: it recovers by itself"
+            f"missing nodes ({unreachable}) or mend the way to them: it recovers by itself"
         )
 
     # --- events ---------------------------------------------------------------------------
@@ -309,15 +308,15 @@ class SingleVoterLeader(Leader):
                 # Appends wait for the epoch, so tell their clients why it is delayed.
                 self._disk_refused(event.reason, what="this master's epoch")
             case EpochStored():
-                self._epoch_stored(event.epoch, out)
+                self._handle_epoch_stored(event.epoch, out)
             case LogTruncated():
-                self._end_lost(event.head, out)
+                self._handle_tail_truncated(event.head, out)
             case TruncateRefused():
-                self._is_cutting = False
+                self._is_truncating = False
             case BytesReceived():
                 super()._handle_rare_event(event, out)
-                if event.link == self._donor_link and event.size > BEATS_BYTES:
-                    self._asked_at = self.state.now
+                if event.link == self._donor_link and event.size > HEARTBEAT_BYTES_MAX:
+                    self._fetch_progress_at = self.state.now
             case PersistFailed():
                 super()._handle_rare_event(
                     event, out
@@ -327,13 +326,13 @@ class SingleVoterLeader(Leader):
                 super()._handle_rare_event(event, out)
         match event:
             case DialFailed(index):
-                self.heard.setdefault(index, None)
+                self.peer_epochs.setdefault(index, None)
                 self._maybe_open(out)
             case LinkClosed() | InvalidFrameReceived():
-                self._store(out)
-                self._go_on(out)
+                self._persist_fetched(out)
+                self._advance_startup(out)
             case HeadsFound() if (peer := self.replicas.peer_of(event.link)) is not None:
-                self._moved(peer, out)  # the lookup may have shown divergence
+                self._handle_match_result(peer, out)  # the lookup may have shown divergence
 
     def _received(self, peer: Peer, message: Message, out: list[Effect]) -> None:
         if self.has_other_voters:
@@ -343,11 +342,13 @@ class SingleVoterLeader(Leader):
             case LogReport() if peer.hello is not None:
                 is_held = message.committed_id <= message.end.last_id
                 epoch = message.end.epoch if is_held else peer.hello.epoch
-                self._told(peer, min(epoch, peer.hello.epoch), message.committed_id, out)
+                self._record_peer_commit(
+                    peer, min(epoch, peer.hello.epoch), message.committed_id, out
+                )
                 super()._received(peer, message, out)
-                self._moved(peer, out)
+                self._handle_match_result(peer, out)
             case Refusal():
-                self._refused(peer, message, out)
+                self._handle_refusal(peer, message, out)
             case Batches() | FetchEnd():
                 self._handle_fetched(peer, message, out)
             case _:
@@ -356,8 +357,8 @@ class SingleVoterLeader(Leader):
     def tick(self, now: Tick, out: list[Effect]) -> None:
         self.state.now = now
         self._maybe_open(out)
-        self._store(out)
-        self._go_on(out)
+        self._persist_fetched(out)
+        self._advance_startup(out)
         super().tick(now, out)
         self.appending.answers.deposed(out)
 
@@ -369,7 +370,7 @@ class SingleVoterLeader(Leader):
         self._ended = why
         self.appending.stop(out)
         self.end_reads(out)
-        self.end_places(out)
+        self.end_consumer_commands(out)
 
     # --- rival leaders and other logs -----------------------------------------------------
 
@@ -392,26 +393,26 @@ class SingleVoterLeader(Leader):
         if peer.link != link:
             self.replicas.opened(link, index, out)
         self.replicas.contact(peer, out)
-        self.heard[index] = NO_EPOCH, hello.node_id
+        self.peer_epochs[index] = NO_EPOCH, hello.node_id
         if hello.log_id is not None and hello.log_id != self.state.log_id:
-            self._meet_foreign(peer, f"{peer.url} holds a log already ({hello.log_id})", out)
+            self._handle_foreign_log(peer, f"{peer.url} holds a log already ({hello.log_id})", out)
         else:
             if self._foreign_at == index:
                 # That follower was wiped. Any other one with a foreign log will report it again.
                 self.foreign, self._foreign_at = "", None
             if hello.epoch_owner:
-                self._meet(peer, hello.epoch, hello.epoch_owner, out)
-            self._told(peer, hello.epoch, hello.committed_id, out)
+                self._handle_peer_epoch(peer, hello.epoch, hello.epoch_owner, out)
+            self._record_peer_commit(peer, hello.epoch, hello.committed_id, out)
         if peer.link == link and self.replicas.greeted(peer, hello, out):
             if self.superseded:
                 refusal = Refusal(RefusalKind.STALE_EPOCH, self.superseded)
                 self.replicas.refuse(peer, refusal, out, verdict=LinkState.REFUSED)
             elif self.phase in {StartupPhase.FILLING, StartupPhase.SERVING}:
                 self.replicas.welcome(peer, self.accepted, out)
-        self._store(out)  # this link may have replaced the donor's
+        self._persist_fetched(out)  # this link may have replaced the donor's
         self._maybe_open(out)
 
-    def _refused(self, peer: Peer, refusal: Refusal, out: list[Effect]) -> None:
+    def _handle_refusal(self, peer: Peer, refusal: Refusal, out: list[Effect]) -> None:
         """Handle a peer's refusal of this leader (R8) or of bytes that did not verify (R5)."""
         assert peer.link is not None
         if refusal.kind is RefusalKind.BAD_BYTES:
@@ -425,35 +426,39 @@ class SingleVoterLeader(Leader):
             peer.is_this_master = True
         elif refusal.epoch_owner is not None:
             if refusal.log_id in {None, self.state.log_id}:
-                self._meet(peer, refusal.epoch, refusal.epoch_owner, out)
+                self._handle_peer_epoch(peer, refusal.epoch, refusal.epoch_owner, out)
             else:
-                self._meet_foreign(peer, f"{peer.url} is the master of log {refusal.log_id}", out)
+                self._handle_foreign_log(
+                    peer, f"{peer.url} is the master of log {refusal.log_id}", out
+                )
         is_diverged = refusal.kind in {RefusalKind.DIVERGED, RefusalKind.OTHER_LOG}
         if refusal.kind is RefusalKind.DIVERGED and peer.report and peer.report.damage:
             peer.parted_at = peer.report.parting(peer.report.head.last_id)
         if peer.link is not None:  # otherwise a higher epoch was opened and all links restart
             verdict = LinkState.DIVERGED if is_diverged else LinkState.REFUSED
             self.replicas.refuse(peer, refusal, out, verdict=verdict)
-        self._moved(peer, out)
+        self._handle_match_result(peer, out)
 
-    def _meet(self, peer: Peer, epoch: Epoch, owner: NodeId, out: list[Effect]) -> None:
+    def _handle_peer_epoch(
+        self, peer: Peer, epoch: Epoch, owner: NodeId, out: list[Effect]
+    ) -> None:
         """Handle an epoch that a peer reports: ignore it, open a higher one, or become read-only.
 
         Opening a higher epoch is safe only before this epoch's first batch, and only after
         `--take-over` or if an earlier run of this node owns the epoch (a restored backup does not
         know that run). It happens once per follower, so that one of two live processes gives up.
         """
-        self.heard[peer.index] = epoch, owner
+        self.peer_epochs[peer.index] = epoch, owner
         is_gathering = self.phase is StartupPhase.GATHERING
         known = (self.epoch, self._owner) if is_gathering else (self.claimed, self.own)
         if is_gathering:  # the highest epoch that any follower knows decides
-            epoch, owner = max(word for word in self.heard.values() if word is not None)
+            epoch, owner = max(report for report in self.peer_epochs.values() if report is not None)
             self.superseded = ""
         if self.superseded or epoch < known[0] or (epoch, owner) == known or self._is_fresh_start:
             return
         is_own = node_of(owner) == self.state.node_id
-        may_stand = is_own or (self._takes_over and not self.has_served)
-        if may_stand and not self.state.has_first_batch and peer.index not in self._stood_above:
+        can_outbid = is_own or (self._takes_over and not self.has_served)
+        if can_outbid and not self.state.has_first_batch and peer.index not in self._outbid_peers:
             if is_own and self._accepts_loss and not self.has_served:
                 # The backup predates the record that the flag was used, so the flag may be stale.
                 self._accepts_loss = False
@@ -465,30 +470,30 @@ class SingleVoterLeader(Leader):
                 )
             self._mark_tail_lost(out)
             if not is_gathering:
-                self._stood_above.add(peer.index)
+                self._outbid_peers.add(peer.index)
                 text = f"epoch {epoch} was opened by another run of a master: opening one above it"
-                self._ends_another |= not is_own
-                self._open_anew(text, out)
+                self._replaces_leader |= not is_own
+                self._reopen_epoch(text, out)
             return
         self._is_own_rival = is_own
         who = "another run of this node" if is_own else f"node {owner}"
         self.superseded = f"epoch {epoch} was opened by {who}"
-        self._is_noted = True  # the next start must ask for what the rival stored
+        self._is_tail_loss_stored = True  # the next start must ask for what the rival stored
         out.append(StoreTailLoss(is_settled=False))
-        self._say_deposed(out)
+        self._log_if_deposed(out)
 
     @property
     def _is_fresh_start(self) -> bool:
         return self._is_fresh and self.phase is StartupPhase.GATHERING
 
-    def _meet_foreign(self, peer: Peer, foreign: str, out: list[Effect]) -> None:
+    def _handle_foreign_log(self, peer: Peer, foreign: str, out: list[Effect]) -> None:
         """Record that a peer holds a different log, which this leader may have lost (R9)."""
         if self.foreign:
             return
         self.foreign, self._foreign_at = foreign, peer.index
         if self._lost_its_log:
             self._mark_tail_lost(out)
-            self._say_deposed(out)
+            self._log_if_deposed(out)
 
     @property
     def _lost_its_log(self) -> bool:
@@ -497,7 +502,7 @@ class SingleVoterLeader(Leader):
         That is so if no follower ever shared this log, or if a suspected loss is unresolved.
         """
         is_settled = self.state.members or self._accepts_loss or self.accepted is not None
-        return self._is_fresh or self.must_hear_all or not is_settled
+        return self._is_fresh or self.needs_all_reports or not is_settled
 
     # --- the epoch ------------------------------------------------------------------------
 
@@ -506,29 +511,31 @@ class SingleVoterLeader(Leader):
         is_foreign = self._is_fresh and self.foreign
         if self.phase is not StartupPhase.GATHERING or self.superseded or is_foreign:
             return
-        have_answered = len(self.heard) == len(self.replicas.peers)
-        within = Tick(0) if have_answered else GATHER_MAX
-        if self._is_fresh and have_answered and None in self.heard.values():
-            within = FRESH_GATHER_MIN  # an unreachable follower may yet report a log
-        if self.state.now - self._began < within:
+        have_answered = len(self.peer_epochs) == len(self.replicas.peers)
+        within = Tick(0) if have_answered else HELLO_WAIT_MAX
+        if self._is_fresh and have_answered and None in self.peer_epochs.values():
+            within = EMPTY_LOG_WAIT_MIN  # an unreachable follower may yet report a log
+        if self.state.now - self._started_at < within:
             return
         if self.state.log_id is None:
             self.state.log_id = self._fresh_log_id
             out.append(StoreLogId(self._fresh_log_id))
-        self._claim(out)
+        self._open_epoch(out)
 
-    def _claim(self, out: list[Effect]) -> None:
+    def _open_epoch(self, out: list[Effect]) -> None:
         self.phase = StartupPhase.OPENING
-        heard = max((word[0] for word in self.heard.values() if word), default=NO_EPOCH)
-        known = max(self.epoch, self.claimed, heard)
-        self.claimed = epoch_above(known, takes_over=self._ends_another)
-        self._is_noted |= self.must_hear_all
+        peer_epochs = max(
+            (report[0] for report in self.peer_epochs.values() if report), default=NO_EPOCH
+        )
+        known = max(self.epoch, self.claimed, peer_epochs)
+        self.claimed = epoch_above(known, takes_over=self._replaces_leader)
+        self._is_tail_loss_stored |= self.needs_all_reports
         if self._accepts_loss:
             self.accepted = Position(self.claimed, self.state.durable.last_id)
         accepted = self.accepted if self._accepts_loss else None
-        out.append(StoreEpoch(self.claimed, self.own, self.must_hear_all, accepted))
+        out.append(StoreEpoch(self.claimed, self.own, self.needs_all_reports, accepted))
 
-    def _open_anew(self, why: str, out: list[Effect]) -> None:
+    def _reopen_epoch(self, why: str, out: list[Effect]) -> None:
         """Restart in a higher epoch and discard the followers' reports, which may be stale."""
         out.append(LogMessage(LogLevel.WARNING, why))
         for peer in self.replicas.peers:
@@ -536,9 +543,9 @@ class SingleVoterLeader(Leader):
             if peer.state in WELCOMED:
                 self.replicas.drop(peer, "a new epoch is opened", out)
         self.state.has_first_batch = False
-        self._claim(out)
+        self._open_epoch(out)
 
-    def _epoch_stored(self, epoch: Epoch, out: list[Effect]) -> None:
+    def _handle_epoch_stored(self, epoch: Epoch, out: list[Effect]) -> None:
         """Welcome the waiting followers, now that the epoch is durable."""
         self.disk_refuses = ""
         if epoch != self.claimed:
@@ -547,30 +554,32 @@ class SingleVoterLeader(Leader):
         self._owner = self.own
         out.append(LogMessage(LogLevel.INFO, f"epoch {epoch} opened"))
         for peer in self.replicas.peers:
-            if peer.is_kept_waiting:
+            if peer.is_awaiting_welcome:
                 self.replicas.welcome(peer, self.accepted, out)
-        self._look_again()
-        self._go_on(out)
+        self._pause_appends()
+        self._advance_startup(out)
 
     # --- comparing logs -------------------------------------------------------------------
 
-    def _look_again(self) -> None:
+    def _pause_appends(self) -> None:
         """Stop assigning ids until the missing entries are adopted or their loss is accepted."""
         self.phase = StartupPhase.FILLING
-        self._until = Tick(self.state.now + GATHER_MAX)
+        self._wait_until = Tick(self.state.now + HELLO_WAIT_MAX)
 
     def _mark_tail_lost(self, out: list[Effect]) -> None:
         """Require reports from all followers before serving, also after a restart."""
         if not self._accepts_loss:
-            self.must_hear_all = True
-            if not self._is_noted:
-                self._is_noted = True
+            self.needs_all_reports = True
+            if not self._is_tail_loss_stored:
+                self._is_tail_loss_stored = True
                 out.append(StoreTailLoss(is_settled=False))
 
-    def _told(self, peer: Peer, epoch: Epoch, committed_id: EntryId, out: list[Effect]) -> None:
+    def _record_peer_commit(
+        self, peer: Peer, epoch: Epoch, committed_id: EntryId, out: list[Effect]
+    ) -> None:
         """Record a follower's commit index, unless it predates an accepted loss."""
         if self.accepted is None or epoch >= self.accepted.epoch:
-            peer.told_id = max(peer.told_id, committed_id)
+            peer.reported_commit_id = max(peer.reported_commit_id, committed_id)
             if committed_id > self.state.durable.last_id and not self.state.damage:
                 self._mark_tail_lost(out)
 
@@ -582,7 +591,7 @@ class SingleVoterLeader(Leader):
         is_before = last is not None and parted_at.epoch < last.epoch
         return is_before and last is not None and parted_at.last_id <= last.last_id
 
-    def _moved(self, peer: Peer, out: list[Effect]) -> None:
+    def _handle_match_result(self, peer: Peer, out: list[Effect]) -> None:
         """Continue startup after a follower's log was found to match, extend or diverge."""
         if peer.state in {LinkState.STREAMING, LinkState.REPAIRING}:
             urls = (self.state.url, *(other.url for other in self.replicas.peers))
@@ -591,26 +600,30 @@ class SingleVoterLeader(Leader):
                 out.append(StoreMembers(urls))
         # If the follower has entries after all, an accepted loss must not hide them.
         if peer.state is LinkState.AHEAD and peer.report is not None:
-            peer.told_id = max(peer.told_id, min(peer.report.committed_id, reach(peer)))
-        self._go_on(out)
+            peer.reported_commit_id = max(
+                peer.reported_commit_id, min(peer.report.committed_id, last_available_id(peer))
+            )
+        self._advance_startup(out)
 
-    def _missing(self, out: list[Effect]) -> str:
+    def _why_incomplete(self, out: list[Effect]) -> str:
         """Return why this log may lack entries, or "" if it is complete."""
         peers, own = self.replicas.peers, self.state.durable
-        if disputed(peers, self._is_settled):
+        if describe_divergence(peers, self._is_settled):
             self._mark_tail_lost(out)
-        beyond = lacking(peers, own, is_shorter=self.must_hear_all)
+        beyond = describe_missing(peers, own, is_shorter=self.needs_all_reports)
         if self._accepts_loss and beyond:
-            is_mending = any(claim(one, own, is_shorter=False) > own.last_id for one in peers)
-            until = self._began + MENDED_WITHIN if is_mending else self._until
+            is_repairing = any(
+                last_id_to_keep(one, own, is_shorter=False) > own.last_id for one in peers
+            )
+            until = self._started_at + REPAIR_WAIT_MAX if is_repairing else self._wait_until
             beyond = beyond if self.state.now < until else ""
-        silent = unheard(peers) if self.must_hear_all else ""
+        silent = describe_unreported(peers) if self.needs_all_reports else ""
         has_more = any(peer.state is LinkState.AHEAD for peer in peers)
         if (deposed := self.deposed()) is not None:
             return deposed.detail
         return (silent if has_more else beyond) or silent or beyond
 
-    def _go_on(self, out: list[Effect]) -> None:
+    def _advance_startup(self, out: list[Effect]) -> None:
         """Fetch missing batches from a donor, or start serving if nothing is missing."""
         state, peers = self.state, self.replicas.peers
         if (
@@ -620,21 +633,21 @@ class SingleVoterLeader(Leader):
         ):
             return
         if state.damage:
-            self._maybe_cut(state.damage[0], out)
+            self._maybe_truncate_damaged_tail(state.damage[0], out)
             return
-        missing = self._missing(out)
+        missing = self._why_incomplete(out)
         # A follower may also be ahead just because it synced this leader's own batch first.
         next_id = EntryId(state.durable.last_id + 1)
-        giver = self._best(Position(NO_EPOCH, next_id)) if state.may_adopt else None
-        if self.phase is StartupPhase.SERVING and (missing or giver):
-            self._look_again()
+        donor = self._best_donor(Position(NO_EPOCH, next_id)) if state.may_adopt else None
+        if self.phase is StartupPhase.SERVING and (missing or donor):
+            self._pause_appends()
         if self.phase is StartupPhase.SERVING or self.superseded:
             return
-        is_late = state.now >= self._until
-        if not is_late and any(peer.state in NOT_PROVEN for peer in peers):
+        is_late = state.now >= self._wait_until
+        if not is_late and any(peer.state in UNMATCHED_STATES for peer in peers):
             return
-        if giver is not None and not (self.must_hear_all and unheard(peers)):
-            self._fetch_from_donor(giver, out)
+        if donor is not None and not (self.needs_all_reports and describe_unreported(peers)):
+            self._fetch_from_donor(donor, out)
         elif not missing and (is_late or all(one.state is not LinkState.AHEAD for one in peers)):
             self._serve(out)
         elif missing and is_late:  # until then a follower may return or finish a repair
@@ -644,15 +657,15 @@ class SingleVoterLeader(Leader):
 
     def _serve(self, out: list[Effect]) -> None:
         state = self.state
-        self.incomplete, self.phase, self.must_hear_all = "", StartupPhase.SERVING, False
+        self.incomplete, self.phase, self.needs_all_reports = "", StartupPhase.SERVING, False
         if not state.commits_alone:  # a former follower's whole log is now committed
             state.commits_alone = True
-            self._is_noted = True  # `StoreTailLoss` marks the directory as a leader's
+            self._is_tail_loss_stored = True  # `StoreTailLoss` marks the directory as a leader's
             self._commit(out)
         is_decided = (self._takes_over or self._accepts_loss) and not self.has_served
-        if is_decided or self._is_noted:
+        if is_decided or self._is_tail_loss_stored:
             # The followers that reported have nothing more. Ignore later claims by the others.
-            self._is_noted = False
+            self._is_tail_loss_stored = False
             self.accepted = Position(self.epoch, state.durable.last_id)
             out.append(StoreTailLoss(is_settled=True, accepted=self.accepted))
         # End leases from before a take-over, restore or loss, also at each later start (R8).
@@ -663,7 +676,7 @@ class SingleVoterLeader(Leader):
 
     # --- adopting batches from a donor ----------------------------------------------------
 
-    def _best(self, above: Position) -> Peer | None:
+    def _best_donor(self, above: Position) -> Peer | None:
         """Return the available follower with the most up-to-date log, if it reaches `above`."""
         now, peers = self.state.now, self.replicas.peers
         willing = [one for one in peers if one.no_donor_until is None or now >= one.no_donor_until]
@@ -671,101 +684,101 @@ class SingleVoterLeader(Leader):
         able = [at for at, end in ends.items() if end.last_id >= above.last_id and end >= above]
         return peers[max(able, key=ends.__getitem__)] if able else None
 
-    def _fetch_from_donor(self, giver: Peer, out: list[Effect]) -> None:
+    def _fetch_from_donor(self, donor: Peer, out: list[Effect]) -> None:
         """Request the batches that follow this log's durable head."""
-        assert giver.link is not None, "it is proven on its link"
+        assert donor.link is not None, "it is proven on its link"
         own = self.state.durable
-        if giver.no_donor_until is None:
+        if donor.no_donor_until is None:
             # Let appends wait for the fetch. After a failed one, refuse them until data arrives.
             self.incomplete = ""
-        self._donor, self._donor_link, self._asked_at = giver, giver.link, self.state.now
-        self._intake.restart(own)
-        self._asked_after = own
-        text = f"{giver.url} holds entries after {own.last_id} that this master lost: adopting them"
-        out += [LogMessage(LogLevel.WARNING, text), Send(giver.link, Fetch(own, None))]
+        self._donor, self._donor_link, self._fetch_progress_at = donor, donor.link, self.state.now
+        self._receive_buffer.restart(own)
+        self._fetch_start = own
+        text = f"{donor.url} holds entries after {own.last_id} that this master lost: adopting them"
+        out += [LogMessage(LogLevel.WARNING, text), Send(donor.link, Fetch(own, None))]
 
     def _handle_fetched(self, peer: Peer, message: Batches | FetchEnd, out: list[Effect]) -> None:
         """Handle part of the donor's response. The donor is chosen again after each `FetchEnd`."""
-        intake, now = self._intake, self.state.now
+        buffer, now = self._receive_buffer, self.state.now
         if peer is not self._donor or peer.link != self._donor_link:
             return
         if isinstance(message, Batches):
-            self.incomplete, self._asked_at = "", now
-            if message.epoch > self.epoch or message.after != intake.expected:
-                self.replicas.drop(peer, f"batches do not follow on {intake.expected}", out)
-                self._give_up(peer, out)
+            self.incomplete, self._fetch_progress_at = "", now
+            if message.epoch > self.epoch or message.after != buffer.expected:
+                self.replicas.drop(peer, f"batches do not follow on {buffer.expected}", out)
+                self._abandon_fetch(peer, out)
             else:
-                intake.take(message, now=now, delay=Tick(0))
-                self._store(out)
+                buffer.take(message, now=now, delay=Tick(0))
+                self._persist_fetched(out)
             return
         if not message.found:
-            self.replicas.drop(peer, f"it no longer holds {intake.expected}", out)
-        if not message.found or intake.expected == self._asked_after:
-            self._give_up(peer, out)
+            self.replicas.drop(peer, f"it no longer holds {buffer.expected}", out)
+        if not message.found or buffer.expected == self._fetch_start:
+            self._abandon_fetch(peer, out)
             return
         self._donor_link = None  # the response is complete
-        self._store(out)
+        self._persist_fetched(out)
 
-    def _store(self, out: list[Effect]) -> None:
+    def _persist_fetched(self, out: list[Effect]) -> None:
         """Persist the fetched batches, and finish the fetch once all of them are durable."""
-        giver, intake, now = self._donor, self._intake, self.state.now
-        if giver is None:
+        donor, buffer, now = self._donor, self._receive_buffer, self.state.now
+        if donor is None:
             return
         if not self.state.is_persisting:
-            intake.store(now, out)
-            self.state.is_persisting = intake.is_storing
-        is_asking = self._donor_link is not None and giver.link == self._donor_link
-        if is_asking and now - self._asked_at >= SILENT_AFTER:
-            out.append(LogMessage(LogLevel.WARNING, f"{giver.url} gives nothing of what it holds"))
-            self._give_up(giver, out)
-        elif not (is_asking or intake.is_storing or intake.ready):
-            self._finish(out)
+            buffer.store(now, out)
+            self.state.is_persisting = buffer.is_storing
+        is_fetching = self._donor_link is not None and donor.link == self._donor_link
+        if is_fetching and now - self._fetch_progress_at >= FETCH_TIMEOUT:
+            out.append(LogMessage(LogLevel.WARNING, f"{donor.url} gives nothing of what it holds"))
+            self._abandon_fetch(donor, out)
+        elif not (is_fetching or buffer.is_storing or buffer.ready):
+            self._finish_fetch(out)
 
-    def _give_up(self, peer: Peer, out: list[Effect]) -> None:
+    def _abandon_fetch(self, peer: Peer, out: list[Effect]) -> None:
         """End a failed fetch and skip that donor for `DONOR_BACKOFF`."""
         peer.no_donor_until = Tick(self.state.now + DONOR_BACKOFF)
         self._donor_link = None
-        self._store(out)
+        self._persist_fetched(out)
 
-    def _finish(self, out: list[Effect]) -> None:
+    def _finish_fetch(self, out: list[Effect]) -> None:
         """Compare logs again after a fetch or repair, with a new deadline for the followers."""
         self._donor = None
-        self._until = Tick(self.state.now + GATHER_MAX)
+        self._wait_until = Tick(self.state.now + HELLO_WAIT_MAX)
         self.replicas.reconsider(out)
-        self._go_on(out)
+        self._advance_startup(out)
 
-    def _maybe_cut(self, damage: Damage, out: list[Effect]) -> None:
+    def _maybe_truncate_damaged_tail(self, damage: Damage, out: list[Effect]) -> None:
         """Truncate a damaged tail once a follower is known to hold all of it.
 
         No later hash exists to verify a replacement against. All followers must therefore report
         first, because the first one to respond may have a different or shorter tail.
         """
-        if damage.last_id is not None or self._is_cutting:
+        if damage.last_id is not None or self._is_truncating:
             return  # `LogRepair` handles a range that intact batches follow
-        if unheard(self.replicas.peers) and not self._accepts_loss:
+        if describe_unreported(self.replicas.peers) and not self._accepts_loss:
             return
         own = self.state.durable
         is_known = own.last_id >= damage.first_id
         wanted = max(damage.first_id, damage.claimed_id)
         end = own.position if is_known else Position(NO_EPOCH, EntryId(wanted))
-        if self._best(end) is not None:
-            self._is_cutting = True
+        if self._best_donor(end) is not None:
+            self._is_truncating = True
             self._mark_tail_lost(out)
             out.append(TruncateLog(damage.before))
 
-    def _end_lost(self, head: Head, out: list[Effect]) -> None:
+    def _handle_tail_truncated(self, head: Head, out: list[Effect]) -> None:
         """Restart in a new epoch after truncating a damaged tail, to adopt the intact one."""
         state = self.state
-        self._is_cutting = False
+        self._is_truncating = False
         state.written = state.durable = head
         state.repair.forget_from(head)
         self.appending.adopted(out)
-        self._open_anew(f"the end of the log is lost behind {head.last_id}: asking for it", out)
+        self._reopen_epoch(f"the end of the log is lost behind {head.last_id}: asking for it", out)
 
     def damaged(self, out: list[Effect]) -> None:
         """Hide a range that a read or the scrubber found to be damaged (R13)."""
         self._commit(out)
-        self._go_on(out)
+        self._advance_startup(out)
 
     def repaired(self, head: Head, out: list[Effect]) -> None:
         """Resume after a damaged range was repaired, which may have extended the log (R13)."""
@@ -777,30 +790,30 @@ class SingleVoterLeader(Leader):
                 # A lookup in flight may still describe the damaged log.
                 self.replicas.drop(peer, "the log is mended: where both meet is asked anew", out)
         self._commit(out)
-        self._finish(out)
+        self._finish_fetch(out)
         self.replicas.pump_all(out)
         self._answer(out, is_more=True)
 
     # --- disk -------------------------------------------------------------------------------
 
     def _persisted(self, head: Head, out: list[Effect]) -> None:
-        if not self._intake.is_storing:
+        if not self._receive_buffer.is_storing:
             super()._persisted(head, out)
             if self._ended is not None and not self.has_other_voters:
                 self.appending.answers.all_pending(out)
             return
         state = self.state
         self.disk_refuses, state.is_persisting = "", False
-        self._intake.stored()
+        self._receive_buffer.stored()
         state.written = state.durable = head
         self._commit(out)
         self.appending.adopted(out)
         self.replicas.broadcast_commit(out, batch_follows=False)
-        self._store(out)
+        self._persist_fetched(out)
 
     def _persist_refused(self, event: PersistRefused, out: list[Effect]) -> None:
-        if self._intake.is_storing:
-            self._intake.refused(self.state.now, is_same_stream=True)
+        if self._receive_buffer.is_storing:
+            self._receive_buffer.refused(self.state.now, is_same_stream=True)
         # Adoption stays possible until a batch of this epoch is in the log (R8).
         self.state.has_first_batch &= self.state.durable.epoch == self.epoch
         super()._persist_refused(event, out)
@@ -862,7 +875,7 @@ def end_of(peer: Peer) -> Position | None:
     return Position(head.epoch, EntryId(min(head.last_id, good_id)))
 
 
-def reach(peer: Peer) -> EntryId:
+def last_available_id(peer: Peer) -> EntryId:
     """Return the last id that a follower could supply."""
     end = end_of(peer)
     return NO_ENTRY if end is None else end.last_id
@@ -871,7 +884,7 @@ def reach(peer: Peer) -> EntryId:
 # --- why a single voter refuses appends, and what the operator can do --------------------------
 
 
-def superseded_by(why: str, *, is_own_node: bool) -> str:
+def describe_rival(why: str, *, is_own_node: bool) -> str:
     """Return the error text for a leader that has a rival."""
     if is_own_node:
         return (
@@ -885,7 +898,7 @@ def superseded_by(why: str, *, is_own_node: bool) -> str:
     )
 
 
-def other_log(found: str, *, has_log: bool) -> str:
+def describe_foreign_log(found: str, *, has_log: bool) -> str:
     """Return the error text for a leader that found a different log."""
     go_on = "; to go on with this log instead, start this node with --accept-loss"
     return (
@@ -894,7 +907,7 @@ def other_log(found: str, *, has_log: bool) -> str:
     )
 
 
-def damaged_log(damage: Damage, peers: Sequence[Peer]) -> str:
+def describe_damaged_log(damage: Damage, peers: Sequence[Peer]) -> str:
     """Return the error text for a leader whose log is damaged."""
     others = ", ".join(peer.url for peer in peers)
     once = (
@@ -905,7 +918,7 @@ def damaged_log(damage: Damage, peers: Sequence[Peer]) -> str:
     way = f"it is repaired by itself {once}: start them, or if they are gone for good"
     if not peers:
         way = "no other node is configured that could hold it: put a backup in its place, or"
-    elif all(peer.is_active and reach(peer) < damage.first_id for peer in peers):
+    elif all(peer.is_active and last_available_id(peer) < damage.first_id for peer in peers):
         way = f"none of {others} holds it: put a backup in its place, or"
     return (
         f"{describe_damage(damage)}; nothing was stored, and {way} start this node with "
@@ -913,12 +926,12 @@ def damaged_log(damage: Damage, peers: Sequence[Peer]) -> str:
     )
 
 
-def unheard(peers: Sequence[Peer]) -> str:
+def describe_unreported(peers: Sequence[Peer]) -> str:
     """Return the error text naming followers that have yet to report, or "" if all have.
 
     After a loss or a take-over, a refused connection does not count as a report.
     """
-    silent = [peer for peer in peers if not peer.has_spoken]
+    silent = [peer for peer in peers if not peer.has_reported]
     if not silent:
         return ""
     for peer in silent:
@@ -929,20 +942,21 @@ def unheard(peers: Sequence[Peer]) -> str:
                 "an old one, or a copy, move it away and bring the log back with: "
                 "replog restore --from URL DATA_DIR"
             )
-    away = [peer.url for peer in silent if peer.hello is None]
-    if not away:
+    unreachable = [peer.url for peer in silent if peer.hello is None]
+    if not unreachable:
         here = ", ".join(peer.url for peer in silent)
         return (
             f"this log may lack entries, and {here} may hold them: it is here, and cannot say yet "
             "what it holds. If that lasts, look at its GET /health"
         )
     return (
-        f"this log may lack entries, and {', '.join(away)} may hold them and has not said so yet: "
-        "start it, or if it is gone for good, start this node without it among its secondaries"
+        f"this log may lack entries, and {', '.join(unreachable)} may hold them and has not said "
+        "so yet: start it, or if it is gone for good, start this node without it among its "
+        "secondaries"
     )
 
 
-def disputed(peers: Sequence[Peer], is_settled: Callable[[Position], bool]) -> str:
+def describe_divergence(peers: Sequence[Peer], is_settled: Callable[[Position], bool]) -> str:
     """Return the error text naming a follower whose committed entries differ, or "" if none.
 
     Ids were then assigned twice, after a restore or by an old leader that kept running.
@@ -950,8 +964,9 @@ def disputed(peers: Sequence[Peer], is_settled: Callable[[Position], bool]) -> s
     for peer in peers:
         if peer.parted_at is not None and not is_settled(peer.parted_at):
             return (
-                f"{peer.url} knows entries up to {peer.told_id} to be committed, and this log has "
-                f"others behind entry {peer.parted_at.last_id}: it takes no appends. If that log "
+                f"{peer.url} knows entries up to {peer.reported_commit_id} to be committed, and "
+                f"this log has others behind entry {peer.parted_at.last_id}: it takes no appends. "
+                "If that log "
                 "is the right one, move this node's directory away and bring the log back with: "
                 f"replog restore --from {peer.url} DATA_DIR. To go on with this one, start this "
                 "node with --accept-loss"
@@ -959,7 +974,7 @@ def disputed(peers: Sequence[Peer], is_settled: Callable[[Position], bool]) -> s
     return ""
 
 
-def lacking(peers: Sequence[Peer], own: Head, *, is_shorter: bool) -> str:
+def describe_missing(peers: Sequence[Peer], own: Head, *, is_shorter: bool) -> str:
     """Return the error text for entries known to exist after `own`, or "" if there are none.
 
     A follower's commit index counts even if it is down now, because those ids were assigned.
@@ -968,11 +983,11 @@ def lacking(peers: Sequence[Peer], own: Head, *, is_shorter: bool) -> str:
         is_shorter: this log lost its tail, so any later entry may have been acknowledged.
     """
     told = {
-        peer.url: peer.told_id
+        peer.url: peer.reported_commit_id
         for peer in peers
-        if peer.told_id > own.last_id and peer.verdict is not LinkState.DIVERGED
+        if peer.reported_commit_id > own.last_id and peer.verdict is not LinkState.DIVERGED
     }
-    held = {peer.url: claim(peer, own, is_shorter=is_shorter) for peer in peers}
+    held = {peer.url: last_id_to_keep(peer, own, is_shorter=is_shorter) for peer in peers}
     held = {url: last_id for url, last_id in held.items() if last_id > own.last_id}
     if not told and not held:
         return ""
@@ -985,11 +1000,11 @@ def lacking(peers: Sequence[Peer], own: Head, *, is_shorter: bool) -> str:
     )
 
 
-def claim(peer: Peer, own: Head, *, is_shorter: bool) -> EntryId:
+def last_id_to_keep(peer: Peer, own: Head, *, is_shorter: bool) -> EntryId:
     """Return the last id that a follower holds and that must be kept, committed or not."""
     report = peer.report
     if peer.state is LinkState.REPAIRING and report is not None and report.log_end is not None:
         # Once it has repaired that range from this log, the entries after the range count.
         last_id = report.damage[0].last_id
         return report.log_end.last_id if last_id and last_id <= own.last_id else NO_ENTRY
-    return reach(peer) if is_shorter and peer.state is LinkState.AHEAD else NO_ENTRY
+    return last_available_id(peer) if is_shorter and peer.state is LinkState.AHEAD else NO_ENTRY

@@ -40,7 +40,7 @@ def keep_the_window_over_an_adoption(patch: pytest.MonkeyPatch) -> None:
 
     def early(self: AppendPipeline, out: list[Effect]) -> None:
         window, last_id = self._window, self._state.durable.last_id
-        if self._asking[AppendLookup.ALL_KEYS] and not window.is_loading:
+        if self._lookups[AppendLookup.ALL_KEYS] and not window.is_loading:
             window.is_loading = True
             out.append(LoadKeys(window.first_id(last_id), last_id, window.number))
 
@@ -50,7 +50,7 @@ def keep_the_window_over_an_adoption(patch: pytest.MonkeyPatch) -> None:
 
 def answer_a_retry_before_it_is_durable(patch: pytest.MonkeyPatch) -> None:
     """Who sends a key again while its batch is on its way to the disk is told its ids."""
-    take_in = AppendPipeline._take_in
+    take_in = AppendPipeline._admit_keyed
 
     def hasty(self: AppendPipeline, append: Append, out: list[Effect]) -> None:
         for first in self._batches.running.values():
@@ -61,7 +61,7 @@ def answer_a_retry_before_it_is_durable(patch: pytest.MonkeyPatch) -> None:
                 return
         take_in(self, append, out)
 
-    patch.setattr(AppendPipeline, "_take_in", hasty)
+    patch.setattr(AppendPipeline, "_admit_keyed", hasty)
 
 
 def believe_the_hash_of_a_key(patch: pytest.MonkeyPatch) -> None:

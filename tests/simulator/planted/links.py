@@ -24,7 +24,7 @@ from tests.simulator.planted.bug import Planted
 
 def acknowledge_what_comes_twice(patch: pytest.MonkeyPatch) -> None:
     """A secondary acknowledges a batch that it was sent before, durable or not."""
-    looked_up = Follower._looked_up
+    looked_up = Follower._handle_heads_found
 
     def hasty(self: Follower, event: HeadsFound, out: list[Effect]) -> None:
         if event.link == self.state.link and event.present[0]:
@@ -32,7 +32,7 @@ def acknowledge_what_comes_twice(patch: pytest.MonkeyPatch) -> None:
         else:
             looked_up(self, event, out)
 
-    patch.setattr(Follower, "_looked_up", hasty)
+    patch.setattr(Follower, "_handle_heads_found", hasty)
 
 
 def skip_the_chain_check(patch: pytest.MonkeyPatch) -> None:
@@ -109,7 +109,7 @@ def believe_the_length(patch: pytest.MonkeyPatch) -> None:
     def trusting(self: Replicator, peer: Peer, report: LogReport, out: list[Effect]) -> None:
         durable = self._state.durable
         if report.head.last_id == durable.last_id and report.head != durable:
-            peer.restart_proof()
+            peer.restart_matching()
             peer.report = report
             self._start_stream(peer, report.head, out)
         else:
@@ -120,7 +120,7 @@ def believe_the_length(patch: pytest.MonkeyPatch) -> None:
 
 def cut_what_was_committed(patch: pytest.MonkeyPatch) -> None:
     """Whoever holds something else cuts it off, committed or not (R3)."""
-    cut, part = Handshake.cut, Replicator._part
+    cut, part = Handshake.cut, Replicator._resolve_mismatch
 
     def obedient(self: Handshake, link: LinkId, to: Head, out: list[Effect]) -> None:
         self._state.known_committed = EntryId(0)
@@ -132,18 +132,18 @@ def cut_what_was_committed(patch: pytest.MonkeyPatch) -> None:
         part(self, peer, shared, LogReport(report.head, EntryId(0), report.damage), out)
 
     patch.setattr(Handshake, "cut", obedient)
-    patch.setattr(Replicator, "_part", commanding)
+    patch.setattr(Replicator, "_resolve_mismatch", commanding)
 
 
 def store_what_does_not_follow(patch: pytest.MonkeyPatch) -> None:
     """A batch that does not follow on what came before is taken in all the same (R5)."""
-    batches_came = Follower._batches
+    batches_came = Follower._handle_batches
 
     def careless(self: Follower, link: LinkId, batches: Batches, out: list[Effect]) -> None:
         self.state.receive_buffer.expected = batches.after
         batches_came(self, link, batches, out)
 
-    patch.setattr(Follower, "_batches", careless)
+    patch.setattr(Follower, "_handle_batches", careless)
 
 
 def acknowledge_any_hash(patch: pytest.MonkeyPatch) -> None:

@@ -16,7 +16,7 @@ from tests.simulator.planted.bug import Planted
 
 def overlook_ids_given_twice(patch: pytest.MonkeyPatch) -> None:
     """A master refuses who knows other entries under its ids to be committed, and goes on."""
-    patch.setattr(single_voter, "disputed", lambda *given: "")
+    patch.setattr(single_voter, "describe_divergence", lambda *given: "")
 
 
 def forget_what_an_operator_decided(patch: pytest.MonkeyPatch) -> None:
@@ -30,7 +30,7 @@ def forget_what_an_operator_decided(patch: pytest.MonkeyPatch) -> None:
 
 def begin_beside_a_repair(patch: pytest.MonkeyPatch) -> None:
     """A master does not wait for what stands behind damage that is being repaired."""
-    patch.setattr(single_voter, "claim", lambda *given, **more: EntryId(0))
+    patch.setattr(single_voter, "last_id_to_keep", lambda *given, **more: EntryId(0))
 
 
 def take_more_for_something_else(patch: pytest.MonkeyPatch) -> None:

@@ -57,14 +57,14 @@ def show_what_was_not_noted(patch: pytest.MonkeyPatch) -> None:
 
 def leave_what_was_cut_shown(patch: pytest.MonkeyPatch) -> None:
     """What was shown and is cut from a damaged end counts as shown before it is here again."""
-    cut_done = Handshake.cut_done
+    handle_truncated = Handshake.handle_truncated
 
     def forgetful(self: Handshake, head: Head, out: list[Effect]) -> None:
         shown = self._state.shown
-        cut_done(self, head, out)
+        handle_truncated(self, head, out)
         self._state.shown = shown
 
-    patch.setattr(Handshake, "cut_done", forgetful)
+    patch.setattr(Handshake, "handle_truncated", forgetful)
 
 
 def show_a_part_of_a_batch(patch: pytest.MonkeyPatch) -> None:
@@ -151,7 +151,7 @@ def read_without_waiting(patch: pytest.MonkeyPatch) -> None:
 
 def forget_to_tell_what_is_committed(patch: pytest.MonkeyPatch) -> None:
     """Commit news travels with batches only: after the last one nobody hears of it."""
-    patch.setattr(Replicator, "_tell", lambda *given: None)
+    patch.setattr(Replicator, "_send_commit_update", lambda *given: None)
 
     def silent(self: Replicator, peer: Peer, *, is_authoritative: bool) -> Heartbeat:
         return Heartbeat(self.epoch, committed_id=NO_ENTRY, at=NO_TICK)

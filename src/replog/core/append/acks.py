@@ -191,7 +191,7 @@ class Waiters:
         heap = self._by_copies[append.copies]
         if len(heap) > 2 * len(self.waiting) + 64:
             # Appends that complete early leave stale heap items. Drop them to bound memory.
-            kept = [place for place in heap if place[1] in self.waiting]
+            kept = [item for item in heap if item[1] in self.waiting]
             heapq.heapify(kept)
             self._by_copies[append.copies] = kept
         self._sweep_deadlines()

@@ -32,9 +32,9 @@ def encoded_size(
     """Return an upper bound for the stored size of `messages` with their keys and topics."""
     size = ENTRY_OVERHEAD_BYTES * len(messages)
     size += len(messages[0]) if len(messages) == 1 else sum(map(len, messages))
-    for terms in (keys, topics):
-        if terms:
-            size += KEY_OVERHEAD_BYTES * len(terms) + len(msgspec.json.encode(terms))
+    for names in (keys, topics):
+        if names:
+            size += KEY_OVERHEAD_BYTES * len(names) + len(msgspec.json.encode(names))
     return size
 
 

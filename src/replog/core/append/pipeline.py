@@ -51,19 +51,19 @@ LATE_AFTER = ticks(0.7)
 
 It is shorter than the time that a forwarding node waits for the response.
 """
-STOP_WAITS = ticks(0.15)
+STOP_DISK_WAIT = ticks(0.15)
 """How long a stopping leader waits for its disk before it responds for the running batch.
 
 The HTTP server closes the clients' connections after 0.3 s.
 """
-LATE_EVERY = ticks(0.1)
+LATE_CHECK_INTERVAL = ticks(0.1)
 """How often the appends are checked against `LATE_AFTER`."""
 
 _READABLE = frozenset({RefusalReason.NO_QUORUM, RefusalReason.DISK_FULL})
 """Refusal reasons under which the leader can still look up idempotency keys in its log."""
 
 
-def _unlooked(blocked: Refused | None, keys: tuple[str | None, ...]) -> Refused | None:
+def _refusal_before_lookup(blocked: Refused | None, keys: tuple[str | None, ...]) -> Refused | None:
     """Return the refusal to give without looking up the append's keys, if any.
 
     A leader that is only unable to write still recognises retries of stored appends.
@@ -105,13 +105,13 @@ class AppendPipeline:
         self._batches = Batcher()
         self.answers = AckTracker(state, replicas, leader)
         self._window = window
-        self._look_for_late_at = state.now
+        self._next_late_check = state.now
         self._stops_at: Tick | None = None
-        self._asking: dict[AppendLookup, dict[RequestId, Append]] = {
+        self._lookups: dict[AppendLookup, dict[RequestId, Append]] = {
             one: {} for one in AppendLookup
         }
         """The appends that wait for each kind of lookup. They do not block other appends."""
-        self._cited: list[tuple[EntryId, AnswerAppend]] = []
+        self._held_refusals: list[tuple[EntryId, AnswerAppend]] = []
         """Refusals that are held back until the entry that they name is committed."""
 
     # --- arrival ------------------------------------------------------------------------
@@ -122,7 +122,7 @@ class AppendPipeline:
         for asked in appends:
             copies = self.copies_of(asked.concern)
             if copies is None or blocked is not None:
-                copies = self._copies(asked, _unlooked(blocked, asked.keys), out)
+                copies = self._copies(asked, _refusal_before_lookup(blocked, asked.keys), out)
                 if copies is None:
                     continue
             timeout = asked.timeout
@@ -130,7 +130,7 @@ class AppendPipeline:
                 asked, copies, None if timeout is None else earliest_deadline(now, timeout)
             )
             if asked.keys:
-                self._take_in(append, out)
+                self._admit_keyed(append, out)
             elif asked.expect is None:  # the common case
                 queue[asked.request] = append
             else:
@@ -143,7 +143,7 @@ class AppendPipeline:
         if not unknown:
             self._batches.queue[append.asked.request] = append
             return
-        self._asking[AppendLookup.END_OF_TOPIC][append.asked.request] = append
+        self._lookups[AppendLookup.END_OF_TOPIC][append.asked.request] = append
         last_id, number = self._state.durable.last_id, self._window.number
         out += [FindTopic(topic, last_id, number) for topic in unknown if ends.ask(topic)]
 
@@ -152,7 +152,7 @@ class AppendPipeline:
         if event.number != self._window.number:
             return  # The result predates an adoption.
         self._batches.ends.found(event.topic, event.last_id)
-        asking = self._asking[AppendLookup.END_OF_TOPIC]
+        asking = self._lookups[AppendLookup.END_OF_TOPIC]
         for append in [one for one in asking.values() if event.topic in one.conditions]:
             if event.last_id is not None and self._batches.ends.is_asking(append.conditions):
                 continue
@@ -204,12 +204,12 @@ class AppendPipeline:
 
     def abandon(self, request: RequestId, out: list[Effect]) -> None:
         """Handle a client's disconnect. Its append is dropped unless it already has ids."""
-        if self._asking[AppendLookup.ALL_KEYS].pop(request, None) is not None:
+        if self._lookups[AppendLookup.ALL_KEYS].pop(request, None) is not None:
             return
         dropped = (
             self._batches.abandon(request)
-            or self._asking[AppendLookup.OWN_KEYS].pop(request, None)
-            or self._asking[AppendLookup.END_OF_TOPIC].pop(request, None)
+            or self._lookups[AppendLookup.OWN_KEYS].pop(request, None)
+            or self._lookups[AppendLookup.END_OF_TOPIC].pop(request, None)
         )
         if dropped is not None:
             self._end_keys(dropped, out)
@@ -218,11 +218,11 @@ class AppendPipeline:
 
     # --- idempotency keys ---------------------------------------------------------------
 
-    def _take_in(self, append: Append, out: list[Effect]) -> None:
+    def _admit_keyed(self, append: Append, out: list[Effect]) -> None:
         """Queue an append with keys, unless one of them is in flight or may be stored."""
         window, asked = self._window, append.asked
         if not window.is_loaded:
-            self._asking[AppendLookup.ALL_KEYS][asked.request] = append
+            self._lookups[AppendLookup.ALL_KEYS][asked.request] = append
             self._maybe_load(out)
             return
         if window.begin_new(asked.keys):
@@ -237,9 +237,9 @@ class AppendPipeline:
         if candidates is None:
             self._queue(append, out)
             return
-        self._asking[AppendLookup.OWN_KEYS][asked.request] = append
-        terms = asked.messages, asked.keys, candidates, window.number, asked.topics
-        out.append(ConfirmKeys(asked.request, *terms))
+        self._lookups[AppendLookup.OWN_KEYS][asked.request] = append
+        fields = asked.messages, asked.keys, candidates, window.number, asked.topics
+        out.append(ConfirmKeys(asked.request, *fields))
 
     def _answer_or_load(self, out: list[Effect]) -> None:
         """Load the key window, or refuse its waiters if that would have to wait for a repair."""
@@ -253,15 +253,15 @@ class AppendPipeline:
             self._refuse_unloaded(refused, out)
 
     def _refuse_unloaded(self, refused: Refused, out: list[Effect]) -> None:
-        out += [AnswerAppend(one, refused) for one in self._take_asking(AppendLookup.ALL_KEYS)]
+        out += [AnswerAppend(one, refused) for one in self._take_lookups(AppendLookup.ALL_KEYS)]
 
-    def _take_asking(self, question: AppendLookup) -> dict[RequestId, Append]:
-        taken, self._asking[question] = self._asking[question], {}
+    def _take_lookups(self, lookup: AppendLookup) -> dict[RequestId, Append]:
+        taken, self._lookups[lookup] = self._lookups[lookup], {}
         return taken
 
     def _maybe_load(self, out: list[Effect]) -> None:
         """Load the key window on first use, so that startup does not wait for it."""
-        window, is_needed = self._window, bool(self._asking[AppendLookup.ALL_KEYS])
+        window, is_needed = self._window, bool(self._lookups[AppendLookup.ALL_KEYS])
         if not is_needed or window.is_loading or not self._leader.is_serving:
             return
         assert not self._state.damage, "who needs the keys is refused while damage hides some"
@@ -279,14 +279,14 @@ class AppendPipeline:
                 self._refuse_unloaded(unread(event.problem), out)
             return
         self._window.load(event.keys)
-        for append in self._take_asking(AppendLookup.ALL_KEYS).values():
-            self._take_in_again(append, out)
+        for append in self._take_lookups(AppendLookup.ALL_KEYS).values():
+            self._retry_keyed(append, out)
 
     def keys_confirmed(self, event: KeysConfirmed, out: list[Effect]) -> None:
         """Replay, refuse or queue an append, depending on what is stored under its keys."""
         if event.number != self._window.number:
             return  # The result predates an adoption.
-        append = self._asking[AppendLookup.OWN_KEYS].pop(event.request, None)
+        append = self._lookups[AppendLookup.OWN_KEYS].pop(event.request, None)
         if append is None:
             return  # The client disconnected.
         found = event.found
@@ -297,21 +297,21 @@ class AppendPipeline:
             self._queue(append, out)  # It was a hash collision.
             return
         elif event.is_same:
-            place, known = next((at, known) for at, known in enumerate(found) if known)
-            first_id = EntryId(known - place)
+            index, known = next((at, known) for at, known in enumerate(found) if known)
+            first_id = EntryId(known - index)
             append.replays(first_id, EntryId(first_id + len(found) - 1))
             self.answers.wait(append, out)
             self._end_stored(append, out)
             return
         else:
             known = first_found(found)
-            self._refuse_for(known, event.request, reused(known, append), out)
+            self._refuse_once_committed(known, event.request, reused(known, append), out)
         self._end_keys(append, out)
 
     def _end_keys(self, append: Append, out: list[Effect]) -> None:
         """Release an append's keys, and retry the appends that waited for them."""
         for held in self._window.end(append.asked.keys):
-            self._take_in_again(held, out)
+            self._retry_keyed(held, out)
 
     def _end_stored(self, append: Append, out: list[Effect]) -> None:
         """Release a stored append's keys, and resolve its duplicates without reading the log."""
@@ -320,42 +320,44 @@ class AppendPipeline:
                 self.answers.wait(held.replays(append.first_id, append.last_id), out)
             elif held.asked.keys == append.asked.keys:
                 refused = reused(append.first_id, held)
-                self._refuse_for(append.first_id, held.asked.request, refused, out)
+                self._refuse_once_committed(append.first_id, held.asked.request, refused, out)
             else:
-                self._take_in_again(held, out)
+                self._retry_keyed(held, out)
 
-    def _take_in_again(self, append: Append, out: list[Effect]) -> None:
-        refused = _unlooked(self._leader.blocked(), append.asked.keys)
+    def _retry_keyed(self, append: Append, out: list[Effect]) -> None:
+        refused = _refusal_before_lookup(self._leader.blocked(), append.asked.keys)
         if refused is None:
-            self._take_in(append, out)
+            self._admit_keyed(append, out)
         else:
             out.append(AnswerAppend(append.asked.request, refused))
 
-    def _refuse_for(
+    def _refuse_once_committed(
         self, entry_id: EntryId, request: RequestId, refused: Refused, out: list[Effect]
     ) -> None:
         """Refuse an append because of an entry, but only once that entry is committed."""
-        self._cited.append((entry_id, AnswerAppend(request, refused)))
-        self.tell_cited(out)
+        self._held_refusals.append((entry_id, AnswerAppend(request, refused)))
+        self.send_held_refusals(out)
 
-    def tell_cited(self, out: list[Effect]) -> None:
+    def send_held_refusals(self, out: list[Effect]) -> None:
         """Send the held refusals whose entries are now committed."""
-        if self._cited:
+        if self._held_refusals:
             committed_id = self._state.committed_id
-            out += [answer for entry_id, answer in self._cited if entry_id <= committed_id]
-            self._cited = [cited for cited in self._cited if cited[0] > committed_id]
+            out += [answer for entry_id, answer in self._held_refusals if entry_id <= committed_id]
+            self._held_refusals = [
+                cited for cited in self._held_refusals if cited[0] > committed_id
+            ]
 
     # --- batches ------------------------------------------------------------------------
 
     @property
-    def may_go_on(self) -> bool:
+    def has_work(self) -> bool:
         """Whether `persist_next` has work now. During a write, ticks handle the queue."""
-        return not self._state.is_persisting or bool(self._asking[AppendLookup.ALL_KEYS])
+        return not self._state.is_persisting or bool(self._lookups[AppendLookup.ALL_KEYS])
 
     def persist_next(self, out: list[Effect]) -> None:
         """Form and persist a batch from the queue, unless one is already being persisted (R7)."""
         state, batches = self._state, self._batches
-        if self._asking[AppendLookup.ALL_KEYS]:
+        if self._lookups[AppendLookup.ALL_KEYS]:
             self._answer_or_load(out)
         if not batches.queue:
             return
@@ -376,7 +378,7 @@ class AppendPipeline:
             state.has_first_batch = True
             self._replicas.reconsider(out)
         first_id = EntryId(state.durable.last_id + 1)
-        messages, places = batches.form(first_id, self._start_id), self._leader.offsets
+        messages, offsets = batches.form(first_id, self._start_id), self._leader.offsets
         persist = Persist(
             first_id,
             messages,
@@ -385,7 +387,7 @@ class AppendPipeline:
             batches.keys,
             topics=batches.topics,
             authors=batches.authors,
-            consumers=places.take(state.now, has_entries=True) if places.pending else NO_CHANGES,
+            consumers=offsets.take(state.now, has_entries=True) if offsets.pending else NO_CHANGES,
         )
         out.append(persist)
 
@@ -406,7 +408,9 @@ class AppendPipeline:
                 continue
             else:
                 cited_id = max(unmet.values(), default=last_id)
-                self._refuse_for(cited_id, request, moved_on(append, unmet, last_id), out)
+                self._refuse_once_committed(
+                    cited_id, request, moved_on(append, unmet, last_id), out
+                )
             self._end_keys(append, out)
 
     def late(self, out: list[Effect]) -> None:
@@ -416,13 +420,13 @@ class AppendPipeline:
         lets a normal sync finish, so this only affects a hung disk or a leader that is not serving.
         """
         now = self._state.now
-        if now < self._look_for_late_at:
+        if now < self._next_late_check:
             return
-        self._look_for_late_at = Tick(now + LATE_EVERY)
+        self._next_late_check = Tick(now + LATE_CHECK_INTERVAL)
         is_serving, by = self._leader.is_serving, Tick(now - LATE_AFTER)
         waiting = (  # duplicates first, or they would replace the append that they wait for
             *self._window.held(),
-            *(append for asking in self._asking.values() for append in asking.values()),
+            *(append for asking in self._lookups.values() for append in asking.values()),
             *self._batches.queue.values(),
         )
         for append in waiting:
@@ -442,8 +446,8 @@ class AppendPipeline:
     @property
     def is_idle(self) -> bool:
         """Whether no append waits for anything."""
-        has_few = self._batches.queue or any(self._asking.values())
-        return not has_few and self.answers.is_idle
+        has_unstored = self._batches.queue or any(self._lookups.values())
+        return not has_unstored and self.answers.is_idle
 
     @property
     def will_persist(self) -> bool:
@@ -457,12 +461,12 @@ class AppendPipeline:
         """Reset the key and topic caches after an adoption, and recheck waiting appends (R8)."""
         self._window.forget()
         self._batches.ends.forget()
-        self._batches.queue.update(self._take_asking(AppendLookup.END_OF_TOPIC))
+        self._batches.queue.update(self._take_lookups(AppendLookup.END_OF_TOPIC))
         looked_up = [
             *self._batches.take_keyed(),
-            *self._take_asking(AppendLookup.OWN_KEYS).values(),
+            *self._take_lookups(AppendLookup.OWN_KEYS).values(),
         ]
-        self._asking[AppendLookup.ALL_KEYS].update((one.asked.request, one) for one in looked_up)
+        self._lookups[AppendLookup.ALL_KEYS].update((one.asked.request, one) for one in looked_up)
         for append in looked_up:
             self._end_keys(append, out)
 
@@ -509,24 +513,24 @@ class AppendPipeline:
                     held.replays(append.first_id, append.last_id)
                     self.answers.pending(held, out, undurable=why)
                 else:
-                    self._asking[AppendLookup.ALL_KEYS][held.asked.request] = held
+                    self._lookups[AppendLookup.ALL_KEYS][held.asked.request] = held
 
     # --- shutdown -----------------------------------------------------------------------
 
     def stop(self, out: list[Effect]) -> None:
         """Respond to all waiting appends: `Pending` if they are stored, otherwise `Refused`.
 
-        The running batch, and retries that wait for its keys, get `STOP_WAITS` to finish.
+        The running batch, and retries that wait for its keys, get `STOP_DISK_WAIT` to finish.
         """
-        self._stops_at = Tick(self._state.now + STOP_WAITS)
+        self._stops_at = Tick(self._state.now + STOP_DISK_WAIT)
         self.persist_next(out)
         self.answers.all_pending(out)
         refused = self._leader.blocked()
         assert refused is not None, "only a stopping master is stopped"
-        out += [AnswerAppend(answer.request, refused) for _, answer in self._cited]
-        self._cited.clear()
+        out += [AnswerAppend(answer.request, refused) for _, answer in self._held_refusals]
+        self._held_refusals.clear()
         self._refuse_unloaded(refused, out)
-        for question in (AppendLookup.OWN_KEYS, AppendLookup.END_OF_TOPIC):
-            for request, append in self._take_asking(question).items():
+        for lookup in (AppendLookup.OWN_KEYS, AppendLookup.END_OF_TOPIC):
+            for request, append in self._take_lookups(lookup).items():
                 out.append(AnswerAppend(request, refused))
                 self._end_keys(append, out)

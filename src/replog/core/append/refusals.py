@@ -13,7 +13,7 @@ from replog.core.messages import Damage
 from replog.core.repair import describe_damage
 from replog.core.types import EntryId
 
-_STILL_ASKS = "the master still asks its secondaries what they hold"
+_STILL_STARTING = "the master still asks its secondaries what they hold"
 
 
 def moved_on(append: Append, unmet: dict[str, EntryId], last_id: EntryId) -> Refused:
@@ -58,7 +58,7 @@ def unknown_id(
         hidden = f"until that is repaired nobody knows whether there is an entry {id}"
         return Refused(RefusalReason.DAMAGED, f"{describe_damage(damage[0])}; {hidden}")
     if not is_serving and id > last_id:
-        return Refused(RefusalReason.NOT_READY, f"{_STILL_ASKS}, entry {id} maybe; ask again")
+        return Refused(RefusalReason.NOT_READY, f"{_STILL_STARTING}, entry {id} maybe; ask again")
     detail = f"entry {id} is not in the log, which ends at {last_id}"
     return Refused(RefusalReason.UNKNOWN_ID, detail)
 
@@ -74,7 +74,7 @@ def too_late(*, is_serving: bool, is_keyed: bool) -> Refused:
     """Return the refusal for an append that timed out before it was given ids."""
     why = "the master's disk is not done with what came before"
     if not is_serving:
-        why = _STILL_ASKS
+        why = _STILL_STARTING
     earlier = ", though an earlier try with its key may be" if is_keyed else ""
     detail = f"the timeout passed first: {why}; nothing was stored{earlier}: send it again"
     return Refused(RefusalReason.NOT_READY, detail)
