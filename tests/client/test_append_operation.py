@@ -43,7 +43,7 @@ def waiting(table):
     return flow, sent(step(flow, PENDING))
 
 
-def test_an_append_without_a_timeout_waits_by_its_id_as_long_as_it_takes():
+def test_append_without_a_timeout_polls_its_id_until_the_concern_is_met():
     table = Table()
     flow = table.calls.append("x", w="all")
     append = sent(step(flow))
@@ -59,7 +59,7 @@ def test_an_append_without_a_timeout_waits_by_its_id_as_long_as_it_takes():
     assert (stored.id, stored.is_pending, stored.held, stored.key) == (7, False, 2, "key-1")
 
 
-def test_an_append_with_a_timeout_comes_back_pending_when_it_has_passed():
+def test_append_returns_pending_when_its_timeout_expires():
     table = Table()
     flow = table.calls.append_many(["x", "y"], timeout=5)
     sent(step(flow))
@@ -73,7 +73,7 @@ def test_an_append_with_a_timeout_comes_back_pending_when_it_has_passed():
     assert (list(stored.ids), stored.is_pending, stored.held) == ([6, 7], True, 1)
 
 
-def test_waiting_is_no_failure_however_often_its_connection_breaks_off():
+def test_disconnects_while_waiting_do_not_use_up_the_retry_budget():
     table = Table(retry_for_s=4.0)
     flow, _ = waiting(table)
     for _ in range(5):
@@ -86,7 +86,7 @@ def test_waiting_is_no_failure_however_often_its_connection_breaks_off():
     assert end(flow, told(is_met=True)).id == 7
 
 
-def test_what_waited_is_looked_for_by_its_key_and_never_stored_behind_others():
+def test_pending_append_is_resent_with_its_key_and_expected_position():
     table = Table()
     flow, _ = waiting(table)
     step(flow, BROKEN)
@@ -95,7 +95,7 @@ def test_what_waited_is_looked_for_by_its_key_and_never_stored_behind_others():
     assert end(flow, REPLAYED).is_replayed
 
 
-def test_what_waited_while_its_key_was_forgotten_is_waited_for_still():
+def test_pending_append_keeps_waiting_after_its_key_expires():
     flow, _ = waiting(Table())
     step(flow, BROKEN)
     step(flow)
@@ -104,7 +104,7 @@ def test_what_waited_while_its_key_was_forgotten_is_waited_for_still():
     assert end(flow, told(is_met=True)).id == 7
 
 
-def test_who_holds_it_is_asked_at_the_node_that_stored_it_alone():
+def test_acks_are_requested_only_from_the_node_that_stored_the_entry():
     """At a successor, which another thread has found, its id may be somebody else's entry."""
     table = Table(A, B)
     table.calls.nodes.is_master(A)
@@ -113,7 +113,7 @@ def test_who_holds_it_is_asked_at_the_node_that_stored_it_alone():
     assert asked.url == sent(step(flow, told(is_met=False))).url == A
 
 
-def test_another_node_at_the_same_url_is_asked_for_the_key():
+def test_pending_append_is_resent_when_another_node_has_the_same_url():
     flow, _ = waiting(Table())
     step(flow, told(is_met=False))
     assert isinstance(step(flow, told(is_met=True, node_id="b")), Pause)
@@ -123,7 +123,7 @@ def test_another_node_at_the_same_url_is_asked_for_the_key():
         step(flow, lacks_it(7 + KEY_WINDOW))
 
 
-def test_far_behind_the_end_of_another_masters_log_it_is_in_doubt():
+def test_pending_append_is_in_doubt_when_the_new_master_is_past_the_key_window():
     table = Table(A, B)
     table.calls.nodes.is_master(A)
     flow, _ = waiting(table)
@@ -135,7 +135,7 @@ def test_far_behind_the_end_of_another_masters_log_it_is_in_doubt():
         step(flow, replace(lacks_it(7 + KEY_WINDOW), url=B))
 
 
-def test_nothing_is_asked_any_more_when_the_time_has_passed_in_silence():
+def test_append_returns_pending_when_a_silent_poll_uses_up_the_timeout():
     table = Table()
     flow = table.calls.append("x", timeout=3)
     step(flow)
@@ -145,7 +145,7 @@ def test_nothing_is_asked_any_more_when_the_time_has_passed_in_silence():
     assert end(flow, BROKEN).is_pending
 
 
-def test_what_waited_is_in_doubt_where_another_master_lacks_it():
+def test_pending_append_is_in_doubt_when_the_new_master_lacks_it():
     flow, _ = waiting(Table())
     step(flow, BROKEN)
     step(flow)
@@ -156,7 +156,7 @@ def test_what_waited_is_in_doubt_where_another_master_lacks_it():
 
 
 @pytest.mark.parametrize("timeout", [None, 20.0])
-def test_what_waited_for_a_master_that_is_gone_is_in_doubt_or_pending_as_was_told(timeout):
+def test_losing_the_master_raises_in_doubt_or_returns_pending_with_a_timeout(timeout):
     table = Table(retry_for_s=30.0)
     flow = table.calls.append("x", timeout=timeout)
     step(flow)
@@ -173,7 +173,7 @@ def test_what_waited_for_a_master_that_is_gone_is_in_doubt_or_pending_as_was_tol
         assert end(flow, REFUSED).is_pending
 
 
-def test_what_waits_is_in_doubt_when_its_client_is_closed():
+def test_pending_append_is_in_doubt_when_the_client_closes():
     flow, _ = waiting(Table())
     with pytest.raises(InDoubtError) as caught:
         flow.throw(ClosedError("the client is closed"))
@@ -219,7 +219,7 @@ def test_an_append_that_waits_in_another_thread_ends_when_its_client_is_closed()
     assert isinstance(met[0], InDoubtError)
 
 
-def test_nothing_is_sent_again_where_the_log_went_on_until_its_key_may_be_forgotten():
+def test_append_is_not_resent_after_its_key_may_have_expired():
     flow = Table().calls.append("x")
     step(flow)
     for last_id in (10, KEY_WINDOW - 1):
@@ -232,7 +232,7 @@ def test_nothing_is_sent_again_where_the_log_went_on_until_its_key_may_be_forgot
         step(flow, health(KEY_WINDOW))
 
 
-def test_the_first_append_asks_where_the_log_ends_before_anything_can_be_lost():
+def test_first_append_fetches_the_last_id_before_sending():
     """What goes by while its answer is waited for in vain is counted too."""
     table = Table()
     table.calls.nodes.log_at = None
@@ -245,7 +245,7 @@ def test_the_first_append_asks_where_the_log_ends_before_anything_can_be_lost():
         step(flow, health(500_000 + KEY_WINDOW))
 
 
-def test_an_old_append_that_is_repeated_does_not_make_the_log_seem_short():
+def test_replayed_append_does_not_lower_the_known_last_id():
     table = Table()
     table.calls.nodes.log_at = 500_000
     again = table.calls.append("x", key="old")
@@ -258,7 +258,7 @@ def test_an_old_append_that_is_repeated_does_not_make_the_log_seem_short():
     assert sent(step(flow, health(500_010))).request.path == "/logs"
 
 
-def test_a_condition_that_is_not_met_proves_nothing_where_the_key_may_be_forgotten():
+def test_failed_precondition_is_in_doubt_when_the_key_may_have_expired():
     for last_id, kind in ((KEY_WINDOW - 1, PreconditionFailedError), (KEY_WINDOW, InDoubtError)):
         flow = Table().calls.append("x", expect=0)
         step(flow)
@@ -269,7 +269,7 @@ def test_a_condition_that_is_not_met_proves_nothing_where_the_key_may_be_forgott
             step(flow, lacks_it(last_id))
 
 
-def test_a_secondary_does_not_tell_how_far_the_log_went():
+def test_append_is_resent_unless_a_master_reports_the_key_window_exceeded():
     flow = Table().calls.append("x")
     step(flow)
     for answer in (health(1, "secondary"), health(KEY_WINDOW - 1), Answer(A, 200, {}, b"ok")):

@@ -96,7 +96,7 @@ def test_a_batch_without_an_answer_is_sent_again_and_stored_once(desk):
         answer(httpx2.Response(504, text="a proxy")),
     ],
 )
-def test_an_append_is_in_doubt_when_no_node_said_what_became_of_it(desk, fault):
+def test_append_is_in_doubt_when_no_node_reports_its_outcome(desk, fault):
     desk.cluster.fail(A, fault)
     desk.cluster.always[A] = refuse
     with desk.client(A, retry_for=0.1) as client, pytest.raises(InDoubtError) as caught:
@@ -108,13 +108,13 @@ def test_an_append_is_in_doubt_when_no_node_said_what_became_of_it(desk, fault):
     assert desk.cluster.messages == ["m1"]
 
 
-def test_nothing_is_in_doubt_where_no_request_left(desk):
+def test_append_is_not_in_doubt_when_no_request_was_sent(desk):
     desk.cluster.always = dict.fromkeys(URLS, refuse)
     with desk.client(retry_for=0.1) as client, pytest.raises(UnreachableError):
         client.append("m1")
 
 
-def test_a_program_that_seeds_its_random_numbers_has_them_to_itself(desk):
+def test_client_leaves_the_global_random_state_unchanged(desk):
     before = random.getstate()
     desk.cluster.fail(A, refuse, refuse)
     with desk.client(A) as client:
@@ -123,7 +123,7 @@ def test_a_program_that_seeds_its_random_numbers_has_them_to_itself(desk):
     assert random.getstate() == before
 
 
-def test_a_node_that_comes_back_is_found_within_the_time(desk):
+def test_append_succeeds_when_the_node_returns_within_the_retry_budget(desk):
     desk.cluster.fail(A, refuse, refuse, answer(problem("not-ready")))
     with desk.client(A) as client:
         assert client.append("m1").id == 1
@@ -137,7 +137,7 @@ def test_a_node_that_comes_back_is_found_within_the_time(desk):
         (httpx2.Response(404, text="a web server"), NotANodeError),
     ],
 )
-def test_an_honest_no_is_not_asked_again(desk, response, kind):
+def test_permanent_refusal_is_not_retried(desk, response, kind):
     desk.cluster.fail(A, answer(response))
     with desk.client(A) as client, pytest.raises(kind):
         client.append("m1")
@@ -145,7 +145,7 @@ def test_an_honest_no_is_not_asked_again(desk, response, kind):
 
 
 @pytest.mark.parametrize("status", [404, 200])
-def test_a_url_that_is_no_nodes_is_passed_by_where_others_are(desk, status):
+def test_client_skips_a_url_that_is_not_a_node(desk, status):
     desk.cluster.messages = ["m1"]
     desk.cluster.always[B] = answer(httpx2.Response(status, text="a web server"))
     with desk.client(B, A, reads_at=B) as client:
@@ -157,7 +157,7 @@ def test_a_url_that_is_no_nodes_is_passed_by_where_others_are(desk, status):
         assert list(client.read()) == entries(1, 2)
 
 
-def test_only_where_no_url_is_a_nodes_it_is_said(desk):
+def test_not_a_node_error_is_raised_when_no_url_is_a_node(desk):
     desk.cluster.always = dict.fromkeys((A, B), answer(httpx2.Response(404, text="a web server")))
     with desk.client(A, B) as client:
         for call in (
@@ -169,7 +169,7 @@ def test_only_where_no_url_is_a_nodes_it_is_said(desk):
                 call()
 
 
-def test_a_master_that_is_back_in_a_moment_is_waited_for_beside_a_url_that_is_no_nodes(desk):
+def test_client_waits_for_a_restarting_master_when_the_other_url_is_not_a_node(desk):
     def starts(cluster, request):
         is_there = len(cluster.requests) > 10
         return cluster.perform(request) if is_there else refuse(cluster, request)
@@ -179,7 +179,7 @@ def test_a_master_that_is_back_in_a_moment_is_waited_for_beside_a_url_that_is_no
         assert client.append("m1").id == 1
 
 
-def test_a_superseded_master_is_an_error_only_where_nobody_else_is_there(desk):
+def test_superseded_error_is_raised_only_without_another_master(desk):
     desk.cluster.always[B] = answer(problem("superseded"))
     with desk.client(B) as client, pytest.raises(SupersededError):
         client.append("m1")
@@ -187,7 +187,7 @@ def test_a_superseded_master_is_an_error_only_where_nobody_else_is_there(desk):
         assert client.append("m1").id == 1
 
 
-def test_secondaries_that_name_each_other_are_asked_once_a_round(desk):
+def test_secondaries_that_redirect_to_each_other_are_tried_once_per_round(desk):
     desk.cluster.always[A] = answer(problem("not-the-master", master=B))
     desk.cluster.always[B] = answer(problem("not-the-master", master=A))
     with desk.client(A, B, retry_for=0) as client, pytest.raises(NotTheMasterError) as caught:
@@ -199,7 +199,7 @@ def test_secondaries_that_name_each_other_are_asked_once_a_round(desk):
     ]
 
 
-def test_a_read_goes_page_by_page_and_only_as_far_as_it_is_asked(desk):
+def test_read_fetches_pages_lazily(desk):
     desk.cluster.messages = messages(7)
     with desk.client(A) as client:
         pages = client.read(page=3)
@@ -228,7 +228,7 @@ def _small_pages(monkeypatch):
 
 
 @pytest.mark.usefixtures("_small_pages")
-def test_pages_grow_until_they_are_large(desk):
+def test_page_size_grows_up_to_a_limit(desk):
     desk.cluster.messages = messages(1_200)
     with desk.client(A) as client:
         assert [entry.id for entry in client.read()] == list(range(1, 1_201))
@@ -236,7 +236,7 @@ def test_pages_grow_until_they_are_large(desk):
 
 
 @pytest.mark.usefixtures("_small_pages")
-def test_pages_are_cut_where_entries_are_larger(desk):
+def test_page_size_shrinks_for_large_entries(desk):
     with desk.client(A) as client:
         desk.cluster.messages = 110 * ["x" * 31_250]
         assert [entry.id for entry in client.read(91)] == list(range(91, 111))
@@ -254,7 +254,7 @@ def test_an_entry_that_is_larger_than_a_page_is_read_alone(desk):
     assert limits_of(desk.cluster) == [100, 1, 1, 1]
 
 
-def test_a_read_goes_on_at_another_node_and_misses_nothing(desk):
+def test_read_fails_over_without_missing_entries(desk):
     desk.cluster.messages = messages(6)
     desk.cluster.behind[B] = 4
     with desk.client() as client:
@@ -287,14 +287,14 @@ def test_a_client_gets_what_it_wrote_at_a_node_that_is_behind(desk):
         assert client.get(1, timeout=0) == Entry(1, "m1")
 
 
-def test_a_read_that_no_node_is_fresh_enough_for_says_so(desk):
+def test_read_raises_not_fresh_when_every_node_is_behind(desk):
     desk.cluster.messages = ["m1"]
     with desk.client() as client, pytest.raises(NotFreshError) as caught:
         client.get(1, min_id=9, timeout=0)
     assert caught.value.committed_id == 1
 
 
-def test_a_reader_never_jumps_over_entries_that_are_missing(desk):
+def test_read_of_trimmed_entries_raises_instead_of_skipping_them(desk):
     desk.cluster.messages = [f"m{number}" for number in range(1, 6)]
     desk.cluster.first_ids = {A: 3, B: 3}
     with desk.client(A, B) as client:
@@ -313,7 +313,7 @@ def test_a_reader_never_jumps_over_entries_that_are_missing(desk):
         assert client.get(2) == Entry(2, "m2"), "of the node that has it"
 
 
-def test_acks_and_waiting_are_asked_of_the_master(desk):
+def test_acks_and_wait_for_are_sent_to_the_master(desk):
     with desk.client(B) as client:
         client.append("m1")
         assert client.acks(1).is_met
@@ -322,7 +322,7 @@ def test_acks_and_waiting_are_asked_of_the_master(desk):
     assert asked == ["GET a/logs/1/acks", "GET a/logs/1/acks?w=3"]
 
 
-def test_status_asks_every_node_also_those_that_the_master_names(desk):
+def test_status_includes_nodes_discovered_through_the_master(desk):
     desk.cluster.always[C] = refuse
     with desk.client(A) as client:
         status = client.status()
@@ -344,12 +344,12 @@ def test_a_node_with_two_urls_is_one_node(desk):
         *("http://a:b", "http://a:99999", "http://a:0", "http://a:-1", []),
     ],
 )
-def test_what_is_no_url_is_refused_at_once(urls):
+def test_constructor_rejects_an_invalid_url(urls):
     with pytest.raises(ValueError, match="node URL"):
         Client(urls)
 
 
-def test_a_url_has_one_spelling():
+def test_urls_are_normalized():
     assert urls_of(["HTTP://a:1/", "https://[::1]:2/log//"]) == (
         "http://a:1",
         "https://[::1]:2/log",
@@ -375,7 +375,7 @@ def test_wrong_arguments_are_refused_before_anything_is_sent(desk):
     assert desk.cluster.requests == []
 
 
-def test_a_read_that_begins_at_the_end_says_why_it_is_refused(desk):
+def test_read_of_the_last_entries_raises_not_fresh_when_nodes_are_behind(desk):
     behind = answer(problem("not-fresh", committed=1))
     desk.cluster.always = dict.fromkeys((A, B, C), behind)
     with desk.client() as client, pytest.raises(NotFreshError):
@@ -391,7 +391,7 @@ def posts(desk):
 
 
 @pytest.mark.parametrize("master", [A, B])
-def test_an_append_goes_on_at_another_node_and_is_stored_once(desk, master):
+def test_append_fails_over_and_is_stored_once(desk, master):
     desk.cluster.master, desk.cluster.is_elected = master, True
     with desk.client(A, is_fresh=True) as client:
         first = client.append("m1")
@@ -403,7 +403,7 @@ def test_an_append_goes_on_at_another_node_and_is_stored_once(desk, master):
     assert desk.cluster.messages == ["m1", "m2"]
 
 
-def test_a_read_goes_on_at_another_node(desk):
+def test_read_fails_over_to_a_discovered_node(desk):
     desk.cluster.messages = ["m1"]
     with desk.client(A, is_fresh=True) as client:
         assert client.get(1).message == "m1"
@@ -411,7 +411,7 @@ def test_a_read_goes_on_at_another_node(desk):
         assert client.get(1).message == "m1"
 
 
-def test_a_follower_goes_on_at_another_node(desk):
+def test_follow_fails_over_to_a_discovered_node(desk):
     desk.cluster.messages = ["m1"]
     with desk.client(A, is_fresh=True) as client:
         entries = client.follow(1)
@@ -422,7 +422,7 @@ def test_a_follower_goes_on_at_another_node(desk):
         entries.close()
 
 
-def test_a_named_url_is_not_used_where_another_log_is_there(desk):
+def test_discovered_url_is_not_used_when_it_serves_another_log(desk):
     """A node may call itself by an address that means another machine here."""
     desk.cluster.is_elected = True
     with desk.client(A, retry_for=0, is_fresh=True) as client:
@@ -434,7 +434,7 @@ def test_a_named_url_is_not_used_where_another_log_is_there(desk):
     assert posts(desk) == ["a", "a"]
 
 
-def test_of_several_urls_the_next_append_goes_to_the_masters(desk):
+def test_later_appends_go_directly_to_the_master(desk):
     desk.cluster.master, desk.cluster.is_elected = B, True
     with desk.client(A, B) as client:
         for number in range(3):
@@ -442,7 +442,7 @@ def test_of_several_urls_the_next_append_goes_to_the_masters(desk):
     assert posts(desk) == ["a", "b", "b"]
 
 
-def test_a_node_that_stops_is_left_at_once(desk):
+def test_append_leaves_a_stopping_node_immediately(desk):
     desk.cluster.is_elected = True
     with desk.client(A, is_fresh=True) as client:
         client.append("m1")

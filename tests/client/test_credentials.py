@@ -23,7 +23,7 @@ def authorized(cluster):
 
 
 @pytest.mark.parametrize("around", ["\n", "\r\n", " ", "\u200b", "\ufeff", "\xa0\n"])
-def test_what_is_copied_with_a_token_is_left_out(cluster, make_client, monkeypatch, around):
+def test_characters_pasted_around_a_token_are_stripped(cluster, make_client, monkeypatch, around):
     monkeypatch.setenv("REPLOG_TOKEN", f"{TOKEN}{around}")
     with served(cluster) as url:
         for arguments in ({}, {"token": f"{around}{TOKEN}{around}"}):
@@ -33,13 +33,13 @@ def test_what_is_copied_with_a_token_is_left_out(cluster, make_client, monkeypat
 
 
 @pytest.mark.parametrize("fault", ["\n", "\u200b", "ö"])
-def test_a_token_that_no_header_can_hold_is_named_and_not_shown(make_client, fault):
+def test_invalid_token_is_rejected_without_revealing_it(make_client, fault):
     with pytest.raises(ValueError, match="REPLOG_TOKEN") as raised:
         make_client("http://127.0.0.1:9", token=f"{TOKEN}{fault}{TOKEN}")
     assert TOKEN not in str(raised.value)
 
 
-def test_a_header_with_a_line_end_is_not_shown(make_client):
+def test_error_for_a_header_with_a_newline_hides_its_value(make_client):
     headers = {"Authorization": f"Bearer {TOKEN}\n"}
     with served(FakeCluster()) as url, make_client(url, headers=headers, retry_for=0) as client:
         with pytest.raises(ClientError, match="a line break") as raised:
@@ -51,7 +51,7 @@ def test_a_header_with_a_line_end_is_not_shown(make_client):
     ("written", "meant"),
     [("me:p%40ss%2Fw%3Ard", "me:p@ss/w:rd"), ("m%C3%A4:x", "mä:x"), ("me", "me:"), (":x", ":x")],
 )
-def test_name_and_password_of_a_url_are_sent_as_meant_and_never_shown(make_client, written, meant):
+def test_url_credentials_are_sent_decoded_and_never_shown(make_client, written, meant):
     cluster = FakeCluster(always={})
     with served(cluster) as bare:
         url = bare.replace("//", f"//{written}@")
@@ -66,7 +66,7 @@ def test_name_and_password_of_a_url_are_sent_as_meant_and_never_shown(make_clien
     assert authorized(cluster) == {f"Basic {expected}"}
 
 
-def test_a_url_that_is_none_is_named_without_its_password():
+def test_error_for_an_invalid_url_hides_the_password():
     for text in ("htp://me:secret@a", "me:secret@a:1", "http://me:sec/ret@a?x"):
         with pytest.raises(ValueError, match="expected a node URL") as raised:
             Client(text)
@@ -74,5 +74,5 @@ def test_a_url_that_is_none_is_named_without_its_password():
     assert urls_of("http://a/@b") == ("http://a/@b",)
 
 
-def test_nothing_is_left_of_blanks():
+def test_blank_pasted_text_becomes_empty():
     assert pasted(" \n\u200b") == ""

@@ -46,7 +46,7 @@ def snippets_of(text):
 
 
 @pytest.mark.processes
-def test_the_snippets_run_and_print_what_they_say_and_nodes_end_with_their_program(tmp_path):
+def test_snippets_print_the_documented_output_and_their_nodes_exit(tmp_path):
     test = RUN_ITS_TEST.format(directory=str(tmp_path / "cluster"))
     program = "\n".join([*snippets_of(TEXT), "client.close()", test])
     with ProcessCluster(tmp_path) as cluster:
@@ -63,7 +63,7 @@ def test_the_snippets_run_and_print_what_they_say_and_nodes_end_with_their_progr
         wait_until(lambda url=url: not answers(f"{url}/livez"), "the nodes end")
 
 
-def test_every_error_and_every_class_to_make_is_in_the_document():
+def test_every_error_client_and_producer_is_documented():
     for name in package.__all__:
         value = getattr(package, name)
         is_error = isinstance(value, type) and issubclass(value, Exception)
@@ -76,7 +76,7 @@ def public(of):
     return {name: method for name, method in methods if not name.startswith("_")}
 
 
-def test_both_clients_have_the_calls_of_the_one_source_with_their_signatures():
+def test_both_clients_match_the_signatures_of_the_shared_operations():
     calls = public(Operations)
     inner = {"append_encoded", "new_key"}
     for kind in (Client, AsyncClient):
@@ -95,7 +95,7 @@ def test_both_clients_have_the_calls_of_the_one_source_with_their_signatures():
         (AsyncClient, AsyncReading, AsyncGenerator[Topic, None]),
     ],
 )
-def test_help_tells_what_a_call_returns_and_nothing_of_flows(kind, entries, topics):
+def test_help_shows_the_public_return_types(kind, entries, topics):
     told = {name: get_type_hints(method)["return"] for name, method in public(kind).items()}
     expected = {
         "append": Appended, "append_many": AppendedMany, "acks": Acks, "wait_for": Acks,
@@ -108,7 +108,7 @@ def test_help_tells_what_a_call_returns_and_nothing_of_flows(kind, entries, topi
 
 
 @pytest.mark.parametrize(("one", "other"), [(Client, AsyncClient), (Producer, AsyncProducer)])
-def test_what_is_made_by_hand_has_the_same_shape(one, other):
+def test_handwritten_sync_and_async_classes_have_the_same_interface(one, other):
     assert set(public(one)) == set(public(other))
     ours, theirs = (inspect.signature(kind).parameters for kind in (one, other))
     assert list(ours) == list(theirs)

@@ -20,7 +20,7 @@ asyncio.run(client.close())
 """
 
 
-def test_an_awaited_client_outlives_its_event_loop_and_stores_once():
+def test_async_client_works_across_event_loops_and_stores_once():
     cluster = FakeCluster()
     with served(cluster) as url:
         assert run(TWO_LOOPS, url) == "[1, 2, 3]\n"
@@ -47,7 +47,7 @@ asyncio.run(main())
 """
 
 
-def test_awaited_clients_that_were_forked_do_not_read_each_others_answers():
+def test_forked_async_clients_do_not_share_responses():
     with served(FakeCluster(messages=100 * ["x"])) as url:
         assert run(FORKED_IN_A_LOOP, url) == "True [1, 1, 1, 1]\n"
 
@@ -95,14 +95,14 @@ producer.close()
 """
 
 
-def test_a_producer_refuses_everything_in_a_process_that_was_forked():
+def test_producer_refuses_all_calls_in_a_forked_process():
     cluster = FakeCluster()
     with served(cluster) as url:
         assert run(FORKED_BESIDE_A_PRODUCER, url) == "3\n"
     assert cluster.messages == ["of the parent"]
 
 
-def test_an_awaited_producer_refuses_everything_in_another_process(monkeypatch):
+def test_async_producer_refuses_all_calls_in_another_process(monkeypatch):
     async def scenario():
         async with AsyncClient(transport=httpx2.MockTransport(FakeCluster())) as client:
             producer = AsyncProducer(client)

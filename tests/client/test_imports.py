@@ -46,7 +46,7 @@ from replog import AsyncClient, Client, Producer; Client().close()
         (["serve", "--role", "secondary", "--data-dir", "unused"], SERVER, "server"),
     ],
 )
-def test_a_command_without_its_extra_says_in_one_line_what_to_install(arguments, without, extra):
+def test_command_without_its_extra_prints_the_install_command(arguments, without, extra):
     done = run("from replog.__main__ import main; main()", *arguments, without=without)
     assert done.returncode == 1
     assert done.stderr.endswith(f"is not installed: pip install 'replog[{extra}]'\n")
@@ -64,7 +64,7 @@ def test_a_missing_module_of_our_own_keeps_its_traceback():
     assert "Traceback" in done.stderr
 
 
-def test_what_is_declared_is_the_client_alone_with_its_types():
+def test_package_requires_only_client_dependencies_and_ships_types():
     def names(path):
         lines = (ROOT / path).read_text().splitlines()
         return {line.partition(">=")[0] for line in lines if line and not line.startswith("#")}

@@ -43,7 +43,7 @@ def page_of_a_proxy(cluster, request):
         answer(problem("bad-write-concern")),
     ],
 )
-def test_a_lost_answer_is_not_forgotten_when_the_next_try_is_refused(desk, then):
+def test_append_stays_in_doubt_when_the_retry_is_refused(desk, then):
     desk.cluster.urls = (A,)
     desk.cluster.fail(A, break_off, then)
     with desk.client(A) as client:
@@ -59,7 +59,7 @@ def test_a_lost_answer_is_not_forgotten_when_the_next_try_is_refused(desk, then)
     assert desk.cluster.messages == ["m1", "m2", "m3"]
 
 
-def test_a_good_answer_that_is_no_nodes_leaves_a_doubt(desk):
+def test_success_response_from_a_non_node_leaves_the_append_in_doubt(desk):
     desk.cluster.fail(A, page_of_a_proxy)
     with desk.client(A) as client:
         with pytest.raises(InDoubtError, match="sent an unexpected response") as caught:
@@ -76,20 +76,20 @@ def test_a_good_answer_that_is_no_nodes_leaves_a_doubt(desk):
         (problem("idempotency-key-reused", id=7), KeyReusedError),
     ],
 )
-def test_what_a_node_says_after_it_looked_for_the_key_ends_the_doubt(desk, refusal, kind):
+def test_refusal_after_a_key_lookup_resolves_the_doubt(desk, refusal, kind):
     desk.cluster.fail(A, answer(httpx2.Response(502, text="a proxy")), answer(refusal))
     with desk.client(A) as client, pytest.raises(kind):
         client.append("m1", expect=5)
 
 
-def test_a_read_that_meets_a_defect_goes_on_at_another_node(desk):
+def test_read_fails_over_after_an_internal_error(desk):
     desk.cluster.messages = ["m1"]
     desk.cluster.always[A] = answer(problem("internal-error"))
     with desk.client(A, URLS[1]) as client:
         assert client.get(1).message == "m1"
 
 
-def test_a_receipt_that_is_no_nodes_is_said_and_never_in_doubt(desk):
+def test_acks_response_from_a_non_node_raises_not_a_node(desk):
     desk.cluster.fail(A, break_off, answer(httpx2.Response(200, text="a proxy")))
     with desk.client(A) as client, pytest.raises(NotANodeError):
         client.acks(1)
@@ -110,7 +110,7 @@ def test_an_append_in_doubt_keeps_its_key_when_its_client_is_closed():
         client.append("m2")
 
 
-def test_an_awaited_append_in_doubt_keeps_its_key_when_its_client_is_closed():
+def test_async_append_in_doubt_keeps_its_key_when_the_client_closes():
     cluster = FakeCluster()
 
     async def lose_and_close(request):
@@ -129,7 +129,7 @@ def test_an_awaited_append_in_doubt_keeps_its_key_when_its_client_is_closed():
 
 
 @pytest.mark.parametrize("named", ["http://a:99999", "http://[::1", "ftp://a", "a", "http://a?x"])
-def test_a_master_whose_name_is_no_url_is_not_asked(desk, named):
+def test_client_ignores_an_invalid_master_url(desk, named):
     desk.cluster.always[A] = answer(problem("not-the-master", master=named))
     desk.cluster.master = URLS[1]
     with desk.client(A, URLS[1]) as client:
@@ -138,7 +138,7 @@ def test_a_master_whose_name_is_no_url_is_not_asked(desk, named):
         client.append("m2")
 
 
-def test_what_can_never_be_sent_is_said_at_once_and_stores_nothing(make_client):
+def test_unsendable_request_fails_without_being_in_doubt(make_client):
     def refuse_to_write(request):
         raise httpx2.LocalProtocolError("Illegal header value")
 
@@ -156,7 +156,7 @@ def unresolved():
     return error
 
 
-def test_it_says_why_no_node_can_be_reached(make_client):
+def test_unreachable_error_explains_a_refused_connection(make_client):
     said = "connection refused: nothing listens there"
     with socket.socket() as bound:
         bound.bind(("127.0.0.1", 0))  # and does not listen
@@ -166,7 +166,9 @@ def test_it_says_why_no_node_can_be_reached(make_client):
 
 
 @pytest.mark.parametrize("is_reset", [True, False])
-def test_a_connection_that_docker_takes_for_a_node_that_starts_is_explained(make_client, is_reset):
+def test_unreachable_error_explains_a_connection_closed_by_a_starting_container(
+    make_client, is_reset
+):
     def take_and_break_off():
         with suppress(OSError):  # the end of the test
             while True:
@@ -197,7 +199,7 @@ def test_a_connection_that_docker_takes_for_a_node_that_starts_is_explained(make
         (httpx2.ReadError("odd"), "ReadError odd"),
     ],
 )
-def test_it_says_what_a_request_died_of(make_client, error, said):
+def test_unreachable_error_names_the_transport_failure(make_client, error, said):
     def die(request):
         raise error
 
@@ -208,7 +210,7 @@ def test_it_says_what_a_request_died_of(make_client, error, said):
 
 
 @pytest.mark.skipif(not hasattr(socket, "TCP_USER_TIMEOUT"), reason="Linux has it")
-def test_what_a_vanished_machine_does_not_acknowledge_ends_its_connection():
+def test_connections_set_a_tcp_user_timeout():
     with socket.socket() as made:
         for option in SOCKET_OPTIONS:
             made.setsockopt(*option)
@@ -216,6 +218,6 @@ def test_what_a_vanished_machine_does_not_acknowledge_ends_its_connection():
 
 
 @pytest.mark.parametrize("url", ["http://a" + 300 * "b" + ".ы", "http://xn--ы"])
-def test_a_host_that_cannot_be_looked_up_is_an_error_of_the_client(make_client, url):
+def test_unresolvable_host_raises_unreachable(make_client, url):
     with make_client(url, retry_for=0) as client, pytest.raises(UnreachableError):
         client.append("m1")

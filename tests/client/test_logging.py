@@ -27,7 +27,7 @@ def root():
     return logging.getLogger()
 
 
-def test_requests_of_the_client_are_no_lines_in_the_users_log(make_client, caplog):
+def test_client_requests_are_not_logged(make_client, caplog):
     caplog.set_level(logging.DEBUG)
     with served(FakeCluster()) as url, make_client(url) as client:
         client.append("x")
@@ -37,7 +37,7 @@ def test_requests_of_the_client_are_no_lines_in_the_users_log(make_client, caplo
     assert names <= {"asyncio"}  # it tells of each new event loop
 
 
-def test_other_requests_with_the_http_library_are_logged_as_ever(caplog):
+def test_other_requests_of_the_http_library_are_still_logged(caplog):
     caplog.set_level(logging.DEBUG)
     with served(FakeCluster()) as url, Client(url) as client, httpx2.Client() as own:
         client.append("x")
@@ -62,7 +62,7 @@ def test_a_root_handler_may_append_to_the_log(kind, root, monkeypatch):
     assert cluster.messages == [f"order {number}" for number in range(10)]
 
 
-def test_awaited_requests_are_kept_out_of_the_log_beside_others_that_are_not(caplog):
+def test_async_client_requests_are_not_logged_but_concurrent_requests_are(caplog):
     caplog.set_level(logging.INFO)
 
     async def scenario(url):

@@ -50,7 +50,7 @@ BEHIND = Answer(
 )
 
 
-def test_an_append_goes_on_elsewhere_where_its_node_hangs():
+def test_append_fails_over_when_its_node_hangs():
     table = Table(A, B)
     flow = table.calls.append("x")
     health = Request("GET", "/health")
@@ -62,7 +62,7 @@ def test_an_append_goes_on_elsewhere_where_its_node_hangs():
     assert sent(step(table.calls.append("y"))).request.path == "/logs"  # it is known by now
 
 
-def test_every_try_has_the_same_key_and_what_is_left_of_the_time():
+def test_retries_use_the_same_key_and_the_remaining_timeout():
     table = Table()
     flow = table.calls.append("x", timeout=10, expect=4)
     first = sent(step(flow))
@@ -92,7 +92,7 @@ UNDECIDED = Answer(
 
 
 @pytest.mark.parametrize("timeout", [None, 10])
-def test_waiting_for_a_majority_is_no_failure(timeout):
+def test_waiting_for_a_majority_does_not_count_as_a_retry(timeout):
     """A request waits for a second alone, and a client without retries for as long as another."""
     table = Table(retry_for_s=0)
     flow = table.calls.append("x", timeout=timeout)
@@ -137,7 +137,7 @@ def let_hang(table, flow):
 
 
 @pytest.mark.parametrize("count", [1, 3, 5])
-def test_a_timeout_is_kept_to_ten_seconds_though_every_node_hangs(count):
+def test_timeout_overruns_by_about_ten_seconds_at_most_when_all_nodes_hang(count):
     table = Table(*(f"http://{number}" for number in range(count)))
     calls = table.calls
     for flow in (
@@ -151,7 +151,7 @@ def test_a_timeout_is_kept_to_ten_seconds_though_every_node_hangs(count):
         assert table.now < 12
 
 
-def test_a_node_that_takes_nothing_is_silent():
+def test_timeout_applies_to_connect_read_and_write():
     times = []
 
     def answer(request):
@@ -171,7 +171,7 @@ def test_a_large_body_arrives_whole(make_client):
     assert cluster.messages == texts
 
 
-def test_with_a_time_for_retries_an_append_outlives_its_timeout_and_tells_of_them():
+def test_append_with_retry_for_outlasts_its_timeout_and_reports_retries():
     table = Table(retry_for_s=0.0)
     flow = table.calls.append("x", timeout=1, retry_for=30)
     step(flow)
@@ -186,7 +186,7 @@ def test_with_a_time_for_retries_an_append_outlives_its_timeout_and_tells_of_the
         step(flow, SILENT)
 
 
-def test_a_time_for_retries_is_not_spent_on_a_node_that_was_never_there():
+def test_retry_for_does_not_apply_to_a_node_that_was_never_reached():
     table = Table(retry_for_s=0.0)
     table.calls.nodes.log_at = None
     flow = table.calls.append("x", retry_for=30)
@@ -195,7 +195,7 @@ def test_a_time_for_retries_is_not_spent_on_a_node_that_was_never_there():
         step(flow, Failed(A, "refused", has_left=False))
 
 
-def test_waiting_asks_again_until_it_is_met_or_late():
+def test_wait_for_polls_until_its_timeout_expires():
     table = Table()
     flow = table.calls.wait_for(7, w=2, timeout=40)
     assert sent(step(flow)).request.path == "/logs/7/acks?w=2&wait=30.0"
@@ -207,7 +207,7 @@ def test_waiting_asks_again_until_it_is_met_or_late():
     assert not end(flow, Answer(A, 200, {}, NOT_MET)).is_met
 
 
-def test_a_wait_that_meets_a_failure_is_not_longer_for_it():
+def test_failure_does_not_extend_the_timeout_of_wait_for():
     table = Table()
     flow = table.calls.wait_for(7, timeout=2)
     assert sent(step(flow)).request.path == "/logs/7/acks?wait=2.0"
@@ -224,7 +224,7 @@ def test_a_wait_that_meets_a_failure_is_not_longer_for_it():
         step(flow, Failed(A, "broken", has_left=True))
 
 
-def test_a_read_asks_for_what_is_left_of_its_time_to_be_fresh():
+def test_fresh_read_sends_the_remaining_timeout():
     table = Table()
     flow = table.calls.get(7, min_id=7, timeout=5, max_lag=0.25, level="master")
     query = "min_id=7&max_lag_ms=250&level=master&timeout="
@@ -245,7 +245,7 @@ def test_a_read_asks_for_what_is_left_of_its_time_to_be_fresh():
         (None, None, None),
     ],
 )
-def test_every_kind_of_freshness_is_waited_for_as_long_as_the_timeout_says(max_lag, level, query):
+def test_every_freshness_option_sends_the_timeout(max_lag, level, query):
     flow = Table().calls.get(7, min_id=0, max_lag=max_lag, level=level, timeout=0.5)
     assert sent(step(flow)).request.path == ("/logs/7" if query is None else f"/logs/7?{query}")
 
@@ -254,7 +254,7 @@ def asked_of(call):
     return call.url, call.request.path.rpartition("timeout=")[2]
 
 
-def test_a_node_behind_a_silent_one_has_its_time_and_is_asked_first_from_then_on():
+def test_read_tries_the_next_node_after_a_silent_one_and_then_prefers_it():
     table = Table(A, B)
     flow = table.calls.get(7, min_id=7, timeout=2)
     assert sent(step(flow)).url == A
@@ -264,7 +264,7 @@ def test_a_node_behind_a_silent_one_has_its_time_and_is_asked_first_from_then_on
     assert sent(step(again)).url == B
 
 
-def test_no_node_takes_the_time_in_which_another_one_may_be_fresh():
+def test_fresh_read_shares_its_timeout_between_nodes():
     table = Table(A, B)
     flow = table.calls.get(7, min_id=7, timeout=2)
     asked = [sent(step(flow))]
@@ -281,7 +281,7 @@ def test_no_node_takes_the_time_in_which_another_one_may_be_fresh():
         step(flow, BEHIND)
 
 
-def test_a_node_that_asks_for_a_long_pause_holds_up_no_other():
+def test_long_retry_after_from_one_node_does_not_delay_the_others():
     flow = Table(A, B).calls.get(7)
     step(flow)
     step(flow, Failed(A, "refused", has_left=False))
@@ -289,7 +289,7 @@ def test_a_node_that_asks_for_a_long_pause_holds_up_no_other():
 
 
 @pytest.mark.parametrize(("retry_for_s", "asked_first"), [(0.0, "10.0"), (0.1, "0.25")])
-def test_waiting_for_a_node_to_be_fresh_is_no_failure(retry_for_s, asked_first):
+def test_waiting_for_freshness_does_not_use_up_the_retry_budget(retry_for_s, asked_first):
     table = Table(A, B, retry_for_s=retry_for_s)
     flow = table.calls.get(7, min_id=7)
     wanted = step(flow)
@@ -305,7 +305,7 @@ def test_waiting_for_a_node_to_be_fresh_is_no_failure(retry_for_s, asked_first):
         deque(iter(lambda: step(flow, BEHIND), None))
 
 
-def test_entries_are_the_same_wherever_the_stream_is_cut():
+def test_stream_parser_is_independent_of_chunk_boundaries():
     data = '\n{"id":1,"message":"a\\n"}\n\n{"id":2,"message":"ы"}\n{"id":3,"message":""}\n'.encode()
     for size in range(1, 40):
         lines = Lines()
@@ -314,7 +314,7 @@ def test_entries_are_the_same_wherever_the_stream_is_cut():
         assert found == [(1, "a\n"), (2, "ы"), (3, "")], size
 
 
-def test_a_line_that_is_no_entry_is_refused():
+def test_stream_parser_rejects_a_line_that_is_not_an_entry():
     with pytest.raises(NotANodeError):
         Lines().feed(b'{"id":"1"}\n')
 
@@ -373,7 +373,7 @@ class Following:
         return pause.seconds
 
 
-def test_a_follower_that_reached_a_node_once_goes_on_for_ever():
+def test_follow_retries_forever_once_it_has_reached_a_node():
     following = Following(Table(retry_for_s=1.0))
     following.open()
     following.break_off()
@@ -382,7 +382,7 @@ def test_a_follower_that_reached_a_node_once_goes_on_for_ever():
         following.fail()
 
 
-def test_a_follower_gives_up_after_its_own_time_without_any_node():
+def test_follow_gives_up_after_retry_for_without_a_node():
     following = Following(Table(retry_for_s=1.0), retry_for=60.0)
     following.open()
     following.table.now += 1000  # heartbeats alone: it is alive
@@ -394,7 +394,7 @@ def test_a_follower_gives_up_after_its_own_time_without_any_node():
         following.send(REFUSED)
 
 
-def test_entries_make_the_pauses_of_a_follower_short_again():
+def test_follow_resets_its_backoff_after_receiving_entries():
     following = Following(Table())
     pauses = [following.fail() for _ in range(4)]
     following.open()

@@ -16,7 +16,7 @@ def streams(desk):
     return [asked for asked in desk.cluster.asked() if "stream" in asked]
 
 
-def test_following_goes_on_at_another_node_with_each_entry_once(desk):
+def test_follow_fails_over_and_yields_each_entry_once(desk):
     desk.cluster.fail(A, stream(b"\n", line(1), line(2)[:7], None))
     desk.cluster.fail(B, stream(line(2), line(3)), answer(problem("stopping")))
     desk.cluster.fail(C, stream(line(3), line(4), line(5)))  # 3 again: from an earlier place
@@ -33,7 +33,7 @@ def test_following_goes_on_at_another_node_with_each_entry_once(desk):
     ]
 
 
-def test_a_follower_does_not_go_on_in_another_log(desk):
+def test_follow_refuses_to_continue_in_another_log(desk):
     desk.cluster.log_ids = {A: None, C: "two"}
     desk.cluster.fail(A, stream(b"\n"))
     desk.cluster.fail(B, stream(line(1)))
@@ -45,14 +45,14 @@ def test_a_follower_does_not_go_on_in_another_log(desk):
     assert desk.cluster.asked()[-1] == "GET c/health"
 
 
-def test_a_stream_with_a_gap_is_not_believed(desk):
+def test_follow_discards_a_stream_with_a_gap(desk):
     desk.cluster.fail(A, stream(line(1) + line(3)))
     desk.cluster.fail(B, stream(line(1), line(2), line(3)))
     with desk.client() as client:
         assert follow(client, 3, 1) == entries(1, 2, 3)
 
 
-def test_following_begins_behind_what_is_there_and_stays_there(desk):
+def test_follow_keeps_its_start_position_across_failovers(desk):
     desk.cluster.messages = ["m1", "m2"]
     desk.cluster.fail(B, answer(problem("stopping")))
     with desk.client() as client:
@@ -77,7 +77,7 @@ def perform(cluster, request):
     return cluster.perform(request)
 
 
-def test_following_from_now_on_begins_behind_what_the_master_has(desk):
+def test_follow_from_now_starts_after_the_last_entry_of_the_master(desk):
     desk.cluster.messages = messages(5)
     desk.cluster.behind[A] = 3
     desk.cluster.statuses[A] = "no-master"
@@ -86,9 +86,7 @@ def test_following_from_now_on_begins_behind_what_the_master_has(desk):
         assert follow(client, 1) == [Entry(6, "m6")]
 
 
-def test_following_from_now_on_begins_where_a_node_ends_that_is_left_without_a_master(
-    desk, monkeypatch
-):
+def test_follow_from_now_uses_the_end_of_a_node_without_a_master(desk, monkeypatch):
     monkeypatch.setattr("replog.client.pagination.MASTER_WITHIN_S", 0.0)
     desk.cluster.messages = messages(2)
     desk.cluster.statuses[A] = "no-master"
@@ -97,7 +95,7 @@ def test_following_from_now_on_begins_where_a_node_ends_that_is_left_without_a_m
         assert follow(client, 1) == [Entry(3, "m3")]
 
 
-def test_following_gives_up_where_no_node_was_ever_there(desk):
+def test_follow_gives_up_when_no_node_was_ever_reached(desk):
     desk.cluster.always = dict.fromkeys(URLS, refuse)
     with desk.client(retry_for=0.1) as client, pytest.raises(UnreachableError):
         next(client.follow(1))
@@ -109,7 +107,7 @@ def test_following_gives_up_where_no_node_was_ever_there(desk):
 @pytest.mark.parametrize(
     "status", ["no-master", "superseded", "log-found-elsewhere", "disk-full", "disk-hangs"]
 )
-def test_a_node_that_gets_nothing_new_is_not_followed_where_another_one_does(desk, status):
+def test_follow_prefers_a_node_that_receives_new_entries(desk, status):
     desk.cluster.messages = messages(3)
     desk.cluster.statuses[A] = status
     with desk.client() as client:
@@ -117,7 +115,7 @@ def test_a_node_that_gets_nothing_new_is_not_followed_where_another_one_does(des
     assert streams(desk) == ["GET b/logs/stream?from=1"]
 
 
-def test_where_no_node_has_a_master_their_entries_are_followed(desk):
+def test_follow_reads_existing_entries_when_no_node_has_a_master(desk):
     desk.cluster.messages = messages(3)
     desk.cluster.statuses = {A: "no-master", B: "superseded"}
     desk.cluster.always[C] = refuse
@@ -126,7 +124,7 @@ def test_where_no_node_has_a_master_their_entries_are_followed(desk):
     assert streams(desk) == ["GET a/logs/stream?from=1"]
 
 
-def test_a_stream_of_a_node_that_lost_its_master_is_left_for_one_that_has_it(desk):
+def test_follow_leaves_a_node_that_lost_its_master(desk):
     def loses_its_master(cluster, request):
         cluster.statuses[A] = "no-master"
         return stream(line(1), *BEATS, line(2))(cluster, request)
@@ -140,7 +138,7 @@ def test_a_stream_of_a_node_that_lost_its_master_is_left_for_one_that_has_it(des
 
 
 @pytest.mark.parametrize("status", ["ok", "disk-full", "damaged"])
-def test_a_silent_stream_is_left_for_a_node_that_shows_more(desk, status):
+def test_follow_leaves_an_idle_stream_for_a_node_with_more_entries(desk, status):
     def stands_still(cluster, request):
         cluster.messages, cluster.behind[A], cluster.statuses[A] = messages(3), 2, status
         return stream(line(1), *BEATS, None)(cluster, request)
@@ -159,7 +157,7 @@ def test_a_silent_stream_is_left_for_a_node_that_shows_more(desk, status):
         ({A: "no-master"}, {B: None, C: "two"}),
     ],
 )
-def test_a_silent_stream_is_kept_where_no_other_node_has_more(desk, statuses, log_ids):
+def test_follow_keeps_an_idle_stream_when_no_node_has_more_entries(desk, statuses, log_ids):
     def is_silent(cluster, request):
         cluster.statuses, cluster.log_ids = statuses, log_ids
         return stream(*BEATS, *BEATS, line(1))(cluster, request)
@@ -170,7 +168,7 @@ def test_a_silent_stream_is_kept_where_no_other_node_has_more(desk, statuses, lo
     assert streams(desk) == ["GET a/logs/stream?from=1"]
 
 
-def test_another_node_that_is_none_does_not_end_a_silent_stream(desk):
+def test_follow_keeps_an_idle_stream_when_other_urls_are_not_nodes(desk):
     def loses_its_master(cluster, request):
         cluster.statuses[A] = "no-master"
         cluster.always[B] = answer(httpx2.Response(404, text="a web server"))
@@ -182,7 +180,7 @@ def test_another_node_that_is_none_does_not_end_a_silent_stream(desk):
         assert follow(client, 1, 1) == [Entry(1, "m1")]
 
 
-def test_entries_between_the_signs_of_life_are_no_silence(desk):
+def test_entries_between_heartbeats_reset_the_idle_count(desk):
     desk.cluster.fail(A, stream(*BEATS[1:], line(1), *BEATS[1:], line(2)))
     with desk.client() as client:
         assert follow(client, 2, 1) == entries(1, 2)
@@ -201,7 +199,7 @@ def test_no_stream_is_opened_at_a_node_without_a_log(desk):
     assert streams(desk) == ["GET b/logs/stream?from=1"]
 
 
-def test_a_follower_waits_for_a_node_that_has_no_log_yet(desk):
+def test_follow_waits_for_a_node_that_has_no_log_yet(desk):
     def health(cluster, request):
         if cluster.asked().count("GET a/health") == 4:
             cluster.messages = messages(1)

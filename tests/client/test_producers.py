@@ -46,7 +46,7 @@ class Gate:
         return self._cluster(request)
 
 
-def test_appends_become_few_requests_in_order(cluster):
+def test_producer_batches_appends_in_order(cluster):
     with blocking(cluster) as client:
         with Producer(client, batch_entries=10, linger=60) as producer:
             tickets = [producer.append(text) for text in TEXTS]
@@ -56,7 +56,7 @@ def test_appends_become_few_requests_in_order(cluster):
     assert [request.method for request in cluster.requests] == ["GET", "POST", "POST", "POST"]
 
 
-def test_a_batch_that_is_not_full_leaves_when_its_time_has_come(cluster):
+def test_partial_batch_is_sent_after_the_linger_time(cluster):
     with blocking(cluster) as client, Producer(client, linger=0.001) as producer:
         assert producer.append("m1").result(DEADLINE_S).id == 1
         assert producer.append("m2").result(DEADLINE_S).id == 2
@@ -80,7 +80,7 @@ def test_a_flush_waits_for_everything_before_it(cluster):
         assert cluster.messages == TEXTS
 
 
-def test_answers_that_are_lost_make_no_copies(cluster):
+def test_lost_responses_cause_no_duplicates(cluster):
     cluster.fail(URLS[0], break_off, break_off)
     with blocking(cluster) as client:
         with Producer(client, batch_entries=10, linger=60) as producer:
@@ -113,7 +113,7 @@ def test_an_append_waits_while_the_buffer_is_full(cluster):
     assert cluster.messages == TEXTS
 
 
-def test_nothing_overtakes_a_batch_that_failed(cluster):
+def test_no_batch_is_sent_after_one_fails(cluster):
     gate = Gate(cluster)
     cluster.fail(URLS[0], answer(problem("idempotency-key-reused", id=1)))
     with Client(URLS[0], transport=httpx2.MockTransport(gate)) as client:
@@ -133,7 +133,7 @@ def test_nothing_overtakes_a_batch_that_failed(cluster):
     assert cluster.messages == []
 
 
-def test_a_closed_producer_takes_no_more(cluster):
+def test_closed_producer_refuses_appends(cluster):
     with blocking(cluster) as client:
         producer = Producer(client)
         producer.close()
@@ -142,7 +142,7 @@ def test_a_closed_producer_takes_no_more(cluster):
             producer.append("x")
 
 
-def test_a_result_that_does_not_come_in_time_is_said(cluster):
+def test_result_and_flush_raise_when_they_time_out(cluster):
     gate = Gate(cluster)
     with (
         Client(URLS, transport=httpx2.MockTransport(gate)) as client,
@@ -159,7 +159,7 @@ def test_a_result_that_does_not_come_in_time_is_said(cluster):
 # --- on asyncio ---------------------------------------------------------------------------------
 
 
-def test_awaited_appends_become_few_requests_in_order(cluster):
+def test_async_producer_batches_appends_in_order(cluster):
     async def scenario():
         async with on_asyncio(cluster) as client:
             async with AsyncProducer(client, batch_entries=10, linger=60) as producer:
@@ -171,7 +171,7 @@ def test_awaited_appends_become_few_requests_in_order(cluster):
     assert [request.method for request in cluster.requests] == ["GET", "POST", "POST", "POST"]
 
 
-def test_an_awaited_flush_and_linger_do_what_the_blocking_ones_do(cluster):
+def test_async_producer_supports_flush_and_linger(cluster):
     async def scenario():
         async with on_asyncio(cluster) as client:
             async with AsyncProducer(client, linger=0.001) as producer:
@@ -187,7 +187,7 @@ def test_an_awaited_flush_and_linger_do_what_the_blocking_ones_do(cluster):
     assert cluster.messages == ["m1", "m2"]
 
 
-def test_an_awaited_append_waits_while_the_buffer_is_full(cluster):
+def test_async_append_waits_while_the_buffer_is_full(cluster):
     async def scenario():
         async with (
             on_asyncio(cluster) as client,
@@ -200,7 +200,7 @@ def test_an_awaited_append_waits_while_the_buffer_is_full(cluster):
     assert cluster.messages == TEXTS
 
 
-def test_nothing_overtakes_an_awaited_batch_that_failed(cluster):
+def test_async_producer_refuses_all_calls_after_a_batch_fails(cluster):
     cluster.fail(URLS[0], answer(problem("idempotency-key-reused", id=1)))
 
     async def scenario():

@@ -63,7 +63,7 @@ def _hurry(monkeypatch):
 
 
 @pytest.mark.usefixtures("_hurry")
-def test_a_producer_whose_loop_ends_tells_what_to_repeat_and_under_which_key():
+def test_producer_reports_the_messages_and_key_to_retry_when_its_loop_ends():
     slow = []
     made = []
 
@@ -86,7 +86,7 @@ def test_a_producer_whose_loop_ends_tells_what_to_repeat_and_under_which_key():
 
 
 @pytest.mark.usefixtures("_hurry")
-def test_a_producer_that_is_cancelled_says_so_to_whoever_waits(capsys):
+def test_cancelled_producer_fails_its_pending_tickets(capsys):
     async def scenario():
         slow = SlowCluster()
         async with knowing(AsyncClient(A, transport=httpx2.MockTransport(slow))) as client:
@@ -128,7 +128,7 @@ def test_a_producer_that_is_cancelled_twice_ends_at_once():
     asyncio.run(scenario())
 
 
-def test_an_append_that_is_cancelled_has_taken_nothing():
+def test_cancelled_append_queues_nothing():
     async def scenario():
         cluster = FakeCluster()
         async with (
@@ -148,7 +148,7 @@ def test_an_append_that_is_cancelled_has_taken_nothing():
     asyncio.run(scenario())
 
 
-def test_a_batch_without_an_answer_is_repeated_as_a_whole():
+def test_batch_in_doubt_can_be_replayed_with_its_key():
     cluster = FakeCluster()
     cluster.fail(A, break_off)
     cluster.always[A] = refuse
@@ -166,7 +166,7 @@ def test_a_batch_without_an_answer_is_repeated_as_a_whole():
     assert cluster.messages == TEXTS
 
 
-def test_a_defect_of_the_sender_leaves_nobody_waiting_and_tells_the_key_of_what_it_sent(
+def test_sender_crash_fails_waiters_and_reports_the_key(
     monkeypatch,
 ):
     cluster = FakeCluster()
@@ -218,7 +218,7 @@ sys.exit()
 """
 
 
-def test_a_program_that_ends_sends_what_its_producers_took():
+def test_producers_flush_at_program_exit():
     cluster = FakeCluster()
     with served(cluster) as url:
         assert run(ENDS_IN_EVERY_WAY, url) == ""
@@ -246,14 +246,14 @@ loop.close()
 """
 
 
-def test_a_program_that_could_not_send_says_how_much_is_not_stored():
+def test_program_exit_reports_the_number_of_unsent_messages():
     said = run(LOSES, NOBODY)
     assert said.count("replog: a producer was not closed") == 2
     assert "not known to be stored: 5 (" in said
     assert "not known to be stored: 1 (" in said
 
 
-def test_ctrl_c_ends_the_last_wait_and_the_loss_is_said(monkeypatch, capsys):
+def test_ctrl_c_interrupts_the_final_flush_and_reports_unsent_messages(monkeypatch, capsys):
     def interrupted(is_met, timeout_s):
         raise KeyboardInterrupt
 
@@ -266,7 +266,7 @@ def test_ctrl_c_ends_the_last_wait_and_the_loss_is_said(monkeypatch, capsys):
     assert "not known to be stored: 1 (no answer yet from http://a or" in capsys.readouterr().err
 
 
-def test_a_client_that_closes_first_lets_its_producers_send():
+def test_closing_the_client_flushes_its_producers():
     cluster = FakeCluster()
     with Client(URLS, transport=httpx2.MockTransport(cluster)) as client:
         producer = Producer(client, linger=60)
@@ -277,7 +277,7 @@ def test_a_client_that_closes_first_lets_its_producers_send():
         producer.append("too late")
 
 
-def test_a_client_that_closes_first_says_what_its_producers_could_not_send(capsys):
+def test_closing_the_client_reports_unsent_messages(capsys):
     cluster = FakeCluster(always=dict.fromkeys(URLS, refuse))
     with Client(URLS, retry_for=0.01, transport=httpx2.MockTransport(cluster)) as client:
         Producer(client, linger=60).append("x")
@@ -285,7 +285,7 @@ def test_a_client_that_closes_first_says_what_its_producers_could_not_send(capsy
 
 
 @pytest.mark.parametrize("is_client_closed", [True, False])
-def test_an_event_loop_that_ends_lets_awaited_producers_send(is_client_closed):
+def test_async_producers_flush_when_the_event_loop_ends(is_client_closed):
     cluster = FakeCluster()
 
     async def scenario():

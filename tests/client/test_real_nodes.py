@@ -90,7 +90,7 @@ def test_every_argument_of_a_read_is_understood(cluster, make_client):
             assert read(last=1, timeout=timeout) == [end]
 
 
-def test_compare_and_append_and_keys_of_ones_own_work(cluster, make_client):
+def test_conditional_appends_and_caller_supplied_keys_work_on_real_nodes(cluster, make_client):
     with make_client(cluster.urls) as client:
         last = client.append("before").id
         key = f"ключ {last}"
@@ -111,7 +111,7 @@ def test_compare_and_append_and_keys_of_ones_own_work(cluster, make_client):
             client.append("x", w=9)
 
 
-def test_the_key_of_a_batch_is_taken_as_it_stands(cluster):
+def test_batch_key_is_sent_verbatim(cluster):
     with Client(cluster.urls) as client:
         for key in ('"k1"', '"k1', "k1", "k1 ", " k1", "ключ", "a+b%20&c=d", "\t"):
             stored = client.append_many([f"of {key!r}", "x"], key=key)
@@ -119,7 +119,7 @@ def test_the_key_of_a_batch_is_taken_as_it_stands(cluster):
             assert client.append_many([f"of {key!r}", "x"], key=key).ids == stored.ids
 
 
-def test_the_batch_of_a_producer_is_known_again_when_it_is_repeated(cluster):
+def test_producer_batch_is_deduplicated_when_replayed(cluster):
     with Client(cluster.urls) as client:
         with Producer(client, batch_entries=3, linger=60) as producer:
             tickets = [producer.append(text) for text in ("a", 'b"', "ы", "alone")]
@@ -158,7 +158,7 @@ def test_a_client_reads_its_own_writes_at_a_slow_secondary(cluster):
     assert call("PUT", f"{slow}/delay", body='{"seconds": 0}').is_success
 
 
-def test_threads_share_a_client_and_tasks_an_awaited_one(cluster):
+def test_clients_can_be_shared_between_threads_or_tasks(cluster):
     ids = []
     with Client(cluster.urls) as client, ExitStack() as threads:
 
@@ -194,7 +194,7 @@ def test_the_status_of_a_real_cluster_is_read(cluster):
     assert status.unreachable == {}
 
 
-def test_nothing_is_lost_doubled_or_moved_while_each_node_is_killed(cluster):
+def test_entries_are_not_lost_duplicated_or_reordered_when_nodes_are_killed(cluster):
     """Neither for those who append batches, nor for a producer that mixes topics and followers."""
     singles = [(f"m{number}", "t" if number % 3 else None) for number in range(600)]
     of_topic = sum(topic == "t" for _, topic in singles)
@@ -251,7 +251,7 @@ def test_nothing_is_lost_doubled_or_moved_while_each_node_is_killed(cluster):
 # --- the cluster for tests; tests/client/test_document.py kills and starts one ------------------
 
 
-def test_a_cluster_for_tests_removes_its_data_at_its_end():
+def test_local_cluster_removes_its_data_on_exit():
     with LocalCluster(0) as cluster, Client(cluster.urls) as client:
         client.append("hello")
         with pytest.raises(RuntimeError, match="runs already"):

@@ -50,7 +50,7 @@ def answered(name, **members):
 
 
 @pytest.mark.parametrize("name", sorted(PROBLEMS.keys() - {"other-log"}))
-def test_every_problem_of_a_node_is_judged_by_what_it_says_of_itself(name):
+def test_every_problem_type_is_classified_by_its_retry_metadata(name):
     verdict = judge(answered(name))
     assert not isinstance(verdict, Answer)
     assert isinstance(verdict.error, ProblemError)
@@ -65,14 +65,14 @@ def test_every_problem_of_a_node_is_judged_by_what_it_says_of_itself(name):
         assert not PROBLEMS[name].is_retryable
 
 
-def test_another_log_is_the_same_error_wherever_it_is_noticed():
+def test_other_log_problem_maps_to_other_log_error():
     verdict = judge(answered("other-log", log="1f3a9c2b"))
     assert isinstance(verdict, TryOtherNode)
     assert isinstance(verdict.error, OtherLogError)
     assert str(verdict.error) == f"{URL}: detail"
 
 
-def test_the_tree_of_errors_mirrors_the_problems_of_a_node():
+def test_error_hierarchy_mirrors_the_problem_types():
     assert set(ERROR_OF_PROBLEM) <= set(PROBLEMS)
     for name, kind in ERROR_OF_PROBLEM.items():
         status = PROBLEMS[name].status
@@ -86,7 +86,7 @@ def test_the_tree_of_errors_mirrors_the_problems_of_a_node():
     assert named - set(ERROR_OF_PROBLEM.values()) == {ProblemError, RequestError, UnavailableError}
 
 
-def test_what_a_proxy_answers_is_asked_again_and_leaves_a_doubt():
+def test_proxy_error_is_retried_and_leaves_the_append_in_doubt():
     for status in (408, 429, 500, 502, 503, 504, 520, 524, 599):
         for media_type, body in (
             ("text/html", b"<html>"),
@@ -111,7 +111,7 @@ def test_what_a_proxy_answers_is_asked_again_and_leaves_a_doubt():
         Answer(URL, 400, {"content-type": "application/problem+json"}, b"[1]"),
     ],
 )
-def test_what_is_no_node_is_passed_by_for_another_one(answer):
+def test_response_from_a_non_node_moves_on_to_another_node(answer):
     verdict = judge(answer)
     assert isinstance(verdict, TryOtherNode)
     assert isinstance(verdict.error, NotANodeError)
@@ -137,7 +137,7 @@ def test_what_is_no_node_is_passed_by_for_another_one(answer):
         ),
     ],
 )
-def test_what_something_else_answers_is_explained_with_the_way_out(url, status, location, way_out):
+def test_error_for_a_non_node_response_suggests_a_fix(url, status, location, way_out):
     headers = {} if location is None else {"location": location}
     verdict = judge(Answer(url, status, headers, b"<html>"))
     assert not isinstance(verdict, Answer)
@@ -160,13 +160,13 @@ def test_pauses_double_up_to_two_seconds():
     assert patience.pause_s() == 0.05
 
 
-def test_chance_shortens_a_pause_by_up_to_half_and_never_what_a_node_asks_for():
+def test_jitter_halves_a_pause_at_most_and_respects_retry_after():
     patience = Clock(jitter=1.0).patience(None)
     assert patience.pause_s() == 0.025
     assert patience.pause_s(at_least_s=5.0) == 5.0
 
 
-def test_patience_counts_from_the_first_failure_and_tries_once_more_at_its_end():
+def test_retry_budget_starts_at_the_first_failure_and_allows_a_final_attempt():
     clock = Clock()
     patience = clock.patience(10.0)
     clock.now += 1000  # an answer that took long is no failure
@@ -179,7 +179,7 @@ def test_patience_counts_from_the_first_failure_and_tries_once_more_at_its_end()
     assert patience.pause_s() is not None
 
 
-def test_the_time_of_the_call_ends_it_before_its_patience_does():
+def test_call_timeout_takes_precedence_over_the_retry_budget():
     clock = Clock()
     patience = RetryBudget(clock, retry_for_s=None, within_s=1.0)
     clock.now += 0.98
@@ -188,7 +188,7 @@ def test_the_time_of_the_call_ends_it_before_its_patience_does():
     assert patience.pause_s() is None
 
 
-def test_a_nodes_word_says_more_than_silence():
+def test_most_informative_error_is_chosen_among_failures():
     silence = judge(Failed(URL, "x", has_left=False))
     damaged = judge(answered("damaged"))
     secondary = judge(answered("not-the-master", master=None))

@@ -39,7 +39,7 @@ def authorized(cluster):
     return {request.headers.get("authorization") for request in cluster.requests}
 
 
-def test_a_server_that_nobody_vouches_for_gets_no_append(stranger, cluster, make_client):
+def test_untrusted_server_receives_no_append(stranger, cluster, make_client):
     with served(node_that_names(stranger)) as node:
         for url in (stranger, stranger.replace("https", "HTTPS"), node):
             with (
@@ -58,7 +58,7 @@ def test_a_server_that_nobody_vouches_for_gets_no_append(stranger, cluster, make
         ("DNS:another.example", 30, "not valid for '127.0.0.1'.: use a host name"),
     ],
 )
-def test_a_certificate_that_is_refused_says_why_and_what_to_do(cluster, tmp_path, name, days, told):
+def test_certificate_error_gives_the_cause_and_the_fix(cluster, tmp_path, name, days, told):
     authority = Authority(tmp_path)
     authority.certify(name, days=days)
     both = tmp_path / "both.pem"
@@ -81,7 +81,7 @@ def test_a_plain_server_at_an_https_url_is_explained(cluster, make_client):
 
 
 @pytest.mark.parametrize("named_by", ["SSL_CERT_FILE", "SSL_CERT_DIR", "ca=file", "ca=directory"])
-def test_a_server_that_the_environment_or_an_argument_vouches_for_is_talked_to(
+def test_client_trusts_a_ca_from_the_environment_or_an_argument(
     stranger, make_client, monkeypatch, tmp_path, named_by
 ):
     (tmp_path / CERTIFICATE_HASH).symlink_to(CERTIFICATE)
@@ -93,9 +93,7 @@ def test_a_server_that_the_environment_or_an_argument_vouches_for_is_talked_to(
         assert [client.append(text).id for text in "xy"] == [1, 2]
 
 
-def test_certificates_are_loaded_only_where_somebody_needs_them(
-    stranger, cluster, make_client, monkeypatch
-):
+def test_certificates_are_loaded_only_for_https(stranger, cluster, make_client, monkeypatch):
     monkeypatch.setenv("SSL_CERT_FILE", "/no/such.pem")
     with (
         make_client(stranger) as client,
@@ -118,7 +116,7 @@ def test_a_token_for_https_is_never_sent_without_encryption(cluster, make_client
     assert authorized(cluster) == {None}
 
 
-def test_a_user_s_own_authorization_is_not_replaced(cluster, monkeypatch):
+def test_custom_authorization_header_is_not_replaced(cluster, monkeypatch):
     monkeypatch.setenv("REPLOG_TOKEN", "secret")
     headers = {"authorization": "Basic of-a-proxy"}
     with served(cluster) as url, Client(url, headers=headers) as client:

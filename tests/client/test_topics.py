@@ -39,7 +39,7 @@ def of_topic(*ids):
 # --- entries ------------------------------------------------------------------------------------
 
 
-def test_an_entry_without_a_topic_is_what_it_was():
+def test_entry_without_a_topic_keeps_its_repr_and_pattern_matching():
     entry = Entry(1, "m")
     assert (repr(entry), entry) == ("Entry(id=1, message='m')", Entry(id=1, message="m"))
     assert repr(Entry(1, "m", "t")) == "Entry(id=1, message='m', topic='t')"
@@ -49,7 +49,7 @@ def test_an_entry_without_a_topic_is_what_it_was():
             assert (id_, message) == (1, "m")
 
 
-def test_when_and_who_are_not_compared():
+def test_entry_equality_ignores_time_and_author():
     entry = Entry(1, '{"order":17}', None, datetime(2026, 12, 22, tzinfo=UTC), "orders")
     assert entry == Entry(1, '{"order":17}')
     assert len({entry, Entry(1, '{"order":17}')}) == 1
@@ -72,7 +72,7 @@ def test_an_append_that_is_sent_again_has_the_same_topic(desk):
 
 
 @pytest.mark.parametrize("topic", ["", "a*", "*", "a\nb", "\x7f", "\udcff", 128 * "ы"])
-def test_what_is_no_topic_is_refused_before_anything_is_sent(desk, topic):
+def test_invalid_topic_is_rejected_before_any_request(desk, topic):
     with desk.client() as client:
         with pytest.raises(ValueError, match="a topic has 1 to 255 bytes"):
             client.append("m", topic=topic)
@@ -83,7 +83,7 @@ def test_what_is_no_topic_is_refused_before_anything_is_sent(desk, topic):
     assert desk.cluster.requests == []
 
 
-def test_a_condition_on_a_trimmed_part_of_a_topic_is_refused_by_the_master_for_all(desk):
+def test_trimmed_error_for_a_topic_condition_is_not_retried_on_other_nodes(desk):
     desk.cluster.always = {URLS[0]: answer(problem("trimmed", first=7)), URLS[1]: refuse}
     with desk.client() as client, pytest.raises(TrimmedError) as caught:
         client.append("m", topic="t", expect=3)
@@ -94,7 +94,7 @@ def test_a_condition_on_a_trimmed_part_of_a_topic_is_refused_by_the_master_for_a
 @pytest.mark.parametrize(
     ("last_id", "kind"), [(KEY_WINDOW - 1, PreconditionFailedError), (KEY_WINDOW, InDoubtError)]
 )
-def test_the_end_of_a_topic_does_not_say_that_a_lost_append_was_not_stored(last_id, kind):
+def test_failed_topic_condition_does_not_prove_that_a_lost_append_was_not_stored(last_id, kind):
     """Its own entry may be that end, where the log went on until the key was forgotten."""
     flow = Table().calls.append("x", topic="t", expect=0)
     step(flow)
@@ -106,7 +106,7 @@ def test_the_end_of_a_topic_does_not_say_that_a_lost_append_was_not_stored(last_
         step(flow, health(last_id))
 
 
-def test_a_lost_append_to_a_topic_is_in_doubt_where_its_node_is_gone_again():
+def test_lost_topic_append_is_in_doubt_when_the_node_fails_again():
     flow = Table().calls.append("x", topic="t", expect=0)
     step(flow)
     step(flow, BROKEN)
@@ -118,7 +118,7 @@ def test_a_lost_append_to_a_topic_is_in_doubt_where_its_node_is_gone_again():
     assert caught.value.key == "key-1"
 
 
-def test_what_waits_in_topics_is_sent_to_another_master_as_it_was():
+def test_pending_topic_append_is_resent_unchanged_to_a_new_master():
     """A condition on its place is not possible there: it would be about the topic."""
     flow = Table().calls.append("x", topic="t", expect=5, w="all")
     first = sent(step(flow))
@@ -132,7 +132,7 @@ def test_what_waits_in_topics_is_sent_to_another_master_as_it_was():
     assert end(flow, REPLAYED).is_replayed
 
 
-def test_what_waits_in_topics_is_not_stored_again_where_its_key_may_be_forgotten():
+def test_pending_topic_append_is_not_resent_after_its_key_may_have_expired():
     flow = Table().calls.append("x", topic="t", w="all")
     step(flow)
     step(flow, PENDING)
@@ -142,7 +142,7 @@ def test_what_waits_in_topics_is_not_stored_again_where_its_key_may_be_forgotten
         step(flow, health(6 + KEY_WINDOW))
 
 
-def test_what_waits_in_topics_waits_on_where_its_master_is_back():
+def test_pending_topic_append_resumes_waiting_when_its_master_returns():
     flow = Table().calls.append("x", topic="t", w="all")
     step(flow)
     step(flow, PENDING)
@@ -184,7 +184,7 @@ def test_a_producer_mixes_topics_in_a_batch_and_repeats_them_as_a_whole():
     assert cluster.topics == {1: "t", 3: 'ы"'}
 
 
-def test_an_awaited_producer_takes_topics():
+def test_async_producer_accepts_topics():
     async def scenario():
         transport = httpx2.MockTransport(cluster)
         async with (
@@ -223,7 +223,7 @@ def test_a_topic_is_read_page_by_page_up_to_its_own_end(two_topics):
         ]  # fmt: skip
 
 
-def test_a_page_of_a_topic_that_is_cut_is_not_its_end(desk, monkeypatch):
+def test_topic_read_continues_after_a_truncated_page(desk, monkeypatch):
     monkeypatch.setattr(pagination, "PAGE_BYTES_MAX", 1 << 17)
     desk.cluster.messages = 20 * ["x" * 16_000]
     desk.cluster.topics = dict.fromkeys(range(1, 21), "t")
@@ -232,7 +232,7 @@ def test_a_page_of_a_topic_that_is_cut_is_not_its_end(desk, monkeypatch):
     assert len(desk.cluster.requests) > 1
 
 
-def test_what_joins_a_topic_after_a_read_began_is_not_in_it(two_topics):
+def test_topic_read_excludes_entries_appended_after_it_began(two_topics):
     cluster = two_topics.cluster
     with two_topics.client() as client:
         reading = client.read(topic="t", page=3)
@@ -259,7 +259,7 @@ def test_topics_are_listed_page_by_page_by_a_node_that_knows_the_last_append(two
 # --- followers ----------------------------------------------------------------------------------
 
 
-def test_a_follower_of_a_topic_goes_on_behind_its_last_entry_and_gets_each_once(desk):
+def test_topic_follow_resumes_after_its_last_entry_without_duplicates(desk):
     desk.cluster.fail(URLS[0], stream(b"\n", line(2) + line(4), line(7)[:9], None))
     desk.cluster.fail(URLS[1], stream(line(4), line(7), b"\n", line(20)))  # 4 again
     desk.cluster.fail(URLS[2], stream(line(30)))
@@ -282,21 +282,21 @@ def test_a_subscriber_of_a_prefix_moves_from_an_older_node_to_an_upgraded_one(de
         assert follow(client, 2, 1, topic="t*") == of_topic(2, 4)
 
 
-def test_a_stream_of_a_topic_that_goes_back_is_not_believed(desk):
+def test_follow_discards_a_topic_stream_with_decreasing_ids(desk):
     desk.cluster.fail(URLS[0], stream(line(4) + line(2)))
     desk.cluster.fail(URLS[1], stream(line(2), line(4)))
     with desk.client() as client:
         assert follow(client, 2, 1, topic="t") == of_topic(2, 4)
 
 
-def test_a_silent_topic_is_no_reason_to_leave_a_node_while_the_log_goes_on(two_topics):
+def test_follow_stays_on_a_node_when_only_its_topic_is_idle(two_topics):
     two_topics.cluster.fail(URLS[0], stream(line(8), *BEATS, *BEATS, line(12)))
     with two_topics.client() as client:
         assert follow(client, 2, 7, topic="t") == of_topic(8, 12)
     assert len(streams(two_topics)) == 1
 
 
-def test_a_follower_passes_what_others_appended_while_its_topic_was_silent(two_topics):
+def test_topic_follow_advances_past_other_entries_while_idle(two_topics):
     """Where that is trimmed later, it could not go on from before it."""
     two_topics.cluster.fail(URLS[0], stream(line(8), *BEATS, None))
     two_topics.cluster.fail(URLS[1], stream(line(11)))
@@ -305,7 +305,7 @@ def test_a_follower_passes_what_others_appended_while_its_topic_was_silent(two_t
     assert streams(two_topics)[1] == "GET b/logs/stream?from=11&topic=t"
 
 
-def test_a_silent_topic_is_followed_at_a_node_that_shows_more_of_it(two_topics):
+def test_topic_follow_moves_to_a_node_with_more_of_the_topic(two_topics):
     two_topics.cluster.fail(URLS[0], stream(line(4), *BEATS, line(99)))
     two_topics.cluster.fail(URLS[1], perform)
     with two_topics.client(*URLS[:2]) as client:

@@ -38,7 +38,7 @@ def flip(path, word):
 @pytest.mark.parametrize(
     ("rotted", "last_good"), [(b'"one"', 0), (b'"two"', 1), (b'"three"', 2), (b'"segment"', 0)]
 )
-def test_accepted_loss_goes_to_the_quarantine_and_the_log_goes_on(tmp_path, rotted, last_good):
+def test_accepted_loss_quarantines_damaged_bytes_and_appends_resume(tmp_path, rotted, last_good):
     before = write_three_batches(tmp_path)
     flip(tmp_path, rotted)
     directory = opened(tmp_path)
@@ -61,7 +61,7 @@ def test_accepted_loss_goes_to_the_quarantine_and_the_log_goes_on(tmp_path, rott
     directory.close()
 
 
-def test_a_secondary_gives_nothing_up_by_itself(tmp_path):
+def test_secondary_ignores_accept_loss(tmp_path):
     write_three_batches(tmp_path)
     flip(tmp_path, b'"one"')
     directory = opened(tmp_path, role=Role.SECONDARY, accept_loss=True)
@@ -69,7 +69,7 @@ def test_a_secondary_gives_nothing_up_by_itself(tmp_path):
     directory.close()
 
 
-def test_a_whole_log_loses_nothing_to_accepted_loss(tmp_path):
+def test_accept_loss_leaves_an_intact_log_unchanged(tmp_path):
     before = write_three_batches(tmp_path)
     directory = opened(tmp_path, accept_loss=True)
     assert not directory.log.cuts
@@ -92,7 +92,7 @@ def damaged_then_mended(path, entry=b"three"):
     segment.write_bytes(whole)
 
 
-def test_what_was_not_heard_is_remembered_when_the_log_verifies_again(tmp_path):
+def test_unsettled_loss_persists_after_the_log_verifies_again(tmp_path):
     damaged_then_mended(tmp_path)
     directory = opened(tmp_path)
     assert not directory.log.damage
@@ -104,7 +104,7 @@ def test_what_was_not_heard_is_remembered_when_the_log_verifies_again(tmp_path):
     directory.close()
 
 
-def test_an_entry_with_good_ones_behind_it_hides_nothing_else(tmp_path):
+def test_damage_before_intact_entries_leaves_no_unsettled_loss(tmp_path):
     """The chain says what it was, and what followed is here: nobody else need be heard."""
     damaged_then_mended(tmp_path, b"two")
     directory = opened(tmp_path)
@@ -112,7 +112,7 @@ def test_an_entry_with_good_ones_behind_it_hides_nothing_else(tmp_path):
     directory.close()
 
 
-def test_who_followed_another_master_has_lost_nothing_of_its_own(tmp_path):
+def test_unsettled_loss_is_cleared_by_following_another_master(tmp_path):
     damaged_then_mended(tmp_path)
     directory = opened(tmp_path)
     own = directory.state.node_id
@@ -151,7 +151,7 @@ def test_lost_marks_leave_the_end_of_the_log_unsettled(tmp_path, *, is_cut):
     directory.close()
 
 
-def test_lost_marks_are_remembered_though_the_start_that_found_them_failed(tmp_path):
+def test_lost_marks_stay_unsettled_after_a_failed_start(tmp_path):
     """It made new ones, and had no space to say what that means."""
     damaged_then_mended(tmp_path)
     settled = opened(tmp_path)

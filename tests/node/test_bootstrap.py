@@ -13,7 +13,7 @@ from tests.storage.logs import append_durably, open_log
 @pytest.mark.parametrize(
     ("noted", "shown"), [(0, 0), (2, 2), (3, 2), (5, 5), (7, 5), (8, 8), (9, 8)]
 )
-def test_a_secondary_shows_whole_batches_only(noted, shown):
+def test_secondary_exposes_only_complete_batches_at_startup(noted, shown):
     """Simulator seed 589503: a disk that lied brought back a batch that another one replaced."""
     log = open_log(SimFilesystem(Random(0)), segment_bytes_max=700)
     for texts in ("ab", "cde", "fgh"):

@@ -29,7 +29,7 @@ def rests_s(monkeypatch):
 
 
 @pytest.mark.parametrize("is_busy", [False, True])
-async def test_what_a_secondary_missed_rests_while_appends_come(
+async def test_catch_up_is_throttled_only_while_appends_arrive(
     nodes, rests_s, monkeypatch, *, is_busy
 ):
     await nodes.secondary("s1")
@@ -60,7 +60,7 @@ async def test_what_a_secondary_missed_rests_while_appends_come(
         assert rests_s == [0.0] * len(rests_s) != []
 
 
-async def test_nothing_rests_that_an_append_waits_for(nodes, rests_s):
+async def test_catch_up_is_not_throttled_when_an_append_waits_for_it(nodes, rests_s):
     await nodes.secondary("s1")
     master = await nodes.master("s1")
     await master.linked()

@@ -57,7 +57,7 @@ async def appended(master, *texts):
         assert isinstance(await master.stored(text, w="all"), Stored)
 
 
-async def test_a_rotten_trailer_never_makes_a_secondary_cut_what_is_good(nodes):
+async def test_corrupt_trailer_on_the_master_does_not_truncate_a_secondary(nodes):
     """The master must not say that it lacks a batch because its own trailer rotted (R3)."""
     master, s1, s2 = await three(nodes)
     await appended(master, "one", "two")
@@ -73,7 +73,7 @@ async def test_a_rotten_trailer_never_makes_a_secondary_cut_what_is_good(nodes):
     await all_equal(master, s1, s2)
 
 
-def test_what_a_secondary_refuses_is_verified_again_at_once_and_repaired(tmp_path, caplog):
+def test_master_verifies_and_repairs_a_batch_that_a_secondary_rejects(tmp_path, caplog):
     """Without a word the master would send the rot until the scrubber comes by (R5, R13)."""
 
     async def story():
@@ -99,7 +99,7 @@ def test_what_a_secondary_refuses_is_verified_again_at_once_and_repaired(tmp_pat
         asyncio.run(story())
 
 
-async def test_a_damaged_secondary_is_not_ready_and_names_the_place(nodes):
+async def test_damaged_secondary_is_not_ready_and_reports_the_location(nodes):
     master, s1, s2 = await three(nodes)
     await appended(master, "one", "second", "three")
     at = place_of(s1, b"second")
@@ -123,7 +123,7 @@ def damage_of(node):
     return damage
 
 
-async def test_damage_that_a_receipt_finds_is_told_and_mended(nodes):
+async def test_damage_found_by_a_receipt_is_reported_and_repaired(nodes):
     master, s1, s2 = await three(nodes)
     await appended(master, "one", "two", "three")
     [content] = master.segments().values()
@@ -138,7 +138,7 @@ async def test_damage_that_a_receipt_finds_is_told_and_mended(nodes):
 
 
 @pytest.mark.parametrize("who", ["master", "s1"])
-async def test_damage_is_told_and_mended_though_who_found_it_hung_up(nodes, who):
+async def test_damage_is_repaired_after_the_reader_that_found_it_disconnects(nodes, who):
     """A reading thread goes on for a client that is gone, and nobody hears what it met."""
     master, s1, s2 = await three(nodes)
     await appended(master, "one", "two", "three")
@@ -149,7 +149,7 @@ async def test_damage_is_told_and_mended_though_who_found_it_hung_up(nodes, who)
     await all_equal(master, s1, s2)
 
 
-async def test_a_log_does_not_say_that_it_lacks_what_damage_hides(nodes):
+async def test_head_lookup_in_a_damaged_range_reports_the_damage_first(nodes):
     """Another node would give up the last good copy for that (R3)."""
     master = await nodes.master()
     heads = []
@@ -168,7 +168,7 @@ async def test_a_log_does_not_say_that_it_lacks_what_damage_hides(nodes):
     assert looked_up == HeadsFound(LinkId(1), (heads[1],), (False,))
 
 
-async def test_what_is_fetched_comes_in_frames_that_a_slow_network_can_carry(nodes):
+async def test_fetch_splits_large_batches_into_separate_frames(nodes):
     """Also of a long log of short batches."""
     await nodes.secondary("s1")
     master = await nodes.master("s1")
@@ -181,7 +181,7 @@ async def test_what_is_fetched_comes_in_frames_that_a_slow_network_can_carry(nod
     assert [frame.head.last_id for frame in frames] == [1, 2, 3, 4, 5]
 
 
-async def test_batches_without_entries_are_fetched_too(nodes):
+async def test_fetch_includes_empty_batches(nodes):
     """Where one of them rots, there is no other id to ask for."""
     s1 = await nodes.secondary("s1")
     master = await nodes.master("s1")

@@ -26,14 +26,14 @@ from tests.support.faulty_disk import FaultyFilesystem
 from tests.support.nodes import Nodes, until
 
 
-async def test_a_second_node_on_one_directory_is_told_so(nodes, tmp_path):
+async def test_second_node_cannot_open_a_locked_directory(nodes, tmp_path):
     await nodes.master()
     (tmp_path / "other").symlink_to(tmp_path / "master")
     with pytest.raises(DirectoryLockedError, match="stop it first"):
         await nodes.master(name="other")
 
 
-async def test_a_master_that_names_fewer_secondaries_than_before_is_warned(nodes, caplog):
+async def test_master_warns_when_started_with_fewer_secondaries(nodes, caplog):
     """A service that is written anew without its secondaries would go on, on one disk."""
 
     async def warnings(nodes, *secondaries):
@@ -57,7 +57,7 @@ async def test_a_master_that_names_fewer_secondaries_than_before_is_warned(nodes
     assert f"on 2 nodes ({urls[0]}, {urls[1]}) and is on 1 from now on" in said
 
 
-async def test_a_secondarys_directory_becomes_a_masters_only_by_take_over(nodes):
+async def test_secondary_directory_needs_take_over_to_start_as_master(nodes):
     await nodes.secondary("s1")
     await nodes.secondary("s2")
     master = await nodes.master("s1", "s2")
@@ -73,7 +73,7 @@ async def test_a_secondarys_directory_becomes_a_masters_only_by_take_over(nodes)
     await new.stored("three")
 
 
-def test_a_directory_is_a_secondarys_until_the_master_on_it_serves(tmp_path):
+def test_directory_keeps_the_secondary_role_until_take_over_completes(tmp_path):
     """What it holds beyond what it knew to be committed may not be, across restarts too."""
     disk, path = PosixFilesystem(), str(tmp_path)
     open_directory(disk, path, role=Role.SECONDARY, take_over=False).close()
@@ -90,7 +90,7 @@ def test_a_directory_is_a_secondarys_until_the_master_on_it_serves(tmp_path):
 
 
 @pytest.mark.parametrize(("lost_end", "known"), [(True, 4), (False, 3)])
-def test_a_node_remembers_the_newest_list_unless_nobody_had_committed_it(
+def test_node_remembers_the_latest_membership_unless_it_was_uncommitted(
     tmp_path, *, lost_end, known
 ):
     """Its log may lose that list with its end, or be cut back to an older one."""
@@ -115,7 +115,7 @@ def test_a_node_remembers_the_newest_list_unless_nobody_had_committed_it(
     assert again.state.list_number == known
 
 
-def test_an_epoch_whose_sync_failed_is_kept_by_the_next_start():
+def test_epoch_whose_sync_failed_is_made_durable_by_the_next_start():
     """What a start reads may be in the page cache alone, and must not be forgotten again."""
     disk = SimFilesystem(Random(0))
     directory = open_directory(disk, "data", role=Role.SECONDARY, take_over=False)
@@ -138,7 +138,7 @@ def test_an_epoch_whose_sync_failed_is_kept_by_the_next_start():
 
 
 @pytest.mark.parametrize(("error", "advice"), [(errno.EIO, ""), (errno.ENOSPC, "; free some")])
-async def test_a_node_whose_identity_cannot_be_written_says_so(nodes, error, advice):
+async def test_start_fails_with_the_cause_when_node_json_cannot_be_written(nodes, error, advice):
     disk = FaultyFilesystem()
     disk.refuses, disk.refusal = ("node.json",), error
     expected = rf"node\.json cannot be written: .*{os.strerror(error)}.*{advice}"
@@ -148,7 +148,7 @@ async def test_a_node_whose_identity_cannot_be_written_says_so(nodes, error, adv
     await (await nodes.master(filesystem=disk)).stored("one")
 
 
-async def test_segments_without_their_node_json_are_not_started(nodes):
+async def test_start_fails_when_segments_exist_without_node_json(nodes):
     master = await nodes.master()
     await master.stored("one")
     await nodes.stop("master")
@@ -157,14 +157,14 @@ async def test_segments_without_their_node_json_are_not_started(nodes):
         await nodes.master()
 
 
-async def test_an_unwritable_directory_is_named(tmp_path):
+async def test_start_fails_when_the_directory_is_unusable(tmp_path):
     (tmp_path / "file").write_text("")
     async with Nodes(tmp_path / "file") as nodes:
         with pytest.raises(StorageError, match="cannot be used"):
             await nodes.master()
 
 
-async def test_a_master_with_an_emptied_directory_does_not_begin_anew_but_is_restored(nodes):
+async def test_emptied_master_refuses_appends_until_it_is_restored(nodes):
     await nodes.secondary("s1")
     await nodes.secondary("s2")
     master = await nodes.master("s1", "s2")
@@ -196,7 +196,7 @@ async def test_a_master_with_an_emptied_directory_does_not_begin_anew_but_is_res
         await restore(nodes.url("s1"), str(master.directory))
 
 
-def test_a_node_whose_log_elects_masters_may_be_started_as_any(tmp_path):
+def test_failover_directory_opens_in_either_role(tmp_path):
     path = str(tmp_path / "data")
     disk = PosixFilesystem()
     began = open_directory(disk, path, role=Role.MASTER, take_over=False, has_failover=True)

@@ -97,7 +97,7 @@ def kinds(events):
     return [type(event) for event in events]
 
 
-async def test_small_appends_that_nothing_stands_before_are_written_at_once(bench):
+async def test_small_append_is_written_inline_when_the_queue_is_empty(bench):
     for number in (4, 6):
         bench.events.clear()
         bench.writer.submit(persist(number))
@@ -106,7 +106,7 @@ async def test_small_appends_that_nothing_stands_before_are_written_at_once(benc
     assert bench.directory.log.durable.last_id == 7
 
 
-async def test_an_append_behind_another_job_or_a_large_one_is_the_threads(bench):
+async def test_large_or_queued_append_is_written_by_the_thread(bench):
     bench.writer.submit(persist(4, WRITTEN_AT_ONCE_BYTES))
     bench.writer.submit(persist(6))
     assert bench.events == []
@@ -115,7 +115,7 @@ async def test_an_append_behind_another_job_or_a_large_one_is_the_threads(bench)
     assert bench.directory.log.durable.last_id == 7
 
 
-async def test_a_lone_append_or_one_after_a_quiet_time_is_the_threads(tmp_path, monkeypatch):
+async def test_single_append_or_first_after_idle_is_written_by_the_thread(tmp_path, monkeypatch):
     """The disk may hang by now: then the event loop must not be the first to ask it."""
     monkeypatch.setattr(QUICK_FOR_S, 0.0)
     async with Bench(tmp_path) as bench:
@@ -127,7 +127,7 @@ async def test_a_lone_append_or_one_after_a_quiet_time_is_the_threads(tmp_path, 
             await until(lambda: kinds(bench.events) == [Written, Persisted], "it is stored")
 
 
-async def test_many_short_entries_are_the_threads_though_they_have_few_bytes(bench):
+async def test_batch_of_many_short_entries_is_written_by_the_thread(bench):
     """An entry of one byte costs what a longer one does: 0.4 ms for a thousand of them."""
     messages = (b'""',) * 10_000
     bench.writer.submit(Persist(EntryId(4), messages, Epoch(1), EntryId(3)))
@@ -135,7 +135,7 @@ async def test_many_short_entries_are_the_threads_though_they_have_few_bytes(ben
     await until(lambda: kinds(bench.events) == [Written, Persisted], "they are stored")
 
 
-async def test_while_syncs_are_slow_the_event_loop_writes_nothing(bench, monkeypatch):
+async def test_event_loop_writes_nothing_while_syncs_are_slow(bench, monkeypatch):
     monkeypatch.setattr(QUICK_SYNC_S, 0.0)
     bench.writer.submit(persist(4))
     await until(lambda: kinds(bench.events) == [Written, Persisted], "a slow sync")
@@ -149,7 +149,7 @@ async def test_while_syncs_are_slow_the_event_loop_writes_nothing(bench, monkeyp
     assert kinds(bench.events) == [Written]
 
 
-async def test_a_write_at_once_that_finds_no_space_is_refused_and_leaves_nothing(bench):
+async def test_inline_write_on_a_full_disk_is_refused_and_rolled_back(bench):
     before = bench.directory.log.head
     bench.disk.is_full = True
     bench.writer.submit(persist(4))
@@ -162,7 +162,7 @@ async def test_a_write_at_once_that_finds_no_space_is_refused_and_leaves_nothing
     assert bench.directory.log.head.last_id == before.last_id + 2
 
 
-async def test_a_write_at_once_that_cannot_be_taken_back_ends_the_node(bench):
+async def test_inline_write_that_cannot_be_rolled_back_stops_the_node(bench):
     bench.disk.is_full = bench.disk.fails_syncs = True
     bench.writer.submit(persist(4))
     assert kinds(bench.events) == [PersistFailed]
@@ -172,7 +172,7 @@ async def test_a_write_at_once_that_cannot_be_taken_back_ends_the_node(bench):
     bench.failures.clear()
 
 
-async def test_a_cut_waits_for_space_and_is_made_then(bench):
+async def test_truncation_waits_for_disk_space(bench):
     bench.disk.refuses = ("quarantine/",)
     bench.writer.submit(TruncateLog(bench.heads[0]))
     await until(lambda: bench.disk.refused >= 2, "it is tried again")
@@ -183,9 +183,7 @@ async def test_a_cut_waits_for_space_and_is_made_then(bench):
     await until(lambda: bench.events[-1] == LogTruncated(bench.heads[0]), "there is space")
 
 
-async def test_a_cut_to_what_turned_out_to_be_damaged_is_refused_and_the_node_goes_on(
-    bench, tmp_path
-):
+async def test_truncation_to_a_damaged_batch_is_refused_without_stopping_the_node(bench, tmp_path):
     log = bench.directory.log
     [path] = (tmp_path / "segments").iterdir()
     data = bytearray(path.read_bytes())
@@ -198,7 +196,7 @@ async def test_a_cut_to_what_turned_out_to_be_damaged_is_refused_and_the_node_go
     assert log.head == bench.heads[0]
 
 
-async def test_a_cut_whose_bytes_cannot_be_read_just_now_is_refused_and_the_node_goes_on(bench):
+async def test_truncation_is_refused_while_the_segment_cannot_be_opened(bench):
     """Nothing was changed: the core reports its log, and is told anew what is to go."""
     bench.disk.opens_none = True
     bench.writer.submit(TruncateLog(bench.heads[0]))
@@ -216,7 +214,7 @@ async def test_a_cut_whose_bytes_cannot_be_read_just_now_is_refused_and_the_node
         StoreTailLoss(is_settled=True),
     ],
 )
-async def test_what_a_node_promises_waits_until_the_disk_takes_it(bench, job):
+async def test_node_state_write_is_retried_until_it_succeeds(bench, job):
     """Whatever it refused it for, but for a sync that failed."""
     bench.disk.refuses, bench.disk.refusal = ("node.json",), errno.EMFILE
     before = bench.directory.state
@@ -227,7 +225,7 @@ async def test_what_a_node_promises_waits_until_the_disk_takes_it(bench, job):
     await until(lambda: bench.directory.state != before, "the disk takes it")
 
 
-async def test_a_range_that_verifies_again_by_itself_counts_as_repaired(bench):
+async def test_range_that_verifies_again_counts_as_repaired(bench):
     """It was read again for the repair of another one: the core must not ask for it for ever."""
     before, after = bench.heads[:2]
     damage = Damage(before, after.last_id, "1.ndjson", 9, "EIO", after.last_id)
@@ -236,7 +234,7 @@ async def test_a_range_that_verifies_again_by_itself_counts_as_repaired(bench):
     assert bench.events == [DamageRepaired(damage, bench.heads[2])]
 
 
-async def test_a_repair_after_which_it_is_still_damaged_did_not_help(bench, tmp_path, monkeypatch):
+async def test_repair_fails_when_the_range_is_still_damaged(bench, tmp_path, monkeypatch):
     """What was put there cannot be read either: the core would forget the damage."""
     log = bench.directory.log
     [path] = (tmp_path / "segments").iterdir()
@@ -248,7 +246,7 @@ async def test_a_repair_after_which_it_is_still_damaged_did_not_help(bench, tmp_
     await until(lambda: kinds(bench.events) == [DamageFound, RepairFailed], "it did not help")
 
 
-async def test_what_was_accepted_is_noted_though_a_newer_note_did_not_wait(bench):
+async def test_accepted_loss_is_persisted_when_a_newer_update_supersedes_it(bench):
     bench.disk.refuses = ("node.json",)
     accepted = Position(Epoch(3), EntryId(2))
     bench.writer.submit(StoreTailLoss(is_settled=True, accepted=accepted))
@@ -259,7 +257,7 @@ async def test_what_was_accepted_is_noted_though_a_newer_note_did_not_wait(bench
     assert bench.directory.state.is_loss_unsettled, "the newest counts"
 
 
-async def test_a_stop_gives_up_a_change_that_waits_for_space(bench):
+async def test_stop_abandons_a_truncation_that_waits_for_space(bench):
     bench.disk.refuses = ("quarantine/",)
     bench.writer.submit(TruncateLog(GENESIS))
     await until(lambda: bench.disk.refused >= 1, "there is none")
@@ -267,7 +265,7 @@ async def test_a_stop_gives_up_a_change_that_waits_for_space(bench):
     assert bench.directory.log.head == bench.heads[2]
 
 
-async def test_appends_do_not_wait_for_a_note_that_finds_no_space(bench):
+async def test_appends_do_not_wait_for_a_state_update_on_a_full_disk(bench):
     bench.disk.refuses = ("node.json",)
     bench.writer.submit(StoreTailLoss(is_settled=True))
     bench.writer.submit(StoreMembers(("http://old",)))
@@ -286,7 +284,7 @@ async def test_appends_do_not_wait_for_a_note_that_finds_no_space(bench):
     assert bench.directory.state.members == ("http://new",)
 
 
-async def test_another_list_of_nodes_is_told_before_the_job_that_brought_it(bench):
+async def test_membership_change_is_reported_before_its_job_completes(bench):
     before, one = bench.heads[-1], Members(1, ())
     bench.writer.submit(Persist(EntryId(4), (), Epoch(1), EntryId(3), members=one))
     bench.writer.submit(Persist(EntryId(4), (), Epoch(2), EntryId(3)))
@@ -299,7 +297,7 @@ async def test_another_list_of_nodes_is_told_before_the_job_that_brought_it(benc
     await until(lambda: bench.events == told, "both are cut off")
 
 
-async def test_a_list_of_nodes_that_is_cut_off_is_not_remembered(bench):
+async def test_truncated_membership_is_forgotten(bench):
     """Nobody had committed it: the node may vote, should it lose the end of its log next."""
     bench.directory.store(is_loss_unsettled=False)
     for number in (1, 2):
@@ -312,7 +310,7 @@ async def test_a_list_of_nodes_that_is_cut_off_is_not_remembered(bench):
     assert bench.directory.state.list_number == 1
 
 
-def test_a_disk_that_goes_on_after_its_node_has_ended_finds_nobody_and_says_nothing(tmp_path):
+def test_writer_thread_exits_quietly_when_the_disk_resumes_after_shutdown(tmp_path):
     async def story():
         bench = await Bench(tmp_path).__aenter__()
         bench.disk.hangs_at = "sync"

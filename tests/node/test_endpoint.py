@@ -92,7 +92,7 @@ BAD = {
 }
 
 
-async def test_what_is_not_good_ends_the_link_and_is_not_stored(tmp_path):
+async def test_invalid_frame_closes_the_link_and_is_not_stored(tmp_path):
     async with holding_first(tmp_path) as secondary:
         for name, bad in BAD.items():
             async with streaming(secondary) as master:
@@ -114,7 +114,7 @@ async def test_what_is_not_good_ends_the_link_and_is_not_stored(tmp_path):
 
 
 @pytest.mark.parametrize("delay_s", [0.0, 0.2])
-async def test_bytes_of_a_dead_link_that_arrive_late_are_nobodys_news(tmp_path, delay_s):
+async def test_late_frames_from_a_replaced_link_are_ignored(tmp_path, delay_s):
     async with holding_first(tmp_path) as secondary, streaming(secondary) as old:
         secondary.node.set_delay(delay_s)
         if delay_s:
@@ -132,7 +132,7 @@ async def test_bytes_of_a_dead_link_that_arrive_late_are_nobodys_news(tmp_path, 
             assert holds(secondary, FIRST, other)
 
 
-async def test_a_delay_for_a_time_gives_way_to_the_one_before(nodes):
+async def test_temporary_delay_reverts_to_the_previous_delay(nodes):
     node = (await nodes.secondary("s1")).node
     node.set_delay(1.5)
     node.set_delay(600, for_s=0.02)
@@ -143,7 +143,7 @@ async def test_a_delay_for_a_time_gives_way_to_the_one_before(nodes):
     await until(lambda: node.delay_s == 1.5, "it is as before")
 
 
-async def test_commit_news_shows_only_what_is_durable_and_proven(tmp_path):
+async def test_commit_update_exposes_only_durable_verified_entries(tmp_path):
     async with holding_first(tmp_path) as secondary, streaming(secondary) as master:
         assert secondary.node.health().committed_id == 0
         await master.send(CommitUpdate(Epoch(1), EntryId(1)))
@@ -153,7 +153,7 @@ async def test_commit_news_shows_only_what_is_durable_and_proven(tmp_path):
         assert await secondary.ids() == [1, 2]
 
 
-async def test_an_epoch_is_on_disk_before_the_head_is_told_and_no_lower_one_is_taken(nodes):
+async def test_secondary_persists_the_epoch_before_reporting_and_rejects_stale_epochs(nodes):
     secondary = await nodes.secondary("s1")
     async with await FakeMaster.connect(nodes.url("s1")) as master:
         await master.send(FIRST)  # before a welcome
@@ -175,7 +175,7 @@ async def test_an_epoch_is_on_disk_before_the_head_is_told_and_no_lower_one_is_t
             await late.closed()
 
 
-async def test_the_largest_batch_of_the_format_goes_through(tmp_path):
+async def test_secondary_accepts_a_batch_of_the_maximum_size(tmp_path):
     big = batch(FIRST.head, "x" * 32_000_000)
     async with holding_first(tmp_path) as secondary, streaming(secondary) as master:
         await master.send(big)
@@ -183,7 +183,7 @@ async def test_the_largest_batch_of_the_format_goes_through(tmp_path):
         assert holds(secondary, FIRST, big)
 
 
-async def test_of_two_masters_that_name_each_other_the_second_begins_no_log(nodes):
+async def test_second_of_two_masters_that_list_each_other_starts_no_log(nodes):
     first = await nodes.master(name="m1", urls=(nodes.url("m2"),))
     await first.ready()
     await first.stored("alone", w=1)
@@ -225,7 +225,7 @@ async def link_and_say(port, said):
     writer.close()
 
 
-async def test_who_says_too_much_or_nothing_before_a_welcome_is_dropped(nodes, monkeypatch):
+async def test_peer_is_dropped_for_an_oversized_or_stalled_handshake(nodes, monkeypatch):
     """Also one that does not close its end. Behind a welcome frames may be long."""
     secondary = await nodes.secondary("s1")
     async with streaming(secondary) as master:
@@ -238,7 +238,7 @@ async def test_who_says_too_much_or_nothing_before_a_welcome_is_dropped(nodes, m
     await link_and_say(nodes.port("s1"), b"\0\0\1\0o")  # and the frame never comes
 
 
-async def test_who_asks_on_without_taking_answers_is_sent_away(nodes):
+async def test_peer_is_dropped_when_it_sends_requests_without_reading_responses(nodes):
     """Strangers may ask a secondary for its log, and not for all that it has."""
     await nodes.secondary("s1")
     master = await nodes.master("s1")

@@ -16,7 +16,7 @@ from replog.node.entry_trace import EntryTrace
 from tests.support.nodes import Nodes, until
 
 
-def test_the_life_of_an_entry_is_followed_over_all_nodes_by_its_id(tmp_path, caplog):
+def test_trace_follows_an_entry_across_all_nodes_by_id(tmp_path, caplog):
     caplog.set_level(logging.DEBUG, logger="replog.entry")
 
     def steps():
@@ -43,7 +43,7 @@ def test_the_life_of_an_entry_is_followed_over_all_nodes_by_its_id(tmp_path, cap
     assert all(hasattr(record, "entry_id") for record in extra)
 
 
-def test_an_entry_that_could_not_be_read_was_not_sent(caplog):
+def test_trace_does_not_log_an_unreadable_entry_as_sent(caplog):
     caplog.set_level(logging.DEBUG, logger="replog.entry")
     trail = EntryTrace(EntryId(5), shown=EntryId(5), link_name=str)
     head = Head(Epoch(1), EntryId(5), bytes(32))
@@ -53,7 +53,7 @@ def test_an_entry_that_could_not_be_read_was_not_sent(caplog):
     assert caplog.messages == ["entry 5: sent to 1"]
 
 
-def test_a_link_that_has_closed_is_forgotten():
+def test_trace_frees_the_state_of_a_closed_link():
     """P10: links come and go for as long as a node lives."""
     trail = EntryTrace(EntryId(0), shown=EntryId(0), link_name=str)
 
@@ -99,7 +99,7 @@ def closed(number):
     return LinkClosed(LinkId(number), "")
 
 
-async def test_what_an_effect_brings_about_waits_until_its_list_is_done():
+async def test_event_raised_by_an_effect_waits_for_the_remaining_effects():
     core, done = EchoCore(), list[str]()
     stepper = new_stepper()
 
@@ -118,7 +118,7 @@ async def test_what_an_effect_brings_about_waits_until_its_list_is_done():
     assert closed(4) not in core.fed
 
 
-async def test_time_is_brought_up_to_date_before_every_event_and_never_goes_back():
+async def test_clock_advances_monotonically_before_every_event():
     core = EchoCore()
     stepper = new_stepper()
     stepper.begin(core, lambda _: None)
@@ -133,7 +133,7 @@ async def test_time_is_brought_up_to_date_before_every_event_and_never_goes_back
     stepper.end()
 
 
-async def test_what_is_due_comes_first_where_the_process_was_asleep():
+async def test_overdue_tick_precedes_the_next_event_after_a_pause():
     core = EchoCore()
     stepper = new_stepper()
     stepper.begin(core, lambda _: None)
@@ -144,7 +144,7 @@ async def test_what_is_due_comes_first_where_the_process_was_asleep():
     stepper.end()
 
 
-async def test_a_defect_ends_the_node_and_nothing_reaches_the_core_after_it():
+async def test_internal_error_stops_the_node_and_blocks_further_events():
     failures.clear()
     core = EchoCore()
     stepper = new_stepper()
@@ -160,7 +160,7 @@ async def test_a_defect_ends_the_node_and_nothing_reaches_the_core_after_it():
     assert closed(2) not in core.fed
 
 
-async def test_the_timer_ticks_by_itself():
+async def test_timer_ticks_without_other_events():
     core = EchoCore()
     stepper = new_stepper()
     stepper.begin(core, lambda _: None)

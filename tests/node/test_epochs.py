@@ -26,7 +26,7 @@ async def filled(nodes, *names, entries):
     return master
 
 
-async def test_a_running_directory_that_is_copied_as_the_document_says_is_a_backup(nodes, tmp_path):
+async def test_live_directory_copied_as_documented_is_a_valid_backup(nodes, tmp_path):
     document = (ROOT / "docs/operations/backup.md").read_text()
     assert "`node.json` and `marks` first, then `segments/`" in " ".join(document.split())
     master = await filled(nodes, entries=2)
@@ -45,7 +45,7 @@ async def test_a_running_directory_that_is_copied_as_the_document_says_is_a_back
     assert (await again.stored("after")).first_id == 5
 
 
-async def test_a_copy_of_a_reigning_master_turns_read_only(nodes, tmp_path):
+async def test_one_of_two_masters_with_copied_directories_is_superseded(nodes, tmp_path):
     master = await filled(nodes, "s1", entries=2)
     await nodes.stop("master")
     shutil.copytree(master.directory, tmp_path / "copy")
@@ -63,9 +63,7 @@ async def test_a_copy_of_a_reigning_master_turns_read_only(nodes, tmp_path):
 
 
 @pytest.mark.parametrize("starts_alone", [0, 2])
-async def test_an_old_master_gives_way_to_its_successor_however_often_it_had_started_alone(
-    nodes, starts_alone
-):
+async def test_old_master_is_superseded_even_after_restarting_alone(nodes, starts_alone):
     await filled(nodes, "s1", entries=1)
     for name in ("master", "s1"):
         await nodes.stop(name)
@@ -83,7 +81,7 @@ async def test_an_old_master_gives_way_to_its_successor_however_often_it_had_sta
     assert (await heir.stored("three", w=1)).first_id == 3
 
 
-async def test_a_take_over_that_is_left_in_place_decides_nothing_more(nodes, caplog):
+async def test_leftover_take_over_flag_has_no_further_effect(nodes, caplog):
     """It is in the unit of a node that took over once, and had a successor since."""
     await filled(nodes, "s1", "s2", entries=1)
     for name in ("master", "s1"):
@@ -106,7 +104,7 @@ async def test_a_take_over_that_is_left_in_place_decides_nothing_more(nodes, cap
     await until(lambda: status(again) == "damaged", "it reigns once s2 is its secondary")
 
 
-async def test_an_accepted_loss_that_is_left_in_place_accepts_no_other_one(nodes, tmp_path):
+async def test_leftover_accept_loss_flag_does_not_accept_a_new_loss(nodes, tmp_path):
     await nodes.secondary("s1")
     master = await nodes.master("s1", accept_loss=True)
     await master.stored("one", w=2)
@@ -132,7 +130,7 @@ async def superseded(node):
     await until(lambda: status(node) == "superseded", "it hears of another master")
 
 
-async def test_a_required_quorum_that_is_lost_makes_the_master_read_only_until_it_is_back(nodes):
+async def test_master_is_read_only_while_a_required_quorum_is_lost(nodes):
     await nodes.secondary("s1")
     master = await nodes.master("s1", "s2", quorum=True)
     await master.linked_some(1)
@@ -149,7 +147,7 @@ async def test_a_required_quorum_that_is_lost_makes_the_master_read_only_until_i
     assert (await master.stored("two", w="majority")).first_id == 2
 
 
-async def test_a_restore_names_who_cannot_be_asked_and_who_holds_nothing(nodes, tmp_path):
+async def test_restore_reports_unreachable_and_empty_nodes(nodes, tmp_path):
     target = str(tmp_path / "restored")
     with pytest.raises(RestoreError, match="connection refused"):
         await restore(nodes.url("nobody"), target)
@@ -166,7 +164,7 @@ async def test_a_restore_names_who_cannot_be_asked_and_who_holds_nothing(nodes, 
         await restore(nodes.url("s1"), str(tmp_path / "s1"))
 
 
-async def test_a_restore_takes_the_furthest_log_of_all_members(nodes, tmp_path):
+async def test_restore_takes_the_most_up_to_date_log_of_all_members(nodes, tmp_path):
     await nodes.secondary("s1")
     await nodes.secondary("s2", delay=60)
     master = await nodes.master("s1", "s2")
@@ -182,7 +180,7 @@ async def test_a_restore_takes_the_furthest_log_of_all_members(nodes, tmp_path):
     assert {path.name: path.read_bytes() for path in restored.iterdir()} == s1.segments()
 
 
-async def test_a_restore_ends_though_a_master_takes_appends_meanwhile(nodes, tmp_path):
+async def test_restore_finishes_while_the_master_accepts_appends(nodes, tmp_path):
     master = await filled(nodes, "s1", entries=3)
 
     async def append_on():
@@ -195,9 +193,7 @@ async def test_a_restore_ends_though_a_master_takes_appends_meanwhile(nodes, tmp
     assert head.last_id >= 3
 
 
-async def test_a_restore_asks_for_a_secondary_that_was_added_while_the_asked_one_was_away(
-    nodes, tmp_path
-):
+async def test_restore_requires_a_secondary_added_while_the_source_was_down(nodes, tmp_path):
     await filled(nodes, "s1", "s2", entries=1)
     await nodes.stop("s1")
     await nodes.stop("master")
@@ -212,7 +208,7 @@ async def test_a_restore_asks_for_a_secondary_that_was_added_while_the_asked_one
         await restore(nodes.url("s1"), str(tmp_path / "restored"))
 
 
-async def test_what_an_interrupted_restore_leaves_cannot_be_started(nodes, tmp_path):
+async def test_node_refuses_to_start_from_an_interrupted_restore(nodes, tmp_path):
     await filled(nodes, "s1", entries=5)
     target = tmp_path / "restored"
 
@@ -227,7 +223,7 @@ async def test_what_an_interrupted_restore_leaves_cannot_be_started(nodes, tmp_p
         await restore(nodes.url("s1"), str(target))
 
 
-async def test_logs_that_differ_are_not_restored_into_one(nodes, tmp_path):
+async def test_restore_refuses_to_merge_different_logs(nodes, tmp_path):
     await nodes.secondary("s1")
     await nodes.secondary("s2")
     for name, log_id in (("s1", "a"), ("s2", "b")):
@@ -249,7 +245,7 @@ def shows_one(node):
     return node.node.health().committed_id == 1
 
 
-async def test_of_two_histories_the_one_that_was_named_is_restored(nodes, tmp_path):
+async def test_forced_restore_uses_the_named_node_when_histories_diverge(nodes, tmp_path):
     """Ids were given twice, and the newer entries under them are not the right ones."""
     for name in ("s1", "s2"):
         await nodes.secondary(name)
@@ -300,7 +296,7 @@ async def back_from_a_backup(nodes, rotten):
     return await nodes.master("s1")
 
 
-async def test_what_nobody_can_give_back_is_not_given_up_in_silence(nodes):
+async def test_master_refuses_appends_until_unrecoverable_loss_is_accepted(nodes):
     """The secondary has lost entry 6 as well, and holds 7 and 8 behind it."""
     master = await back_from_a_backup(nodes, "6")
     await until(lambda: status(master) == "damaged", "it says what is missing")
@@ -316,12 +312,12 @@ async def test_what_nobody_can_give_back_is_not_given_up_in_silence(nodes):
     assert (await master.stored("new", w=1)).first_id == 6
 
 
-async def test_a_secondary_that_is_mended_from_a_backup_gives_the_rest_back(nodes):
+async def test_master_recovers_its_tail_from_a_secondary_that_it_repaired(nodes):
     master = await back_from_a_backup(nodes, "2")
     assert (await master.stored("new", w=2)).first_id == 9
 
 
-async def test_a_restore_says_what_damage_hides_and_gives_it_up_only_when_told(nodes, tmp_path):
+async def test_restore_drops_entries_hidden_by_damage_only_when_forced(nodes, tmp_path):
     await filled(nodes, "s1", "s2", entries=8)
     directories = {name: nodes.running[name].directory for name in ("s1", "s2")}
     for name in ("master", "s1", "s2"):

@@ -12,7 +12,7 @@ from tests.support.nodes import until
 
 
 @pytest.mark.parametrize("error", [errno.ENOSPC, errno.EIO])
-async def test_a_client_is_told_what_the_disk_did_and_not_that_it_must_be_full(nodes, error):
+async def test_refusal_reports_the_actual_write_error(nodes, error):
     disk = FaultyFilesystem()
     master = await nodes.master(filesystem=disk)
     await master.stored("one")
@@ -25,7 +25,7 @@ async def test_a_client_is_told_what_the_disk_did_and_not_that_it_must_be_full(n
     await master.ready()
 
 
-async def test_a_full_disk_refuses_appends_serves_reads_and_resumes_by_itself(nodes):
+async def test_master_with_a_full_disk_refuses_appends_serves_reads_and_recovers(nodes):
     disk = FaultyFilesystem()
     s1 = await nodes.secondary("s1")
     master = await nodes.master("s1", filesystem=disk)
@@ -43,7 +43,7 @@ async def test_a_full_disk_refuses_appends_serves_reads_and_resumes_by_itself(no
     assert (await master.stored("two")).first_id == 2
 
 
-async def test_a_secondary_with_a_full_disk_gets_everything_when_there_is_space(nodes):
+async def test_secondary_with_a_full_disk_catches_up_once_there_is_space(nodes):
     disk = FaultyFilesystem()
     s1 = await nodes.secondary("s1", filesystem=disk)
     master = await nodes.master("s1")
@@ -57,7 +57,7 @@ async def test_a_secondary_with_a_full_disk_gets_everything_when_there_is_space(
     assert s1.segments() == master.segments()
 
 
-async def test_a_full_disk_keeps_no_epoch_and_ends_no_node(nodes):
+async def test_secondary_retries_storing_an_epoch_while_its_disk_is_full(nodes):
     disk = FaultyFilesystem()
     s1 = await nodes.secondary("s1", filesystem=disk)
     master = await nodes.master("s1")
@@ -74,7 +74,7 @@ async def test_a_full_disk_keeps_no_epoch_and_ends_no_node(nodes):
     assert (await master.stored("two")).acks == 2
 
 
-async def test_a_master_that_cannot_store_its_epoch_says_so_to_who_appends_and_goes_on_by_itself(
+async def test_master_refuses_appends_until_it_can_store_its_epoch(
     nodes,
 ):
     """Until it has an epoch it stores nothing: nobody waits for that, whatever the timeout."""

@@ -34,7 +34,7 @@ def has_writer():
 
 
 @WRITE_OR_SYNC
-async def test_a_master_says_so_serves_reads_and_goes_on_by_itself(nodes, call):
+async def test_master_reports_a_hung_disk_serves_reads_and_recovers(nodes, call):
     disk = FaultyFilesystem()
     master = await nodes.master(filesystem=disk)
     await master.stored("one")
@@ -51,7 +51,7 @@ async def test_a_master_says_so_serves_reads_and_goes_on_by_itself(nodes, call):
     assert await master.ids() == [1, 2]
 
 
-async def test_a_quiet_node_says_so_too(nodes):
+async def test_idle_node_reports_a_hung_disk(nodes):
     disk = FaultyFilesystem()
     s1 = await nodes.secondary("s1", filesystem=disk)
     disk.hangs_at = "open"
@@ -63,7 +63,7 @@ async def test_a_quiet_node_says_so_too(nodes):
 
 
 @WRITE_OR_SYNC
-async def test_a_secondary_says_so_and_holds_up_only_who_counts_it(nodes, call):
+async def test_secondary_with_a_hung_disk_does_not_block_appends_with_w_1(nodes, call):
     disk = FaultyFilesystem()
     s1 = await nodes.secondary("s1", filesystem=disk)
     master = await nodes.master("s1")
@@ -79,7 +79,7 @@ async def test_a_secondary_says_so_and_holds_up_only_who_counts_it(nodes, call):
     await until(lambda: s1.node.head.last_id == 2, "it has both")
 
 
-async def test_a_node_stops_without_its_disk_and_answers_who_waits(nodes):
+async def test_node_with_a_hung_disk_stops_and_answers_waiting_appends(nodes):
     disk = FaultyFilesystem()
     master = await nodes.master(filesystem=disk)
     await master.stored("one")
@@ -96,7 +96,7 @@ async def test_a_node_stops_without_its_disk_and_answers_who_waits(nodes):
     await until(lambda: not has_writer(), "the directory is given back with the disk")
 
 
-def test_a_node_that_can_open_no_more_files_says_so_once_and_that_it_is_over(caplog):
+def test_file_descriptor_exhaustion_and_recovery_are_each_logged_once(caplog):
     machine = HostMonitor(lambda: 0.0)
     machine.look()
     assert machine.trouble is None

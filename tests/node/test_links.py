@@ -55,13 +55,13 @@ async def _verify(batches):
         return turns, threads.jobs
 
 
-def test_others_have_a_turn_between_the_batches_of_a_long_frame():
+def test_verification_yields_between_the_batches_of_a_long_frame():
     turns, jobs = asyncio.run(_verify(_frame(*[HALF] * 20)))
     assert turns >= 10
     assert jobs == 0
 
 
-def test_a_batch_that_is_too_long_for_a_turn_is_verified_in_a_thread():
+def test_large_batch_is_verified_in_a_thread():
     _, jobs = asyncio.run(_verify(_frame(HALF, "x" * LONG_BYTES, HALF)))
     assert jobs == 1
 
@@ -74,7 +74,7 @@ def test_a_bad_batch_at_the_end_of_a_long_frame_is_refused(long):
         asyncio.run(_verify(bad))
 
 
-def test_a_frame_that_leads_elsewhere_than_it_says_is_refused():
+def test_frame_with_a_mismatched_head_is_refused():
     good = _frame(*[HALF] * 10)
     with pytest.raises(BadBatch, match="it leads to"):
         asyncio.run(_verify(replace(good, head=GENESIS)))

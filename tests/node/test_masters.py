@@ -91,7 +91,7 @@ async def assert_all_equal(nodes, expected):
 # --- R9: the master lost its disk -----------------------------------------------------------
 
 
-async def test_an_emptied_master_with_its_secondaries_down_stops_when_they_show_another_log(nodes):
+async def test_emptied_master_refuses_appends_when_secondaries_return_with_another_log(nodes):
     master = await filled(nodes, 5)
     await stop_all(nodes)
     shutil.rmtree(master.directory)
@@ -196,7 +196,7 @@ async def test_a_copied_data_directory_never_counts_as_a_second_node(nodes, capl
 
 
 @pytest.mark.parametrize("has_made_its_log", [False, True])
-async def test_a_secondary_of_another_log_is_refused_said_and_left_as_it_is(
+async def test_secondary_of_another_log_is_refused_and_left_unchanged(
     nodes, tmp_path, caplog, has_made_its_log
 ):
     """It stops appends where the master has made its own log in this run: it may have lost one,

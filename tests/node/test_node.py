@@ -38,7 +38,7 @@ async def same_files(*nodes):
     )
 
 
-async def test_an_append_is_on_every_node_when_it_is_answered(tmp_path):
+async def test_acknowledged_append_is_on_every_node(tmp_path):
     async with cluster(tmp_path) as (nodes, master):
         beyond = await master.append("x", w=4)
         assert isinstance(beyond, Refused)
@@ -60,7 +60,7 @@ async def test_an_append_is_on_every_node_when_it_is_answered(tmp_path):
         await same_files(*nodes.running.values())
 
 
-async def test_an_append_waits_for_as_many_nodes_as_it_asks_for_and_holds_up_nobody(nodes):
+async def test_append_waits_for_its_write_concern_without_blocking_others(nodes):
     await nodes.secondary("s1")
     master = await nodes.master("s1", "s2")
     assert (await master.stored("Msg1", w=1)).first_id == 1
@@ -96,7 +96,7 @@ async def test_a_secondary_that_was_down_gets_what_it_missed(tmp_path, monkeypat
         await same_files(*nodes.running.values())
 
 
-async def test_a_master_that_stops_is_missed_and_goes_on_after_its_last_id(tmp_path):
+async def test_secondaries_detect_a_stopped_master_and_ids_continue_after_restart(tmp_path):
     async with cluster(tmp_path) as (nodes, master):
         await master.stored("one")
         s1 = nodes.running["s1"]
@@ -118,7 +118,7 @@ async def test_a_master_that_stops_is_missed_and_goes_on_after_its_last_id(tmp_p
         await same_files(*nodes.running.values())
 
 
-async def test_delays_are_latency_and_hold_up_nobody_else(nodes):
+async def test_secondary_delays_add_latency_without_blocking_other_appends(nodes):
     await nodes.secondary("s1", delay=0.3)
     await nodes.secondary("s2", delay=0.6)
     master = await nodes.master("s1", "s2")
@@ -141,7 +141,7 @@ async def test_delays_are_latency_and_hold_up_nobody_else(nodes):
     assert loop.time() - started < 0.6 * 20, "pipelined, not one after another"
 
 
-async def test_a_node_has_caught_up_once_it_had_all_of_its_masters_log(tmp_path):
+async def test_node_is_caught_up_once_it_has_had_the_full_log_of_the_master(tmp_path):
     async with cluster(tmp_path) as (nodes, master):
         await nodes.stop("s1")
         await master.stored("one", w=2)
@@ -160,7 +160,7 @@ async def test_a_node_has_caught_up_once_it_had_all_of_its_masters_log(tmp_path)
         assert s1.node.readiness(needs_caught_up=True) == (), "once is enough"
 
 
-def test_a_link_cut_again_and_again_loses_and_doubles_nothing(tmp_path):
+def test_repeated_disconnects_lose_and_duplicate_no_entries(tmp_path):
     async def story(network):
         async with Nodes(tmp_path) as nodes:
             proxy = network.proxy(nodes.port("s1"))
@@ -196,7 +196,7 @@ def is_beyond(node, seen, proxy, connections):
     return proxy.connections >= connections and node.node.health().last_id > seen
 
 
-def test_a_paused_host_is_found_out_by_its_silence(tmp_path):
+def test_paused_host_is_detected_by_missed_heartbeats(tmp_path):
     async def story(network):
         async with Nodes(tmp_path) as nodes:
             proxy = network.proxy(nodes.port("s1"))
@@ -236,7 +236,7 @@ def test_the_same_node_under_two_names_counts_once(tmp_path):
         asyncio.run(story(network))
 
 
-async def test_a_lost_secondary_is_shown_with_what_it_held_last_and_how_far_behind_it_is(nodes):
+async def test_health_shows_the_last_id_and_lag_of_a_disconnected_secondary(nodes):
     await nodes.secondary("s1")
     master = await nodes.master("s1", "s2")
     await master.stored("one", w=2)
@@ -254,7 +254,7 @@ WAITING = 400
 NAMES = ("s1", "s2", "s3", "s4")
 
 
-async def test_who_waits_costs_no_task_and_no_thread_for_any_secondary(nodes):
+async def test_waiting_appends_use_no_task_or_thread_per_secondary(nodes):
     """Two of the four are linked and hold everything back, two are never there."""
     for name in NAMES[:2]:
         await nodes.secondary(name, delay=600)

@@ -29,7 +29,7 @@ class Core:
                 self.clients.answer_read(answer)
 
 
-async def test_a_read_point_at_once_is_the_one_that_is_waited_for():
+async def test_immediate_read_point_equals_the_awaited_one():
     core = Core(answers=True)
     point = core.clients.read_point_now()
     assert point == ReadPoint(EntryId(7), has_master=True)
@@ -37,7 +37,7 @@ async def test_a_read_point_at_once_is_the_one_that_is_waited_for():
     assert [type(event) for event in core.events] == [ReadRequested] * 2
 
 
-async def test_a_read_that_would_wait_is_taken_back():
+async def test_immediate_read_is_abandoned_if_it_would_wait():
     core = Core(answers=False)
     assert core.clients.read_point_now() is None
     asked, left = core.events
@@ -127,7 +127,7 @@ def test_appends_that_arrive_together_are_one_event():
     _run(story)
 
 
-def test_those_that_arrive_turn_by_turn_are_waited_for_within_bounds():
+def test_appends_in_consecutive_loop_iterations_are_batched_up_to_a_limit():
     async def story(heard, clients):
         requests = [_begin(clients), _begin(clients)]
         while not heard.appends:
@@ -141,7 +141,7 @@ def test_those_that_arrive_turn_by_turn_are_waited_for_within_bounds():
     _run(story)
 
 
-def test_a_lone_client_waits_for_no_empty_turn():
+def test_single_client_is_submitted_without_a_batching_delay():
     async def story(heard, clients):
         request = _begin(clients)
         await asyncio.sleep(0)
@@ -166,7 +166,7 @@ def test_a_lone_client_waits_for_no_empty_turn():
     _run(story)
 
 
-def test_a_long_append_takes_what_came_before_it_along_at_once():
+def test_large_append_flushes_earlier_appends_immediately():
     async def story(heard, clients):
         first = _begin(clients)
         second = _begin(clients, messages=(GATHERED_ENTRIES_MAX + 1) * (b'"x"',))
@@ -178,7 +178,7 @@ def test_a_long_append_takes_what_came_before_it_along_at_once():
     _run(story)
 
 
-def test_who_hangs_up_before_the_core_hears_is_not_handed_over():
+def test_append_abandoned_before_submission_is_not_submitted():
     async def story(heard, clients):
         gone, stays = _begin(clients), _begin(clients)
         clients.abandon(gone)
@@ -189,7 +189,7 @@ def test_who_hangs_up_before_the_core_hears_is_not_handed_over():
     _run(story)
 
 
-def test_outcomes_are_told_later_in_order_and_not_to_who_hung_up():
+def test_outcomes_are_delivered_in_order_except_to_abandoned_requests():
     async def story(heard, clients):
         told = []
         requests = [_begin(clients, lambda _, n=n: told.append(n)) for n in range(4)]
@@ -204,7 +204,7 @@ def test_outcomes_are_told_later_in_order_and_not_to_who_hung_up():
     _run(story)
 
 
-def test_appends_that_are_answered_together_as_stored_are_measured_as_one():
+def test_appends_answered_together_produce_one_measurement():
     async def story(heard, clients):
         requests = [_begin(clients) for _ in range(4)]
         await _handed_over(heard, 1)
@@ -221,7 +221,7 @@ def test_appends_that_are_answered_together_as_stored_are_measured_as_one():
     _run(story)
 
 
-def test_who_fails_to_take_an_outcome_keeps_it_from_nobody_else():
+def test_failing_callback_does_not_block_other_outcomes():
     async def story(heard, clients):
         said = []
         loop = asyncio.get_running_loop()
@@ -243,7 +243,7 @@ def test_who_fails_to_take_an_outcome_keeps_it_from_nobody_else():
     _run(story)
 
 
-def test_after_a_defect_nobody_knows_and_who_comes_is_refused():
+def test_internal_error_leaves_pending_outcomes_unknown_and_refuses_new_appends():
     async def story(heard, clients):
         told = []
         _begin(clients, told.append)

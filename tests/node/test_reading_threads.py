@@ -59,7 +59,7 @@ async def reopened_with_a_secondary_behind(nodes):
     return master
 
 
-async def test_what_was_written_before_a_start_is_read_for_a_link_in_a_thread(nodes, streamed):
+async def test_entries_from_before_a_restart_are_replicated_from_a_reader_thread(nodes, streamed):
     await reopened_with_a_secondary_behind(nodes)
     assert set(streamed) == {"replog-reader"}
 

@@ -50,7 +50,7 @@ def entries(threads):
     return EntrySource(log, threads, stopping=asyncio.Event())
 
 
-def test_two_slow_reads_in_a_row_send_the_next_ones_to_the_threads(entries, clock):
+def test_two_consecutive_slow_reads_move_later_reads_to_threads(entries, clock):
     clock.step = 0.02
     assert entries.page_at_hand(FIRST, FIRST) is not None
     assert entries.page_at_hand(FIRST, FIRST) is not None
@@ -61,7 +61,7 @@ def test_two_slow_reads_in_a_row_send_the_next_ones_to_the_threads(entries, cloc
     assert entries.page_at_hand(FIRST, FIRST) is not None
 
 
-def test_a_slow_read_between_quick_ones_changes_nothing(entries, clock):
+def test_single_slow_read_keeps_reads_on_the_event_loop(entries, clock):
     for step in (0.02, 0.0, 0.02, 0.0, 0.02, 0.0):
         clock.step = step
         assert entries.page_at_hand(FIRST, FIRST) is not None
@@ -71,7 +71,7 @@ def test_a_long_page_is_never_read_on_the_loop(entries):
     assert entries.page_at_hand(FIRST, EntryId(1001)) is None
 
 
-def test_the_hash_behind_an_entry_is_read_and_its_batch_is_not_hashed_anew(threads, monkeypatch):
+def test_hash_at_reads_the_stored_hash_without_rehashing_the_batch(threads, monkeypatch):
     """A batch may have 16 MiB, and a thousand clients may ask for a page of it at once."""
     log = open_log(SimFilesystem(Random(0)))
     append_durably(log, "one", "two")

@@ -47,7 +47,7 @@ async def are_identical(nodes):
     )
 
 
-async def test_all_nodes_delete_what_stands_before_the_new_beginning(nodes):
+async def test_trim_deletes_earlier_segments_on_all_nodes(nodes):
     master = await started(nodes, entries=30)
     segments = sorted(master.segments())
     first_id = master.node.trim(EntryId(int(segments[2][:20]) + 1))
@@ -71,7 +71,7 @@ async def test_all_nodes_delete_what_stands_before_the_new_beginning(nodes):
     assert all(one._disk_log.missing is None for one in (new.node, master.node))
 
 
-async def test_a_node_that_was_away_too_long_is_filled_anew(nodes):
+async def test_node_behind_the_trim_point_is_refilled(nodes):
     master = await started(nodes, entries=5)
     await nodes.stop("s1")
     for number in range(30):
@@ -85,7 +85,7 @@ async def test_a_node_that_was_away_too_long_is_filled_anew(nodes):
     assert (await master.stored("goes on", w="all")).first_id == 36
 
 
-async def test_damage_in_what_was_trimmed_is_nobodys_loss(nodes, tmp_path):
+async def test_damage_in_trimmed_segments_needs_no_repair(nodes, tmp_path):
     master = await started(nodes, entries=30)
     first, second, third = sorted(master.segments())[:3]
     await nodes.stop("s1")
@@ -122,7 +122,7 @@ async def days_later(nodes, clock):
     return await started(nodes)
 
 
-async def test_a_quiet_log_gives_up_all_that_is_too_old(nodes, clock):
+async def test_idle_log_trims_all_expired_entries(nodes, clock):
     nodes.keep_age = 86_400.0
     await started(nodes, entries=12)
     master = await days_later(nodes, clock)
@@ -141,7 +141,7 @@ async def test_a_quiet_log_gives_up_all_that_is_too_old(nodes, clock):
     assert await master.node.hash_at(EntryId(13))
 
 
-async def test_no_clock_that_jumped_empties_a_log(nodes, clock):
+async def test_clock_jump_pauses_retention(nodes, clock):
     nodes.keep_age = 86_400.0
     master = await started(nodes, entries=30)
     clock.ahead_ns = 2 * 86_400 * 10**9
@@ -149,7 +149,7 @@ async def test_no_clock_that_jumped_empties_a_log(nodes, clock):
     assert master.node.first_id == 1
 
 
-async def test_a_limit_below_the_first_file_says_why_it_deletes_nothing(nodes, clock):
+async def test_retention_explains_a_limit_smaller_than_the_first_segment(nodes, clock):
     nodes.keep_entries = 1
     master = await started(nodes, entries=2)
     await until(lambda: master.node.health().trim_paused is not None, "it is said")
@@ -158,7 +158,7 @@ async def test_a_limit_below_the_first_file_says_why_it_deletes_nothing(nodes, c
     )
 
 
-async def test_the_limits_hold_once_all_nodes_have_the_same(nodes, clock):
+async def test_retention_waits_until_all_nodes_have_the_same_limits(nodes, clock):
     await started(nodes, entries=30)
     await stop_all(nodes)
     clock.ahead_ns = 86_400 * 10**9
@@ -179,7 +179,7 @@ async def test_the_limits_hold_once_all_nodes_have_the_same(nodes, clock):
 
 
 @pytest.mark.slow
-async def test_a_log_goes_on_without_its_oldest_segment_until_a_node_has_it_again(nodes, tmp_path):
+async def test_log_runs_without_its_oldest_segment_and_recovers_it_from_a_peer(nodes, tmp_path):
     master = await started(nodes, entries=30)
     await stop_all(nodes)
     first, second = sorted(master.segments())[:2]
@@ -224,7 +224,7 @@ async def new_secondary_begins_there(nodes, new, first_id):
     await nodes.stop("master")
 
 
-async def test_files_removed_under_running_nodes_come_back_from_one_that_has_them(nodes, tmp_path):
+async def test_segments_deleted_from_running_nodes_are_fetched_from_a_peer(nodes, tmp_path):
     master = await started(nodes, entries=30)
     whole = master.segments()
     for name in ("master", "s1"):

@@ -48,7 +48,7 @@ class Watched:
         return [(one.node, one.kind) for one in self.timeline.events_after(0)]
 
 
-def test_a_copy_that_lacks_entries_for_long_is_behind_until_it_has_them_all():
+def test_lagging_secondary_is_reported_behind_until_it_catches_up():
     node = Watched()
     node.look()
     node.last_id = 12
@@ -66,7 +66,7 @@ def test_a_copy_that_lacks_entries_for_long_is_behind_until_it_has_them_all():
     assert node.timeline.lacked_ms(EntryId(12)) == 0
 
 
-def test_what_begins_and_ends_is_told_once_each():
+def test_each_state_change_produces_one_event():
     node = Watched()
     for link in ("down", "greeting", "proving", "streaming", "proving", "repairing", "streaming"):
         node.look(link=link)
@@ -86,7 +86,7 @@ def test_what_begins_and_ends_is_told_once_each():
     ]
 
 
-def test_an_election_is_told_once_by_the_node_that_stands():
+def test_candidate_records_each_election_once():
     timeline = Timeline(ONE)
 
     def look(epoch, role, *votes):
@@ -110,7 +110,7 @@ def test_an_election_is_told_once_by_the_node_that_stands():
     ]
 
 
-def test_events_are_asked_for_by_number_also_where_the_clock_stands_still():
+def test_events_are_paged_by_sequence_number_when_the_clock_stands_still():
     node = Watched()
     for number in range(1, EVENTS_MAX + 50):
         node.look(0.0, delay_s=float(number))
@@ -121,7 +121,7 @@ def test_events_are_asked_for_by_number_also_where_the_clock_stands_still():
     assert node.timeline.events_after(numbers[-3]) == events[-2:]
 
 
-def test_each_second_has_its_own_figures_and_only_the_last_ones_are_kept():
+def test_metrics_are_per_second_and_only_recent_seconds_are_kept():
     node = Watched()
     node.look()
     node.timeline.answered(0.002, 3)
@@ -144,7 +144,7 @@ def test_each_second_has_its_own_figures_and_only_the_last_ones_are_kept():
     assert node.timeline.seconds_after(seconds[-1].t - 1) == seconds[-1:]
 
 
-def test_entries_of_a_second_are_those_that_came_in_it():
+def test_each_second_counts_only_its_new_entries():
     node = Watched()
     node.last_id = 1000
     for last_id in (1000, 1007, 1007, 1010):
@@ -153,7 +153,7 @@ def test_entries_of_a_second_are_those_that_came_in_it():
     assert [one.entries for one in node.timeline.seconds_after(0)] == [0, 7, 0, 3]
 
 
-def test_growth_is_remembered_from_the_start_in_bounded_memory():
+def test_growth_history_covers_the_whole_run_in_bounded_memory():
     growth = Growth()
     for number in range(100_000):
         growth.note(EntryId(number * 3), float(number))
@@ -165,7 +165,7 @@ def test_growth_is_remembered_from_the_start_in_bounded_memory():
 
 
 @pytest.mark.parametrize("seconds", [0.0, 0.000_02, 0.5, 3600.0, 1e9])
-def test_any_duration_has_a_class(seconds):
+def test_histogram_has_a_bucket_for_any_duration(seconds):
     durations = LatencyHistogram()
     assert durations.percentiles() is None
     durations.add(seconds)
@@ -188,14 +188,14 @@ def times_told(looks):
     return [times.of(TICK, now=Tick(now)) for now, _ in looks]
 
 
-def test_a_moment_is_told_the_same_though_ticks_come_late():
+def test_event_timestamp_is_stable_when_ticks_are_late():
     """Between two ticks some milliseconds pass, and a busy node's ticks are later still."""
     told = times_told([(100, 10_003), (100, 10_009), (117, 10_180), (300, 12_090), (310, 13_002)])
     assert set(told) == {"1970-01-01T00:00:09.503Z"}
 
 
 @pytest.mark.parametrize("set_by_ms", [-3_600_000, CLOCK_WAS_SET_MS + 1, 3_600_000])
-def test_once_the_clock_was_set_moments_are_those_of_the_new_one(set_by_ms):
+def test_event_timestamps_follow_a_clock_adjustment(set_by_ms):
     noon_ms = 12 * 3_600_000
     before, after, again = times_told(
         [(100, noon_ms), (200, noon_ms + 1000 + set_by_ms), (300, noon_ms + 2007 + set_by_ms)]

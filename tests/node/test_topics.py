@@ -43,7 +43,7 @@ def hang(monkeypatch):
     return start
 
 
-async def test_an_index_that_hangs_holds_up_nobody_else(nodes, hang):
+async def test_hung_index_does_not_block_requests_that_do_not_need_it(nodes, hang):
     master = await nodes.master()
     assert isinstance(await append(master, "a", expect=0), Stored)
     goes_on = hang()
@@ -77,9 +77,7 @@ async def test_a_node_stops_though_its_index_hangs(nodes, hang):
         goes_on.set()
 
 
-async def test_an_append_is_refused_only_where_the_end_of_its_topic_is_not_known_yet(
-    nodes, monkeypatch
-):
+async def test_only_conditional_appends_are_refused_while_the_index_is_behind(nodes, monkeypatch):
     monkeypatch.setattr(module, "WAITED_S", 0.01)
     master = await nodes.master()
     assert isinstance(await append(master, "a"), Stored)
@@ -94,7 +92,7 @@ async def test_an_append_is_refused_only_where_the_end_of_its_topic_is_not_known
     assert isinstance(await append(master, "a", expect=2), Stored)
 
 
-async def test_a_node_that_nobody_asks_follows_the_topics_of_its_log_by_itself(nodes):
+async def test_idle_node_builds_its_topic_index_in_the_background(nodes):
     secondary = await nodes.secondary("s")
     master = await nodes.master("s")
     await master.stored("without a topic")
@@ -106,7 +104,7 @@ async def test_a_node_that_nobody_asks_follows_the_topics_of_its_log_by_itself(n
     assert await secondary.node.topics.names("", after="", count=9) == [Topic("a", 1, EntryId(2))]
 
 
-async def test_an_index_that_is_made_anew_while_it_is_asked_leaves_nothing_out(nodes, monkeypatch):
+async def test_query_is_complete_when_the_index_is_rebuilt_during_it(nodes, monkeypatch):
     master = await nodes.master()
     for _ in range(3):
         await append(master, "a")

@@ -17,7 +17,7 @@ def receipt(*nodes, is_met):
     return Answer(json.dumps({"id": 7, "required": 3, "met": is_met, "acks": list(nodes)}).encode())
 
 
-def test_each_node_that_holds_it_is_a_row(node):
+def test_acks_prints_a_row_for_each_node_that_has_the_entry(node):
     node.answers = [receipt(A, B, is_met=True)]
     result = node.run("acks", "7")
     assert (result.exit_code, result.stderr) == (0, "")
@@ -29,7 +29,7 @@ def test_each_node_that_holds_it_is_a_row(node):
     assert node.asked == [("GET /logs/7/acks", b"")]
 
 
-def test_not_on_all_nodes_is_exit_code_4_and_says_how_to_wait(node):
+def test_acks_exits_4_and_shows_how_to_wait_when_nodes_lack_the_entry(node):
     node.answers = [receipt(A, is_met=False)]
     rows = [{"url": "http://b", "health": "UNHEALTHY", "link": "down", "last_id": 5, "lag": 2}]
     node.health = [
@@ -51,7 +51,7 @@ def test_a_concern_is_waited_for_until_it_is_met(node):
     assert [asked for asked, _ in node.asked] == ["GET /logs/7/acks?w=majority&wait=30.0"] * 2
 
 
-def test_a_wait_has_an_end(node):
+def test_acks_stops_waiting_at_the_wait_limit(node):
     node.answers = [receipt(A, is_met=False)]
     node.health = [Answer(b"{}")]
     result = node.run("acks", "7", "-w", "2", "--wait", "0")
@@ -59,7 +59,7 @@ def test_a_wait_has_an_end(node):
     assert node.asked[0] == ("GET /logs/7/acks?w=2&wait=0.0", b"")
 
 
-def test_json_is_the_answer_of_the_node(node):
+def test_acks_json_prints_the_response_of_the_node(node):
     answer = receipt(A, B, is_met=True)
     node.answers = [answer]
     assert json.loads(node.run("acks", "7", "--json").stdout) == json.loads(answer.body)
@@ -74,6 +74,6 @@ def test_no_such_entry_is_exit_code_3(node):
 
 
 @pytest.mark.parametrize("arguments", [["0"], ["x"], ["7", "-w", "most"], ["7", "--wait", "-1"]])
-def test_what_makes_no_sense_is_usage_and_not_asked(node, arguments):
+def test_invalid_arguments_are_a_usage_error_and_send_no_request(node, arguments):
     assert node.run("acks", *arguments).exit_code == 2
     assert node.asked == []

@@ -47,14 +47,14 @@ def test_an_entry_is_sent_as_it_was_typed_and_its_id_printed(node):
 
 
 @pytest.mark.parametrize(("text", "wanted"), [("2", 2), ("majority", "majority"), ("all", "all")])
-def test_write_concern_and_timeout_go_with_it(node, text, wanted):
+def test_append_sends_the_write_concern(node, text, wanted):
     node.stored(1)
     assert node.run("append", "x", "-w", text, "--timeout", "1e20").exit_code == 0
     assert json.loads(node.asked[0][1]).items() >= {"w": wanted}.items()
 
 
 @pytest.mark.parametrize("text", ["0", "most", "-1", "2.0", ""])
-def test_a_wrong_write_concern_is_usage_and_nothing_is_sent(node, text):
+def test_invalid_write_concern_is_a_usage_error_and_sends_nothing(node, text):
     result = node.run("append", "x", f"-w{text}")
     assert result.exit_code == 2
     assert node.asked == []
@@ -66,7 +66,7 @@ def test_json_prints_the_answer_of_the_node(node):
     assert stdout == '{"status":"success","log":{"id":1,"message":"x"}}\n'
 
 
-def test_stored_but_not_on_enough_nodes_names_those_that_are_behind(node):
+def test_pending_append_names_the_lagging_nodes(node):
     node.answers = [Answer(PENDING, status=202)]
     result = node.run("append", "x", "-w", "all", "--timeout", "0")
     assert (result.exit_code, result.stdout) == (4, "7\n")
@@ -77,7 +77,7 @@ def test_stored_but_not_on_enough_nodes_names_those_that_are_behind(node):
     )
 
 
-def test_pending_is_said_also_when_the_node_stops_before_it_tells_who(node):
+def test_pending_append_is_reported_when_health_is_unavailable(node):
     node.answers = [Answer(PENDING, status=202)]
     node.health = [Answer(HEALTH), *[Answer(b"{}", status=503)] * 2]
     result = node.run("append", "x", "--timeout", "0")
@@ -91,14 +91,14 @@ def test_pending_is_said_also_when_the_node_stops_before_it_tells_who(node):
 @pytest.mark.parametrize(
     ("status", "code"), [(400, 2), (404, 3), (405, 2), (412, 6), (413, 2), (503, 1), (507, 1)]
 )
-def test_a_refusal_is_told_in_the_words_of_the_node(node, status, code):
+def test_refusal_prints_the_message_of_the_node(node, status, code):
     node.answers = [Answer(PROBLEM, status=status)]
     result = node.run("append", "x")
     assert (result.exit_code, result.stdout) == (code, "")
     assert result.stderr == f"replog: No quorum: Bring nodes back. (HTTP {status})\n"
 
 
-def test_a_connection_that_breaks_leaves_the_outcome_open_and_says_so(node):
+def test_broken_connection_reports_an_unknown_outcome(node):
     node.answers = [Answer(b"{", size=100)]
     result = node.run("append", "x")
     assert result.exit_code == 5
@@ -127,14 +127,14 @@ LOOK = (
         (Answer(b"{}"), ": is this a node?"),
     ],
 )
-def test_an_answer_that_leaves_the_outcome_open_is_quoted_and_that_is_said(node, answer, said):
+def test_ambiguous_response_is_quoted_and_reported_as_an_unknown_outcome(node, answer, said):
     node.answers = [answer]
     result = node.run("append", "x")
     assert (result.exit_code, result.stdout) == (1, "")
     assert result.stderr.endswith(f"{said}; {LOOK}{node.url}\n")
 
 
-def test_no_node_there_is_its_own_exit_code():
+def test_append_exits_5_when_no_node_responds():
     node = gone_node()
     result = node.run("append", "x")
     assert result.exit_code == 5
@@ -143,7 +143,7 @@ def test_no_node_there_is_its_own_exit_code():
     assert result.stderr.count("\n") == 1
 
 
-def test_a_secondary_that_answers_beside_a_master_that_is_away_is_told(node, monkeypatch):
+def test_error_names_a_reachable_secondary_when_the_master_is_down(node, monkeypatch):
     gone = gone_node()
     monkeypatch.setattr(asked, "secondaries_beside", lambda _: [gone.url, node.url])
     health = {"role": "secondary", "status": "ok", "master": {"url": gone.url}}
@@ -156,9 +156,7 @@ def test_a_secondary_that_answers_beside_a_master_that_is_away_is_told(node, mon
 
 
 @pytest.mark.parametrize(("text", "stdin"), [("x", None), ("-", "x\n")])
-def test_where_masters_are_elected_an_append_goes_on_beside_a_node_that_is_gone(
-    node, monkeypatch, text, stdin
-):
+def test_append_fails_over_to_another_node_in_a_failover_cluster(node, monkeypatch, text, stdin):
     gone = gone_node()
     monkeypatch.setattr(asked, "secondaries_beside", lambda _: [node.url])
     voting = {"voters": 3, "reachable": 2, "required": 2}
@@ -181,7 +179,7 @@ def test_where_masters_are_elected_an_append_goes_on_beside_a_node_that_is_gone(
         (["append", "-"], "ftp://a"), (["get"], "ftp://a"), (["status"], "ftp://a"),
     ],
 )  # fmt: skip
-def test_a_url_that_is_none_is_usage_and_one_line_shows_one(command, url):
+def test_invalid_url_is_a_usage_error_with_an_example(command, url):
     result = invoke(*command, "--url", url, stdin="a line\n")
     assert (result.exit_code, result.stdout) == (2, "")
     assert result.stderr == (
@@ -192,26 +190,26 @@ def test_a_url_that_is_none_is_usage_and_one_line_shows_one(command, url):
 @pytest.mark.parametrize(
     ("url", "shown"), [("http://a\x01b", "http://a\\x01b"), ("http://a\u200b", "http://a\\u200b")]
 )
-def test_what_cannot_be_printed_in_a_url_is_usage_and_shown_as_an_escape(url, shown):
+def test_unprintable_url_characters_are_escaped_in_the_usage_error(url, shown):
     result = invoke("append", "x", "--url", url)
     assert (result.exit_code, result.stdout) == (2, "")
     assert result.stderr.startswith(f'replog: --url: got "{shown}", ')
 
 
-def test_a_node_may_stand_under_a_path(node):
+def test_url_may_have_a_path_prefix(node):
     node.stored(1)
     assert invoke("append", "x", "--url", f"{node.url}/log/").exit_code == 0
     assert node.asked[0][0] == "POST /log/logs"
 
 
-def test_a_key_and_an_expectation_go_with_it(node):
+def test_append_sends_the_key_and_the_expected_id(node):
     node.stored(8)
     assert node.run("append", "x", "--key", "käse", "--expect", "0").exit_code == 0
     told = {"message": "x", "key": "käse", "expect": 0}
     assert json.loads(node.asked[0][1]).items() >= told.items()
 
 
-def test_with_a_key_an_answer_that_got_lost_is_asked_for_again(node):
+def test_keyed_append_is_retried_after_a_lost_response(node):
     """Whatever the timeout: a restart takes longer than most."""
     node.answers = [Answer(b"{", size=100)]
     node.stored(8)
@@ -221,7 +219,7 @@ def test_with_a_key_an_answer_that_got_lost_is_asked_for_again(node):
     assert node.asked[0] == node.asked[1]
 
 
-def test_with_a_key_what_stays_in_doubt_may_be_appended_again(node, monkeypatch):
+def test_keyed_append_in_doubt_suggests_retrying_with_the_key(node, monkeypatch):
     monkeypatch.setattr(append_command, "RETRY_FOR_S", 0.0)
     node.answers = [Answer(b"{", size=100)]
     result = node.run("append", "x", "--key", "k")
@@ -231,7 +229,7 @@ def test_with_a_key_what_stays_in_doubt_may_be_appended_again(node, monkeypatch)
     )
 
 
-def test_a_node_that_always_meets_a_defect_is_quoted_at_last(node, monkeypatch):
+def test_persistent_internal_error_is_printed_after_the_retries(node, monkeypatch):
     monkeypatch.setattr(append_command, "RETRY_FOR_S", 0.01)
     node.answers = [Answer(PROBLEM, status=500)] * 100
     result = node.run("append", "x", "--key", "k")
@@ -246,13 +244,13 @@ def test_a_node_that_always_meets_a_defect_is_quoted_at_last(node, monkeypatch):
 
 
 @pytest.mark.parametrize("key", ["", "x" * 256, "ä" * 128])
-def test_a_key_of_a_size_that_no_node_takes_is_usage(node, key):
+def test_key_of_invalid_length_is_a_usage_error(node, key):
     result = node.run("append", "x", "--key", key)
     assert (result.exit_code, node.asked) == (2, [])
     assert "expected 1 to 255" in result.stderr
 
 
-def test_a_master_that_was_deposed_says_itself_where_to_look(node):
+def test_append_prints_the_advice_of_a_deposed_master(node):
     """Its own log may show an entry that the log has not."""
     detail = "This node is not the log's master any more. At its master, look at GET /logs/7"
     body = {"type": "/problems/outcome-unknown", "title": "Unknown", "detail": detail, "id": 7}

@@ -39,7 +39,7 @@ def many(size):
     return "".join(f"{number}\n" for number in range(size))
 
 
-def test_lines_are_entries_in_order_and_what_is_there_is_one_batch(node):
+def test_available_lines_are_sent_in_order_as_one_batch(node):
     node.stored_batch(5, 8)
     result = node.run("append", "-", stdin=b"a\n\nc \xf0\x9f\x98\x80\nlast")
     assert (result.exit_code, result.stdout, result.stderr) == (0, "5\n6\n7\n8\n", "")
@@ -51,13 +51,13 @@ def test_lines_are_entries_in_order_and_what_is_there_is_one_batch(node):
 WINDOWS = b"\xef\xbb\xbforder 17 paid\r\n\r\n a\rb \r\nlast"
 
 
-def test_a_file_of_windows_is_stored_without_its_line_ends_and_mark(node):
+def test_windows_line_endings_and_byte_order_mark_are_stripped(node):
     node.stored_batch(1, 4)
     node.run("append", "-", stdin=WINDOWS)
     assert messages(node.asked[0][1]) == ["order 17 paid", "", " a\rb ", "last"]
 
 
-def test_a_file_of_old_macs_is_no_single_message(node):
+def test_input_with_only_carriage_returns_is_refused(node):
     result = node.run("append", "-", stdin=b"a\rb\rc\r")
     assert (result.exit_code, node.asked) == (2, [])
     assert r"all lines end in \r alone" in result.stderr
@@ -69,7 +69,7 @@ def test_a_file_of_old_macs_is_no_single_message(node):
     assert [messages(body) for _, body in node.asked] == [["10%\r20%"], ["a"]]
 
 
-def test_exact_messages_are_together_what_was_given(node):
+def test_exact_messages_concatenate_to_the_input(node):
     node.stored_batch(1, 4)
     node.run("append", "-", "--exact", stdin=WINDOWS)
     stored = messages(node.asked[0][1])
@@ -77,7 +77,7 @@ def test_exact_messages_are_together_what_was_given(node):
     assert node.run("append", "-", "x", "--exact", stdin="").exit_code == 2
 
 
-def test_many_lines_are_batches_with_a_key_each_over_one_connection(node):
+def test_batches_have_distinct_keys_and_share_one_connection(node):
     node.stored_batch(1, 1000)
     node.stored_batch(1001, 2000)
     node.stored_batch(2001, 2001)
@@ -91,7 +91,7 @@ def test_many_lines_are_batches_with_a_key_each_over_one_connection(node):
     assert (len(set(node.keys)), node.connections) == (3, 1)
 
 
-def test_an_expectation_holds_for_the_first_batch_and_between_all(node):
+def test_expect_applies_to_the_first_batch_and_chains_the_rest(node):
     node.stored_batch(43, 1042)
     node.stored_batch(1043, 1043)
     node.run("append", "-", "--expect", "42", stdin=many(1001))
@@ -107,12 +107,12 @@ def test_json_prints_the_answer_to_each_batch(node):
 
 
 @pytest.mark.parametrize("flags", [["-o", "json"], ["--key", "k"]])
-def test_what_makes_no_sense_for_many_lines_is_usage(node, flags):
+def test_options_invalid_for_stdin_are_a_usage_error(node, flags):
     result = node.run("append", "-", *flags, stdin="a\n")
     assert (result.exit_code, node.asked) == (2, [])
 
 
-def test_no_input_is_no_entry(node):
+def test_empty_input_appends_nothing(node):
     result = node.run("append", "-", stdin="")
     assert (result.exit_code, result.stdout, node.asked) == (0, "", [])
 
@@ -122,7 +122,7 @@ def problem(status=503, **members):
     return Answer(json.dumps(body | members).encode(), status=status)
 
 
-def test_where_it_breaks_off_the_last_stored_line_is_named(node):
+def test_failure_names_the_last_stored_line(node):
     node.stored_batch(5, 1004)
     node.answers.append(problem())
     result = node.run("append", "-", stdin=many(1003))
@@ -158,7 +158,7 @@ def test_lines_without_an_answer_are_in_doubt_and_named(node):
     )
 
 
-def test_lines_that_met_a_defect_of_the_node_are_in_doubt_too(node):
+def test_lines_are_in_doubt_after_an_internal_error(node):
     node.answers = [problem(500)]
     result = node.run("append", "-", stdin="a\nb\n")
     assert (result.exit_code, result.stdout) == (1, "")
@@ -169,9 +169,7 @@ def test_lines_that_met_a_defect_of_the_node_are_in_doubt_too(node):
     )
 
 
-def test_a_batch_whose_answer_got_lost_is_sent_again_with_its_key_and_that_is_said(
-    node, monkeypatch
-):
+def test_batch_is_resent_with_its_key_after_a_lost_response(node, monkeypatch):
     monkeypatch.setattr(append_command, "RETRY_FOR_S", 60.0)
     node.answers = [Answer(b"{", size=100), problem(retryable=True)]
     node.stored_batch(5, 6)
@@ -184,7 +182,7 @@ def test_a_batch_whose_answer_got_lost_is_sent_again_with_its_key_and_that_is_sa
     assert result.stderr.count("\n") == 1
 
 
-def test_a_node_that_was_never_there_is_not_waited_for(monkeypatch):
+def test_append_does_not_retry_a_node_that_was_never_reached(monkeypatch):
     monkeypatch.setattr(append_command, "RETRY_FOR_S", 3600.0)
     gone = gone_node()
     result = gone.run("append", "-", stdin="a\n")
@@ -192,7 +190,7 @@ def test_a_node_that_was_never_there_is_not_waited_for(monkeypatch):
     assert "no node answers" in result.stderr
 
 
-def test_of_a_file_with_a_line_that_is_not_utf_8_nothing_is_stored(node, tmp_path, monkeypatch):
+def test_file_with_invalid_utf_8_stores_nothing(node, tmp_path, monkeypatch):
     path = tmp_path / "lines"
     path.write_bytes(many(5000).encode() + "17 € paid\n".encode("cp1252"))
     with (
@@ -209,7 +207,7 @@ def test_of_a_file_with_a_line_that_is_not_utf_8_nothing_is_stored(node, tmp_pat
     assert node.asked == []
 
 
-def test_what_comes_through_a_pipe_is_stored_up_to_the_batch_with_a_bad_line(node):
+def test_piped_input_is_stored_up_to_the_batch_with_a_bad_line(node):
     node.stored_batch(5, 1004)
     result = node.run("append", "-", "--exact", stdin=many(1003).encode() + b"\xff\n")
     assert result.exit_code == 2
@@ -223,7 +221,7 @@ def test_what_comes_through_a_pipe_is_stored_up_to_the_batch_with_a_bad_line(nod
 
 @pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-16-be"])
 @pytest.mark.parametrize("flags", [[], ["--exact"]])
-def test_utf_16_is_refused_with_the_line_that_converts_it(node, encoding, flags):
+def test_utf_16_is_refused_with_a_conversion_command(node, encoding, flags):
     """Without a mark of its own much of it is UTF-8 too."""
     result = node.run("append", "-", *flags, stdin="заказ 17\r\nзаказ 18\r\n".encode(encoding))
     assert (result.exit_code, node.asked) == (2, [])
@@ -244,7 +242,7 @@ def test_pending_lines_do_not_stop_the_stream_and_are_counted_at_its_end(node):
     )
 
 
-def test_a_batch_that_is_met_answers_for_those_before_it(node):
+def test_acknowledged_batch_also_confirms_earlier_pending_batches(node):
     """Who holds it holds what stands before it as well."""
     pending = b'{"status":"pending","first":1,"last":1000,"count":1000,"required":3,"acks":[]}'
     node.answers.append(Answer(pending, status=202))
@@ -274,7 +272,7 @@ def test_a_batch_is_bounded_by_lines_and_by_bytes():
     assert [len(batch) for batch in Input(io.BytesIO(large * 5)).batches()] == [2, 2, 1]
 
 
-def test_lines_that_are_there_are_not_held_back_for_more():
+def test_available_lines_are_batched_without_waiting_for_more():
     ours, theirs = os.pipe()
     got = []
 
@@ -300,7 +298,7 @@ class NeverWaiting(io.BufferedReader):
         return super().read1(size)
 
 
-def test_no_read_waits():
+def test_input_never_makes_a_blocking_read():
     """One that waits does not notice a Ctrl-C that came right before it, until a line comes."""
     ours, theirs = os.pipe()
     with os.fdopen(theirs, "wb", buffering=0) as writer, NeverWaiting(io.FileIO(ours)) as reader:
@@ -312,7 +310,7 @@ def test_no_read_waits():
             later.join()
 
 
-def test_a_file_has_a_bar_and_a_pipe_has_none(tmp_path):
+def test_progress_bar_is_shown_for_a_file_but_not_a_pipe(tmp_path):
     path = tmp_path / "lines"
     path.write_bytes(b"x\n" * 10_000)
     with path.open("rb") as file:
@@ -323,7 +321,7 @@ def test_a_file_has_a_bar_and_a_pipe_has_none(tmp_path):
     assert bar(Input(io.BytesIO(b"x"))) == ""
 
 
-def test_on_a_terminal_a_line_says_how_far_it_is(node, tmp_path, monkeypatch):
+def test_progress_is_shown_on_a_terminal(node, tmp_path, monkeypatch):
     class Terminal(io.StringIO):
         def isatty(self):
             return True

@@ -58,7 +58,7 @@ def is_watching():
     return any(thread.name == THREAD_NAME for thread in threading.enumerate())
 
 
-def test_who_lacks_the_entry_is_named_once_with_their_state(node, said):
+def test_notice_names_each_lagging_node_once_with_its_state(node, said):
     slow = secondary("slow", last_id=6, lag=1, delay_s=2.5)
     unknown = secondary("unknown", health="UNHEALTHY", link="down", last_id=None, lag=None)
     node.answers = [health(secondary("there"), AWAY, slow, unknown)] * MANY
@@ -72,14 +72,14 @@ def test_who_lacks_the_entry_is_named_once_with_their_state(node, said):
     assert set(node.asked) == {("GET /health", b"")}
 
 
-def test_a_majority_that_has_it_would_have_been_enough(node, said):
+def test_notice_suggests_majority_when_it_is_already_met(node, said):
     node.answers = [health(secondary("there"), AWAY)] * MANY
     with explained(node.url):
         looked(node, 8)
     assert said().endswith("the waiting. With -w majority it would be answered by now.\n")
 
 
-def test_a_lag_or_a_health_that_changes_is_no_news_another_link_is(node, said):
+def test_notice_repeats_for_a_link_change_but_not_for_lag_or_health(node, said):
     node.answers = [
         health(AWAY),
         health(AWAY),
@@ -94,7 +94,7 @@ def test_a_lag_or_a_health_that_changes_is_no_news_another_link_is(node, said):
     )
 
 
-def test_a_link_that_does_not_come_back_by_itself_is_told_as_such(node, said):
+def test_notice_says_when_a_link_will_not_recover_automatically(node, said):
     node.answers = [health(secondary("other", last_id=None, lag=None, link="diverged"))] * MANY
     with explained(node.url):
         wait_until(lambda: "http://other (diverged)" in said(), "it is said")
@@ -102,20 +102,20 @@ def test_a_link_that_does_not_come_back_by_itself_is_told_as_such(node, said):
     assert f"does not get there by itself: {doctor}" in said()
 
 
-def test_a_node_that_held_it_when_it_went_away_does_not_count(node, said):
+def test_notice_lists_a_disconnected_node_even_without_lag(node, said):
     node.answers = [health(secondary("away", link="down", health="SUSPECTED"))] * MANY
     with explained(node.url):
         wait_until(lambda: "http://away (away, 0 entries behind)" in said(), "it is said")
 
 
-def test_entries_that_came_later_keep_nobody_waiting(node, said):
+def test_notice_ignores_lag_caused_by_later_entries(node, said):
     node.answers = [health(), *[health(secondary("busy", last_id=7, lag=20), last_id=27)] * MANY]
     with explained(node.url):
         looked(node, 8)
     assert said() == ""
 
 
-def test_a_master_that_starts_says_so_and_only_then_who_is_missing(node, said):
+def test_notice_reports_a_starting_master_before_lagging_nodes(node, said):
     node.answers = [
         health(status="starting", last_id=5),
         health(status="starting", last_id=5),
@@ -129,14 +129,14 @@ def test_a_master_that_starts_says_so_and_only_then_who_is_missing(node, said):
 
 
 @pytest.mark.parametrize("answer", [Answer(b"{}", status=503), Answer(b"<html>"), Answer(b"{}")])
-def test_where_the_health_is_not_told_nothing_is_said(node, said, answer):
+def test_no_notice_is_printed_when_health_is_unavailable(node, said, answer):
     node.answers = [answer] * MANY
     with explained(node.url):
         looked(node, 5)
     assert said() == ""
 
 
-def test_what_is_learnt_after_the_answer_is_not_said(node, said):
+def test_no_notice_is_printed_after_the_append_completes(node, said):
     late = health(AWAY)
     node.answers = [health(AWAY), Answer(late.body, waits=True)]
     with explained(node.url):
@@ -156,7 +156,7 @@ def test_what_is_learnt_after_the_answer_is_not_said(node, said):
         (["-w", "all", "--timeout", "3"], False),
     ],
 )
-def test_an_append_that_waits_for_others_is_watched_and_answered_as_ever(node, flags, watches):
+def test_watching_a_waiting_append_does_not_change_its_output(node, flags, watches):
     body = b'{"status":"success","log":{"id":7,"message":"m"}}'
     node.answers = [Answer(body, waits=True)]
     node.health = [health()] * MANY
@@ -177,7 +177,7 @@ def test_an_append_that_waits_for_others_is_watched_and_answered_as_ever(node, f
     wait_until(lambda: not is_watching(), "the watching ends")
 
 
-def test_no_look_is_under_way_when_the_command_ends(monkeypatch):
+def test_watcher_thread_ends_before_the_command_returns(monkeypatch):
     looks = threading.Event()
 
     def slow_look(url):

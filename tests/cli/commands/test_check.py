@@ -35,7 +35,7 @@ def write(path, made):
     return path
 
 
-def test_a_history_that_holds_is_one_plain_line(tmp_path):
+def test_valid_history_prints_one_line(tmp_path):
     path = write(tmp_path / "run.jsonl", good())
     result = check(path)
     assert (result.exit_code, result.stderr) == (0, "")
@@ -43,7 +43,7 @@ def test_a_history_that_holds_is_one_plain_line(tmp_path):
     assert gc.isenabled()
 
 
-def test_what_was_broken_is_exit_code_7_and_named_by_line(tmp_path):
+def test_violation_exits_7_and_names_the_line(tmp_path):
     paths = write(tmp_path / "good.jsonl", good()), write(tmp_path / "bad.jsonl", bad())
     result = check(*paths)
     assert result.exit_code == 7
@@ -55,7 +55,7 @@ def test_what_was_broken_is_exit_code_7_and_named_by_line(tmp_path):
     assert result.stderr.splitlines()[0] == f"    {paths[1]}: lost: line 2: {said}"
 
 
-def test_of_many_findings_people_are_shown_some(tmp_path):
+def test_text_output_truncates_a_long_list_of_findings(tmp_path):
     path = write(tmp_path / "run.jsonl", bad(SHOWN + 5))
     shown = check(path).stderr.splitlines()
     assert len(shown) == SHOWN + 1
@@ -91,7 +91,7 @@ def test_standard_input_is_read():
         (b'{"op":"nodes","nodes":["a"]}\n[]\n', "{path}: line 2: "),
     ],
 )
-def test_what_is_no_history_is_exit_code_1(tmp_path, content, reason):
+def test_invalid_history_exits_1(tmp_path, content, reason):
     path = tmp_path / "run.jsonl"
     if content is not None:
         path.write_bytes(content)

@@ -25,19 +25,19 @@ def node():
         yield made
 
 
-def test_all_are_listed(node):
+def test_consumers_are_listed_in_every_format(node):
     assert node.run("consumers").stdout == TABLE
     assert json.loads(node.run("consumers", "--json").stdout) == [MAILER, ARCHIVE]
     lines = node.run("consumers", "-o", "jsonl").stdout.splitlines()
     assert [json.loads(line) for line in lines] == [MAILER, ARCHIVE]
 
 
-def test_who_fell_silent_is_marked(node):
+def test_silent_consumer_is_marked(node):
     node.consumers = json.dumps([MAILER | {"heard_s": 87.1}]).encode()
     assert "web1:7 (silent for 87 s)" in node.run("consumers").stdout
 
 
-def test_another_node_is_asked_where_the_one_that_was_named_is_gone(node, monkeypatch):
+def test_consumers_fails_over_when_the_given_node_is_down(node, monkeypatch):
     gone = gone_node()
     monkeypatch.setattr(asked, "secondaries_beside", lambda _: [node.url])
     voting = {"voters": 3, "reachable": 2, "required": 2}
@@ -48,7 +48,7 @@ def test_another_node_is_asked_where_the_one_that_was_named_is_gone(node, monkey
     assert result.stderr == f"{gone.url} is unreachable: continuing with {node.url}\n"
 
 
-def test_status_has_them_below_the_nodes(node):
+def test_status_lists_consumers_below_the_nodes(node):
     health = {"role": "master", "status": "ok", "last_id": 8, "committed_id": 8}
     node.own_health = json.dumps(health).encode()
     assert node.run("status").stdout.endswith(f"\n\n{TABLE}")
@@ -56,7 +56,7 @@ def test_status_has_them_below_the_nodes(node):
     assert "CONSUMER" not in node.run("status").stdout
 
 
-def test_a_place_is_set_and_a_consumer_deleted(node):
+def test_set_and_delete_send_the_matching_requests(node):
     node.answers = [Answer(b"{}"), Answer(b"")]
     assert node.run("consumers", "set", "mailer", "--from", "3").exit_code == 0
     assert node.run("consumers", "delete", "mailer").exit_code == 0
@@ -69,17 +69,17 @@ def test_a_place_is_set_and_a_consumer_deleted(node):
 @pytest.mark.parametrize(
     "arguments", [["set"], ["set", "mailer"], ["delete", "mailer", "--from", "3"], ["--from", "3"]]
 )
-def test_half_a_change_is_a_usage_error(node, arguments):
+def test_incomplete_arguments_are_a_usage_error(node, arguments):
     assert node.run("consumers", *arguments).exit_code == 2
     assert node.asked == []
 
 
-def test_a_command_that_is_not_there_is_told_before_anything_is_asked(node):
+def test_missing_command_is_refused_before_any_request(node):
     result = invoke("consume", "mailer", "--url", node.url, "--", "no-such-command")
     assert (result.exit_code, node.asked) == (2, [])
 
 
-def test_a_command_that_may_not_be_run_is_told_with_the_way_out(node, tmp_path):
+def test_non_executable_command_suggests_chmod(node, tmp_path):
     path = tmp_path / "send-mail"
     path.touch()
     result = invoke("consume", "mailer", "--url", node.url, "--", str(path))
@@ -112,7 +112,7 @@ def test_invalid_consumer_name_is_a_usage_error(node, name):
     assert node.asked == []
 
 
-def test_doctor_names_those_that_need_somebody(monkeypatch):
+def test_doctor_reports_consumers_that_need_attention(monkeypatch):
     monkeypatch.setattr(doctor, "MOVES_WITHIN_S", 0.0)
     log = ShownLog([(("a",), "")] * 8, role="master", health={"first_id": 4})
     log.consumers = [
@@ -136,7 +136,7 @@ def test_doctor_names_those_that_need_somebody(monkeypatch):
         assert said in result.stdout
 
 
-def test_trim_names_those_that_would_lose_entries(node):
+def test_trim_names_consumers_that_would_lose_entries(node):
     segments = [{"first": 1, "last": 7, "bytes": 9}, {"first": 8, "last": 8, "bytes": 9}]
     node.answers = [
         Answer(json.dumps({"log_id": "x", "segments": segments}).encode()),

@@ -46,7 +46,7 @@ def examined(stack):
     return serve
 
 
-def test_nodes_with_one_log_are_well(examined):
+def test_doctor_passes_nodes_with_the_same_log(examined):
     master, same, behind = examined(ShownLog(ONE), ShownLog(ONE), ShownLog(ONE[:2]))
     result = doctor(master)
     assert result.exit_code == 0
@@ -90,7 +90,7 @@ def test_a_node_with_another_configuration_is_reported(
     assert named in finding["text"]
 
 
-def test_a_secondary_that_is_asked_brings_in_its_master_and_the_others(examined):
+def test_doctor_discovers_the_cluster_through_a_secondary(examined):
     master, one, two = examined(ShownLog(ONE), ShownLog(ONE), ShownLog(ONE))
     one.health = {"master": {"url": master.url}}
     urls = [row.split("\t")[0] for row in doctor(one, "-o", "raw").stdout.splitlines()]
@@ -110,7 +110,7 @@ def test_the_first_entry_that_differs_is_shown_from_both_nodes(examined):
     assert f"\n✗ {other.url}: differs from id 5 on\n  keep both directories" in result.stdout
 
 
-def test_what_differs_is_told_to_programs(examined):
+def test_json_reports_the_first_difference(examined):
     master, _ = examined(ShownLog(ONE), ShownLog([(("a", "B"), "")]))
     result = doctor(master, "--json")
     [told] = json.loads(result.stdout)["comparisons"]
@@ -118,7 +118,7 @@ def test_what_differs_is_told_to_programs(examined):
     assert told["lines"] == ['{"id": 2, "message": "b"}', '{"id": 2, "message": "B"}']
 
 
-def test_batches_that_differ_around_the_same_entries_are_told(examined):
+def test_doctor_reports_differing_batches_with_equal_entries(examined):
     master, _ = examined(ShownLog(ONE), ShownLog([*ONE[:2], (ONE[2][0], "another epoch")]))
     result = doctor(master)
     assert result.exit_code == 7
@@ -127,7 +127,7 @@ def test_batches_that_differ_around_the_same_entries_are_told(examined):
     )
 
 
-def test_another_log_is_told_with_the_first_entry_that_differs(examined):
+def test_doctor_reports_another_log_and_its_first_differing_entry(examined):
     master, other = examined(ShownLog(ONE), ShownLog([(("a", "x"), "")], log_id="other"))
     result = doctor(master)
     assert result.exit_code == 7
@@ -137,7 +137,7 @@ def test_another_log_is_told_with_the_first_entry_that_differs(examined):
 batches = st.lists(st.lists(st.sampled_from("ab"), min_size=1, max_size=4), max_size=8)
 
 
-def test_the_place_that_is_found_is_the_first_that_differs(examined):
+def test_search_finds_the_first_differing_entry(examined):
     one, two = examined(ShownLog([]), ShownLog([]))
 
     @settings(max_examples=25, deadline=None)
@@ -158,7 +158,7 @@ def test_the_place_that_is_found_is_the_first_that_differs(examined):
     look()
 
 
-def test_a_long_log_is_halved_and_not_read(examined):
+def test_long_logs_are_compared_by_bisection(examined):
     long = [((f"{number}",), "") for number in range(2000)]
     master, _ = examined(ShownLog(long), ShownLog([*long[:1500], (("x",), ""), *long[1501:]]))
     [told] = json.loads(doctor(master, "--json").stdout)["comparisons"]
@@ -176,21 +176,23 @@ def test_a_long_log_is_halved_and_not_read(examined):
         ({"unreached": ["http://c"]}, "does not reach http://c\n  make sure", 1),
     ],
 )
-def test_what_the_master_sees_of_a_secondary_is_told(examined, members, words, code):
+def test_doctor_reports_the_state_of_a_secondary_as_seen_by_the_master(
+    examined, members, words, code
+):
     master, other = examined(ShownLog(ONE), ShownLog(ONE))
     master.health = {"secondaries": [seen(other.url, **members)]}
     result = doctor(master)
     assert (result.exit_code, words in result.stdout) == (code, True)
 
 
-def test_a_refused_secondary_is_not_told_to_look_for_its_master(examined):
+def test_refused_secondary_gets_only_the_link_finding(examined):
     master, other = examined(ShownLog(ONE), ShownLog(ONE, health={"status": "no-master"}))
     master.health = {"secondaries": [seen(other.url, link="refused")]}
     told = json.loads(doctor(master, "--json").stdout)["findings"]
     assert [finding["text"] for finding in told] == ["its link to the master is refused"]
 
 
-def test_a_node_that_could_not_be_compared_is_not_called_well(examined):
+def test_doctor_fails_when_a_node_cannot_be_compared(examined):
     """Its log is found to be damaged by the question itself."""
     master, other = examined(ShownLog(ONE), ShownLog(ONE, is_unreadable=True))
     result = doctor(master)
@@ -200,7 +202,7 @@ def test_a_node_that_could_not_be_compared_is_not_called_well(examined):
     assert "nothing to do" not in result.stdout
 
 
-def test_damage_is_told_and_is_exit_code_7(examined):
+def test_doctor_reports_damage_and_exits_7(examined):
     damage = {"first_id": 2, "segment": "1.ndjson", "offset": 99, "reason": "a hash differs"}
     log = ShownLog(ONE, health={"status": "damaged", "damage": [damage]})
     examined(log)
@@ -211,7 +213,7 @@ def test_damage_is_told_and_is_exit_code_7(examined):
     )
 
 
-def test_a_node_that_does_not_answer_is_told_and_the_others_are_compared(examined):
+def test_doctor_reports_an_unreachable_node_and_compares_the_rest(examined):
     gone = gone_node()
     master, same = examined(ShownLog(ONE), ShownLog(ONE))
     lost = seen(gone.url, link="down", health="UNHEALTHY")
@@ -224,7 +226,7 @@ def test_a_node_that_does_not_answer_is_told_and_the_others_are_compared(examine
     assert f"! {gone.url}: {refused}  start it again: it catches up automatically" in result.stdout
 
 
-def test_a_node_that_only_its_master_reaches_is_well(examined):
+def test_doctor_passes_a_node_that_only_the_master_can_reach(examined):
     """As under Docker Compose, where its name resolves beside the master alone."""
     hidden = "http://secondary-1.invalid:8001"
     master, same = examined(ShownLog(ONE), ShownLog(ONE))
@@ -236,7 +238,7 @@ def test_a_node_that_only_its_master_reaches_is_well(examined):
     assert result.stdout.endswith("✓ 2 nodes, one log, nothing else to do\n")
 
 
-def test_a_node_is_asked_where_the_others_reach_it_if_its_url_leads_nowhere(examined):
+def test_doctor_falls_back_to_the_peer_url(examined):
     """As in a container of Docker Compose, where the URLs for clients are those of the host."""
     hidden = gone_node()
     master, other = examined(ShownLog(ONE), ShownLog(ONE))
@@ -250,7 +252,7 @@ def test_a_node_is_asked_where_the_others_reach_it_if_its_url_leads_nowhere(exam
     assert result.stdout.endswith("✓ 2 nodes, one log, nothing to do\n")
 
 
-def test_old_entries_that_stay_with_their_file_are_no_fault(examined):
+def test_retention_waiting_for_a_full_segment_is_not_a_failure(examined):
     log = ShownLog(ONE, health={"trim_paused": f"{ONLY_WHOLE_FILES}, and …"})
     examined(log)
     result = doctor(log)
@@ -258,7 +260,7 @@ def test_old_entries_that_stay_with_their_file_are_no_fault(examined):
     assert f"! {log.url}: old entries stay: only whole files go, and …\n" in result.stdout
 
 
-def test_a_node_that_hangs_is_not_to_be_started_beside_itself(stack, examined):
+def test_doctor_reports_a_hung_node_as_paused(stack, examined):
     master = ShownLog(ONE)
     examined(master)
     silent = stack.enter_context(scripted_node())
@@ -270,9 +272,7 @@ def test_a_node_that_hangs_is_not_to_be_started_beside_itself(stack, examined):
     assert "\n  the process exists but is paused" in result.stdout
 
 
-def test_of_a_master_that_does_not_answer_it_is_said_what_goes_on_and_what_starts_it(
-    examined, tmp_path, monkeypatch
-):
+def test_doctor_prints_the_start_command_for_an_unreachable_master(examined, tmp_path, monkeypatch):
     gone = gone_node()
     monkeypatch.chdir(tmp_path)
     (tmp_path / "replog-data" / "master").mkdir(parents=True)
@@ -301,7 +301,7 @@ def voting(reachable):
     return {"voting": {"voters": 3, "required": 2, "reachable": reachable}}
 
 
-def test_without_a_majority_it_names_the_nodes_to_start_and_nothing_else(examined):
+def test_doctor_names_only_the_nodes_to_start_when_quorum_is_lost(examined):
     old, other, left = gone_node(), gone_node(), ShownLog(ONE)
     examined(left)
     left.health = {"role": "secondary", "status": "no-master", "master": {"url": old.url}}
@@ -316,7 +316,7 @@ def test_without_a_majority_it_names_the_nodes_to_start_and_nothing_else(examine
     ]
 
 
-def test_while_nodes_elect_a_master_nobody_has_to_start_one(examined):
+def test_doctor_advises_waiting_during_an_election(examined):
     old, one, two = gone_node(), ShownLog(ONE), ShownLog(ONE)
     examined(one, two)
     for log in (one, two):

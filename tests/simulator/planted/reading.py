@@ -211,7 +211,7 @@ BUGS = (
         "showing what was not noted",
         "R7",
         show_what_was_not_noted,
-        test="tests/node/test_faults.py::test_what_cannot_be_noted_as_committed_is_not_shown",
+        test="tests/node/test_faults.py::test_entry_stays_invisible_when_its_commit_cannot_be_recorded",
     ),
     Planted(
         "leaving what was cut shown",
@@ -223,7 +223,7 @@ BUGS = (
         "showing a part of a batch at the start",
         "R7",
         show_a_part_of_a_batch,
-        test="tests/node/test_bootstrap.py::test_a_secondary_shows_whole_batches_only",
+        test="tests/node/test_bootstrap.py::test_secondary_exposes_only_complete_batches_at_startup",
     ),
     Planted("ignoring min_id", "P4", ignore_min_id, seed=0),
     Planted("reading without asking the master", "P4", read_without_asking_the_master, seed=14),
