@@ -40,7 +40,7 @@ def write(path, text):
     return str(path)
 
 
-def test_defaults_are_those_of_the_documents():
+def test_defaults_match_the_documentation():
     settings = load()
     assert (settings.host, settings.port) == ("127.0.0.1", 8000)
     assert settings.write_concern is None
@@ -55,7 +55,7 @@ def test_defaults_are_those_of_the_documents():
     assert settings.followers_max == Limits().followers_max == 2_000
 
 
-def test_what_differs_from_the_defaults_is_what_was_given():
+def test_unusual_lists_only_non_default_settings():
     assert unusual(load()) == {"role": "master", "data_dir": "data"}
     given = {"host": "0.0.0.0", "port": "8001", "peer_url": "http://b:1", "write_concern": "1"}
     assert unusual(load(**given)) == {
@@ -64,7 +64,7 @@ def test_what_differs_from_the_defaults_is_what_was_given():
     }  # fmt: skip
 
 
-def test_the_highest_settings_of_a_batch_fit_into_one_of_the_format():
+def test_maximum_batch_settings_fit_the_storage_format():
     settings = load(MASTER, batch_entries_max="100000", batch_bytes_max=str(24 * 1024 * 1024))
     limits = Limits(
         batch_entries_max=settings.batch_entries_max, batch_bytes_max=settings.batch_bytes_max
@@ -72,7 +72,7 @@ def test_the_highest_settings_of_a_batch_fit_into_one_of_the_format():
     assert limits.batch_body_bytes_max == 24 * 1024 * 1024
 
 
-def test_a_delay_has_one_limit_for_one_node_and_for_a_cluster():
+def test_serve_and_up_share_one_delay_limit():
     most = str(DELAY_S_MAX)
     assert load(SECONDARY, delay=most).delay == DELAY_S_MAX
     assert parse_delays([f"1={most}"], secondaries=1) == {1: DELAY_S_MAX}
@@ -90,7 +90,7 @@ def test_a_message_of_the_largest_size_fits_into_a_batch_however_it_is_escaped()
     assert Limits(message_bytes_max=most).body_bytes_max < settings.request_bytes_in_flight_max
 
 
-def test_a_flag_beats_the_environment_that_beats_the_file_that_beats_the_default(tmp_path):
+def test_precedence_is_flag_environment_file_default(tmp_path):
     path = write(tmp_path / "node.toml", "port = 9001\n")
     assert load().port == 8000
     assert load(config_path=path).port == 9001
@@ -143,18 +143,18 @@ def test_every_setting_can_come_from_a_file(tmp_path):
     assert expected.keys() == {setting.name for setting in TABLE}
 
 
-def test_an_empty_variable_is_not_set_as_compose_means_it():
+def test_empty_variable_counts_as_unset():
     assert load(MASTER | {"REPLOG_PORT": "", "REPLOG_SECONDARIES": ""}).port == 8000
 
 
-def test_a_switch_takes_what_people_write_for_it():
+def test_boolean_settings_accept_common_spellings():
     for name in ("take_over", "accept_loss"):
         for text in ("1", "yes", "True", "0", "NO", "false"):
             settings = load(MASTER | {f"REPLOG_{name.upper()}": text})
             assert getattr(settings, name) is (text in {"1", "yes", "True"}), text
 
 
-def test_a_value_is_shown_to_people_as_they_would_write_it():
+def test_values_are_displayed_in_input_syntax():
     values = [(), None, ("http://b:1", "http://c:1"), True, 0.0, 2.5, 8000, "all"]
     texts = ["none", "none", "http://b:1,http://c:1", "true", "0", "2.5", "8000", "all"]
     assert list(map(shown, values)) == texts
@@ -198,7 +198,7 @@ WRONG = {
 
 
 @pytest.mark.parametrize("name", WRONG)
-def test_a_wrong_value_is_named_with_its_setting_source_and_what_is_expected(name):
+def test_invalid_value_error_names_the_setting_source_and_expectation(name):
     setting = next(row for row in TABLE if row.name == name)
     environment = SECONDARY if name == "delay" else MASTER
     for text in WRONG[name]:
@@ -227,14 +227,14 @@ def test_a_wrong_value_in_the_file_is_named_with_the_file(tmp_path):
         ("port = true", "expected a whole number"),
     ],
 )
-def test_a_wrong_file_is_refused_by_name(tmp_path, text, said):
+def test_invalid_file_is_refused_by_name(tmp_path, text, said):
     with pytest.raises(ConfigurationError) as error:
         load(config_path=write(tmp_path / "node.toml", text))
     assert "node.toml" in str(error.value)
     assert said in str(error.value)
 
 
-def test_a_file_that_is_not_there_is_named(tmp_path):
+def test_missing_file_is_reported(tmp_path):
     with pytest.raises(ConfigurationError, match="cannot be read: No such file"):
         load(config_path=str(tmp_path / "none.toml"))
 
@@ -247,7 +247,7 @@ def test_a_missing_setting_is_named_with_every_way_to_give_it(missing, flag):
     assert str(error.value).startswith(f"{flag} is missing: pass it, set REPLOG_{missing.upper()},")
 
 
-def test_what_a_role_would_ignore_is_refused():
+def test_setting_of_another_role_is_refused():
     of_masters = {"secondaries": "http://b:1", "quorum": "majority"}
     of_masters |= {"take_over": "true", "accept_loss": "true"}
     refused = [(SECONDARY, flag) for flag in of_masters.items()] + [(MASTER, ("delay", "1"))]
@@ -263,7 +263,7 @@ def test_a_default_write_concern_that_no_append_can_meet_is_refused():
         load(two_nodes, write_concern="3")
 
 
-def test_a_url_has_one_spelling_however_it_was_written():
+def test_urls_are_normalized():
     written = "HTTP://B.Example:80/,http://c:8443,https://c:443,http://[::A]:8000"
     assert load(secondaries=written).secondaries == (
         "http://b.example",
@@ -290,18 +290,18 @@ def test_a_master_is_not_its_own_secondary(host, port, secondary):
 @pytest.mark.parametrize(
     ("host", "url"), [("10.0.0.1", "http://10.0.0.1:8000"), ("::1", "http://[::1]:8000")]
 )
-def test_clients_are_told_host_and_port_where_no_url_is_set(host, url):
+def test_advertise_url_defaults_to_host_and_port(host, url):
     settings = load(host=host)
     assert settings.advertise_url == settings.peer_url == url
 
 
-def test_only_this_machine_reaches_a_loopback_address():
+def test_is_loopback_accepts_only_loopback_addresses():
     assert all(map(is_loopback, ("127.0.0.1", "127.8.8.8", "::1", "localhost")))
     assert not any(map(is_loopback, ("0.0.0.0", "::", "127.example")))
 
 
 @pytest.mark.parametrize("host", ["0.0.0.0", "::", "0", "0::0"])
-def test_clients_are_never_told_a_wildcard_address(host):
+def test_advertise_url_is_never_a_wildcard_address(host):
     name = socket.gethostname().lower()
     assert load(host=host).advertise_url == f"http://{name}:8000"
     shown = f"[{host}]" if ":" in host else host
@@ -310,7 +310,7 @@ def test_clients_are_never_told_a_wildcard_address(host):
     assert secondaries == ("http://127.0.0.1:8001", "http://b:1")
 
 
-def test_letter_case_does_not_matter_and_units_are_taken():
+def test_values_are_case_insensitive_and_accept_units():
     for name, values in {
         "role": {"MASTER": "master"},
         "log_level": {"INFO": "info"},
@@ -323,7 +323,7 @@ def test_letter_case_does_not_matter_and_units_are_taken():
         assert {text: getattr(load(**{name: text}), name) for text in values} == values
 
 
-def test_what_a_kubernetes_service_sets_is_no_port(tmp_path):
+def test_kubernetes_service_variables_are_ignored(tmp_path):
     """One that is named `replog`, as everybody names it."""
     service = {
         "REPLOG_PORT": "tcp://10.96.0.10:8000",

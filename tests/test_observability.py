@@ -52,13 +52,13 @@ def test_only_a_terminal_without_no_color_gets_colours():
     assert "\x1b" not in logged("x", to=io.StringIO())
 
 
-def test_what_a_client_sent_can_neither_break_a_line_nor_steer_the_terminal():
+def test_control_characters_in_a_message_are_escaped():
     line = logged("a\nb\x1b[2J\u2028", to=Terminal(), no_color="1")
     assert line.endswith("a\\nb\\x1b[2J\\u2028\n")
     assert line.count("\n") == 1
 
 
-def test_json_lines_are_one_object_each_with_the_same_facts():
+def test_json_format_writes_one_object_per_line():
     line = logged('a "quote"\n', to=io.StringIO(), is_json=True)
     members = json.loads(line)
     assert line.count("\n") == 1
@@ -72,7 +72,7 @@ def test_json_lines_are_one_object_each_with_the_same_facts():
     }
 
 
-def test_the_extras_of_a_record_are_members_and_take_no_others_place():
+def test_record_extras_become_fields_without_overwriting_standard_ones():
     stream = io.StringIO()
     set_up_logging(level=logging.INFO, is_json=True, node="n", url="http://a:1", stream=stream)
     extra = {"entry_id": 7, "files": ["a", "b"], "url": "http://b:1", "odd": {1}}
@@ -92,7 +92,7 @@ def test_the_extras_of_a_record_are_members_and_take_no_others_place():
 
 
 @pytest.mark.parametrize("is_json", [False, True])
-def test_a_defect_keeps_its_traceback(is_json):
+def test_exception_is_logged_with_its_traceback(is_json):
     stream = io.StringIO()
     set_up_logging(level=logging.INFO, is_json=is_json, node="n", url="u", stream=stream)
     try:
@@ -102,7 +102,7 @@ def test_a_defect_keeps_its_traceback(is_json):
     assert "ZeroDivisionError: " in stream.getvalue()
 
 
-def test_libraries_are_heard_from_warnings_on():
+def test_libraries_log_only_warnings_and_above():
     stream = io.StringIO()
     set_up_logging(level=logging.DEBUG, is_json=False, node="n", url="u", stream=stream)
     logging.getLogger("uvicorn.error").info("startup")

@@ -31,7 +31,7 @@ def test_a_role_gives_rights_and_every_token_may_monitor(roles, rights):
     assert parse(f"orders {roles} {SECRET}").holder_of(SECRET).rights.keys() == rights
 
 
-def test_read_and_append_may_be_for_some_topics_alone():
+def test_read_and_append_rights_can_be_limited_to_topic_prefixes():
     holder = parse(f"shop append:order-,append:cart-,read {SECRET}").holder_of(SECRET)
     assert holder.name == "shop"
     assert holder.rights.keys() == {"read", "append", "monitor"}
@@ -42,7 +42,7 @@ def test_read_and_append_may_be_for_some_topics_alone():
     assert holder.may(Right.READ, None)
 
 
-def test_a_file_is_read_as_people_save_it():
+def test_parser_accepts_bom_crlf_comments_and_hashed_tokens():
     digest = hashlib.sha256(SECRET.encode()).hexdigest()
     text = (
         "\ufeff# tokens\r\n\r\n  n1\tnode  first-node-token\r\nn2 node second-node-token\r\n"
@@ -80,7 +80,7 @@ def test_an_error_names_the_line_and_no_secret(line, fault):
     assert line.rpartition(" ")[2] not in str(raised.value)
 
 
-def test_new_tokens_count_and_a_faulty_file_changes_nothing(tmp_path, caplog):
+def test_reload_applies_new_tokens_and_ignores_an_invalid_file(tmp_path, caplog):
     path = tmp_path / "tokens"
     old = add_token(str(path), "orders", "append")
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
@@ -101,7 +101,7 @@ def test_new_tokens_count_and_a_faulty_file_changes_nothing(tmp_path, caplog):
     assert [fault.partition(": ")[0] for fault in faults] == [f"{path}, line 3", str(path)]
 
 
-def test_a_file_whose_last_line_has_no_end_takes_one_more(tmp_path):
+def test_add_token_handles_a_file_without_a_final_newline(tmp_path):
     path = tmp_path / "tokens"
     path.write_text(f"orders append {SECRET}")
     token = add_token(str(path), "reports", "read")

@@ -35,7 +35,7 @@ def on_a_terminal(node, *arguments, given=Path(os.devnull), **variables):
     return shown.removesuffix(END).decode().replace("\r\n", "\n")
 
 
-def test_an_append_is_a_sign_an_id_the_nodes_and_the_time(node):
+def test_append_prints_a_check_mark_the_id_the_acks_and_the_duration(node):
     node.stored(1042, 1043, acks="2/3")
     shown = on_a_terminal(node, "append", "x", NO_COLOR="1")
     assert shown.startswith("✓ 1042   on 2 of 3 nodes   ")
@@ -51,7 +51,7 @@ def test_lines_of_stdin_end_in_a_summary(node, tmp_path):
     assert shown.rpartition("\x1b[K")[2].startswith("✓ 5…7   3 lines   ")
 
 
-def test_status_is_a_table_with_numbers_to_the_right(node):
+def test_status_table_aligns_numbers_to_the_right(node):
     health = {"role": "master", "status": "ok", "epoch": 3, "last_id": 1043, "committed_id": 1043}
     node.answers = [Answer(json.dumps(health).encode())]
     head, row = on_a_terminal(node, "status", NO_COLOR="1").splitlines()
@@ -99,7 +99,7 @@ class Piped:
             self.stdout.close()
 
 
-def test_a_reader_that_has_enough_is_no_error(node, tmp_path):
+def test_closed_output_pipe_is_not_an_error(node, tmp_path):
     entries = "".join(f'{{"id":{id_},"message":"m"}}\n' for id_ in range(1, 20_000))
     node.own_health = b'{"role":"master","status":"ok"}'
     node.answers = [Answer(entries.encode(), committed=19_999)]
@@ -109,7 +109,7 @@ def test_a_reader_that_has_enough_is_no_error(node, tmp_path):
     assert command.end() == (0, "")
 
 
-def test_tail_ends_when_its_reader_has_gone_though_no_entry_comes(node, tmp_path):
+def test_idle_tail_exits_when_its_output_pipe_closes(node, tmp_path):
     node.health = [Answer(b'{"role":"master","status":"ok","log_id":"one"}')] * 100
     signs_of_life = [Answer(b"\n", waits=True)] * 100
     node.answers = [Answer(b'{"id":1,"message":"m"}\n'), *signs_of_life]
@@ -124,7 +124,7 @@ def test_tail_ends_when_its_reader_has_gone_though_no_entry_comes(node, tmp_path
     assert (code, said.count("reconnecting"), said.count("\n")) == (0, 1, 1)
 
 
-def test_ctrl_c_says_what_is_stored_and_is_130(node, tmp_path):
+def test_ctrl_c_reports_the_last_stored_line_and_exits_130(node, tmp_path):
     node.stored_batch(5, 6)
     command = Piped(tmp_path, node, "append", "-")
     command.stdin.write(b"a\nb\n")
@@ -145,7 +145,7 @@ def test_ctrl_c_while_an_append_waits_leaves_no_traceback(node, tmp_path):
     assert (code, "Traceback" in said) == (130, False)
 
 
-def test_lines_are_stored_though_nobody_reads_their_ids_any_more(node, tmp_path):
+def test_append_stores_all_lines_after_its_output_pipe_closes(node, tmp_path):
     """As in `seq 3000 | replog append - | head -1`."""
     for first in (1, 1001, 2001):
         node.stored_batch(first, first + 999)

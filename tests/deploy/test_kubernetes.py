@@ -43,14 +43,14 @@ def problems(document: dict) -> list[str]:
 
 
 @pytest.mark.parametrize("document", DOCUMENTS, ids=lambda one: one["kind"])
-def test_kubernetes_knows_every_field(document: dict) -> None:
+def test_manifests_match_the_kubernetes_schema(document: dict) -> None:
     assert problems(document) == []
     misspelt = copy.deepcopy(document)
     misspelt["spec"]["replcas"] = 3
     assert problems(misspelt), "else nothing is checked"
 
 
-def test_the_services_and_the_budget_are_about_the_pods_of_the_set() -> None:
+def test_services_and_disruption_budget_select_the_stateful_set_pods() -> None:
     labels = POD["metadata"]["labels"]
     assert STATEFUL_SET["spec"]["selector"]["matchLabels"] == labels
     assert BUDGET["spec"]["selector"]["matchLabels"] == labels
@@ -98,7 +98,7 @@ def test_the_pods_find_each_other_and_become_ready(tmp_path: Path) -> None:
             assert client.append("by a secondary", w="all").id == 1
 
 
-def test_a_node_knows_every_setting_that_it_is_given() -> None:
+def test_container_environment_is_a_valid_node_configuration() -> None:
     [container] = POD["spec"]["containers"]
     given = {one["name"]: one.get("value", "replog-1") for one in container["env"]}
     settings = load_settings(

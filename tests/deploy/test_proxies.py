@@ -96,7 +96,7 @@ def append(url: str, body: str) -> list[int]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["nginx", "caddy"])
-def test_large_batches_events_and_a_dead_node_pass_the_proxy(
+def test_proxy_passes_large_batches_and_events_and_skips_a_dead_node(
     name: str, cluster: ProcessCluster, tmp_path: Path
 ) -> None:
     with proxy(name, cluster.urls, tmp_path) as url:
@@ -121,7 +121,7 @@ def test_large_batches_events_and_a_dead_node_pass_the_proxy(
         wait_until(lambda: answers(f"{cluster.url(S2)}/readyz?caught_up=1"), "it is back")
 
 
-def test_a_list_that_breaks_off_does_not_arrive_as_a_whole_one_behind_nginx(
+def test_truncated_response_stays_an_error_behind_nginx(
     tmp_path: Path,
 ) -> None:
     with Served() as served:
@@ -136,7 +136,7 @@ def test_a_list_that_breaks_off_does_not_arrive_as_a_whole_one_behind_nginx(
     Served.end_all()
 
 
-def test_nginx_waits_for_as_long_as_a_client_may() -> None:
+def test_nginx_read_timeout_exceeds_the_maximum_wait() -> None:
     [seconds] = re.findall(r"proxy_read_timeout (\d+)s;", NGINX)
     [wait] = [one["schema"] for one in PARAMETERS.described if one["name"] == "wait"]
     assert int(seconds) > wait["maximum"]

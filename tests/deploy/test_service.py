@@ -34,7 +34,7 @@ def analyze(*words: str | Path) -> str:
     return done.stdout + done.stderr
 
 
-def test_systemd_has_nothing_to_say_about_the_units_and_little_is_exposed(tmp_path: Path) -> None:
+def test_units_pass_systemd_verify_with_a_low_exposure_score(tmp_path: Path) -> None:
     units = [tmp_path / path.name for path in SERVICE.parent.glob("replog*.*")]
     assert len(units) == 4
     for unit in units:  # `verify` looks whether the program is there

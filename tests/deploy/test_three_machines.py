@@ -46,7 +46,7 @@ def steps() -> Iterator[tuple[str, str]]:
             where = re.findall(r"[abc]", named[1].replace("and", ""))
 
 
-def test_the_page_leads_from_fresh_machines_to_tokens_encryption_backups_and_alerts(
+def test_guide_sets_up_tokens_tls_backups_and_alerts_on_fresh_machines(
     tmp_path: Path,
 ) -> None:
     need(NAMESPACES)

@@ -131,7 +131,7 @@ def exchange(cluster: ProcessCluster, source: Path, traffic: Traffic) -> None:
 
 
 @pytest.mark.slow
-def test_nodes_are_upgraded_one_by_one_and_back_while_clients_go_on(tmp_path: Path) -> None:
+def test_rolling_upgrade_and_downgrade_keep_clients_working(tmp_path: Path) -> None:
     old, new = last_release(tmp_path / "old"), ROOT / "src"
     with ProcessCluster(tmp_path, failover=True, imports=old != new) as cluster:
         for node in cluster.node.values():
@@ -149,7 +149,7 @@ def test_nodes_are_upgraded_one_by_one_and_back_while_clients_go_on(tmp_path: Pa
 
 
 @pytest.mark.parametrize("release", sorted(KEPT.iterdir()), ids=lambda path: path.name)
-def test_the_data_of_every_release_is_opened(release: Path, tmp_path: Path) -> None:
+def test_data_of_every_release_opens_and_accepts_appends(release: Path, tmp_path: Path) -> None:
     """Written by a node of three, it is whole, and one node goes on with it."""
     told = json.loads((release / "entries.json").read_text())
     with ProcessCluster(tmp_path, secondaries=0, master_options=OPTIONS) as cluster:

@@ -131,7 +131,7 @@ def test_a_volume_outlives_its_container(cluster: ComposeCluster) -> None:
     assert stories.messages(cluster, MASTER) == before
 
 
-def test_every_generation_of_compose_that_is_here_takes_the_file() -> None:
+def test_every_installed_compose_version_accepts_the_file() -> None:
     reason = why_not()
     if reason is not None:
         pytest.skip(reason)

@@ -10,14 +10,14 @@ from tests.support.tools import needs
 
 
 @needs("promtool")
-def test_the_alerts_fire_when_they_should_and_only_then():
+def test_alert_rules_pass_their_promtool_tests():
     command = ["promtool", "test", "rules", str(Path(__file__).with_name("alerts.yaml"))]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
 
 
 @needs("promtool")
-def test_the_dashboard_shows_one_of_several_clusters_also_where_no_node_is_left(tmp_path):
+def test_dashboard_filters_by_cluster_even_when_all_nodes_are_down(tmp_path):
     """Targets have labels of their own, such as a pod."""
     panels = json.loads((ROOT / "deploy" / "dashboard.json").read_text())["panels"]
     asked = {panel["title"]: panel["targets"][0]["expr"] for panel in panels}

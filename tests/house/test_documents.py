@@ -34,12 +34,12 @@ def test_every_setting_has_a_row_with_its_default_and_what_it_takes(setting):
         assert default == str(setting.default).lower()
 
 
-def test_the_documents_name_no_setting_that_is_none():
+def test_documented_settings_match_the_settings_table():
     rows = re.findall(r"^\| `(\w+)` \|", CONFIGURATION.read_text(), re.MULTILINE)
     assert sorted(rows) == sorted(setting.name for setting in TABLE)
 
 
-def test_every_command_and_its_options_are_in_the_documents_and_the_reverse():
+def test_documented_commands_and_options_match_the_cli():
     text = COMMAND_LINE.read_text()
     section_form = re.compile(r"^## `replog (\w+)`\n(.*?)(?=^## |\Z)", re.DOTALL | re.MULTILINE)
     sections = dict(section_form.findall(text))
@@ -68,13 +68,13 @@ def options_in(text):
 
 
 @pytest.mark.parametrize("path", USER_PAGES, ids=name_of)
-def test_what_users_read_cites_no_rule_that_it_does_not_explain(path):
+def test_user_docs_cite_no_unexplained_rule_numbers(path):
     without_links = re.sub(r"\[[^]]*\]\([^)]*\)", "", path.read_text())
     assert re.findall(r"\b[RP][1-9][0-9]?\b", without_links) == []
 
 
 @pytest.mark.parametrize("path", PAGES, ids=name_of)
-def test_a_line_for_the_shell_has_no_comment_behind_it(path):
+def test_shell_examples_have_no_trailing_comments(path):
     """In zsh, macOS' shell, `#` begins none: its words would be arguments, and in `…` they run."""
     lines = SHELL_LINE.findall(path.read_text())
     assert [line for line in lines if " # " in line] == []

@@ -38,7 +38,7 @@ DOCUMENTED_PRIVATE = {"os._exit"}
 TELLING = ast.Import | ast.ImportFrom | ast.Attribute | ast.Call
 
 
-def test_the_source_names_nothing_private_or_undocumented_of_others():
+def test_source_uses_no_private_or_undocumented_names_of_dependencies():
     found = {
         name_of(path): names for path in source_modules() if (names := [*strangers(tree_of(path))])
     }

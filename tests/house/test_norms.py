@@ -30,7 +30,7 @@ CLOCK = re.compile(r"\.(?:now|utcnow|today)\(")
 """`datetime` is for writing times down, not for reading clocks."""
 
 
-def test_a_pure_module_imports_nothing_that_is_not():
+def test_pure_modules_import_only_pure_modules():
     pure = [path for path in source_modules() if is_pure(path)]
     impure = {
         (dotted_name(path), what)
@@ -134,14 +134,14 @@ def looks(path):
     return found
 
 
-def test_a_module_that_reads_a_wall_clock_only_writes_the_time_down():
+def test_only_allowlisted_modules_read_the_wall_clock():
     found = {dotted_name(path): places for path in source_modules() if (places := looks(path))}
     decides = {name: places for name, places in found.items() if name not in MAY_LOOK}
     assert decides == {}, "use the loop's or the monotonic clock, or ticks (R11)"
     assert MAY_LOOK.keys() <= found.keys(), "take what reads none any more off the list"
 
 
-def test_a_look_at_a_wall_clock_is_seen(tmp_path):
+def test_check_detects_wall_clock_reads(tmp_path):
     module = tmp_path / "module.py"
     module.write_text(
         "import time, datetime, os\n"

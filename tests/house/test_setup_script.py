@@ -46,22 +46,20 @@ def set_up(tmp_path, python, **variables):
 
 
 @pytest.mark.parametrize(("python", "found"), [(None, "no python3"), (OLD, "Python 3.9.2")])
-def test_a_python_that_is_missing_or_too_old_is_named_with_the_line_that_installs_one(
-    tmp_path, python, found
-):
+def test_missing_or_old_python_prints_an_install_command(tmp_path, python, found):
     complaint, line = set_up(tmp_path, python)
     assert complaint.startswith(f"make setup: Python 3.11 or newer is needed, found: {found}. ")
     assert line == "    sudo apt-get install -y python3 python3-venv"
 
 
-def test_a_missing_venv_module_is_named_with_the_line_that_installs_it(tmp_path):
+def test_missing_venv_module_prints_an_install_command(tmp_path):
     assert set_up(tmp_path, NO_VENV) == [
         "make setup: Python 3.11.2 is here without its venv module. Install it with:",
         "    sudo apt-get install -y python3-venv",
     ]
 
 
-def test_a_chosen_python_that_will_not_do_is_named(tmp_path):
+def test_unsuitable_chosen_python_is_named(tmp_path):
     assert set_up(tmp_path, OLD, PYTHON="python3") == [
         "make setup: PYTHON=python3 is no Python 3.11 or newer with its venv module"
     ]
@@ -82,7 +80,7 @@ FOUND = "Found 1 known vulnerability in 1 package\nName Version ID\nh11 0.16.0 C
         ),
     ],
 )
-def test_what_the_lookup_finds_is_a_warning(tmp_path, status, told, said):
+def test_dependency_audit_findings_are_only_warnings(tmp_path, status, told, said):
     (tmp_path / "requirements").mkdir()
     script = shutil.copy(ROOT / "requirements" / "audit.sh", tmp_path / "requirements")
     program = tmp_path / ".venv-audit" / "bin" / "pip-audit"
@@ -112,7 +110,7 @@ def test_the_command_of_the_image_is_the_one_that_pip_installs():
 
 
 @pytest.mark.parametrize("given", [None, "", "9000", "tcp://10.96.0.10:8000"])
-def test_the_health_check_asks_at_the_port_that_the_node_listens_at(monkeypatch, given):
+def test_health_check_uses_the_configured_port(monkeypatch, given):
     environment = {"REPLOG_ROLE": "secondary", "REPLOG_DATA_DIR": "data"}
     monkeypatch.delenv("REPLOG_PORT", raising=False)
     if given is not None:

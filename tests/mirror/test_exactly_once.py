@@ -65,9 +65,7 @@ def is_whole(servers, url, mirror):
     assert times == sorted(times)
 
 
-def test_a_mirror_that_is_killed_or_has_company_stores_each_entry_once(
-    cluster, server, mirror, other_mirror
-):
+def test_killed_or_concurrent_mirrors_store_each_entry_once(cluster, server, mirror, other_mirror):
     mirror.start()
     for message, topic in [("paid", "order-17"), ("", None), ("sent {🚚}\n", "two words")]:
         body = {"message": message, **({"topic": topic} if topic else {})}
@@ -90,7 +88,7 @@ def test_a_mirror_that_is_killed_or_has_company_stores_each_entry_once(
 
 
 @pytest.mark.slow
-def test_nats_servers_are_killed_and_hang_one_after_the_other(cluster, servers, mirror):
+def test_mirror_survives_killed_and_paused_nats_servers(cluster, servers, mirror):
     mirror.start()
     with appending(cluster):
         servers.wait_for(BATCH, mirror.said)
@@ -108,7 +106,7 @@ def test_nats_servers_are_killed_and_hang_one_after_the_other(cluster, servers, 
     is_whole(servers, cluster.url(S1), mirror)
 
 
-def test_the_log_flows_on_when_its_nodes_are_killed_and_the_master_changes(cluster, server, mirror):
+def test_mirror_survives_killed_nodes_and_failovers(cluster, server, mirror):
     mirror.start()
     with appending(cluster):
         for node in (MASTER, S1):

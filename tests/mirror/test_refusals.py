@@ -46,7 +46,7 @@ def append(cluster, *messages):
         assert call("POST", f"{cluster.url(MASTER)}/logs", body=body).status_code == 200
 
 
-def test_late_sync_is_accepted_by_name(cluster, server, mirror):
+def test_mirror_requires_accept_late_sync_without_a_monitor(cluster, server, mirror):
     mirror.start(accept=())
     assert mirror.wait() == 1
     assert "--accept-late-sync" in mirror.said()
@@ -67,7 +67,7 @@ def test_late_sync_is_accepted_by_name(cluster, server, mirror):
         ),
     ],
 )
-def test_a_server_that_syncs_each_message_says_so_on_its_monitoring_port(
+def test_mirror_checks_the_sync_setting_on_the_monitoring_port(
     cluster, server, mirror, *, version, settings, storage, said
 ):
     """The answers are those of newer servers: those of distributions cannot sync each message."""
@@ -94,7 +94,7 @@ def test_a_server_that_syncs_each_message_says_so_on_its_monitoring_port(
             monitor.shutdown()
 
 
-def test_a_wrong_login_is_said_and_not_shown(cluster, server, mirror):
+def test_rejected_login_is_reported_without_the_password(cluster, server, mirror):
     mirror.target = server.target.replace(LOGIN, "mirror:wrong")
     mirror.start()
     assert mirror.wait() == 1
@@ -102,9 +102,7 @@ def test_a_wrong_login_is_said_and_not_shown(cluster, server, mirror):
     assert "wrong" not in mirror.said()
 
 
-def test_a_stream_that_lost_its_end_or_holds_something_else_takes_a_new_one(
-    cluster, server, mirror
-):
+def test_purged_or_foreign_stream_is_refused(cluster, server, mirror):
     server.add()
     server.ask(lambda stream: stream.publish(STREAM, b"of another program"))
     mirror.start()
@@ -137,7 +135,7 @@ def test_a_stream_that_would_lose_entries_is_refused(cluster, server, mirror, se
     assert says in mirror.said()
 
 
-def test_a_full_stream_goes_on_once_there_is_room(cluster, server, mirror):
+def test_mirror_resumes_when_a_full_stream_has_room(cluster, server, mirror):
     server.add(max_msgs=2, discard="new")
     mirror.start()
     mirror.wait_says("maximum messages exceeded")
@@ -149,7 +147,7 @@ def test_a_full_stream_goes_on_once_there_is_room(cluster, server, mirror):
     assert [one.message for one in server.stored()] == list(MESSAGES)
 
 
-def test_what_nats_does_not_allow_is_said_in_its_words(cluster, tmp_path):
+def test_nats_permission_error_is_quoted(cluster, tmp_path):
     denied = ', permissions: { publish: { deny: "orders" } }'
     with NatsServers(tmp_path, allowed=denied) as server:
         mirror = Mirror(tmp_path, server.target, cluster.url(MASTER))
@@ -158,7 +156,7 @@ def test_what_nats_does_not_allow_is_said_in_its_words(cluster, tmp_path):
         mirror.close()
 
 
-def test_a_full_account_is_full_too(cluster, tmp_path):
+def test_full_account_is_reported_as_a_full_stream(cluster, tmp_path):
     login = f'user: {USER}, password: "{PASSWORD}"'
     limits = "jetstream: { max_file: 1, max_memory: 0 }"
     accounts = f"accounts {{ small {{ users: [ {{ {login} }} ], {limits} }} }}\n"
@@ -170,7 +168,7 @@ def test_a_full_account_is_full_too(cluster, tmp_path):
         mirror.close()
 
 
-def test_a_message_that_no_server_takes_ends_the_mirror(own, server, mirror):
+def test_oversized_message_stops_the_mirror(own, server, mirror):
     """The log takes messages of 1 MiB, and NATS as much with headers."""
     mirror.url = own.url(MASTER)
     append(own, "one", 2000 * "x")
@@ -188,7 +186,7 @@ def test_a_message_that_no_server_takes_ends_the_mirror(own, server, mirror):
 
 
 @needs("openssl")
-def test_a_server_that_hangs_is_named_over_tls_too(tmp_path, own, monkeypatch):
+def test_hung_server_is_reported_over_tls(tmp_path, own, monkeypatch):
     """It takes more than a connection holds, and nothing at the connection's end."""
     authority = Authority(tmp_path / "certificates")
     authority.certify("IP:127.0.0.1")
@@ -209,7 +207,7 @@ def test_a_server_that_hangs_is_named_over_tls_too(tmp_path, own, monkeypatch):
 
 
 @needs("openssl")
-def test_over_tls_the_servers_that_are_not_named_are_missed_at_once(tmp_path, cluster, monkeypatch):
+def test_mirror_warns_about_unlisted_servers_over_tls(tmp_path, cluster, monkeypatch):
     """They are told as addresses, and certificates are for names."""
     authority = Authority(tmp_path / "certificates")
     authority.certify("IP:127.0.0.1")

@@ -29,13 +29,13 @@ TOPICS = st.text(
         (".a..b.", "orders.%2Ea.%2Eb%2E"),
     ],
 )
-def test_a_topic_is_read_in_its_subject(topic, subject):
+def test_topics_map_to_readable_subjects_and_back(topic, subject):
     assert subject_of("orders", topic) == subject
     assert topic_of("orders", subject) == topic
 
 
 @given(TOPICS)
-def test_each_topic_has_a_subject_of_its_own_that_nats_takes(topic):
+def test_every_topic_maps_to_a_distinct_valid_subject(topic):
     subject = subject_of("orders", topic)
     assert topic_of("orders", subject) == topic
     parts = subject.split(".")

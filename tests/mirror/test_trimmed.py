@@ -25,7 +25,7 @@ def cluster(tmp_path):
         yield started.start_all()
 
 
-def test_a_stream_goes_on_from_file_to_file_and_not_over_a_gap(cluster, server, mirror):
+def test_mirror_continues_across_segments_and_stops_at_a_trimmed_gap(cluster, server, mirror):
     with client_of_replog.Client(cluster.urls) as client:
 
         def append(start, stop):

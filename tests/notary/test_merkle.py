@@ -39,7 +39,7 @@ def naive_root(leaves):
     return node_hash(naive_root(leaves[:half]), naive_root(leaves[half:]))
 
 
-def test_the_root_is_that_of_the_standard_however_the_tree_grew(tmp_path):
+def test_root_matches_the_reference_for_any_growth_pattern(tmp_path):
     leaves = [sha256(b"%d" % number).digest() for number in range(1, 700)]
     random, size, tree = Random(7), 0, None
     while size < len(leaves):
@@ -51,7 +51,7 @@ def test_the_root_is_that_of_the_standard_however_the_tree_grew(tmp_path):
         assert tree.hash(0, old) == naive_root(leaves[:old])
 
 
-def test_tiles_are_where_the_standard_has_them():
+def test_tile_paths_follow_the_standard_layout():
     assert tile_path(0, 0) == "tile/0/000"
     assert tile_path(1, 1_234_067) == "tile/1/x001/x234/067"
     assert tile_path(0, 1000, 7) == "tile/0/x001/000.p/7"

@@ -110,7 +110,7 @@ def status_of(
         connection.close()
 
 
-def test_each_role_may_ask_what_it_is_for_on_every_node(guarded: Guarded) -> None:
+def test_every_node_enforces_the_rights_of_each_role(guarded: Guarded) -> None:
     for url, asked, role in product(guarded.cluster.urls, ASKED, (None, *ROLES)):
         status = status_of(url, asked, None if role is None else f"Bearer {guarded.tokens[role]}")
         refused = 401 if role is None else 403
@@ -118,13 +118,13 @@ def test_each_role_may_ask_what_it_is_for_on_every_node(guarded: Guarded) -> Non
         assert status not in {401, 403} or role not in ASKED[asked]
 
 
-def test_the_console_tells_nothing_before_there_is_a_token(guarded: Guarded) -> None:
+def test_console_reveals_no_other_node_without_a_token(guarded: Guarded) -> None:
     asked, other = guarded.cluster.urls
     page = call("GET", f"{asked}/console")
     assert other not in f"{page.headers}{page.text}"
 
 
-def test_only_a_token_that_may_read_gets_the_messages_of_the_cluster(guarded: Guarded) -> None:
+def test_cluster_view_includes_messages_only_with_the_read_right(guarded: Guarded) -> None:
     url = guarded.cluster.urls[0]
     with Client(url, token=guarded.tokens["append"]) as client:
         client.append("a secret", w="all")
@@ -135,9 +135,7 @@ def test_only_a_token_that_may_read_gets_the_messages_of_the_cluster(guarded: Gu
 
 
 @pytest.mark.parametrize("role", ["monitor", "append"])
-def test_no_answer_for_a_token_that_may_not_read_holds_anything_of_an_entry(
-    guarded: Guarded, role: str
-) -> None:
+def test_no_response_leaks_entry_data_without_the_read_right(guarded: Guarded, role: str) -> None:
     with Client(guarded.cluster.urls, token=guarded.tokens["append"]) as client:
         stored = client.append(
             "what nobody is to see", topic="a topic that nobody is to see", w="all"
@@ -154,7 +152,7 @@ def test_no_answer_for_a_token_that_may_not_read_holds_anything_of_an_entry(
         assert "nobody is to see" not in told.text, path
 
 
-def test_every_route_has_its_roles(guarded: Guarded) -> None:
+def test_every_route_is_covered_by_the_role_table(guarded: Guarded) -> None:
     paths = call("GET", f"{guarded.cluster.urls[0]}/openapi.json").json()["paths"]
     known = {asked.partition("?")[0] for asked in ASKED}
     for path, methods in paths.items():
@@ -163,7 +161,7 @@ def test_every_route_has_its_roles(guarded: Guarded) -> None:
         assert {f"{method.upper()} {named}" for method in methods if method != "head"} <= known
 
 
-def test_a_token_may_be_a_password_and_one_that_is_none_is_refused(guarded: Guarded) -> None:
+def test_token_works_as_a_basic_password_and_invalid_tokens_are_refused(guarded: Guarded) -> None:
     url, token = guarded.cluster.urls[0], guarded.tokens["read"]
     basic = b64encode(f"me:{token}".encode()).decode()
     assert status_of(url, "GET /logs", f"Basic {basic}") == 200
@@ -171,7 +169,7 @@ def test_a_token_may_be_a_password_and_one_that_is_none_is_refused(guarded: Guar
         assert status_of(url, "GET /logs", wrong) == 401, wrong
 
 
-def test_a_page_of_another_site_changes_nothing_with_the_browsers_token(guarded: Guarded) -> None:
+def test_cross_site_request_cannot_write_with_browser_credentials(guarded: Guarded) -> None:
     basic = b64encode(b":" + guarded.tokens["admin"].encode()).decode()
     foreign = {"Content-Type": "text/plain", "Origin": "http://other.example"}
     for asked in ASKED:
@@ -207,7 +205,7 @@ def test_doctor_says_which_nodes_are_open_to_a_network(tmp_path: Path, is_guarde
     assert ("anyone who can reach it has full access" in told.stdout) is not is_guarded
 
 
-def test_a_client_shows_its_token_and_hears_what_it_lacks(
+def test_client_sends_its_token_and_reports_the_missing_role(
     guarded: Guarded, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     url = guarded.cluster.urls[0]
@@ -223,7 +221,7 @@ def test_a_client_shows_its_token_and_hears_what_it_lacks(
         assert client.get(stored.id).message == "by token"
 
 
-def test_a_backup_takes_a_token_that_may_read(guarded: Guarded, tmp_path: Path) -> None:
+def test_backup_requires_a_read_token(guarded: Guarded, tmp_path: Path) -> None:
     url = guarded.cluster.urls[1]
     for role, status in ((None, 1), ("append", 1), ("read", 0)):
         settings = {} if role is None else {"REPLOG_TOKEN": guarded.tokens[role]}
@@ -255,7 +253,7 @@ def appending(*urls: str, token: str, **how: str) -> Iterator[Callable[[], None]
     assert appended == list(range(appended[0], appended[-1] + 1))
 
 
-def test_tokens_are_changed_while_appends_go_on(guarded: Guarded) -> None:
+def test_tokens_are_rotated_without_interrupting_appends(guarded: Guarded) -> None:
     """The nodes' own as well: a new one below the old, then above it, then alone."""
     url, follows = guarded.cluster.urls
     old = add_token(str(guarded.file), "old", "read")
@@ -278,7 +276,7 @@ def test_tokens_are_changed_while_appends_go_on(guarded: Guarded) -> None:
 
 
 @pytest.mark.slow
-def test_tokens_are_turned_on_node_by_node_while_appends_go_on(tmp_path: Path) -> None:
+def test_tokens_are_enabled_node_by_node_without_interrupting_appends(tmp_path: Path) -> None:
     """Clients have theirs first; the line `open` stays until all nodes have the file."""
     file = tmp_path / "tokens"
     add_token(str(file), "nodes", "node")

@@ -66,7 +66,9 @@ def master_of(cluster: ProcessCluster) -> str:
 
 
 @pytest.mark.slow
-def test_appends_through_any_one_url_go_on_and_are_stored_once(tmp_path: Path) -> None:
+def test_appends_through_any_single_url_survive_failover_and_are_stored_once(
+    tmp_path: Path,
+) -> None:
     with ProcessCluster(tmp_path, failover=True) as cluster:
         cluster.start_all().wait_voting()
         fallen = master_of(cluster)

@@ -40,7 +40,7 @@ def post(cluster: ProcessCluster, body: str, key: str, *, query: str = "") -> ht
     )
 
 
-def test_a_retry_that_never_saw_an_answer_is_stored_once_and_whole_under_kill_9(
+def test_retried_batches_are_stored_once_and_atomically_under_kill_9(
     tmp_path: Path,
 ) -> None:
     """Clients send their batches again and again, while the master dies and returns."""
@@ -94,7 +94,7 @@ def test_a_retry_that_never_saw_an_answer_is_stored_once_and_whole_under_kill_9(
         assert not all(isinstance(error, httpx2.ConnectError) for error in lost), "no answer lost"
 
 
-def test_a_receipt_waits_until_a_secondary_is_back_and_all_hold_the_same(
+def test_receipt_waits_for_a_stopped_secondary_to_return(
     cluster: ProcessCluster,
 ) -> None:
     cluster.stop(S2)

@@ -31,7 +31,7 @@ def entries(cluster: ProcessCluster, node: str) -> list[Entry]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("failover", [False, True], ids=["fixed", "elected"])
-def test_all_nodes_are_lost_and_the_log_comes_back_up_to_an_entry(
+def test_backup_restores_to_an_entry_after_all_nodes_are_lost(
     tmp_path: Path, failover: bool
 ) -> None:
     folder = tmp_path / "backup"

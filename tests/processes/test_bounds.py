@@ -73,7 +73,7 @@ def test_the_largest_messages_and_batches_reach_every_node_and_memory_stays_boun
 
 
 @pytest.mark.slow
-def test_readers_that_do_not_read_cost_no_memory_and_hold_up_nobody(tmp_path: Path) -> None:
+def test_stalled_readers_use_bounded_memory_and_block_nobody(tmp_path: Path) -> None:
     """Each of them is owed far more than what the kernel holds for it."""
     readers = 40
     with ProcessCluster(tmp_path, secondaries=0) as cluster, ExitStack() as stack:
@@ -98,7 +98,7 @@ def test_readers_that_do_not_read_cost_no_memory_and_hold_up_nobody(tmp_path: Pa
         cluster.stop(MASTER)
 
 
-def test_clients_that_hang_up_while_they_wait_leave_nothing_behind(tmp_path: Path) -> None:
+def test_disconnected_waiting_clients_release_their_resources(tmp_path: Path) -> None:
     """They fill the limit of waiting appends, beyond which nothing is stored."""
     count = 200
     limit = ["--waiting-appends-max", str(count)]

@@ -54,7 +54,7 @@ def assert_same_from_all(cluster: ProcessCluster, *asked: str) -> None:
     wait_until(is_same, "all nodes tell the same", explain=cluster.explain)
 
 
-def test_every_node_tells_the_same_of_slow_copies_and_of_killed_nodes(
+def test_every_node_reports_slow_secondaries_and_killed_nodes_alike(
     cluster: ProcessCluster,
 ) -> None:
     stories.wait_linked(cluster)
@@ -131,7 +131,7 @@ def _append_and_delay_through(cluster: ProcessCluster, node: str) -> None:
     assert row(cluster, S2)["delay_s"] == 0
 
 
-def test_nodes_find_each_other_and_themselves_whatever_clients_call_them(tmp_path: Path) -> None:
+def test_nodes_find_each_other_when_advertised_urls_are_unreachable(tmp_path: Path) -> None:
     """A URL for clients means nothing here, as that of a container means nothing in others."""
     for_clients, unused = (f"http://127.0.0.1:{port}" for port in free_ports(2))
     with ProcessCluster(tmp_path, secondaries=1) as cluster:

@@ -58,7 +58,7 @@ class Command:
         return self._process.wait(DEADLINE_S)
 
 
-def test_the_commands_agree_about_the_log_and_refusals_name_the_way_out(
+def test_commands_agree_about_the_log_and_refusals_suggest_a_fix(
     cluster: ProcessCluster,
 ) -> None:
     url = cluster.url(MASTER)
@@ -162,7 +162,7 @@ def without_waiting(said: str) -> str:
     )
 
 
-def test_an_append_that_is_given_up_says_what_may_be_stored_and_where_to_look(
+def test_interrupted_append_reports_what_may_be_stored_and_where_to_look(
     cluster: ProcessCluster, tmp_path: Path
 ) -> None:
     url = cluster.url(MASTER)
@@ -201,7 +201,7 @@ def test_an_append_that_is_given_up_says_what_may_be_stored_and_where_to_look(
     assert looked_up(told).splitlines()[-1] == "4\tfour"
 
 
-def test_what_lacks_a_node_says_which_and_all_go_on_when_it_is_back(
+def test_commands_name_a_missing_node_and_resume_when_it_returns(
     cluster: ProcessCluster, tmp_path: Path
 ) -> None:
     url = cluster.url(MASTER)
@@ -275,9 +275,7 @@ def peak_and_count(*arguments: str) -> tuple[int, int]:
 
 
 @needs("curl")
-def test_every_line_of_the_cheat_sheet_works_as_it_stands(
-    cluster: ProcessCluster, tmp_path: Path
-) -> None:
+def test_every_cheat_sheet_command_runs_unchanged(cluster: ProcessCluster, tmp_path: Path) -> None:
     """On an empty log, and then on one that has entries."""
     (tmp_path / "FILE").write_text('{"message":"from a file"}\n')
     lines = sheet_of(cluster)

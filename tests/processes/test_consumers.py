@@ -21,7 +21,9 @@ HANDLE = 'echo "$REPLOG_ID" >> "$0"'
 
 @pytest.mark.slow
 @pytest.mark.parametrize("has_failover", [True, False])
-def test_no_entry_is_skipped_whoever_is_killed(tmp_path: Path, *, has_failover: bool) -> None:
+def test_no_entry_is_skipped_when_consumers_or_nodes_are_killed(
+    tmp_path: Path, *, has_failover: bool
+) -> None:
     done = tmp_path / "done"
     done.touch()
 

@@ -54,7 +54,7 @@ def assert_not_trusted(url: str, ca: Path | None, fault: str = "") -> None:
         client.append("x")
 
 
-def test_a_certificate_is_judged_by_clients_and_changed_while_a_follower_reads_on(
+def test_clients_verify_the_certificate_and_rotation_keeps_streams_open(
     authority: Authority, tmp_path: Path
 ) -> None:
     with ProcessCluster(tmp_path, secondaries=0, master_options=authority.options) as alone:
@@ -92,7 +92,7 @@ def test_a_certificate_is_judged_by_clients_and_changed_while_a_follower_reads_o
         alone.stop(MASTER)
 
 
-def test_nodes_that_elect_their_master_find_each_other_once_they_are_encrypted(
+def test_failover_cluster_reconnects_after_enabling_tls(
     authority: Authority, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Their log has the list of them, with URLs that nobody answers any more."""

@@ -59,7 +59,7 @@ def running(
 
 
 @pytest.mark.slow
-def test_of_two_clerks_one_ships_or_cancels_each_order_though_the_master_dies(
+def test_concurrent_clerks_ship_or_cancel_each_order_once_across_a_failover(
     cluster: ProcessCluster, tmp_path: Path
 ) -> None:
     mails = tmp_path / "mails"
@@ -122,7 +122,7 @@ def parcels_in(path: Path) -> list[str]:
 
 
 @pytest.mark.slow
-def test_the_relay_makes_one_parcel_of_each_paid_order_however_often_it_is_killed(
+def test_relay_creates_one_parcel_per_paid_order_despite_kills(
     cluster: ProcessCluster, tmp_path: Path
 ) -> None:
     said, path = tmp_path / "said", tmp_path / "warehouse.db"
@@ -151,7 +151,7 @@ def test_the_relay_makes_one_parcel_of_each_paid_order_however_often_it_is_kille
     assert said.read_text().count("goes on behind entry") == KILLS + 1
 
 
-def test_of_two_relays_with_one_database_one_waits_for_the_other(
+def test_second_relay_on_the_same_database_waits_for_the_first(
     cluster: ProcessCluster, tmp_path: Path
 ) -> None:
     said, path = tmp_path / "said", tmp_path / "warehouse.db"
@@ -167,7 +167,7 @@ def test_of_two_relays_with_one_database_one_waits_for_the_other(
     assert parcels_in(path) == ["order-17", "order-18"]
 
 
-def test_a_person_whose_key_is_deleted_is_forgotten_and_no_entry_changes(
+def test_deleting_a_key_forgets_a_person_without_changing_entries(
     cluster: ProcessCluster, tmp_path: Path
 ) -> None:
     def forget(*words: str) -> str:

@@ -57,7 +57,7 @@ def assert_one_line_names_the_sync(words: list[str]) -> None:
 # --- fdatasync fails ------------------------------------------------------------------------
 
 
-def test_a_node_whose_fdatasync_fails_acknowledges_nothing_says_so_and_ends(
+def test_node_exits_without_acknowledging_when_fdatasync_fails(
     cluster: ProcessCluster, tmp_path: Path
 ) -> None:
     told = {stories.append(cluster, "before", w="all"): "before"}
@@ -111,7 +111,7 @@ def write_much(cluster: ProcessCluster, prefix: str) -> Acknowledged:
     return load.acknowledged
 
 
-def test_a_full_disk_refuses_what_it_cannot_store_and_resumes_by_itself(tmp_path: Path) -> None:
+def test_full_disk_refuses_appends_and_recovers_automatically(tmp_path: Path) -> None:
     need(ROOT)
     with (
         small_disk(tmp_path / MASTER, size="8m") as masters,
@@ -160,7 +160,7 @@ def _hold_up_who_counts_it(cluster: ProcessCluster, disk: SmallDisk) -> dict[int
 # --- the disk is slow -----------------------------------------------------------------------
 
 
-def test_a_node_inside_a_slow_sync_serves_beats_and_holds_up_only_who_counts_it(
+def test_slow_sync_blocks_only_appends_that_need_that_node(
     tmp_path: Path,
 ) -> None:
     with ProcessCluster(tmp_path) as cluster:

@@ -29,7 +29,7 @@ EACH = 4
 """Followers of each node."""
 
 
-def test_followers_lose_and_double_nothing_and_mind_only_the_end_of_their_own_node(
+def test_subscribers_get_each_entry_once_and_reconnect_only_for_their_own_node(
     tmp_path: Path,
 ) -> None:
     with ProcessCluster(tmp_path, secondaries=1) as cluster, ExitStack() as stack:
@@ -69,7 +69,7 @@ def test_followers_lose_and_double_nothing_and_mind_only_the_end_of_their_own_no
             assert (one.connections, one.byes) == (3, ["stopping"])
 
 
-def test_a_stop_says_bye_to_more_followers_than_a_shell_allows_open_files(tmp_path: Path) -> None:
+def test_stop_sends_bye_to_more_subscribers_than_the_soft_file_limit(tmp_path: Path) -> None:
     [port] = free_ports(1)
     command = f"ulimit -S -n 128 && exec {sys.executable} -m replog serve --role master"
     node = subprocess.Popen(

@@ -23,12 +23,12 @@ if child:
 """
 
 
-def test_a_port_comes_again_only_after_all_the_others() -> None:
+def test_free_ports_does_not_reuse_recent_ports() -> None:
     ports = [free_ports(1)[0] for _ in range(LANE_PORTS // 2)]
     assert len(set(ports)) == len(ports)
 
 
-def test_programs_and_their_forks_that_run_at_once_share_no_port() -> None:
+def test_concurrent_processes_and_forks_get_distinct_ports() -> None:
     command, pipe = [sys.executable, "-c", _FORKING], subprocess.PIPE
     with (
         subprocess.Popen(command, stdin=pipe, stdout=pipe) as one,

@@ -31,7 +31,7 @@ def read(cluster: ProcessCluster, node: str, query: str) -> httpx2.Response:
     return call("GET", f"{cluster.url(node)}/logs?{query}")
 
 
-def test_a_linearizable_read_shows_what_was_answered_before_it_anywhere(
+def test_linearizable_read_sees_every_earlier_acknowledged_append(
     cluster: ProcessCluster,
 ) -> None:
     stories.set_delay(cluster, S1, 600)
@@ -48,7 +48,7 @@ def test_a_linearizable_read_shows_what_was_answered_before_it_anywhere(
     assert read(cluster, MASTER, "level=master").status_code == 200
 
 
-def test_a_node_that_cannot_ask_its_master_says_so(cluster: ProcessCluster) -> None:
+def test_linearizable_read_fails_without_a_master(cluster: ProcessCluster) -> None:
     wait_until(
         lambda: "log-lag" in read(cluster, S1, "").headers, "it was level", explain=cluster.explain
     )
@@ -77,7 +77,7 @@ def test_a_node_that_cannot_ask_its_master_says_so(cluster: ProcessCluster) -> N
     )
 
 
-def test_a_paused_master_makes_its_secondaries_older_and_never_younger(
+def test_read_lag_grows_while_the_master_is_paused(
     cluster: ProcessCluster,
 ) -> None:
     assert read(cluster, S1, "max_lag_ms=5000").status_code == 200
@@ -100,7 +100,7 @@ def test_a_paused_master_makes_its_secondaries_older_and_never_younger(
     )
 
 
-def test_a_delayed_secondary_is_as_old_as_what_it_lacks(cluster: ProcessCluster) -> None:
+def test_delayed_secondary_exceeds_max_lag_while_it_lacks_an_entry(cluster: ProcessCluster) -> None:
     assert read(cluster, S1, "max_lag_ms=300").status_code == 200, "the master is asked"
     stories.set_delay(cluster, S1, 5.0)
     stories.append(cluster, "on its way for a while", w=1)

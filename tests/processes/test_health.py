@@ -31,7 +31,7 @@ def health(cluster: ProcessCluster, node: str = MASTER) -> dict:
     return call("GET", f"{cluster.url(node)}/health").json()
 
 
-def test_every_member_is_what_it_says_on_both_roles_and_a_lag_and_a_lost_quorum_are_told(
+def test_health_fields_are_accurate_for_both_roles_lag_and_lost_quorum(
     tmp_path: Path,
 ) -> None:
     """S1 is there, S2 never was."""

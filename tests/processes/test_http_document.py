@@ -245,7 +245,7 @@ def _fill(cluster: ProcessCluster) -> None:
 
 
 @pytest.mark.slow
-def test_every_command_is_answered_as_it_is_shown(tmp_path: Path) -> None:
+def test_every_documented_command_gets_the_documented_response(tmp_path: Path) -> None:
     with ProcessCluster(tmp_path, failover=True) as cluster:
         cluster.start_all().wait_voting(MASTER, S1, S2)
         tag, lease, is_filled = "", "", False
@@ -292,7 +292,7 @@ class Writer(threading.Thread):
                 self.refused.append(answer.text)
 
 
-def test_every_command_about_members_does_what_is_said_while_appends_go_on(tmp_path: Path) -> None:
+def test_documented_membership_commands_work_while_appends_continue(tmp_path: Path) -> None:
     with ProcessCluster(tmp_path, failover=True) as cluster:
         options = ["--failover", "new", "--write-concern", "majority"]
         new = Node("secondary-3", tmp_path, free_ports(1)[0], role="secondary", options=options)

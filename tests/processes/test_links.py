@@ -14,7 +14,7 @@ from tests.support.network import Network
 from tests.support.waiting import wait_until
 
 
-def test_late_bytes_of_a_dead_link_change_nothing_and_a_link_that_opens_late_holds_up_no_stop(
+def test_late_bytes_are_ignored_and_a_late_link_does_not_delay_shutdown(
     tmp_path: Path,
 ) -> None:
     with ProcessCluster(tmp_path) as cluster, Network() as network:

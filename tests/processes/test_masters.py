@@ -12,7 +12,7 @@ from tests.support import stories
 from tests.support.cluster import MASTER, S1, S2, Node, ProcessCluster, replog, wait_live
 
 
-def test_a_restore_a_take_over_and_an_accepted_loss_let_the_log_go_on(tmp_path: Path) -> None:
+def test_appends_resume_after_restore_take_over_and_accept_loss(tmp_path: Path) -> None:
     with ProcessCluster(tmp_path) as cluster:
         cluster.start_all()
         messages = ["one", "two", "three"]

@@ -35,7 +35,7 @@ def figures(url: str) -> dict[tuple[str, tuple[str, ...]], float]:
     }
 
 
-def test_the_figures_follow_what_happens(cluster: ProcessCluster) -> None:
+def test_metrics_reflect_appends_refusals_and_replication(cluster: ProcessCluster) -> None:
     master, secondary = cluster.urls
     for number in range(10):  # each waits as long as its disks take
         body = f'{{"message":"{number}"}}'
@@ -67,7 +67,7 @@ def test_the_figures_follow_what_happens(cluster: ProcessCluster) -> None:
 
 
 @needs("promtool")
-def test_prometheus_has_nothing_to_say_against_the_figures(cluster: ProcessCluster) -> None:
+def test_metrics_pass_the_promtool_check(cluster: ProcessCluster) -> None:
     with urllib.request.urlopen(f"{cluster.urls[0]}/metrics") as answer:
         command = ["promtool", "check", "metrics"]
         checked = subprocess.run(command, input=answer.read(), capture_output=True, check=False)

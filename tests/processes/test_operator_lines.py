@@ -43,7 +43,7 @@ def json_cluster(directory: Path, *master_options: str) -> ProcessCluster:
 
 
 @pytest.mark.slow
-def test_links_rejoins_and_health_are_said_on_both_sides(tmp_path: Path) -> None:
+def test_link_and_health_changes_are_logged_on_both_sides(tmp_path: Path) -> None:
     with json_cluster(tmp_path) as cluster:
         url, away = cluster.url(MASTER), cluster.url(S2)
         for node in (S1, MASTER):
@@ -88,7 +88,7 @@ def refusals(cluster: ProcessCluster, node: str) -> list[tuple[str, str]]:
     return [line for line in told(cluster, node) if line[1].startswith("append refused")]
 
 
-def test_a_lost_quorum_refused_appends_and_bytes_that_are_cut_off_are_said(tmp_path: Path) -> None:
+def test_lost_quorum_refused_appends_and_truncation_are_logged(tmp_path: Path) -> None:
     with json_cluster(tmp_path, "--quorum", "majority", "--message-bytes-max", "5") as cluster:
         cluster.start(MASTER)
         wait_live(cluster, MASTER)

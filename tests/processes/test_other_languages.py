@@ -73,7 +73,7 @@ def wait_for_places(directory: Path, next_id: int, said: dict[str, Path]) -> Non
 
 @pytest.mark.slow
 @needs("node", "gccgo", "java")
-def test_each_program_appends_once_outlives_a_master_and_goes_on_where_it_ended(
+def test_each_program_appends_once_survives_a_failover_and_resumes(
     tmp_path: Path,
 ) -> None:
     with ProcessCluster(tmp_path, failover=True) as cluster:

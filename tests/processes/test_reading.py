@@ -97,7 +97,7 @@ def rot_breaks_a_read_off_and_is_repaired(cluster: ProcessCluster) -> None:
 
 
 @pytest.mark.slow
-def test_a_part_is_the_same_on_every_node_and_after_a_restart_and_rot_breaks_a_read_off(
+def test_ranges_match_across_nodes_and_restarts_and_corruption_aborts_a_read(
     tmp_path: Path,
 ) -> None:
     with ProcessCluster(tmp_path) as cluster:

@@ -54,7 +54,7 @@ def selected(document: dict, asked: str) -> str:
 
 
 @pytest.mark.slow
-def test_a_master_answers_as_its_own_document_says(cluster: ProcessCluster) -> None:
+def test_master_conforms_to_its_openapi_document(cluster: ProcessCluster) -> None:
     url = cluster.url(MASTER)
     asked = r"^(?!head_|follow_log)\w+$"
     done = ask(f"{url}/openapi.json", url, "--include-operation-id-regex", asked)
@@ -64,7 +64,7 @@ def test_a_master_answers_as_its_own_document_says(cluster: ProcessCluster) -> N
 
 
 @pytest.mark.slow
-def test_a_secondary_does_so_where_roles_differ_and_what_a_document_lacks_is_found(
+def test_secondary_is_checked_against_openapi_and_planted_mismatches_are_found(
     cluster: ProcessCluster, tmp_path: Path
 ) -> None:
     url = cluster.url(S1)

@@ -42,7 +42,7 @@ def secondary(directory: Path, *, port: int | None = None) -> list[str | Path]:
     return ["serve", "--role", "secondary", "--port", str(port), "--data-dir", directory]
 
 
-def test_a_taken_port_is_named_and_the_data_directory_not_touched(tmp_path: Path) -> None:
+def test_port_in_use_is_named_and_the_data_directory_is_untouched(tmp_path: Path) -> None:
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         taken.listen()
@@ -52,7 +52,7 @@ def test_a_taken_port_is_named_and_the_data_directory_not_touched(tmp_path: Path
     assert not (tmp_path / "data").exists()
 
 
-def test_what_is_wrong_is_named_and_a_misspelt_variable_is_a_warning(tmp_path: Path) -> None:
+def test_startup_errors_name_the_cause_and_unknown_variables_warn(tmp_path: Path) -> None:
     (tmp_path / "file").write_text('role = "master"\nprot = 8000\n')
     words = secondary(tmp_path)
     of_w = {"REPLOG_WRITE_CONCERN": "most"}
@@ -94,7 +94,7 @@ def test_the_parent_of_a_data_directory_need_not_be_readable(tmp_path: Path) -> 
     assert (tmp_path / "data" / "segments").is_dir()
 
 
-def test_a_directory_that_is_open_is_named_and_a_closed_terminal_ends_its_node_in_order(
+def test_locked_directory_is_named_and_sighup_stops_the_node_cleanly(
     tmp_path: Path,
 ) -> None:
     node = Node("first", tmp_path, free_ports(1)[0], role="secondary")
@@ -146,7 +146,7 @@ time.sleep(600)
         ("get", signal.SIGTERM, -signal.SIGTERM),
     ],
 )
-def test_a_signal_while_a_command_still_imports_ends_it_as_later(
+def test_signal_during_imports_exits_with_the_usual_status(
     tmp_path: Path, command: str, number: signal.Signals, status: int
 ) -> None:
     (tmp_path / "typer.py").write_text(IMPORTING)
@@ -167,9 +167,7 @@ def test_a_signal_while_a_command_still_imports_ends_it_as_later(
 
 
 @pytest.mark.parametrize("moment", ["the event loop begins", "something is dropped"])
-def test_a_signal_at_any_moment_of_the_start_ends_a_node_in_order(
-    tmp_path: Path, moment: str
-) -> None:
+def test_signal_at_any_point_of_startup_stops_the_node_cleanly(tmp_path: Path, moment: str) -> None:
     node = Node("one", tmp_path, free_ports(1)[0], role="secondary")
     node.program, node.settings = "tests.processes.hindered", {"HINDERED": moment}
     node.imports = moment == "the event loop begins"  # which keeps what it found at its import
@@ -180,7 +178,7 @@ def test_a_signal_at_any_moment_of_the_start_ends_a_node_in_order(
     assert "ERROR" not in node.said()
 
 
-def test_a_defect_while_a_node_stops_is_told_with_its_traceback(tmp_path: Path) -> None:
+def test_internal_error_during_shutdown_logs_its_traceback(tmp_path: Path) -> None:
     node = Node("master", tmp_path, free_ports(1)[0], role="master")
     patch(node, "defect_while_it_stops")
     node.start()

@@ -30,7 +30,7 @@ batch_entries_max = 2
 """
 
 
-def test_settings_of_a_file_and_of_flags_are_said_and_kept(tmp_path: Path) -> None:
+def test_file_and_flag_settings_are_logged_and_applied(tmp_path: Path) -> None:
     path = tmp_path / "node.toml"
     path.write_text(SETTINGS)
     flags = ("--config", str(path), "--batch-bytes-max", "100", "--key-window", "2")

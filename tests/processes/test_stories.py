@@ -20,7 +20,7 @@ GROWN_MAX = 32 << 20
 """Less than the log that passes the master by, which it must not hold in memory."""
 
 
-def test_the_acceptance_test_a_lost_disk_and_a_stop(tmp_path: Path) -> None:
+def test_cluster_passes_acceptance_disk_loss_and_shutdown_scenarios(tmp_path: Path) -> None:
     with ProcessCluster(tmp_path) as cluster:
         stories.acceptance(cluster)
         an_emptied_secondary_does_not_count_before_it_has_proven_its_log(cluster)
@@ -60,7 +60,7 @@ def a_stop_ends_every_node_and_answers_who_waits(cluster: ProcessCluster) -> Non
 
 
 @pytest.mark.slow
-def test_a_secondary_that_hung_while_forty_megabytes_passed_catches_up_while_appends_go_on(
+def test_paused_secondary_catches_up_on_40_mb_while_appends_continue(
     tmp_path: Path,
 ) -> None:
     """The link to it stands, and the master's buffers could fill (P8, P9, P10)."""

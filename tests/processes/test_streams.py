@@ -21,7 +21,7 @@ REPLOG = f"exec {sys.executable} -m replog"
 PAUSE, GO_ON = b"\x13", b"\x11"
 
 
-def test_a_node_with_closed_streams_under_nohup_serves_on(tmp_path: Path) -> None:
+def test_node_keeps_serving_with_closed_streams_under_nohup(tmp_path: Path) -> None:
     [port] = free_ports(1)
     serve = f"serve --role master --port {port} --data-dir {tmp_path}/d"
     command = f"trap '' HUP; {REPLOG} {serve} <&- >&- 2>&-"
@@ -92,7 +92,7 @@ def on_a_full_disk(directory: Path, *words: str, given: str = "") -> tuple[int, 
     return process.wait(DEADLINE_S), errors.read_text()
 
 
-def test_a_paused_terminal_a_full_disk_and_another_alphabet_hold_up_nobody(
+def test_paused_terminal_full_disk_and_other_encoding_do_not_block_the_node(
     tmp_path: Path,
 ) -> None:
     [port] = free_ports(1)
@@ -124,7 +124,7 @@ def test_a_paused_terminal_a_full_disk_and_another_alphabet_hold_up_nobody(
         assert terminal.process.wait(DEADLINE_S) == 0
 
 
-def test_a_cluster_under_nohup_serves_on_while_its_terminal_is_paused_and_once_it_is_closed(
+def test_cluster_under_nohup_survives_a_paused_and_then_closed_terminal(
     tmp_path: Path,
 ) -> None:
     [port] = free_ports(1)

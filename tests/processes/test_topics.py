@@ -92,7 +92,7 @@ def spoil(path: Path, number: int) -> None:
         path.write_bytes(b"spoiled" if number == 1 else data[: len(data) // 2])
 
 
-def test_of_writers_that_expect_the_same_one_is_taken_though_masters_are_killed(
+def test_one_of_competing_conditional_appends_wins_across_failovers(
     electing: ProcessCluster,
 ) -> None:
     writers = [Writer(electing.urls, topic, seed) for seed, topic in enumerate(TOPICS * 2)]
@@ -135,7 +135,7 @@ def test_of_writers_that_expect_the_same_one_is_taken_though_masters_are_killed(
         assert won <= {entry["id"] for entry in found}
 
 
-def test_who_knows_a_topic_from_before_a_trim_is_told_so(electing: ProcessCluster) -> None:
+def test_topic_condition_from_before_a_trim_is_refused(electing: ProcessCluster) -> None:
     url = electing.url(MASTER)
     first = call("POST", f"{url}/trim", body='{"to":80}').json()["first"]
     assert first > 1

@@ -34,7 +34,7 @@ def trim_at_a_terminal(*arguments: str, answer: str) -> tuple[int, str]:
     return process.returncode, said
 
 
-def test_a_person_sees_what_goes_and_a_reader_and_a_key_that_it_takes_are_told(
+def test_manual_trim_previews_ends_affected_streams_and_expires_keys(
     tmp_path: Path,
 ) -> None:
     with ProcessCluster(tmp_path, secondaries=0) as cluster, socket.socket() as reader:

@@ -64,7 +64,7 @@ def trim_and_kill(cluster: ProcessCluster, victim: str, other: str) -> None:
 
 
 @pytest.mark.slow
-def test_all_nodes_end_with_the_same_files_whoever_was_killed_or_away(tmp_path: Path) -> None:
+def test_nodes_have_identical_files_after_trims_with_kills_and_downtime(tmp_path: Path) -> None:
     with ProcessCluster(tmp_path, failover=True) as cluster:
         for node in cluster.node.values():
             patch(node, "small_segments", "slow_removal")

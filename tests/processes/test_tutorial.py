@@ -132,7 +132,7 @@ def assert_prints_what_is_shown(terminal: Notebook, shown: list[Cell]) -> None:
 
 @pytest.mark.slow
 @needs("lsof", "curl")
-def test_every_cell_of_the_tutorial_prints_what_stands_below_it(tmp_path: Path) -> None:
+def test_tutorial_cells_print_the_documented_output(tmp_path: Path) -> None:
     first, *rest = cells(TUTORIAL)
     assert first.code == "make up\n"
     with up(tmp_path, "--failover", "new") as running:
@@ -174,7 +174,7 @@ def test_the_readme_examples_print_what_is_shown(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @needs("curl")
-def test_every_cell_of_the_page_on_topics_does_so_too(tmp_path: Path) -> None:
+def test_topics_guide_cells_print_the_documented_output(tmp_path: Path) -> None:
     with ProcessCluster(tmp_path, failover=True) as cluster:
         cluster.start_all()
         with closing(Notebook(cluster.urls, tmp_path, cluster.explain)) as terminal:
@@ -191,7 +191,7 @@ def test_consumer_guide_prints_what_it_shows(tmp_path: Path, monkeypatch) -> Non
             assert_prints_what_is_shown(terminal, cells(CONSUMERS))
 
 
-def test_every_fence_is_a_cell_and_python_which_is_run_last_comes_last() -> None:
+def test_every_code_fence_is_a_cell_and_python_cells_come_last() -> None:
     for text in (TUTORIAL, TOPICS, CONSUMERS):
         blocks = sum(2 if cell.output else 1 for cell in cells(text))
         assert blocks
@@ -201,14 +201,14 @@ def test_every_fence_is_a_cell_and_python_which_is_run_last_comes_last() -> None
     assert {"sh", "python"} == set(languages)
 
 
-def test_the_way_to_find_a_nodes_process_is_that_of_the_operators_document() -> None:
+def test_tutorial_and_operations_guide_use_the_same_kill_command() -> None:
     """The cells above run it."""
     operations = (ROOT / "docs/operations/failover.md").read_text()
     assert "kill $(lsof -t replog-data/secondary-2/lock)\n" in TUTORIAL
     assert "`kill $(lsof -t replog-data/secondary-2/lock)`" in operations
 
 
-def test_what_varies_is_passed_over_and_nothing_else() -> None:
+def test_output_comparison_ignores_only_variable_parts() -> None:
     for said, shown, is_equal in (
         ('{"id":1}\n', '{"id":1}', True),
         ('{"id":12}', '{"id":1}', False),
@@ -225,7 +225,7 @@ def test_what_varies_is_passed_over_and_nothing_else() -> None:
 
 @pytest.mark.slow
 @needs("lsof", "curl")
-def test_the_exercises_do_what_they_say_and_their_client_stores_nothing_twice(
+def test_exercises_print_the_documented_output_and_store_no_duplicates(
     tmp_path: Path,
 ) -> None:
     *exercises, client = cells(TEACHING)
@@ -245,7 +245,7 @@ def test_the_exercises_do_what_they_say_and_their_client_stores_nothing_twice(
 
 
 @needs("curl")
-def test_an_answered_entry_is_lost_as_the_exercise_says(tmp_path: Path) -> None:
+def test_data_loss_exercise_loses_an_acknowledged_entry(tmp_path: Path) -> None:
     [(code, output)] = re.findall(r"^```bash\n(.*?)^```\n```text\n(.*?)^```", TEACHING, SPAN)
     for shown, port in zip(("9001", "9002"), free_ports(2), strict=True):
         code = code.replace(shown, str(port))

@@ -136,7 +136,7 @@ def end(running: Up, number: signal.Signals) -> str:
 
 
 @pytest.mark.slow
-def test_it_greets_passes_no_settings_on_and_leaves_no_node_when_killed(
+def test_up_prints_its_nodes_ignores_node_settings_and_leaves_no_orphans(
     tmp_path: Path,
 ) -> None:
     theirs = {"REPLOG_PORT": "1", "REPLOG_ROLE": "nonsense", "REPLOG_DATA_DIR": "/nowhere"}
@@ -170,7 +170,7 @@ def test_it_greets_passes_no_settings_on_and_leaves_no_node_when_killed(
             wait_until(lambda pid=pid: not is_running(pid), f"{name} ends")  # type: ignore[misc]
 
 
-def test_fresh_deletes_open_shows_the_console_and_a_closed_terminal_ends_also_a_halted_node(
+def test_fresh_deletes_data_open_runs_the_browser_and_sighup_stops_a_paused_node(
     tmp_path: Path,
 ) -> None:
     browser = tmp_path / "browser"
@@ -193,7 +193,7 @@ def test_fresh_deletes_open_shows_the_console_and_a_closed_terminal_ends_also_a_
         assert running.complaints() == []
 
 
-def test_a_node_that_cannot_start_ends_all_and_says_why(tmp_path: Path) -> None:
+def test_up_stops_all_nodes_and_explains_when_one_cannot_start(tmp_path: Path) -> None:
     (tmp_path / "replog-data").mkdir()
     (tmp_path / "replog-data" / "secondary-1").write_text("a file, not a directory")
     port = three_ports_in_a_row()
@@ -213,7 +213,7 @@ def test_a_node_that_cannot_start_ends_all_and_says_why(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_log_without_failover_goes_on_without_the_lesson(tmp_path: Path) -> None:
+def test_lab_starts_without_the_lesson_on_a_log_without_failover(tmp_path: Path) -> None:
     with up(tmp_path) as running:
         end(running, signal.SIGTERM)
     with up(tmp_path, "--lab") as running:

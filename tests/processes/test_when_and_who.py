@@ -75,9 +75,7 @@ def audited(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Audited]:
 
 
 @pytest.mark.parametrize("node", [0, 1])
-def test_an_entry_names_the_token_of_its_author_also_where_a_node_passed_it_on(
-    audited: Audited, node: int
-) -> None:
+def test_entry_records_its_author_even_when_forwarded(audited: Audited, node: int) -> None:
     """Nobody but a node is believed who says that another one was it."""
     forged = {"Replog-By": "orders", "Replog-Passed-On": "1"} if node == 0 else {}
     last = audited.append(node, "web", {"message": "paid"}, "?topic=t", **forged)
@@ -90,7 +88,7 @@ def test_an_entry_names_the_token_of_its_author_also_where_a_node_passed_it_on(
     assert list(audited.read(f"/{last}")) == ["id", "message"]
 
 
-def test_a_node_that_names_no_author_passes_on_an_append_of_nobody(audited: Audited) -> None:
+def test_forwarded_append_without_an_author_records_none(audited: Audited) -> None:
     """Nodes of the version before do so."""
     for more, by in (({}, {}), ({"Replog-By": "a%20b"}, {"by": "a b"})):
         last = audited.append(0, "n", {"message": "x"}, **{"Replog-Passed-On": "1", **more})
@@ -98,7 +96,7 @@ def test_a_node_that_names_no_author_passes_on_an_append_of_nobody(audited: Audi
         assert shown == {"id": last, "message": "x", **by}
 
 
-def test_reads_show_what_they_ask_for_and_in_one_order(audited: Audited) -> None:
+def test_reads_return_the_requested_fields_in_a_fixed_order(audited: Audited) -> None:
     first = audited.append(0, "orders", {"message": {"order": 17, "at": [1.50]}}, "?topic=order-17")
     last = audited.append(0, "orders", [{"message": "a"}, {"message": "b", "topic": "order-17"}])
     some = f"?from={first}&min_id={last}"
@@ -150,7 +148,7 @@ def test_a_search_combines_with_topics_metadata_and_paging(audited: Audited) -> 
         assert audited.ask(0, "orders", f"/logs?{query}").status_code == 400
 
 
-def test_a_read_ends_before_a_time(audited: Audited) -> None:
+def test_until_excludes_entries_at_or_after_the_time(audited: Audited) -> None:
     last = audited.append(0, "orders", {"message": "the last one before"})
     entry = audited.read(f"/{last}?with=time&min_id={last}")
     after = audited.append(0, "orders", {"message": "later"})
@@ -162,7 +160,7 @@ def test_a_read_ends_before_a_time(audited: Audited) -> None:
     assert audited.read(f"?since=2020-01-01&until=2100-01-01&min_id={after}")[-1]["id"] == after
 
 
-def test_a_token_may_be_for_some_topics_alone(audited: Audited) -> None:
+def test_topic_limited_token_is_refused_outside_its_topics(audited: Audited) -> None:
     url, token = audited.cluster.urls[1], audited.tokens["shop"]
     with Client(url, token=token) as client:
         stored = client.append("ours", topic="order-1")
@@ -198,7 +196,7 @@ def test_a_client_gets_details_if_it_asks_for_them(audited: Audited) -> None:
         assert stored.id not in [one.id for one in client.read(until=until)]
 
 
-def test_batches_have_a_salt_that_is_another_one_each_time(audited: Audited) -> None:
+def test_each_batch_has_a_different_salt(audited: Audited) -> None:
     audited.append(0, "orders", {"message": "x"})
     audited.append(0, "orders", {"message": "y"})
     [path] = audited.cluster.node[MASTER].data.glob("segments/*")

@@ -331,7 +331,7 @@ def test_doctor_advises_waiting_during_an_election(examined):
 
 
 @pytest.mark.parametrize("log_epochs", [(2, 3), (None, None)], ids=["reported", "older release"])
-def test_doctor_names_the_take_over_when_the_epoch_has_run_away(examined, log_epochs):
+def test_doctor_suggests_take_over_when_the_epoch_has_run_away(examined, log_epochs):
     away, behind, latest = gone_node(), ShownLog(ONE[:2]), ShownLog(ONE)
     examined(behind, latest)
     for log, log_epoch in zip((behind, latest), log_epochs, strict=True):
@@ -344,7 +344,7 @@ def test_doctor_names_the_take_over_when_the_epoch_has_run_away(examined, log_ep
     assert "--take-over" in finding["advice"]
 
 
-def test_where_the_others_lost_their_disks_the_node_with_the_log_is_to_take_over(examined):
+def test_doctor_suggests_take_over_on_the_only_node_with_the_log(examined):
     last, *empty = ShownLog(ONE), ShownLog([], log_id=None), ShownLog([], log_id=None)
     examined(last, *empty)
     for log in (last, *empty):
@@ -357,7 +357,7 @@ def test_where_the_others_lost_their_disks_the_node_with_the_log_is_to_take_over
         assert "--take-over" in told["advice"]
 
 
-def test_a_secondary_that_never_heard_its_master_tells_the_nodes_that_it_noted(examined):
+def test_doctor_uses_the_stored_members_when_the_master_is_unknown(examined):
     """It was started while the master was down, and is asked under another name than its own."""
     gone = gone_node()
     one, two = examined(ShownLog(ONE), ShownLog(ONE))
@@ -375,7 +375,7 @@ def test_a_secondary_that_never_heard_its_master_tells_the_nodes_that_it_noted(e
     assert result.stderr.count("it is the master") == 1
 
 
-def test_a_secondary_is_asked_for_a_master_of_this_machine_that_is_away(examined, monkeypatch):
+def test_doctor_and_status_fall_back_to_a_local_secondary(examined, monkeypatch):
     gone = gone_node()
     other = ShownLog(ONE)
     examined(other)
@@ -389,13 +389,13 @@ def test_a_secondary_is_asked_for_a_master_of_this_machine_that_is_away(examined
     assert (as_json.exit_code, as_json.stdout) == (5, "")
 
 
-def test_where_nobody_answers_it_is_exit_code_5():
+def test_doctor_exits_5_when_no_node_responds():
     gone = gone_node()
     result = invoke("doctor", "--url", gone.url)
     assert (result.exit_code, result.stdout) == (5, "")
 
 
-def test_an_empty_cluster_is_well(examined):
+def test_doctor_passes_an_empty_cluster(examined):
     master, _ = examined(ShownLog([]), ShownLog([]))
     assert doctor(master).exit_code == 0
 
@@ -406,7 +406,7 @@ def stack():
         yield made
 
 
-def test_a_master_that_may_be_the_wrong_one_speaks_for_itself_and_not_of_the_others(examined):
+def test_doctor_does_not_suggest_emptying_secondaries_when_the_master_is_suspect(examined):
     """What it refuses may hold the only right log: nobody is to empty that."""
     master, other = examined(ShownLog(ONE), ShownLog(ONE))
     said = "http://s holds a log already; bring the log back with: replog restore"
@@ -417,7 +417,7 @@ def test_a_master_that_may_be_the_wrong_one_speaks_for_itself_and_not_of_the_oth
     assert "empty" not in result.stdout
 
 
-def test_a_master_that_was_replaced_is_the_one_that_is_wrong_whoever_is_asked(examined):
+def test_doctor_blames_the_superseded_master_from_any_node(examined):
     """Its log may go further than that of the new reign, whose copies are the good ones."""
     old = ShownLog([*ONE, (("lost",), "")])
     reigning, same = ShownLog([*ONE[:2], (("new",), "")]), ShownLog([*ONE[:2], (("new",), "")])
@@ -435,14 +435,14 @@ def test_a_master_that_was_replaced_is_the_one_that_is_wrong_whoever_is_asked(ex
     assert [one["text"] for one in told["findings"]] == ["superseded", "a second master"]
 
 
-def test_why_a_link_was_ended_is_shown(examined):
+def test_doctor_shows_why_a_link_was_refused(examined):
     master, other = examined(ShownLog(ONE), ShownLog(ONE))
     problem = "it is the same node as http://b: each node is given once"
     master.health = {"secondaries": [seen(other.url, link="refused", problem=problem)]}
     assert f"its link to the master is refused: {problem}\n" in doctor(master).stdout
 
 
-def test_why_damage_stays_is_shown(stack):
+def test_doctor_shows_why_a_repair_failed(stack):
     damage = {"first_id": 4, "segment": "1.ndjson", "offset": 9, "reason": "rot"}
     said = ["damage in segment 1.ndjson", "repair failed: no space left on device; trying on"]
     log = ShownLog(ONE, health={"status": "damaged", "damage": [damage], "reasons": said})
@@ -450,7 +450,7 @@ def test_why_damage_stays_is_shown(stack):
     assert f"it is not repaired yet\n  {said[1]}\n" in doctor(log).stdout
 
 
-def test_missing_older_entries_are_told_and_are_no_fault(examined):
+def test_missing_older_entries_are_reported_but_do_not_fail(examined):
     log = ShownLog(ONE, health={"first_id": 3, "missing_id": 2})
     examined(log)
     result = doctor(log)

@@ -35,7 +35,7 @@ def reader(node):
 HOSTILE = ["a", "b\nc\x1b[2J", "✓", '"},{"id":9', ""]
 
 
-def test_entries_are_a_line_each_whatever_their_messages_hold(reader):
+def test_get_prints_one_escaped_line_per_entry(reader):
     reader.answers = [lines(encode(["a", "b\nc\x1b[2J", "✓"]))]
     result = reader.run("get")
     assert (result.exit_code, result.stderr) == (0, "")
@@ -55,7 +55,7 @@ DETAILED = (
 )
 
 
-def test_json_has_all_members_and_rows_have_the_time_if_it_is_asked_for(reader):
+def test_json_includes_all_fields_and_the_time_flag_adds_a_column(reader):
     reader.answers = [lines(DETAILED)] * 2
     assert reader.run("get", "--json").stdout_bytes == b"".join(e + b"\n" for e in DETAILED)
     told = reader.run("get", "--time", "--until", "2026-12-23").stdout
@@ -65,7 +65,7 @@ def test_json_has_all_members_and_rows_have_the_time_if_it_is_asked_for(reader):
     assert queries[1]["until"] == ["2026-12-23"]
 
 
-def test_a_node_of_an_older_version_gives_entries_without_details(reader):
+def test_get_omits_details_for_an_older_node(reader):
     refusal = {"type": "/problems/bad-parameter", "detail": "unknown", "parameter": "with"}
     refused = Answer(json.dumps(refusal).encode(), status=400)
     reader.answers = [refused, lines(encode(["a"])), refused, lines(encode(["a"]))]
@@ -73,19 +73,19 @@ def test_a_node_of_an_older_version_gives_entries_without_details(reader):
     assert reader.run("get", "--time").stdout == "1\ta\n"
 
 
-def test_as_one_document_entries_are_an_array(reader):
+def test_get_json_output_is_one_array(reader):
     entries = encode(HOSTILE)
     reader.answers = [lines(entries), lines([])]
     assert reader.run("get", "-o", "json").stdout_bytes == b"[" + b",".join(entries) + b"]\n"
     assert reader.run("get", "-o", "json").stdout == "[]\n"
 
 
-def test_raw_entries_are_their_messages(reader):
+def test_get_raw_output_prints_only_messages(reader):
     reader.answers = [lines(encode(HOSTILE))]
     assert reader.run("get", "-o", "raw").stdout == "".join(f"{text}\n" for text in HOSTILE)
 
 
-def test_exact_messages_bring_their_own_line_ends(reader):
+def test_get_exact_adds_no_line_endings(reader):
     """A line end more is written by `-o raw` where a message has none, and only there."""
     reader.answers = [lines(encode(["\ufeffa\r\n", "\n", "b"]))] * 2
     assert reader.run("get", "-o", "raw").stdout_bytes == b"\xef\xbb\xbfa\r\n\nb\n"
@@ -93,7 +93,7 @@ def test_exact_messages_bring_their_own_line_ends(reader):
     assert reader.run("get", "--exact", "--json").exit_code == 2
 
 
-def test_a_time_ago_is_counted_back_from_now(reader):
+def test_relative_since_is_resolved_against_the_current_time(reader):
     reader.answers = [lines([])]
     assert reader.run("get", "--since", "2h").exit_code == 0
     ((asked, _),) = reader.asked
@@ -101,7 +101,7 @@ def test_a_time_ago_is_counted_back_from_now(reader):
     assert timedelta(0) <= datetime.now(UTC) - timedelta(hours=2) - moment < timedelta(minutes=5)
 
 
-def test_a_master_of_this_machine_that_hangs_is_not_waited_for(node):
+def test_status_exits_5_when_the_local_master_breaks_off_its_response(node):
     """Its neighbours are asked in vain here: nothing says that they follow it."""
     node.answers = [Answer(b"", size=9)]
     result = node.run("status")
@@ -110,7 +110,7 @@ def test_a_master_of_this_machine_that_hangs_is_not_waited_for(node):
 
 
 @pytest.mark.parametrize("command", [["get"], ["tail", "--limit", "1"]])
-def test_without_the_master_of_this_machine_reads_go_on_at_a_secondary(node, monkeypatch, command):
+def test_reads_fall_back_to_a_secondary_when_the_local_master_is_down(node, monkeypatch, command):
     gone = gone_node()
     monkeypatch.setattr(asked, "secondaries_beside", lambda _: [gone.url, node.url])
     health = {"role": "secondary", "status": "ok", "log_id": "log", "members": [gone.url]}
@@ -122,7 +122,7 @@ def test_without_the_master_of_this_machine_reads_go_on_at_a_secondary(node, mon
     assert result.stderr == f"{gone.url} is unreachable: showing the view of {node.url}\n"
 
 
-def test_two_formats_at_once_are_usage(node):
+def test_conflicting_or_unknown_format_is_a_usage_error(node):
     assert node.run("get", "--json", "-o", "raw").exit_code == 2
     assert node.run("get", "-o", "xml").exit_code == 2
     assert node.asked == []
@@ -136,19 +136,19 @@ def test_two_formats_at_once_are_usage(node):
         (["--since", "2026-11-22"], "since=2026-11-22&limit=100"),
     ],
 )
-def test_a_part_is_asked_for_at_the_node(reader, flags, query):
+def test_range_options_are_sent_to_the_node(reader, flags, query):
     reader.answers = [lines([], committed=1000)] * 2
     result = reader.run("get", *flags)
     assert (result.exit_code, result.stdout) == (0, "")
     assert reader.asked[-1][0].startswith(f"GET /logs?{query}")
 
 
-def test_two_beginnings_are_usage(node):
+def test_from_with_last_is_a_usage_error(node):
     assert node.run("get", "--from", "1", "--last", "1").exit_code == 2
     assert node.asked == []
 
 
-def test_an_answer_that_breaks_off_goes_on_behind_what_came(reader):
+def test_get_resumes_after_a_truncated_response(reader):
     first, second, third = encode(["a", "b", "c"])
     reader.answers = [
         lines([first], committed=9),
@@ -164,7 +164,7 @@ def test_an_answer_that_breaks_off_goes_on_behind_what_came(reader):
 
 
 @pytest.mark.parametrize("form", ["table", "json"])
-def test_an_answer_that_breaks_off_for_good_prints_what_came_and_fails(reader, form):
+def test_get_prints_received_entries_and_fails_when_it_cannot_resume(reader, form):
     reader.answers = [lines(encode(["a"]), committed=9), *[Answer(b"", size=1000)] * 2]
     result = reader.run("get", "-o", form)
     assert result.exit_code == 5
@@ -174,7 +174,7 @@ def test_an_answer_that_breaks_off_for_good_prints_what_came_and_fails(reader, f
 
 
 @pytest.mark.parametrize("body", [b"<html>\n", b"{}\n", b'{"id":"1","message":"a"}\n'])
-def test_what_is_no_entry_is_refused(reader, body):
+def test_get_rejects_a_response_that_is_not_entries(reader, body):
     reader.answers = [Answer(body)]
     result = reader.run("get")
     assert (result.exit_code, result.stdout) == (1, "")
@@ -192,7 +192,7 @@ MASTER_HEALTH = {
 }
 
 
-def test_status_is_a_row_a_node_with_what_each_knows_of_itself(node):
+def test_status_prints_a_row_with_the_own_state_of_each_node(node):
     with scripted_node() as secondary, scripted_node() as stuck, scripted_node() as gone:
         pass_on = {"role": "secondary", "status": "ok", "epoch": 3}
         pass_on |= {"last_id": 1031, "committed_id": 1031}
@@ -241,7 +241,7 @@ def test_a_secondary_shows_its_own_view_and_its_master(node):
     assert for_scripts[:3] == ["http://m:8000", "master", "unhealthy"], "the word of GET /health"
 
 
-def test_a_secondary_knows_of_the_others_and_they_are_asked(node):
+def test_status_at_a_secondary_queries_the_other_members(node):
     gone = gone_node()
     with scripted_node() as other, scripted_node() as itself:
         other.answers = [
@@ -262,7 +262,7 @@ def test_a_secondary_knows_of_the_others_and_they_are_asked(node):
     ]
 
 
-def test_a_node_is_asked_where_the_others_reach_it_if_its_url_leads_nowhere(node):
+def test_status_falls_back_to_the_peer_url(node):
     """As in a container of Docker Compose, where the URLs for clients are those of the host."""
     hidden = gone_node()
     with scripted_node() as other:
@@ -276,7 +276,7 @@ def test_a_node_is_asked_where_the_others_reach_it_if_its_url_leads_nowhere(node
 
 
 @pytest.mark.parametrize("command", [["status"], ["top", "--interval", "0.1"]])
-def test_unless_a_node_is_named_the_cluster_is_shown_as_its_master_sees_it(node, command):
+def test_status_shows_the_view_of_the_master_unless_a_url_is_given(node, command):
     with scripted_node() as master:
         row = {"url": node.url, "health": "HEALTHY", "link": "streaming", "last_id": 7, "lag": 3}
         health = {"role": "master", "status": "ok", "last_id": 10, "secondaries": [row]}
@@ -293,7 +293,7 @@ def test_unless_a_node_is_named_the_cluster_is_shown_as_its_master_sees_it(node,
     assert named.stdout.splitlines()[1].startswith(f"{node.url}\tsecondary\t"), "its own view"
 
 
-def test_delays_are_a_last_column_where_a_secondary_has_one(node):
+def test_status_adds_a_delay_column_when_a_secondary_has_a_delay(node):
     def last_cells(health):
         node.answers = [Answer(json.dumps(health).encode())]
         rows = node.run("status").stdout.splitlines()
@@ -308,13 +308,13 @@ def test_delays_are_a_last_column_where_a_secondary_has_one(node):
     assert last_cells(own | {"delay_s": 0.0})[0] == "LAST CONTACT"
 
 
-def test_status_as_json_is_what_the_node_answers_and_raw_has_no_header(node):
+def test_status_json_prints_the_response_and_raw_omits_the_header(node):
     node.answers = [Answer(json.dumps(MASTER_HEALTH).encode())] * 2
     assert json.loads(node.run("status", "--json").stdout) == MASTER_HEALTH
     assert node.run("status", "-o", "raw").stdout.startswith(f"{node.url}\tmaster\t")
 
 
-def test_latencies_and_the_last_events_stand_beside_the_nodes(node):
+def test_status_shows_latencies_and_recent_events(node):
     gone = gone_node()
     seen = {"url": gone.url, "health": "HEALTHY", "link": "streaming", "last_id": 1, "lag": 0}
     health = Answer(json.dumps(MASTER_HEALTH | {"secondaries": [seen], "damage": []}).encode())
@@ -351,7 +351,7 @@ def test_latencies_and_the_last_events_stand_beside_the_nodes(node):
     ("seconds", "text"),
     [(None, "-"), (0.004, "4.0 ms"), (0.04, "40 ms"), (2.13, "2.1 s"), (600, "10 min")],
 )
-def test_durations_are_as_people_read_them(seconds, text):
+def test_durations_are_formatted_for_people(seconds, text):
     assert duration(seconds) == text
 
 
@@ -361,7 +361,7 @@ def test_counts_agree_with_their_nouns():
     ]  # fmt: skip
 
 
-def test_of_several_urls_the_first_node_that_answers_is_asked(node):
+def test_first_responding_url_is_used(node):
     node.own_health = b'{"role":"master","status":"ok"}'
     node.answers = [Answer(b'{"id":1,"message":"x"}\n', committed=1)]
     urls = f"{gone_node().url},{node.url}"
@@ -370,7 +370,7 @@ def test_of_several_urls_the_first_node_that_answers_is_asked(node):
     assert (gone.exit_code, "no node answers" in gone.stderr) == (5, True)
 
 
-def test_no_message_holds_the_password_of_a_url():
+def test_errors_never_show_the_password_of_a_url():
     url = gone_node().url.replace("//", "//me:secret@")
     for command in (["get"], ["append", "x", "--key", "k"], ["doctor"], ["trim", "--to", "1"]):
         said = invoke(*command, "--url", url).output

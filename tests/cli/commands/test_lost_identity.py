@@ -39,14 +39,14 @@ def set_state(data, *, log_id):
     store_node_state(PosixFilesystem(), str(data / "node.json"), state)
 
 
-def test_a_secondary_is_told_that_it_refills(data):
+def test_secondary_is_told_that_it_can_refill_from_the_master(data):
     assert last_line(data, "--role", "secondary") == (
         f"replog: {data} holds segments of a log, but its node.json names no log: it was lost, or "
         f"a restore did not finish. {REFILLS}"
     )
 
 
-def test_a_master_is_told_how_to_bring_the_log_back_never_to_begin_anew(data):
+def test_master_is_told_to_restore_from_its_secondaries(data):
     line = last_line(data, "--role", "master", "--secondary", "http://b:1")
     assert line.endswith(
         "Move the directory away, bring the log back from the secondaries with: "
@@ -55,7 +55,7 @@ def test_a_master_is_told_how_to_bring_the_log_back_never_to_begin_anew(data):
     )
 
 
-def test_a_master_that_was_alone_is_told_that_only_a_backup_helps(data):
+def test_standalone_master_is_told_to_use_a_backup(data):
     assert last_line(data, "--role", "master").endswith(f". {BACKUP}")
 
 
@@ -65,12 +65,12 @@ def test_a_damaged_identity_is_told_apart_from_a_lost_one(data):
     assert line.endswith(f"but its node.json is damaged. {BACKUP}")
 
 
-def test_a_restore_that_did_not_finish_has_the_same_way_out(data):
+def test_unfinished_restore_gets_the_same_advice(data):
     set_state(data, log_id=None)
     assert "or a restore did not finish" in last_line(data, "--role", "secondary")
 
 
-def test_an_empty_directory_with_a_damaged_identity_holds_nothing_to_bring_back(data):
+def test_damaged_identity_without_segments_gets_no_restore_advice(data):
     (data / "node.json").write_text("{")
     (data / "segments" / "00000001.ndjson").unlink()
     line = last_line(data, "--role", "master")
@@ -78,19 +78,19 @@ def test_an_empty_directory_with_a_damaged_identity_holds_nothing_to_bring_back(
     assert "holds segments" not in line
 
 
-def test_a_newer_format_keeps_its_own_words(data):
+def test_newer_format_error_is_not_replaced(data):
     (data / "node.json").write_text('{"format": 99}')
     assert "says format 99" in last_line(data, "--role", "master")
 
 
-def test_where_the_directory_says_whose_it_is_another_fault_keeps_its_words(data):
+def test_other_errors_are_unchanged_when_the_identity_is_intact(data):
     set_state(data, log_id=LogId("0123456789abcdef"))
     flags = {"role": "master", "data_dir": str(data)}
     fault = StorageError("the disk is on fire")
     assert with_way_out(fault, load_settings(flags=flags, environment={})) is fault
 
 
-def test_a_directory_in_use_is_that_whatever_it_holds(data):
+def test_lock_error_takes_precedence_over_a_lost_identity(data):
     lock = PosixFilesystem().lock(str(data / "lock"))
     try:
         assert "another process has" in last_line(data, "--role", "master")

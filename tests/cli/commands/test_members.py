@@ -22,7 +22,7 @@ def asked(node):
     return [one for one, _ in node.asked]
 
 
-def test_each_node_is_a_row(node):
+def test_members_prints_a_row_per_node(node):
     copy = row("http://b", vote=False, lag=12)
     node.answers = [nodes(row("http://a", master=True), copy, row("http://c", lag=None))]
     result = node.run("members")
@@ -35,12 +35,12 @@ def test_each_node_is_a_row(node):
     assert "with two voters" in result.stderr
 
 
-def test_a_fixed_master_is_said(node):
+def test_members_suggests_failover_for_a_fixed_master(node):
     node.answers = [nodes(row("http://a", master=True), number=None)]
     assert "--failover on" in node.run("members").stderr
 
 
-def test_a_node_that_joins_is_waited_for_until_it_has_its_vote(node):
+def test_add_waits_until_the_new_node_is_a_voter(node):
     first = row(node.url, master=True)
     copy, voter = row(NEW, vote=False, lag=5), row(NEW)
     node.answers = [nodes(first), *[nodes(first, copy)] * 3, nodes(first, voter)]
@@ -51,7 +51,7 @@ def test_a_node_that_joins_is_waited_for_until_it_has_its_vote(node):
     assert json.loads(node.asked[1][1]) == {"node": NEW}
 
 
-def test_the_next_master_is_asked_again_for_what_it_does_not_know(node):
+def test_add_is_resent_to_a_new_master_that_lacks_the_node(node):
     """The old one fell before the new node was in the list."""
     with scripted_node() as other:
         old = [row(node.url, master=True), row(other.url)]
@@ -72,14 +72,14 @@ def test_a_removal_is_reported_only_once_it_is_committed(node, monkeypatch):
     assert json.loads(result.stdout)["committed"] is True
 
 
-def test_a_command_that_was_interrupted_waits_on(node):
+def test_repeated_add_resumes_waiting_without_a_new_request(node):
     first = row(node.url, master=True)
     node.answers = [nodes(first, row(NEW, vote=False)), nodes(first, row(NEW))]
     assert node.run("members", "add", NEW).exit_code == 0
     assert asked(node) == ["GET /members"] * 2
 
 
-def test_the_asked_node_may_be_the_one_that_leaves(node):
+def test_remove_works_through_the_node_being_removed(node):
     """It knows the old list, and no master; another node knows better."""
     with scripted_node() as other:
         both = nodes(row(node.url, master=True), row(other.url))
@@ -92,7 +92,7 @@ def test_the_asked_node_may_be_the_one_that_leaves(node):
 
 
 @pytest.mark.parametrize(("status", "code"), [(404, 3), (409, 1), (503, 1)])
-def test_a_refusal_ends_it_with_its_reason(node, status, code):
+def test_refusal_exits_with_its_reason(node, status, code):
     problem = {"type": "/problems/x", "title": "No", "status": status, "detail": "because"}
     refusal = Answer(json.dumps({**problem, "retryable": False}).encode(), status)
     node.answers = [nodes(row(node.url, master=True)), refusal]
@@ -100,7 +100,7 @@ def test_a_refusal_ends_it_with_its_reason(node, status, code):
     assert (result.exit_code, result.stderr) == (code, f"replog: No: because (HTTP {status})\n")
 
 
-def test_wrong_usage_and_a_node_that_is_gone_have_their_exit_codes(node):
+def test_usage_errors_exit_2_and_an_unreachable_node_exits_5(node):
     assert node.run("members", "add").exit_code == 2
     assert node.run("members", "promote", NEW).exit_code == 2
     assert gone_node().run("members", "lead", NEW).exit_code == 5

@@ -86,7 +86,7 @@ def told(batch):
 
 
 @pytest.mark.parametrize("to_id", [1, 2, 3, 5, 6, 14, 19, 20, None])
-def test_a_new_log_holds_the_whole_batches_up_to_an_entry(backup, tmp_path, to_id):
+def test_restore_to_an_id_creates_a_new_log_of_complete_batches(backup, tmp_path, to_id):
     data = tmp_path / "data"
     given = [] if to_id is None else ["--to-id", to_id]
     done = run("restore", "--from", backup, *given, data)
@@ -122,12 +122,12 @@ def test_a_new_log_holds_the_whole_batches_up_to_an_entry(backup, tmp_path, to_i
         ("1s", 20),
     ],
 )
-def test_a_log_goes_back_to_a_time(backup, tmp_path, to_time, last_id):
+def test_restore_to_a_time_stops_at_that_time(backup, tmp_path, to_time, last_id):
     done = run("restore", "--from", backup, "--to-time", to_time, tmp_path / "data")
     assert (done.exit_code, done.stdout) == (0, f"{last_id}\n"), done.output
 
 
-def test_a_log_without_its_beginning_is_restored_from_its_first_entry(backup, tmp_path):
+def test_backup_without_its_oldest_segment_restores_from_its_first_entry(backup, tmp_path):
     oldest, second, *_ = sorted((backup / "segments").iterdir())
     oldest.unlink()
     first_id = int(second.stem)
@@ -158,9 +158,7 @@ def flip(path):
 
 @pytest.mark.parametrize("harm", [lose, flip])
 @pytest.mark.parametrize("at", [1, -1])
-def test_a_lost_file_and_a_flipped_bit_are_named_and_what_stands_before_is_offered(
-    backup, tmp_path, harm, at
-):
+def test_restore_names_a_damaged_segment_and_offers_the_intact_prefix(backup, tmp_path, harm, at):
     path = sorted((backup / "segments").iterdir())[at]
     harm(path)
     checked = run("verify", backup)
@@ -189,9 +187,7 @@ def test_a_lost_file_and_a_flipped_bit_are_named_and_what_stands_before_is_offer
         (["--force"], 2, "--from URL"),
     ],
 )
-def test_what_cannot_be_restored_is_refused_and_leaves_the_directory_free(
-    backup, tmp_path, given, code, said
-):
+def test_refused_restore_leaves_the_directory_usable(backup, tmp_path, given, code, said):
     refused = run("restore", "--from", backup, *given, tmp_path / "data")
     assert refused.exit_code == code
     assert said in refused.stderr
@@ -201,7 +197,7 @@ def test_what_cannot_be_restored_is_refused_and_leaves_the_directory_free(
     assert "holds the log" in again.stderr
 
 
-def test_two_backups_into_one_folder_take_turns(backup):
+def test_second_backup_into_a_locked_directory_is_refused(backup):
     lock = lock_directory(PosixFilesystem(), str(backup))
     refused = run("backup", backup, "--url", "http://127.0.0.1:9")
     lock.close()
@@ -209,13 +205,13 @@ def test_two_backups_into_one_folder_take_turns(backup):
     assert "another backup" in refused.stderr
 
 
-def test_a_point_needs_a_backup(tmp_path):
+def test_point_in_time_restore_requires_a_backup(tmp_path):
     refused = run("restore", "--from", "http://127.0.0.1:9", "--to-id", "1", tmp_path / "data")
     assert refused.exit_code == 2
     assert "need a backup" in refused.stderr
 
 
-def test_what_an_interrupted_restore_leaves_cannot_be_started(backup, tmp_path, monkeypatch):
+def test_node_refuses_to_start_from_an_interrupted_restore(backup, tmp_path, monkeypatch):
     def interrupt(*given):
         raise KeyboardInterrupt
 

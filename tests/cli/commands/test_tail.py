@@ -27,7 +27,7 @@ def followed(node):
 @pytest.mark.parametrize(
     ("place", "first"), [("start", 1), ("1", 1), ("7", 7)], ids=["start", "one", "an id"]
 )
-def test_it_begins_where_it_is_told(node, place, first):
+def test_tail_starts_at_the_given_position(node, place, first):
     node.answers = [stream(first)]
     result = node.run("tail", "--from", place, "--limit", "1")
     assert (result.exit_code, result.stdout, result.stderr) == (0, f"{first}\tm{first}\n", "")
@@ -38,14 +38,14 @@ def test_it_begins_where_it_is_told(node, place, first):
     ("flags", "committed", "first"),
     [([], 100, 91), ([], 3, 1), (["--from", "-3"], 9, 7), (["--from", "now"], 9, 10)],
 )
-def test_it_begins_so_many_before_the_end(node, flags, committed, first):
+def test_tail_starts_a_number_of_entries_before_the_end(node, flags, committed, first):
     node.answers = [Answer(b"", committed=committed), stream(first)]
     assert node.run("tail", *flags, "--limit", "1").stdout == f"{first}\tm{first}\n"
     assert followed(node)[1:] == [f"GET /logs/stream?from={first}"]
 
 
 @pytest.mark.parametrize("place", ["", "0", "-0", "end", "1.5", "+3", "--5"])
-def test_a_place_that_is_none_is_usage(node, place):
+def test_invalid_start_position_is_a_usage_error(node, place):
     result = node.run("tail", f"--from={place}")
     assert (result.exit_code, node.asked) == (2, [])
     assert "expected start, now, an id, a place such as 43-1f3a9c2b, or -10" in result.stderr
@@ -59,12 +59,12 @@ def test_a_place_that_is_none_is_usage(node, place):
         ("raw", "m1\nm2\n"),
     ],
 )
-def test_formats_are_those_of_get(node, form, shown):
+def test_tail_supports_the_formats_of_get(node, form, shown):
     node.answers = [stream(1, 2)]
     assert node.run("tail", "--from", "1", "--limit", "2", "-o", form).stdout == shown
 
 
-def test_after_streams_that_end_it_goes_on_and_says_so_once_for_each_loss(node):
+def test_tail_reconnects_and_reports_each_disconnect_once(node):
     stopping = {"type": "/problems/stopping", "detail": "Stopping.", "retryable": True}
     node.answers = [
         stream(1, 2, cut=b'{"id":3,"mess'),
@@ -80,7 +80,7 @@ def test_after_streams_that_end_it_goes_on_and_says_so_once_for_each_loss(node):
     assert result.stderr == f"{lost} 2\n{lost} 3\n"
 
 
-def test_a_node_that_has_just_started_is_waited_for_and_the_reason_is_said(node):
+def test_tail_waits_for_a_node_without_a_log_and_says_why(node):
     node.health = [Answer(b'{"role":"secondary","status":"ok"}'), *node.health]
     node.answers = [stream(1)]
     result = node.run("tail", "--from", "1", "--limit", "1")
@@ -88,7 +88,7 @@ def test_a_node_that_has_just_started_is_waited_for_and_the_reason_is_said(node)
     assert result.stderr == f"… {node.url} holds no log yet; trying again\n"
 
 
-def test_a_node_that_was_never_there_is_not_waited_for():
+def test_tail_does_not_retry_a_node_that_was_never_reached():
     gone = gone_node()
     result = gone.run("tail", "--from", "1")
     assert (result.exit_code, result.stdout) == (5, "")

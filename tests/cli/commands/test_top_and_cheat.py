@@ -30,7 +30,7 @@ def health(last_id, **members):
 # --- top ----------------------------------------------------------------------------------------
 
 
-def test_top_that_is_piped_is_one_table_with_a_rate(node):
+def test_piped_top_prints_one_table_with_a_rate(node):
     node.answers = [health(1_000_000_000), health(1_000_000_010)]
     result = node.run("top", "--interval", "0.1")
     head, row = (line.split("\t") for line in result.stdout.splitlines())
@@ -48,13 +48,13 @@ def test_top_shows_how_far_behind_each_secondary_is(node):
     assert (own[0], told["NODE"], told["LAG"]) == (node.url, gone.url, "3")
 
 
-def test_top_does_not_know_the_rate_of_a_node_that_is_away(node):
+def test_top_shows_no_rate_for_an_unreachable_node(node):
     away = health(5, role="secondary", members=[gone_node().url])
     node.answers = [away, away]
     assert node.run("top", "--interval", "0.1", "-o", "raw").stdout.endswith("\t-\n")
 
 
-def test_top_as_json_is_one_look(node):
+def test_top_json_prints_one_snapshot(node):
     node.answers = [health(10)]
     assert json.loads(node.run("top", "--json").stdout)["last_id"] == 10
 
@@ -64,7 +64,7 @@ def test_top_without_a_node_is_an_error_at_once():
     assert gone.run("top").exit_code == 5
 
 
-def test_top_on_a_terminal_goes_on_until_ctrl_c_and_leaves_the_screen_as_it_was(node):
+def test_top_runs_until_ctrl_c_and_restores_the_screen(node):
     node.answers = [health(10), health(20), Answer(b"{}", status=503), *[health(30)] * 1000]
     ours, theirs = pty.openpty()
     words = ["top", "--interval", "0.1", "--url", node.url]
@@ -97,7 +97,7 @@ def test_top_on_a_terminal_goes_on_until_ctrl_c_and_leaves_the_screen_as_it_was(
 # --- cheat --------------------------------------------------------------------------------------
 
 
-def test_cheat_names_the_master_a_secondary_and_an_id_that_is_there(node):
+def test_cheat_uses_real_urls_and_an_existing_id(node):
     node.answers = [health(17, secondaries=[{"url": "http://second"}])]
     result = node.run("cheat")
     assert (result.exit_code, result.stderr) == (0, "")
@@ -113,7 +113,7 @@ def test_cheat_at_a_secondary_appends_at_its_master(node):
     assert f"curl {node.url}/logs/17\n" in lines
 
 
-def test_cheat_asks_an_empty_log_for_no_entry_and_expects_its_end_to_be_0(node):
+def test_cheat_omits_entry_examples_for_an_empty_log(node):
     node.answers = [health(0)]
     sheet = node.run("cheat").stdout
     assert "only if nobody appended since id 0\n" in sheet
@@ -150,12 +150,12 @@ def test_cheat_without_a_node_still_shows_the_lines():
         (["replog", "verify", "dat"], []),  # files: bash's own
     ],
 )
-def test_bash_is_offered_what_can_follow(words, offered):
+def test_bash_completion_offers_the_valid_next_words(words, offered):
     asked = {"COMP_WORDS": "\n".join(words), "COMP_CWORD": str(len(words) - 1)}
     assert invoke(env=asked | {"_REPLOG_COMPLETE": "complete_bash"}).stdout.split() == offered
 
 
-def test_bash_asks_the_command_by_the_script_and_offers_its_answer(tmp_path):
+def test_bash_completion_script_calls_the_command(tmp_path):
     command = tmp_path / "replog"
     command.write_text(f'#!/bin/sh\nexec "{sys.executable}" -m replog "$@"\n')
     command.chmod(0o755)
@@ -168,7 +168,7 @@ def test_bash_asks_the_command_by_the_script_and_offers_its_answer(tmp_path):
 
 
 @pytest.mark.parametrize("shell", ["zsh", "fish"])
-def test_the_scripts_of_other_shells_ask_the_command_and_parse(shell):
+def test_completion_scripts_for_other_shells_call_the_command_and_parse(shell):
     result = invoke("completion", shell)
     assert result.exit_code == 0
     assert f"_REPLOG_COMPLETE=complete_{shell}" in result.stdout
@@ -177,5 +177,5 @@ def test_the_scripts_of_other_shells_ask_the_command_and_parse(shell):
         assert checked.returncode == 0
 
 
-def test_a_shell_that_is_not_known_is_usage():
+def test_unknown_shell_is_a_usage_error():
     assert invoke("completion", "tcsh").exit_code == 2

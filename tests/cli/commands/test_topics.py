@@ -19,7 +19,7 @@ def node(node):
 # --- append -------------------------------------------------------------------------------------
 
 
-def test_an_entry_is_sent_with_its_topic_and_told_with_it(node):
+def test_append_sends_and_prints_the_topic(node):
     node.stored(7)
     result = node.run("append", "paid", "--topic", "order 17", "--expect", "5", "--json")
     assert result.stdout == (
@@ -29,7 +29,7 @@ def test_an_entry_is_sent_with_its_topic_and_told_with_it(node):
     assert (sent["topic"], sent["expect"]) == ("order 17", 5)
 
 
-def test_every_line_has_the_topic_and_expects_the_one_before(node):
+def test_stdin_batches_carry_the_topic_and_chain_expect(node):
     node.stored_batch(1, 1000)
     node.stored_batch(1001, 1001)
     lines = "".join(f"{number}\n" for number in range(1001))
@@ -41,7 +41,7 @@ def test_every_line_has_the_topic_and_expects_the_one_before(node):
     ]
 
 
-def test_a_condition_on_an_entry_that_was_trimmed_is_not_met(node):
+def test_condition_on_a_trimmed_entry_exits_6(node):
     problem = {"type": "/problems/trimmed", "detail": "Read the topic again.", "first": 7}
     node.answers = [Answer(json.dumps(problem).encode(), status=410)] * 2
     for text in ("x", "-"):
@@ -50,7 +50,7 @@ def test_a_condition_on_an_entry_that_was_trimmed_is_not_met(node):
         assert "Read the topic again." in result.stderr
 
 
-def test_a_lost_answer_is_looked_for_in_the_topic(node):
+def test_lost_response_suggests_reading_the_topic(node):
     node.answers = [Answer(b"{", size=100)]
     result = node.run("append", "x", "--topic", "order 17")
     assert result.exit_code == 5
@@ -70,7 +70,7 @@ def test_a_lost_answer_is_looked_for_in_the_topic(node):
         (["--topic", "*", "-o", "raw"], "a\tb\nc\n"),
     ],
 )
-def test_topics_are_shown_where_they_tell_something(node, arguments, shown):
+def test_topic_column_is_shown_only_when_informative(node, arguments, shown):
     node.answers = [Answer(PAGE, committed=9)] * 2
     assert node.run("get", *arguments).stdout == shown
     assert "&topic=" in node.asked[0][0]
@@ -78,7 +78,7 @@ def test_topics_are_shown_where_they_tell_something(node, arguments, shown):
     assert "&topic=" in node.asked[-1][0]
 
 
-def test_an_answer_that_breaks_off_for_good_names_the_topic_to_go_on_with(node):
+def test_resume_command_after_a_failed_read_includes_the_topic(node):
     broken = Answer(b"", size=1000)
     node.answers = [Answer(PAGE, committed=9, link='<logs?from=3>; rel="next"'), broken, broken]
     result = node.run("get", "--topic", "t 1")
@@ -86,7 +86,7 @@ def test_an_answer_that_breaks_off_for_good_names_the_topic_to_go_on_with(node):
     assert result.stderr.endswith(f"replog get --from 3 --topic 't 1' --url {node.url}\n")
 
 
-def test_the_last_entries_that_tail_begins_with_are_the_topics(node):
+def test_tail_starts_with_the_last_entries_of_the_topic(node):
     entry = Answer(PAGE.splitlines(keepends=True)[0], committed=900)
     node.answers = [Answer(b"", committed=900), entry, Answer(PAGE)]
     assert node.run("tail", "--topic", "t 1", "--limit", "2").stdout == "1\ta\\tb\n2\tc\n"
@@ -105,7 +105,7 @@ def test_a_topic_without_entries_is_followed_from_now_on(node):
 
 
 @pytest.mark.parametrize(("topic", "is_said"), [("order-1", True), ("order-17", False)])
-def test_a_topic_that_nobody_has_used_is_told_from_one_without_such_entries(node, topic, is_said):
+def test_get_distinguishes_an_unused_topic_from_an_empty_range(node, topic, is_said):
     node.answers = [Answer(b"", committed=9), Answer(b"" if is_said else PAGE, committed=9)]
     result = node.run("get", "--topic", topic, "--since", "1w")
     assert (result.exit_code, result.stdout) == (0, "")
@@ -127,7 +127,7 @@ def test_a_prefix_read_tells_the_user_to_upgrade_an_older_node(node, command):
 
 @pytest.mark.parametrize("command", [["get"], ["tail"], ["append", "x"]])
 @pytest.mark.parametrize("topic", ["", "a*b", "a\nb", "\udcff"])
-def test_what_is_no_topic_is_usage(node, command, topic):
+def test_invalid_topic_is_a_usage_error(node, command, topic):
     result = node.run(*command, "--topic", topic)
     assert (result.exit_code, node.asked) == (2, [])
     assert "--topic: a topic has 1 to 255 bytes" in result.stderr
@@ -145,14 +145,14 @@ def test_what_is_no_topic_is_usage(node, command, topic):
         ("jsonl", TOPICS.decode()[1:-1].replace("},{", "}\n{") + "\n"),
     ],
 )
-def test_topics_are_a_row_each(node, form, shown):
+def test_topics_prints_a_row_per_topic(node, form, shown):
     node.answers = [Answer(TOPICS)]
     result = node.run("topics", "order-", "-o", form)
     assert (result.exit_code, result.stdout, result.stderr) == (0, shown, "")
     assert node.asked == [("GET /topics?prefix=order-", b"")]
 
 
-def test_where_there_is_no_topic_it_says_how_to_make_one(node):
+def test_topics_explains_how_to_create_one_when_there_are_none(node):
     node.answers = [Answer(b"[]"), Answer(b"[]")]
     assert "append TEXT --topic NAME" in node.run("topics").stderr
     assert (node.run("topics", "--json").output, node.run("topics", "\udcff").exit_code) == (

@@ -56,7 +56,7 @@ def verify(*arguments):
     return invoke("verify", *arguments)
 
 
-def test_a_good_log_is_said_to_be_good(tmp_path):
+def test_intact_log_verifies(tmp_path):
     result = verify(make(tmp_path / "master"))
     assert result.exit_code == 0
     line = r"master\t1 segment\t6 entries\thead 6 [0-9a-f]{12}…\tok\n"
@@ -64,7 +64,7 @@ def test_a_good_log_is_said_to_be_good(tmp_path):
     assert result.stderr == ""
 
 
-def test_copies_are_identical_or_prefixes_of_the_furthest(tmp_path):
+def test_copies_are_reported_as_identical_or_as_prefixes_of_the_longest(tmp_path):
     directories = [
         make(tmp_path / "s1", BATCHES[:2]),
         make(tmp_path / "master"),
@@ -81,7 +81,7 @@ def test_copies_are_identical_or_prefixes_of_the_furthest(tmp_path):
     ]
 
 
-def test_a_log_that_goes_on_without_entries_is_the_furthest(tmp_path):
+def test_log_with_a_trailing_empty_batch_is_the_longest(tmp_path):
     short, further = make(tmp_path / "short"), make(tmp_path / "further")
     log = Log.open(PosixFilesystem(), str(further), log_id=LogId("0" * 32))
     log.append((), epoch=Epoch(1), committed_id=EntryId(6), time_ms=0, members=Members(1, ()))
@@ -94,7 +94,7 @@ def test_a_log_that_goes_on_without_entries_is_the_furthest(tmp_path):
     ]
 
 
-def test_a_log_of_many_segments_is_read_whole(tmp_path):
+def test_verify_reads_every_segment(tmp_path):
     master = make(tmp_path / "master", [[b'"%d"' % n] for n in range(50)], segment_bytes_max=1000)
     names = sorted(path.name for path in (master / "segments").iterdir())
     assert len(names) > 5
@@ -145,7 +145,7 @@ def test_damage_is_exit_code_7_and_names_segment_ids_and_byte(tmp_path, master):
     assert third > second
 
 
-def test_damage_that_hides_no_id_is_named_by_the_next_one(tmp_path):
+def test_damaged_empty_batch_is_named_by_the_next_id(tmp_path):
     log = Log.open(PosixFilesystem(), str(make(tmp_path / "master")), log_id=LogId("0" * 32))
     for epoch, messages in ((2, ()), (2, (b'"g"',))):
         log.append(messages, epoch=Epoch(epoch), committed_id=EntryId(0), time_ms=0)
@@ -166,7 +166,7 @@ def test_a_log_that_ends_before_its_durable_mark_is_damage(master, size_left):
     assert [damage.first_id for damage in found.damage] == [1]
 
 
-def test_what_is_known_to_be_committed_and_is_not_there_is_damage(tmp_path, master):
+def test_missing_committed_entry_is_damage(tmp_path, master):
     """The commit note is written with each batch, the durable mark once a second."""
     before = segment(master).read_bytes()
     log = Log.open(PosixFilesystem(), str(master), log_id=LogId("0" * 32))
@@ -181,7 +181,7 @@ def test_what_is_known_to_be_committed_and_is_not_there_is_damage(tmp_path, mast
     assert "was durable up to id 7" in result.stderr
 
 
-def test_a_lost_file_is_damage_where_there_was_a_log(master):
+def test_missing_segment_of_an_existing_log_is_damage(master):
     segment(master).unlink()
     assert verify(master).exit_code == 7
     shutil.rmtree(master / "segments")
@@ -190,7 +190,7 @@ def test_a_lost_file_is_damage_where_there_was_a_log(master):
     assert "there is no such directory, and the log was durable up to id 6" in result.stderr
 
 
-def test_where_only_marks_are_left_the_log_is_lost(master):
+def test_directory_with_only_marks_is_damage(master):
     segment(master).unlink()
     (master / "node.json").unlink()
     result = verify(master)
@@ -202,7 +202,7 @@ def test_where_only_marks_are_left_the_log_is_lost(master):
 
 @pytest.mark.parametrize("left", [[*BATCHES], BATCHES[:2], []])
 @pytest.mark.parametrize("marks", [None, b"", bytes(16384)])
-def test_a_log_that_lost_its_marks_is_not_said_to_be_good(tmp_path, left, marks):
+def test_log_without_marks_does_not_pass(tmp_path, left, marks):
     """Nothing says where it should end. A node says that in the same words, and opens it."""
     node = make(tmp_path / "node", left)
     (node / "marks").unlink()
@@ -223,7 +223,7 @@ def test_a_log_that_lost_its_marks_is_not_said_to_be_good(tmp_path, left, marks)
     assert verify(node).exit_code == 0, "the node has noted how far it goes"
 
 
-def test_a_batch_that_was_not_finished_is_no_damage(master):
+def test_incomplete_final_batch_is_not_damage(master):
     with segment(master).open("ab") as stream:
         stream.write(b'{"id":7,"message":"half')
     result = verify(master)
@@ -234,7 +234,7 @@ def test_a_batch_that_was_not_finished_is_no_damage(master):
 
 
 @pytest.mark.parametrize("role", ["secondary", "master"])
-def test_a_bad_batch_behind_the_durable_mark_is_damage(tmp_path, role):
+def test_corrupt_batch_after_the_durable_mark_is_damage(tmp_path, role):
     """It may have been acknowledged."""
     node = make(tmp_path / "node", BATCHES[:2], role=role)
     longer = segment(make(tmp_path / "longer")).read_bytes()
@@ -245,7 +245,7 @@ def test_a_bad_batch_behind_the_durable_mark_is_damage(tmp_path, role):
     assert "\t3 entries\t" in result.stdout
 
 
-def test_two_histories_of_one_log_differ_at_an_id_and_a_byte(tmp_path):
+def test_diverged_copies_are_reported_with_id_and_byte_offset(tmp_path):
     one = make(tmp_path / "one")
     other = make(tmp_path / "other", [*BATCHES[:2], [b'"d"', b'"E"', b'"f"']])
     result = verify(one, other)
@@ -254,7 +254,7 @@ def test_two_histories_of_one_log_differ_at_an_id_and_a_byte(tmp_path):
     assert f"FAILED, differs from one at id 5, {SEGMENT} byte {offset}\n" in result.stdout
 
 
-def test_another_log_is_said(tmp_path):
+def test_copy_of_another_log_fails(tmp_path):
     result = verify(make(tmp_path / "one"), make(tmp_path / "b", BATCHES[:1], log_id="f" * 32))
     assert result.exit_code == 7
     assert "FAILED, another log than one\n" in result.stdout
@@ -268,7 +268,7 @@ def test_a_copy_of_segments_alone_can_be_checked(tmp_path, master):
 
 
 @pytest.mark.parametrize("name", ["none", "empty", "file"])
-def test_what_is_no_data_directory_is_the_environment(tmp_path, name):
+def test_path_that_is_not_a_data_directory_exits_1(tmp_path, name):
     (tmp_path / "empty").mkdir()
     (tmp_path / "file").touch()
     result = verify(tmp_path / name)
@@ -277,12 +277,12 @@ def test_what_is_no_data_directory_is_the_environment(tmp_path, name):
     assert result.stderr.count("\n") == 1
 
 
-def test_as_one_document_directories_are_an_array(tmp_path):
+def test_json_output_is_one_array(tmp_path):
     result = verify(make(tmp_path / "a"), make(tmp_path / "b"), "-o", "json")
     assert [one["ok"] for one in json.loads(result.stdout)] == [True, True]
 
 
-def test_json_is_an_object_a_directory(tmp_path):
+def test_json_flag_prints_one_object_per_directory(tmp_path):
     good, bad = make(tmp_path / "good"), make(tmp_path / "bad")
     flip(segment(bad), 5)
     result = verify(good, bad, "--json")
@@ -293,7 +293,7 @@ def test_json_is_an_object_a_directory(tmp_path):
     assert second["damage"][0].items() >= {"first_id": 1, "segment": SEGMENT, "offset": 0}.items()
 
 
-def test_nothing_is_written_to_what_is_checked(master):
+def test_verify_modifies_no_files(master):
     with segment(master).open("ab") as stream:
         stream.write(b'{"id":7,')
 
@@ -306,7 +306,7 @@ def test_nothing_is_written_to_what_is_checked(master):
     assert all_files() == before
 
 
-def test_every_difference_in_bytes_is_found_where_it_is(tmp_path):
+def test_comparison_finds_the_offset_of_a_changed_byte(tmp_path):
     """Also one that both hash chains would agree to, if that were possible."""
     one, other = (verify_directory(str(make(tmp_path / name))) for name in ("one", "other"))
     assert difference(one, other) is None
@@ -319,7 +319,7 @@ def test_every_difference_in_bytes_is_found_where_it_is(tmp_path):
         assert (found.segment, found.offset) == (SEGMENT, offset)
 
 
-def test_the_directory_above_data_directories_is_answered_with_what_was_meant(tmp_path):
+def test_parent_of_data_directories_gets_a_suggestion(tmp_path):
     make(tmp_path / "data" / "master")
     with pytest.raises(StorageError, match=r"did you mean .*data/\* \?"):
         verify_directory(str(tmp_path / "data"))
@@ -328,7 +328,7 @@ def test_the_directory_above_data_directories_is_answered_with_what_was_meant(tm
     assert "did you mean" not in str(raised.value)
 
 
-def test_a_log_without_its_oldest_segments_is_good_from_the_first_one_on(tmp_path):
+def test_log_without_its_oldest_segments_verifies_from_its_first_entry(tmp_path):
     batches = [[b'"%d"' % n] for n in range(50)]
     whole = make(tmp_path / "whole", batches, segment_bytes_max=3000)
     later = make(tmp_path / "later", batches, segment_bytes_max=3000)

@@ -42,7 +42,7 @@ def piped():
     os.close(piped.writer)
 
 
-def test_lines_arrive_in_order_and_all_of_them_before_the_end(piped):
+def test_all_lines_are_written_in_order_before_finish_returns(piped):
     lines = [str(number) for number in range(5000)]
     for line in lines:
         piped.write(line)
@@ -50,9 +50,7 @@ def test_lines_arrive_in_order_and_all_of_them_before_the_end(piped):
     assert piped.read_until("4999") == lines
 
 
-def test_what_a_paused_reader_does_not_take_is_counted_and_told_once_it_reads_on(
-    piped, monkeypatch
-):
+def test_lines_dropped_for_a_paused_reader_are_counted_and_reported(piped, monkeypatch):
     monkeypatch.setattr(process, "HELD_BYTES_MAX", 100_000)
     for number in range(5000):
         piped.write(f"{number:099}")
@@ -71,7 +69,7 @@ def test_what_a_paused_reader_does_not_take_is_counted_and_told_once_it_reads_on
 
 
 @pytest.mark.skipif(not Path("/dev/full").exists(), reason="this system has no /dev/full")
-def test_what_a_full_disk_refuses_is_counted_and_told_once_it_has_space(piped):
+def test_lines_dropped_on_a_full_disk_are_counted_and_reported(piped):
     pipe = os.dup(piped.writer)
     full = os.open("/dev/full", os.O_WRONLY)
     os.dup2(full, piped.writer)
@@ -84,7 +82,7 @@ def test_what_a_full_disk_refuses_is_counted_and_told_once_it_has_space(piped):
     os.close(pipe)
 
 
-def test_the_end_waits_for_a_paused_reader_a_short_time(piped, monkeypatch):
+def test_finish_waits_only_briefly_for_a_paused_reader(piped, monkeypatch):
     monkeypatch.setattr(process, "END_WITHIN_S", 0.05)
     piped.file.write(bytes(1_000_000))
     began = time.monotonic()
@@ -105,7 +103,7 @@ print(open("/proc/self/status").read())
 
 
 @pytest.mark.skipif(not Path("/proc/self/status").exists(), reason="needs Linux's /proc/PID/status")
-def test_the_table_of_files_need_not_grow_while_the_node_serves():
+def test_file_descriptor_table_is_preallocated():
     """It would hold up the event loop each time, for the node's threads share it."""
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     assert hard == resource.RLIM_INFINITY or hard >= MANY, "the limit of this machine is too low"

@@ -69,23 +69,23 @@ def test_a_cluster_can_be_a_master_alone():
     assert [node.name for node in plan(secondaries=0)] == ["master"]
 
 
-def test_what_is_set_for_one_node_does_not_reach_the_others():
+def test_node_settings_in_the_environment_are_not_inherited():
     assert environment_of_nodes({"REPLOG_PORT": "1", "PATH": "/bin"}) == {"PATH": "/bin"}
 
 
 @pytest.mark.parametrize(
     "text", ["1", "0=1", "3=1", "1=-1", "1=x", "=", "1=nan", "1=inf", "1=3600.1"]
 )
-def test_a_delay_that_is_none_is_usage(text):
+def test_invalid_delay_is_a_usage_error(text):
     with pytest.raises(CommandError, match="expected N=SECONDS"):
         parse_delays([text], secondaries=2)
 
 
-def test_delays_are_by_the_number_of_the_secondary():
+def test_delays_are_keyed_by_secondary_number():
     assert parse_delays(["1=2.0", "2=0"], secondaries=2) == {1: 2.0, 2: 0.0}
 
 
-def test_a_taken_port_is_one_line_and_starts_nothing(tmp_path):
+def test_port_in_use_prints_one_error_and_starts_nothing(tmp_path):
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         taken.listen()
@@ -113,9 +113,7 @@ ONE_RUNS = """secondary-1 of {0} runs already, and master not. Start what is mis
 @pytest.mark.parametrize(
     ("held", "said"), [(["master", "secondary-1"], ALL_RUN), (["secondary-1"], ONE_RUNS)]
 )
-def test_beside_what_runs_already_nothing_is_started_and_what_is_missing_is_told(
-    tmp_path, held, said
-):
+def test_up_starts_nothing_beside_running_nodes_and_names_the_missing_ones(tmp_path, held, said):
     for name in ("master", "secondary-1"):
         (tmp_path / name).mkdir()
         (tmp_path / name / "lock").touch()
@@ -129,7 +127,7 @@ def test_beside_what_runs_already_nothing_is_started_and_what_is_missing_is_told
     assert result.stderr == f"replog: {said.format(tmp_path, port, port + 1)}\n"
 
 
-def test_what_is_missing_starts_where_the_others_look_for_it(tmp_path):
+def test_commands_for_missing_nodes_use_the_stored_member_ports(tmp_path):
     """Whatever options this call has: a master on other ports would take appends alone."""
     running = tmp_path / "secondary-1"
     running.mkdir()
@@ -148,7 +146,7 @@ def test_what_is_missing_starts_where_the_others_look_for_it(tmp_path):
     )
 
 
-def test_two_that_run_already_are_named_in_one_line(tmp_path):
+def test_two_running_nodes_are_named_in_one_line(tmp_path):
     nodes = [PlannedNode(name, 1, str(tmp_path / name), ()) for name in ("a", "b", "c")]
     for node in nodes:
         Path(node.data_dir).mkdir()
@@ -160,9 +158,7 @@ def test_two_that_run_already_are_named_in_one_line(tmp_path):
     refuse_running(nodes, "data")
 
 
-def test_what_is_to_be_typed_is_the_command_that_make_runs_where_no_path_leads_to_it(
-    monkeypatch, tmp_path
-):
+def test_printed_commands_use_the_venv_path_when_replog_is_not_on_the_path(monkeypatch, tmp_path):
     monkeypatch.setattr("sys.argv", [".venv/bin/replog", "up"])
     monkeypatch.setenv("PATH", str(tmp_path))
     assert plan()[0].command_for_people().startswith(".venv/bin/replog serve --role secondary ")
@@ -184,7 +180,7 @@ def test_what_is_to_be_typed_is_the_command_that_make_runs_where_no_path_leads_t
     assert plan()[0].command_for_people().startswith("replog serve --role secondary ")
 
 
-def test_the_command_that_make_sets_up_runs_through_a_link_and_knows_what_was_typed(tmp_path):
+def test_command_run_through_a_symlink_prints_the_invoked_path(tmp_path):
     command = tmp_path / "bin" / "replog"
     command.parent.mkdir()
     command.symlink_to(Path(sys.executable).with_name("replog"))
@@ -200,7 +196,7 @@ def test_the_command_that_make_sets_up_runs_through_a_link_and_knows_what_was_ty
     assert done.stderr.endswith(": bin/replog up --port PORT\n"), done.stderr
 
 
-def test_ports_are_taken_all_or_none():
+def test_ports_are_bound_all_or_none():
     with socket.socket() as trial:
         trial.bind(("127.0.0.1", 0))
         trial.listen()
@@ -226,7 +222,7 @@ def test_ports_are_taken_all_or_none():
         ["--room", "127.0.0.1"],
     ],
 )
-def test_wrong_flags_are_usage(arguments):
+def test_invalid_flags_are_a_usage_error(arguments):
     assert invoke("up", *arguments).exit_code == 2
 
 
@@ -244,18 +240,18 @@ def ready(node):
         (Answer(b"<html>", status=500), "is not ready"),
     ],
 )
-def test_a_node_is_ready_when_it_says_so(answer, reasons):
+def test_readiness_is_taken_from_the_response_of_the_node(answer, reasons):
     with scripted_node() as node:
         node.answers = [answer]
         assert ready(node) == reasons
 
 
-def test_a_node_that_is_not_there_is_not_ready():
+def test_unreachable_node_is_not_ready():
     node = gone_node()
     assert ready(node) == "away"
 
 
-def test_who_waits_long_is_told_why_and_nothing_once_all_are_ready(monkeypatch, capfd):
+def test_slow_startup_prints_its_reason_once(monkeypatch, capfd):
     monkeypatch.setattr(supervisor, "EXPLAIN_AFTER_S", -1)
     with scripted_node() as node:
         no_log = Answer(json.dumps({"reasons": ["no log"]}).encode(), status=503)
@@ -268,9 +264,7 @@ def test_who_waits_long_is_told_why_and_nothing_once_all_are_ready(monkeypatch, 
     assert capfd.readouterr().err == f"not ready yet: {node.url}: no log\n"
 
 
-def test_a_node_that_cannot_start_is_tried_again_a_few_times_and_then_left_to_people(
-    monkeypatch, tmp_path, capfd
-):
+def test_failing_node_is_restarted_a_few_times_and_then_left_stopped(monkeypatch, tmp_path, capfd):
     paused = []
 
     async def pause(node, status, seconds):
@@ -297,7 +291,7 @@ def test_a_node_that_cannot_start_is_tried_again_a_few_times_and_then_left_to_pe
     assert said.count("Start it again, in another terminal, with:\n    replog serve") == 1
 
 
-def test_without_a_master_a_death_says_what_becomes_of_appends(capfd):
+def test_death_of_the_master_explains_the_effect_on_appends(capfd):
     node = PlannedNode("master", free_ports(1)[0], "data", ())
     cluster = supervisor.Supervisor([node], data_dir="data", is_fresh=False)
     asyncio.run(cluster._pause(node, -signal.SIGKILL, 0.1))
@@ -329,7 +323,7 @@ def ends_of(*codes, within_s):
     return asyncio.run(story())
 
 
-def test_processes_are_asked_to_end(capfd):
+def test_processes_are_stopped_with_sigterm(capfd):
     assert ends_of(WILLING, WILLING, within_s=DEADLINE_S) == [-15, -15]
     assert ends_of(within_s=DEADLINE_S) == []
     assert capfd.readouterr().err == ""
@@ -346,13 +340,13 @@ def test_a_process_that_ends_between_two_signals_keeps_its_exit_status(monkeypat
     assert ends_of(WILLING, WILLING, within_s=DEADLINE_S) == [-15, -15]
 
 
-def test_processes_that_do_not_listen_are_killed_and_named(capfd):
+def test_processes_that_ignore_sigterm_are_killed_and_named(capfd):
     assert ends_of(UNWILLING, UNWILLING, within_s=0.1) == [-9, -9]
     said = [f"node {number} did not end within 0.1 s: killed" for number in (0, 1)]
     assert capfd.readouterr().err.splitlines() == said
 
 
-def test_a_node_has_the_time_for_its_stop_that_it_gives_itself():
+def test_supervisor_stop_timeout_exceeds_that_of_a_node():
     parts = (server.STOP_GRACE_S, server._CLOSE_S, CLOSE_WITHIN_S, STOP_WITHIN_S)
     assert sum(parts) < supervisor.STOP_WITHIN_S < 1, parts
 
@@ -385,7 +379,7 @@ def test_fresh_deletes_nothing_while_a_node_runs_on_it(tmp_path):
     assert list(tmp_path.iterdir()) == []
 
 
-def test_fresh_deletes_nothing_where_a_node_has_a_disk_of_its_own(tmp_path):
+def test_fresh_deletes_nothing_when_a_node_directory_is_a_symlink(tmp_path):
     for name in ("data/master", "disk"):
         (tmp_path / name).mkdir(parents=True)
         (tmp_path / name / "node.json").touch()
