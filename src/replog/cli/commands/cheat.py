@@ -17,7 +17,7 @@ SHEET = """\
 # Append, at the master
   # only if nobody appended since id {last}
   curl -H 'If-Match: "{last}"' -d '{"message":"next"}' {master}/logs
-  # one entry, held by all nodes
+  # one entry, with the default write concern
   curl -d '{"message":"hello"}' {master}/logs
   # held by a majority, waiting 5 s at the most
   curl -d '{"message":"hello","w":"majority","timeout":5}' {master}/logs
