@@ -1,5 +1,5 @@
-# Alerts for Prometheus. docs/operations/monitoring.md says what to do at each, and how to scrape the nodes:
-# the job must be named "replog".
+# Alerts for Prometheus. docs/operations/monitoring.md explains each alert and how to scrape the nodes.
+# The job must be named "replog".
 groups:
   - name: replog
     rules:
@@ -9,10 +9,10 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
+          summary: "{{ $labels.instance }} is unreachable"
 
-      # Of each cluster that had a node to ask within the last hour: where all are gone, no figure
-      # says that there is no master.
+      # This checks every cluster that had a scrape target in the last hour, because no metric
+      # reports a missing master once all nodes are gone.
       - alert: ReplogNoMaster
         expr: >-
           count by (job, namespace, cluster) (last_over_time(up{job="replog"}[1h]))
@@ -22,9 +22,9 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "No node of {{ or $labels.cluster $labels.job }} takes appends"
+          summary: "No node of {{ or $labels.cluster $labels.job }} accepts appends"
 
-      # A copy is stuck where it lacks entries, and its last id (the master's less the lag) stays.
+      # A secondary is stuck if it lags and its last id (the master's minus the lag) does not change.
       - alert: ReplogCopyStuck
         expr: >-
           replog_peer_up == 0
@@ -36,9 +36,9 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.peer }} gets no entries from its master {{ $labels.instance }}"
+          summary: "{{ $labels.peer }} receives no entries from its master {{ $labels.instance }}"
 
-      # Its place is the last id less its lag. Leave out by name those that run once a day.
+      # A consumer's offset is the last id minus its lag. Exclude consumers that run only once a day.
       - alert: ReplogConsumerStuck
         expr: >-
           replog_consumer_failed_entries > 0
@@ -50,7 +50,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "The consumer {{ $labels.consumer }} stands still, or has set entries aside"
+          summary: "The consumer {{ $labels.consumer }} is making no progress, or has failed entries"
 
       # Less than 100 MB counts as full: busy nodes write that in seconds.
       - alert: ReplogDiskFills
@@ -59,7 +59,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "The disk of {{ $labels.instance }} is full within a day"
+          summary: "The disk of {{ $labels.instance }} will be full within a day"
 
       - alert: ReplogDamage
         expr: replog_damaged_entries > 0
@@ -67,25 +67,25 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }} holds {{ $value }} entries that do not verify"
+          summary: "{{ $labels.instance }} holds {{ $value }} entries that fail verification"
 
-      # The bound is that of etcd's alert etcdHighFsyncDurations.
+      # The threshold is the same as in etcd's alert etcdHighFsyncDurations.
       - alert: ReplogSlowSync
         expr: histogram_quantile(0.99, rate(replog_sync_duration_seconds_bucket[5m])) > 0.5
         for: 10m
         labels:
           severity: warning
         annotations:
-          summary: "The disk of {{ $labels.instance }} takes {{ $value | humanizeDuration }} to sync"
+          summary: "The disk of {{ $labels.instance }} takes {{ $value | humanizeDuration }} to fsync"
 
       - alert: ReplogCertificateEnds
         expr: replog_certificate_expiry_timestamp_seconds - time() < 14 * 24 * 3600
         labels:
           severity: warning
         annotations:
-          summary: "The certificate of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}"
+          summary: "The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
 
-      # For the notary's keeper, not for the administrators of the nodes: its job is named `notary`.
+      # Send these to the notary's operator, not to the nodes' administrators. The job is `notary`.
       - alert: ReplogNotaryForked
         expr: replog_notary_forked > 0
         labels:
@@ -99,4 +99,4 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "The notary {{ $labels.instance }} signs nothing"
+          summary: "The notary {{ $labels.instance }} is not signing"

@@ -1,11 +1,11 @@
-"""Personal data in a log that never forgets: each person's is encrypted, and the key is deleted.
+"""Crypto-shredding: encrypt each person's data with its own key, and delete the key to erase it.
 
     .venv/bin/python examples/forget.py keys add ada "lives in Pisa"
     .venv/bin/python examples/forget.py keys read
     .venv/bin/python examples/forget.py keys forget ada
 
-The nodes are those that REPLOG_URL names, with commas between, or http://127.0.0.1:8000. `keys` is
-a folder with one key for each person: keep it, and its backups, apart from those of the log.
+REPLOG_URL lists the nodes, separated by commas. The default is http://127.0.0.1:8000. `keys` is a
+directory with one key per person. Store and back it up separately from the log.
 """
 
 import os
@@ -19,7 +19,7 @@ from replog import Client
 
 
 def add(client: Client, keys: Path, person: str, text: str) -> None:
-    """Append what is said of a person, under a number that tells nothing."""
+    """Append encrypted text about a person, under a random pseudonym."""
     path = keys / person
     if not path.exists():
         path.write_text(f"{uuid4()} {Fernet.generate_key().decode()}")
@@ -29,15 +29,15 @@ def add(client: Client, keys: Path, person: str, text: str) -> None:
 
 
 def read(client: Client, keys: Path) -> None:
-    """Print all that can still be read."""
+    """Print each entry, decrypted if its key still exists."""
     known = {path.read_text().split()[0]: path for path in keys.iterdir()}
     for entry in client.read(topic="people"):
-        said = entry.json()
-        path = known.get(said["person"])
+        record = entry.json()
+        path = known.get(record["person"])
         if path is None:
             print(f"{entry.id}\tforgotten")
         else:
-            text = Fernet(path.read_text().split()[1]).decrypt(said["secret"]).decode()
+            text = Fernet(path.read_text().split()[1]).decrypt(record["secret"]).decode()
             print(f"{entry.id}\t{path.name}\t{text}")
 
 
@@ -48,7 +48,7 @@ def main(folder: str, command: str, person: str = "", text: str = "") -> None:
         if command == "add":
             add(client, keys, person, text)
         elif command == "forget":
-            (keys / person).unlink()  # nobody can read it any more, in no copy of the log
+            (keys / person).unlink()  # the data is now unreadable in every copy of the log
         else:
             read(client, keys)
 

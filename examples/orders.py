@@ -26,11 +26,11 @@ NEXT = {
     "shipped": set(),
     "cancelled": set(),
 }
-"""The events that an order takes in each state: an event has the name of the state after it."""
+"""The events that are valid in each state. An event is named after the state that it leads to."""
 
 
 def state_after(events: Iterable[Entry]) -> tuple[str, int]:
-    """Return where the events lead, and the last id. An order ignores what it does not take."""
+    """Return the order's state and last id after `events`. Invalid events are ignored."""
     state, last_id = "new", 0
     for entry in events:
         state = entry.message if entry.message in NEXT[state] else state
@@ -39,25 +39,25 @@ def state_after(events: Iterable[Entry]) -> tuple[str, int]:
 
 
 def record(client: Client, order: str, event: str) -> None:
-    """Append an event to an order; SystemExit where the order does not take it."""
-    moved_on_to = None
+    """Append an event to an order, or raise SystemExit if its state does not allow the event."""
+    min_id = None
     while True:
-        state, last_id = state_after(client.read(topic=order, min_id=moved_on_to))
+        state, last_id = state_after(client.read(topic=order, min_id=min_id))
         if event not in NEXT[state]:
             raise SystemExit(f"{order} is {state}, and cannot be {event}")
         try:
             client.append(event, topic=order, expect=last_id, w="majority")
         except PreconditionFailedError as error:
-            moved_on_to = error.last_id  # somebody was faster: the decision is made anew
+            min_id = error.last_id  # another writer came first: decide again
         else:
             return
 
 
 def place(client: Client, order: str, product: str) -> None:
     """Reserve one item and place the order in one atomic step: both are stored, or neither."""
-    moved_on_to = None
+    min_id = None
     while True:
-        state, order_id = state_after(client.read(topic=order, min_id=moved_on_to))
+        state, order_id = state_after(client.read(topic=order, min_id=min_id))
         if "placed" not in NEXT[state]:
             raise SystemExit(f"{order} is {state}, and cannot be placed")
         changes = list(client.read(topic=product, level="master"))
@@ -71,18 +71,18 @@ def place(client: Client, order: str, product: str) -> None:
                 w="majority",
             )
         except PreconditionFailedError as error:
-            moved_on_to = error.last_id
+            min_id = error.last_id
         else:
             return
 
 
 def mail(client: Client) -> None:
-    """Tell customers of each event. The log keeps the place: the next start goes on there."""
+    """Notify customers of each event. The cluster stores the offset, so a restart resumes."""
 
     def send(entry: Entry) -> None:
         print(f"{entry.id}: {entry.topic} is {entry.message}", flush=True)
 
-    print("a mail for each event; Ctrl-C ends it", flush=True)
+    print("a mail for each event; Ctrl-C stops it", flush=True)
     client.consume("mailer", send, topic="order-*")
 
 

@@ -2,10 +2,10 @@
 
     .venv/bin/python examples/relay.py warehouse.db
 
-The nodes are those that REPLOG_URL names, with commas between, or http://127.0.0.1:8000.
+REPLOG_URL lists the nodes, separated by commas. The default is http://127.0.0.1:8000.
 
-The database keeps the relay's place, which moves in the transaction that stores the parcel. So both
-are there or neither, wherever the relay is killed, and also where two of them run.
+The relay stores its offset in the database, in the same transaction as the parcel. Both are stored
+or neither, even if the relay is killed or two relays run at once.
 """
 
 import os
@@ -32,11 +32,11 @@ def relay(client: Client, database: sqlite3.Connection) -> None:
             if moved.rowcount and entry.message == "paid":
                 database.execute("INSERT INTO parcels (address) VALUES (?)", [entry.topic])
 
-    def place() -> int:
+    def offset() -> int:
         return database.execute("SELECT last_id FROM place").fetchone()[0]
 
-    print(f"goes on behind entry {place()}; Ctrl-C ends it", flush=True)
-    client.consume("relay", handle, after=place)
+    print(f"resuming after entry {offset()}; Ctrl-C stops it", flush=True)
+    client.consume("relay", handle, after=offset)
 
 
 if __name__ == "__main__":

@@ -192,7 +192,7 @@ class PoweredCluster:
         """Return when a node ended by itself, and said in one line what the disk did."""
         status = self.cluster.node[node].wait_ended()
         words = self.cluster.node[node].said()[before:]
-        last = [line for line in words.splitlines() if "the node ends: " in line]
+        last = [line for line in words.splitlines() if "the node is exiting: " in line]
         if status in {0, -signal.SIGKILL} or len(last) != 1 or "Input/output error" not in last[0]:
             raise Violation(f"{node} ended with {status} on a dead disk, and said: {words}")
 

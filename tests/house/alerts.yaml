@@ -2,7 +2,7 @@
 rule_files: [../../deploy/alerts.yaml]
 evaluation_interval: 1m
 tests:
-  - name: a node that does not answer
+  - name: a node that is unreachable
     interval: 1m
     input_series:
       - series: up{job="replog", instance="a"}
@@ -15,7 +15,7 @@ tests:
         alertname: ReplogNodeDown
         exp_alerts:
           - exp_labels: {job: replog, instance: a, severity: warning}
-            exp_annotations: {summary: a does not answer}
+            exp_annotations: {summary: a is unreachable}
 
   - name: a new master takes over in one cluster, and none in the other
     interval: 1m
@@ -44,7 +44,7 @@ tests:
         alertname: ReplogNoMaster
         exp_alerts:
           - exp_labels: {job: replog, cluster: ill, severity: critical}
-            exp_annotations: {summary: No node of ill takes appends}
+            exp_annotations: {summary: No node of ill accepts appends}
 
   - name: nodes whose targets have a pod each, all of which go away in one cluster
     interval: 1m
@@ -74,7 +74,7 @@ tests:
         alertname: ReplogNoMaster
         exp_alerts:
           - exp_labels: {job: replog, namespace: gone, severity: critical}
-            exp_annotations: {summary: No node of replog takes appends}
+            exp_annotations: {summary: No node of replog accepts appends}
       - {<<: *gone, eval_time: 60m}
       - {eval_time: 70m, alertname: ReplogNoMaster}
 
@@ -92,7 +92,7 @@ tests:
         alertname: ReplogNoMaster
         exp_alerts:
           - exp_labels: {job: replog, severity: critical}
-            exp_annotations: {summary: No node of replog takes appends}
+            exp_annotations: {summary: No node of replog accepts appends}
 
   - name: copies that are away, stuck, behind but moving, and level on a quiet log
     interval: 1m
@@ -116,9 +116,9 @@ tests:
         alertname: ReplogCopyStuck
         exp_alerts:
           - exp_labels: {job: replog, instance: m, peer: away, severity: warning}
-            exp_annotations: {summary: away gets no entries from its master m}
+            exp_annotations: {summary: away receives no entries from its master m}
           - exp_labels: {job: replog, instance: m, peer: stuck, severity: warning}
-            exp_annotations: {summary: stuck gets no entries from its master m}
+            exp_annotations: {summary: stuck receives no entries from its master m}
 
   - name: consumers that stand still, move, are done, and have set something aside for a while
     interval: 1m
@@ -139,16 +139,16 @@ tests:
         exp_alerts:
           - exp_labels: {job: replog, instance: m, consumer: still, severity: warning}
             exp_annotations:
-              summary: The consumer still stands still, or has set entries aside
+              summary: The consumer still is making no progress, or has failed entries
           - exp_labels: {job: replog, instance: m, consumer: done, severity: warning}
             exp_annotations:
-              summary: The consumer done stands still, or has set entries aside
+              summary: The consumer done is making no progress, or has failed entries
       - eval_time: 30m
         alertname: ReplogConsumerStuck
         exp_alerts:
           - exp_labels: {job: replog, instance: m, consumer: still, severity: warning}
             exp_annotations:
-              summary: The consumer still stands still, or has set entries aside
+              summary: The consumer still is making no progress, or has failed entries
 
   - name: disks that fill within a day, later, and are full already
     interval: 10m
@@ -164,9 +164,9 @@ tests:
         alertname: ReplogDiskFills
         exp_alerts:
           - exp_labels: {job: replog, instance: soon, severity: warning}
-            exp_annotations: {summary: The disk of soon is full within a day}
+            exp_annotations: {summary: The disk of soon will be full within a day}
           - exp_labels: {job: replog, instance: full, severity: warning}
-            exp_annotations: {summary: The disk of full is full within a day}
+            exp_annotations: {summary: The disk of full will be full within a day}
 
   - name: damage that stays, and damage that is repaired at once
     interval: 1m
@@ -180,7 +180,7 @@ tests:
         alertname: ReplogDamage
         exp_alerts:
           - exp_labels: {job: replog, instance: a, severity: critical}
-            exp_annotations: {summary: a holds 7 entries that do not verify}
+            exp_annotations: {summary: a holds 7 entries that fail verification}
 
   - name: a disk of which every fiftieth sync takes over a second, and one that is well
     interval: 1m
@@ -202,7 +202,7 @@ tests:
         alertname: ReplogSlowSync
         exp_alerts:
           - exp_labels: {job: replog, instance: slow, severity: warning}
-            exp_annotations: {summary: The disk of slow takes 1.5s to sync}
+            exp_annotations: {summary: The disk of slow takes 1.5s to fsync}
 
   - name: certificates that end in 13 and 15 days
     interval: 1m
@@ -216,7 +216,7 @@ tests:
         alertname: ReplogCertificateEnds
         exp_alerts:
           - exp_labels: {job: replog, instance: soon, severity: warning}
-            exp_annotations: {summary: The certificate of soon ends in 13d 0h 0m 0s}
+            exp_annotations: {summary: The certificate of soon expires in 13d 0h 0m 0s}
 
   - name: a notary that found another log, one that no node answers, one that is down, one that is well
     interval: 1m
@@ -244,6 +244,6 @@ tests:
         alertname: ReplogNotarySilent
         exp_alerts:
           - exp_labels: {job: notary, instance: alone, severity: critical}
-            exp_annotations: {summary: The notary alone signs nothing}
+            exp_annotations: {summary: The notary alone is not signing}
           - exp_labels: {job: notary, instance: down, severity: critical}
-            exp_annotations: {summary: The notary down signs nothing}
+            exp_annotations: {summary: The notary down is not signing}

@@ -95,7 +95,7 @@ async def test_leftover_take_over_flag_has_no_further_effect(nodes, caplog):
     for _ in range(2):
         old = await nodes.master("s2", name="s1", take_over=True)
         await superseded(old)
-        assert "--take-over decided at an earlier start" in caplog.text
+        assert "--take-over was applied at an earlier start" in caplog.text
         await nodes.stop("s1")
     assert status(second) == "ok"
     await nodes.master("s2", name="s1")
@@ -152,7 +152,7 @@ async def test_restore_reports_unreachable_and_empty_nodes(nodes, tmp_path):
     with pytest.raises(RestoreError, match="connection refused"):
         await restore(nodes.url("nobody"), target)
     await nodes.secondary("empty")
-    with pytest.raises(RestoreError, match="name one that does"):
+    with pytest.raises(RestoreError, match="use --from with one that does"):
         await restore(nodes.url("empty"), target)
     await filled(nodes, "s1", entries=1)
     with pytest.raises(RestoreError, match="a master"):
@@ -204,7 +204,7 @@ async def test_restore_requires_a_secondary_added_while_the_source_was_down(node
     for name in ("master", "s3"):
         await nodes.stop(name)
     await nodes.secondary("s1")
-    with pytest.raises(RestoreError, match=f"cannot ask {nodes.url('s3')}"):
+    with pytest.raises(RestoreError, match=f"cannot query {nodes.url('s3')}"):
         await restore(nodes.url("s1"), str(tmp_path / "restored"))
 
 
@@ -259,7 +259,7 @@ async def test_forced_restore_uses_the_named_node_when_histories_diverge(nodes, 
             await master.acknowledged(first.head)
             await master.send(CommitUpdate(Epoch(1), EntryId(1)))
             await until(partial(shows_one, nodes.running[name]), "it knows that")
-    with pytest.raises(RestoreError, match="different entries under one id"):
+    with pytest.raises(RestoreError, match="different entries under the same id"):
         await restore(nodes.url("s1"), str(tmp_path / "restored"))
     await restore(nodes.url("s1"), str(tmp_path / "restored"), force=True)
     (segment,) = (tmp_path / "restored" / "segments").iterdir()
@@ -326,7 +326,7 @@ async def test_restore_drops_entries_hidden_by_damage_only_when_forced(nodes, tm
         rot(directories[name], message)
         await nodes.secondary(name)
     target = str(tmp_path / "restored")
-    with pytest.raises(RestoreError, match=r"went to entry 8, and .* behind entry 5"):
+    with pytest.raises(RestoreError, match=r"went to entry 8, but the entries after 5 are damaged"):
         await restore(nodes.url("s1"), target)
     assert (await restore(nodes.url("s1"), target, force=True)).last_id == 5
     master = await nodes.master("s1", "s2", name="restored", accept_loss=True)

@@ -26,7 +26,7 @@ async def says_so(node):
     """Return when health and readiness name the disk."""
     await until(lambda: node.node.health().status == "disk-hangs", "the disk is named")
     [reason] = node.node.readiness()
-    assert reason.startswith("the disk has not answered for ")
+    assert reason.startswith("the disk has not responded for ")
 
 
 def has_writer():
@@ -112,5 +112,5 @@ def test_file_descriptor_exhaustion_and_recovery_are_each_logged_once(caplog):
     machine.look()
     assert machine.trouble is None
     begins, ends = (record.getMessage() for record in caplog.records)
-    assert "new connections are closed without an answer" in begins
+    assert "new connections are closed without a response" in begins
     assert ends.startswith("out-of-files: over")

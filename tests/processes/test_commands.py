@@ -130,7 +130,7 @@ def _measure(cluster: ProcessCluster, *, last_id: int) -> None:
         told = dict(zip(head, row, strict=True))
         assert told["ENTRIES"] == str(entries)
         assert {"P50 (MEDIAN)", "P99", "ENTRIES/S"} <= set(head)
-        assert "machine of the clients: " in shown.stderr
+        assert "client machine: " in shown.stderr
         is_read = arguments[0] == "read"
         assert ("fsync" in shown.stderr, told["W"] == "-") == (not is_read, is_read)
         last_id += 0 if is_read else entries
@@ -178,7 +178,7 @@ def test_interrupted_append_reports_what_may_be_stored_and_where_to_look(
         lines.interrupt()
         assert (lines.end(), lines.printed()) == (130, "1\n")
     assert without_waiting(lines.said()).startswith(
-        "stopped: stored last: line 1, as id 1; line 2 was under way and may be stored: look"
+        "stopped: stored last: line 1, as id 1; line 2 was already sent and may be stored: check"
     )
     assert looked_up(lines.said()) == "2\tb\n"
 
@@ -187,7 +187,7 @@ def test_interrupted_append_reports_what_may_be_stored_and_where_to_look(
     three.interrupt()
     assert (three.end(), three.printed()) == (130, "")
     told = without_waiting(three.said())
-    assert told.startswith("stopped: the entry was under way and may be stored; look before")
+    assert told.startswith("stopped: the entry was already sent and may be stored; look before")
     assert looked_up(told).splitlines()[-1] == "3\tthree"
 
     four = Command(tmp_path, "append", "four", "--url", url)
@@ -195,7 +195,7 @@ def test_interrupted_append_reports_what_may_be_stored_and_where_to_look(
     cluster.kill(MASTER)
     assert (four.end(), four.printed()) == (5, "")
     told = four.said()
-    assert "not, which it can tell once it answers; look before you append it again:" in told
+    assert "not; the node can tell once it is reachable; check before you append it again:" in told
     cluster.start(MASTER)
     wait_until(lambda: answers(f"{url}/livez"), "it is back")
     assert looked_up(told).splitlines()[-1] == "4\tfour"
@@ -214,7 +214,7 @@ def test_commands_name_a_missing_node_and_resume_when_it_returns(
     told, hint = pending.stderr.splitlines()
     assert told.startswith(f"… 2 is stored on 2 of 3 nodes, not yet on {cluster.url(S2)}")
     doctor = f"`replog doctor --url {url}` says what to do"
-    assert told.endswith(f"It gets there once it can be reached ({doctor}).")
+    assert told.endswith(f"It will be replicated once the node is reachable ({doctor}).")
     assert hint == f"  wait for it:  replog acks 2 -w 3 --url {url}"
     assert invoke("acks", "2", "--wait", "0", "--url", url).exit_code == 4
 

@@ -148,7 +148,7 @@ def test_relay_creates_one_parcel_per_paid_order_despite_kills(
     cluster.start(MASTER)
     relay_until(PAID)
     assert parcels_in(path) == orders
-    assert said.read_text().count("goes on behind entry") == KILLS + 1
+    assert said.read_text().count("resuming after entry") == KILLS + 1
 
 
 def test_second_relay_on_the_same_database_waits_for_the_first(

@@ -104,7 +104,7 @@ def test_paused_terminal_full_disk_and_other_encoding_do_not_block_the_node(
         assert call("POST", f"{url}/logs", body='{"message":"ö😀"}').status_code == 200
         status, said = on_a_full_disk(tmp_path, "get", "--url", url)
         assert (status, said.count("\n")) == (1, 1), said
-        assert "the output cannot be written" in said
+        assert "cannot write the output" in said
         _, said = on_a_full_disk(tmp_path, "append", "x", "--url", url)
         assert "entry 2 is stored" in said
         _, said = on_a_full_disk(tmp_path, "append", "-", "--url", url, given="a\nb\n")

@@ -116,7 +116,7 @@ def test_one_of_competing_conditional_appends_wins_across_failovers(
             electing.start(fallen)
             wait_live(electing, fallen)
             electing.wait_voting()
-            told = "the nodes of this log elect their master: write_concern=majority\n"
+            told = "failover is enabled: write_concern=majority\n"
             assert told in electing.node[fallen].said(), "before it hears of any other node"
     finally:
         for writer in writers:

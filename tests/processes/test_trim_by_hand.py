@@ -47,10 +47,10 @@ def test_manual_trim_previews_ends_affected_streams_and_expires_keys(
                 client.append(LARGE)
 
             done = trim_at_a_terminal("--to", "2", "--url", cluster.master.url, answer="")
-            assert "the oldest one has entries 1 to 2\n" in done[1]
+            assert "the oldest has entries 1 to 2\n" in done[1]
             wish = ("--to", "3", "--url", cluster.master.url)
             status, said = trim_at_a_terminal(*wish, answer="n\n")
-            assert (status, "entries 1 to 2 go (" in said) == (1, True), said
+            assert (status, "entries 1 to 2 will be deleted (" in said) == (1, True), said
             assert client.get(1).message == "paid", "nothing is deleted before the answer"
             status, said = trim_at_a_terminal(*wish, answer="y\n")
             assert (status, "the log begins with entry 3" in said) == (0, True), said

@@ -151,7 +151,7 @@ def test_tutorial_cells_print_the_documented_output(tmp_path: Path) -> None:
             wait_until(lambda: back in running.said(), back, explain=running.said)
             assert call("GET", f"{url}/health").json()["role"] == "secondary", "it is back"
             assert end(running, signal.SIGINT) == "stopped · data is in replog-data\n"
-            assert "by hand, and still running: secondary-2. End with: kill" in running.said()
+            assert "by hand, and still running: secondary-2. Stop with: kill" in running.said()
 
 
 @pytest.mark.slow

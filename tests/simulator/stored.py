@@ -334,7 +334,7 @@ class StoredNode(Node):
 
     def _repair(self, damage: Damage, payload: bytes) -> events.Event:
         log = self.directory.log
-        reason, is_other = "what was put in its place cannot be read either", False
+        reason, is_other = "the repaired data cannot be read either", False
         try:
             log.repair(damage, payload)
         except BadBatch as error:

@@ -136,7 +136,7 @@ def _guarded(command: Callable[P, None], *, is_server: bool) -> Callable[P, None
             if is_server or error.errno not in OUTPUT_ERRORS:
                 raise
             drop_output()
-            _end(f"the output cannot be written: {error.strerror}", ExitCode.ENVIRONMENT)
+            _end(f"cannot write the output: {error.strerror}", ExitCode.ENVIRONMENT)
 
     return run
 

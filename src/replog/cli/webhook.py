@@ -35,7 +35,9 @@ def parse_secrets(text: str) -> list[bytes]:
         with suppress(ValueError):
             key = b64decode(encoded + "=" * (-len(encoded) % 4), validate=True)
         if not key or encoded == secret:
-            raise ValueError(f"secret {number} in {SECRET_VARIABLE} must be whsec_ and then base64")
+            raise ValueError(
+                f"secret {number} in {SECRET_VARIABLE} must be whsec_ followed by base64"
+            )
         keys.append(key)
     return keys
 

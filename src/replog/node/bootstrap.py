@@ -27,8 +27,9 @@ def _warn_of_fewer_copies(members: Sequence[str], secondaries: Sequence[str]) ->
     """Say that nodes are left out: "all" means fewer from now on, down to this one."""
     if 1 + len(secondaries) < len(members):
         _log.warning(
-            "this log was kept on %d nodes (%s) and is on %d from now on: fewer disks hold what is "
-            "appended. If that is not meant, name the others (--secondary, REPLOG_SECONDARIES)",
+            "this log was kept on %d nodes (%s) and is on %d from now on, so new entries have "
+            "fewer copies. If that is not intended, list the other nodes (--secondary, "
+            "REPLOG_SECONDARIES)",
             len(members),
             ", ".join(members),
             1 + len(secondaries),
@@ -56,8 +57,8 @@ def new_core(settings: Settings, directory: DataDirectory, *, now: Tick) -> Raft
         _warn_of_fewer_copies(state.members, settings.secondaries)
         for flag in directory.left_in_place:
             _log.warning(
-                "--%s decided at an earlier start, and decides nothing now: leave it out. To "
-                "decide so once more, start once without it, and then with it",
+                "--%s was applied at an earlier start and has no effect now: remove it. To apply "
+                "it again, start once without it, and then with it",
                 flag,
             )
     config = RaftConfig(

@@ -334,8 +334,8 @@ def load_state(filesystem: Filesystem, path: str) -> NodeState | None:
         raise refused_by_disk(error, f"{path} cannot be read") from error
     if holds_segments and (state is None or state.log_id is None):
         raise StorageError(
-            f"{path} holds segments, but {STATE_NAME} names no log: it was lost, or a restore "
-            "did not finish; move the directory away and begin with an empty one"
+            f"{path} holds segments, but {STATE_NAME} has no log id: it was lost, or a restore "
+            "did not finish; move the directory away and start with an empty one"
         )
     return state
 
@@ -353,7 +353,7 @@ def lock_directory(filesystem: Filesystem, path: str) -> File:
     except OSError as error:
         raise StorageError(
             f"the data directory {path} cannot be used: {error.strerror}; make it writable for "
-            "this user, or name another one"
+            "this user, or choose another one"
         ) from error
 
 
@@ -375,8 +375,8 @@ def _state_for(
     is_secondarys = state.role == Role.SECONDARY.value and is_anothers and not state.has_failover
     if role is Role.MASTER and is_secondarys and not take_over:
         raise ConfigurationError(
-            f"{path} is the data directory of a secondary; to make this node the master in "
-            "place of the old one, stop that one and start this one with --take-over (R9)"
+            f"{path} is the data directory of a secondary; to make this node the master, stop the "
+            "old master and start this node with --take-over"
         )
     return state
 

@@ -267,7 +267,7 @@ class DiskWorker:
         return self._ended.done()
 
     def _run(self) -> None:
-        failure = "a defect in the program ended the writing thread"
+        failure = "an internal error stopped the disk thread"
         try:
             while not self._has_given_up and (job := self._jobs.get()) is not None:
                 self._busy_since = time.monotonic()
@@ -348,14 +348,14 @@ class DiskWorker:
                 raise
             except (OSError, StorageError) as error:
                 if not said:
-                    _log.error("the disk refused: %s; trying on", error)
+                    _log.error("disk write failed: %s; retrying", error)
                     said = True
-                way = "Free some space" if is_full(error) else "Mend that"
-                self._tell(StoreDelayed(f"{error}. {way}: the node goes on by itself"))
+                way = "Free some space" if is_full(error) else "Fix the cause"
+                self._tell(StoreDelayed(f"{error}. {way}: the node resumes automatically"))
                 is_last_try = isinstance(job, TruncateLog) and not is_full(error)
             else:
                 if said:
-                    _log.warning("the disk took what it had refused")
+                    _log.warning("the disk write succeeded after retrying")
                 return events
             self._busy_since = None  # the disk has answered
             if self._is_stopping.wait(REFUSING_DISK_AGAIN_AFTER_S):
@@ -462,7 +462,7 @@ class DiskWorker:
 
     def _repair(self, job: Repair) -> tuple[Event, ...]:
         payload = b"".join(batches.payload for batches in job.batches)
-        reason, is_other = "what was put in its place cannot be read either", False
+        reason, is_other = "the repaired data cannot be read either", False
         try:
             self._log.repair(job.damage, payload)
         except SyncFailedError:
@@ -490,7 +490,7 @@ class DiskWorker:
         except SyncFailedError:
             raise
         except (OSError, StorageError) as error:
-            _log.error("the log was not trimmed: %s; trying on", error)
+            _log.error("the log was not trimmed: %s; retrying", error)
         gone = (one for one in before if one not in self._log.damage)
         head = self._log.head
         return (*self._changed(), *(DamageRepaired(one, head) for one in gone))

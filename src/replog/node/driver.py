@@ -133,7 +133,7 @@ class CoreDriver:
 
         After a defect the core takes nothing at all any more.
         """
-        assert not self._is_stepping, "a core takes one event at a time"
+        assert not self._is_stepping, "the core handles one event at a time"
         assert self._perform is not None
         events, perform = self._events, self._perform
         self._is_stepping = True
@@ -155,4 +155,4 @@ class CoreDriver:
             self._is_stepping = False
             if not is_sound:
                 self.end()
-                self._failed("a defect in the program: see the traceback")
+                self._failed("internal error: see the traceback")

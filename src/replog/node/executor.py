@@ -248,7 +248,7 @@ class EffectExecutor:
                     _log.error("cannot read the log: %s", error)
                 unread(error)
             else:
-                _log.error("a defect in the program", exc_info=error)
+                _log.error("internal error", exc_info=error)
                 self._failed(f"{type(error).__name__}: {error}")
 
         self._loop.run_in_executor(self._threads, read).add_done_callback(done)
@@ -260,7 +260,7 @@ class EffectExecutor:
             return
         # Anybody may open a link and ask: without a limit one stranger has all reading threads.
         if open_link.questions >= QUESTIONS_MAX or open_link.waiting_bytes > UNTAKEN_BYTES_MAX:
-            open_link.close("it asks on, and does not take what it asked for")
+            open_link.close("the peer keeps sending requests without reading the responses")
             return
         open_link.questions += 1
 
@@ -280,7 +280,7 @@ class EffectExecutor:
             return
 
         def unread(error: Unread) -> None:
-            _log.error("cannot verify again what was sent: %s", error)
+            _log.error("cannot re-verify the entries that were sent: %s", error)
 
         verify = partial(self._disk_log.verify_again, tuple(open_link.read_for))
         self._in_thread(verify, lambda _: None, unread=unread)
@@ -344,7 +344,7 @@ class EffectExecutor:
                 return
             error = scrubbing.exception()
             if error is not None:
-                _log.error("cannot verify a segment again: %s", error)
+                _log.error("cannot re-verify a segment: %s", error)
 
         scrubbing = self._loop.run_in_executor(self._threads, self._disk_log.scrub_next)
         scrubbing.add_done_callback(done)

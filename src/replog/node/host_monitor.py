@@ -37,7 +37,7 @@ class HostMonitor:
         before, self.trouble = self.trouble, self._hanging_disk() or _missing_files()
         status = None if self.trouble is None else self.trouble.status
         if before is not None and before.status != status:
-            _log.warning("%s: over, the node works as before", before.status)
+            _log.warning("%s: resolved, the node is working normally", before.status)
         if self.trouble is not None and (before is None or before.status != status):
             _log.error("%s: %s", status, self.trouble.reason)
 
@@ -47,8 +47,8 @@ class HostMonitor:
             return None
         return HostProblem(
             DISK_HANGS,
-            f"the disk has not answered for {busy_s:.0f} s, and nothing is stored until it does; "
-            "look at the disk, or at the server that it is on. The node goes on by itself",
+            f"the disk has not responded for {busy_s:.0f} s, and nothing is stored until it does; "
+            "check the disk or its file server. The node resumes automatically",
         )
 
 
@@ -62,8 +62,8 @@ def _missing_files() -> HostProblem | None:
         limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         return HostProblem(
             OUT_OF_FILES,
-            f"no more files can be opened ({error.strerror}; this process may have {limit}), and "
-            "new connections are closed without an answer; raise the limit (ulimit -n, or "
-            "LimitNOFILE= of systemd), or let fewer clients connect",
+            f"no more files can be opened ({error.strerror}; the limit of this process is "
+            f"{limit}), and new connections are closed without a response; raise the limit "
+            "(ulimit -n, or LimitNOFILE= in systemd), or reduce the number of clients",
         )
     return None

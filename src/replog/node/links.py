@@ -121,13 +121,13 @@ class NodeLinks:
     def _served_link(self, serving: asyncio.Task[None]) -> None:
         self._served.discard(serving)
         if not serving.cancelled() and (defect := serving.exception()) is not None:
-            _log.error("a defect in the program", exc_info=defect)
+            _log.error("internal error", exc_info=defect)
 
     async def close_all(self) -> None:
         """End every link, also one whose dial succeeds meanwhile; return when each has ended."""
         self._is_ending = True
         for link in list(self._running.values()):
-            link.close("the node stops")
+            link.close("the node is stopping")
         await self._all_ended.wait()
 
     def listen(self, now: Tick) -> None:
@@ -159,7 +159,7 @@ class NodeLinks:
         self._running[link.id] = link
         self._all_ended.clear()
         if self._is_ending:
-            link.close("the node stops")
+            link.close("the node is stopping")
             return
         if secondary is None and (refusal := self._refusal()) is not None:
             link.send(refusal)
@@ -210,7 +210,7 @@ class NodeLinks:
             self._handle(Received(link.id, message))
 
     def received_bad(self, link: Link, reason: str) -> None:
-        _log.error("bad bytes from %s: %s", link.name, reason, extra={"link": link.id})
+        _log.error("invalid data from %s: %s", link.name, reason, extra={"link": link.id})
         if link.close_reason is None:
             self._handle(InvalidFrameReceived(link.id, reason))
 

@@ -211,7 +211,7 @@ class PendingRequests:
         """Let `request` wait for the core's answer; False where there is no core any more."""
         self._appends[request] = waiting
         if self._failure is not None:
-            refused = Refused(RefusalReason.STOPPING, "the node ends; nothing was stored")
+            refused = Refused(RefusalReason.STOPPING, "the node is stopping; nothing was stored")
             self._tell_later(request, refused)
             return False
         if is_timed:
@@ -241,7 +241,7 @@ class PendingRequests:
         finally:
             self.abandon(request)
         if outcome is None:
-            raise self._failure or NodeFailedError("the node ends over a defect")
+            raise self._failure or NodeFailedError("the node is stopping after an internal error")
         return outcome
 
     async def read_point(self, freshness: Freshness) -> ReadPoint:

@@ -108,7 +108,7 @@ class EntrySource:
                 handed_on = [chunk]
                 del chunk  # nothing of it is held here, however long its client takes
                 yield handed_on.pop()
-            raise ReadInterruptedError("the node stops; ask again when it is back")
+            raise ReadInterruptedError("the node is stopping; try again when it is back")
         finally:
             if reading is None:
                 reader.close()
@@ -144,7 +144,7 @@ class EntrySource:
         """Yield the committed bytes `[start, stop)` of one file in order. Raises: as `read`."""
         while start < stop:
             if self._stopping.is_set():
-                raise ReadInterruptedError("the node stops; ask again when it is back")
+                raise ReadInterruptedError("the node is stopping; try again when it is back")
             end = min(start + CHUNK_BYTES, stop)
             yield await self._looked_up(partial(self._disk_log.read_segment, first_id, start, end))
             start = end

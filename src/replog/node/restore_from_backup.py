@@ -70,7 +70,7 @@ def new_log(
             log.sync()
             progress(log.head.last_id)
         if renewal.is_at_point and not log.head.last_id:
-            raise StorageError(f"{backup} holds nothing that is so old")
+            raise StorageError(f"{backup} has no entries at or before the restore point")
         if not renewal.is_at_point and renewal.end != end:
             raise StorageError(f"{backup} has changed meanwhile, or cannot be read: try again")
         log.note_durable()

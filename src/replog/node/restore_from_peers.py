@@ -129,8 +129,8 @@ def state_without_log(filesystem: Filesystem, directory: str) -> NodeState | Non
     state = load_state(filesystem, directory)
     if state is not None and state.log_id is not None:
         raise ConfigurationError(
-            f"{directory} holds the log {state.log_id} already; move it away, or name an "
-            "empty directory"
+            f"{directory} already holds the log {state.log_id}; move it away, or choose an empty "
+            "directory"
         )
     return state
 
@@ -163,9 +163,9 @@ async def _copy(
         except (ConnectionLostError, BadBatch, FormatError) as error:
             problems.append(f"{donor.url}: {error}")
     if log.head.last_id < goal.last_id:
-        why = "; ".join(problems) or "the nodes that hold the rest do not give it: it is damaged"
+        why = "; ".join(problems) or "the remaining entries are damaged on the nodes that have them"
         raise RestoreError(
-            f"the log goes to {goal}, but only {log.head} could be copied ({why}); start more "
+            f"the log ends at {goal}, but only {log.head} could be copied ({why}); start more "
             "nodes, empty the directory and try again"
         )
     return log.head
@@ -186,7 +186,7 @@ async def _window(
         if isinstance(message, FetchEnd):
             return batches
         if not isinstance(message, Batches) or message.after != after:
-            raise ConnectionLostError("it sends what was not asked for")
+            raise ConnectionLostError("it sent data that was not requested")
         await verifier.verify(message, log_id=log_id, threads=threads)
         batches.append(message)
         after = message.head
@@ -285,7 +285,7 @@ async def meet(from_url: str, *, force: bool, token: str | None) -> DonorSurvey:
     try:
         first = await _greet(from_url, token)
     except ConnectionLostError as error:
-        raise RestoreError(f"cannot ask {from_url}: {error}") from error
+        raise RestoreError(f"cannot query {from_url}: {error}") from error
     met, lost, asked = [first], {}, {from_url}
     async with contextlib.AsyncExitStack() as unless_found:
         unless_found.push_async_callback(hang_up_all, met)
@@ -309,7 +309,7 @@ async def _judge(met: list[Donor], missing: list[str], *, force: bool) -> DonorS
     """
     first = next((one for one in met if one.hello.log_id is not None), None)
     if first is None or first.hello.log_id is None:
-        raise RestoreError("none of the nodes that were asked holds a log; name one that does")
+        raise RestoreError("none of the queried nodes holds a log; use --from with one that does")
     log_id = first.hello.log_id
     of_log = [one for one in met if one.hello.log_id in {None, log_id}]
     agreeing = [one for one in of_log if one is first or await _agree(first, one, force=force)]
@@ -345,9 +345,11 @@ async def _end_below(donor: Donor, id: EntryId) -> Head:
         await donor.line.send(Probe(id))
         answer = await donor.line.receive()
     except ConnectionLostError as error:
-        raise RestoreError(f"{donor.url} was lost while it was asked: {error}") from error
+        raise RestoreError(
+            f"the connection to {donor.url} was lost during the query: {error}"
+        ) from error
     if not isinstance(answer, ProbeAnswer):
-        raise RestoreError(f"{donor.url} does not answer as a secondary does")
+        raise RestoreError(f"{donor.url} does not respond like a secondary")
     return answer.below
 
 
@@ -355,8 +357,8 @@ def _unasked(missing: list[str]) -> str:
     if not missing:
         return ""
     return (
-        f"cannot ask {', '.join(missing)}: its log may go further than the others'; start it, or "
-        "give --force to restore without it"
+        f"cannot query {', '.join(missing)}: its log may be more up to date than the others; "
+        "start it, or use --force to restore without it"
     )
 
 
@@ -365,8 +367,8 @@ def _other_logs(met: list[Donor], of_log: list[Donor], log_id: LogId) -> str:
     if not others:
         return ""
     return (
-        f"the members hold different logs: {', '.join(others)}, and not {log_id}; give --force to "
-        f"bring back {log_id} without them, or name a node of the other log with --from"
+        f"the members hold different logs: {', '.join(others)}, and not {log_id}; use --force to "
+        f"restore {log_id} without them, or use --from with a node of the other log"
     )
 
 
@@ -375,9 +377,9 @@ def _other_histories(first: Donor, of_log: list[Donor], agreeing: list[Donor]) -
     if not others:
         return ""
     return (
-        f"{first.url} and {', '.join(others)} know different entries under one id to be committed: "
-        f"look at both (`replog get --url URL`), name the one whose log counts with --from, and "
-        "give --force to leave the other one out"
+        f"{first.url} and {', '.join(others)} have committed different entries under the same id: "
+        "compare them (`replog get --url URL`), pass the one with the correct log to --from, and "
+        "use --force to ignore the other"
     )
 
 
@@ -390,10 +392,10 @@ def _hidden(met: list[Donor]) -> str:
     last_id = max(donor.hello.lost_id for donor in hidden)
     urls = ", ".join(donor.url for donor in hidden)
     return (
-        f"the log went to entry {last_id}, and {urls} cannot give what stood behind entry {end} as "
-        f"it is, for damage: start a node that holds it; or restore up to {end} with --force, and "
-        "start the master as usual: it takes over what verifies once that damage is repaired. Only "
-        "if it stays read-only is the rest lost: --accept-loss gives those ids again"
+        f"the log went to entry {last_id}, but the entries after {end} are damaged on {urls}. "
+        f"Start a node that has them, or restore up to {end} with --force and start the master as "
+        "usual: it recovers the intact entries once the damage is repaired. The rest is lost "
+        "only if the master stays read-only; --accept-loss then reuses those ids"
     )
 
 
@@ -427,7 +429,7 @@ async def _learn(url: str, line: DonorConnection) -> Donor:
     await line.send(Probe(EntryId(NUMBER_MAX)))
     answer = await line.receive()
     if not isinstance(hello, Hello) or not isinstance(answer, ProbeAnswer):
-        raise ConnectionLostError("it does not answer as a secondary does")
+        raise ConnectionLostError("it does not respond like a secondary")
     return Donor(url, line, hello, answer.below)
 
 

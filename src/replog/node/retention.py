@@ -76,7 +76,7 @@ class RetentionTask:
             why = self._look(heard)
         if why != self.paused:
             self.paused = why
-            _log.warning("old entries %s", f"stay: {why}" if why else "go again")
+            _log.warning("retention %s", f"is paused: {why}" if why else "has resumed")
 
     def _look(self, heard: dict[str, Link]) -> str:
         """Do it; return why entries stay beyond a limit, if so."""
@@ -112,5 +112,5 @@ class RetentionTask:
             if not link.heard_keeps:
                 return f"{name} {OLD_RELEASE}"
             if link.heard_keeps != str(self._limits):
-                return f"{name} has other limits (keep_age, keep_bytes, keep_entries)"
+                return f"{name} has different retention limits (keep_age, keep_bytes, keep_entries)"
         return ""

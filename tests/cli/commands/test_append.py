@@ -72,7 +72,7 @@ def test_pending_append_names_the_lagging_nodes(node):
     assert (result.exit_code, result.stdout) == (4, "7\n")
     assert result.stderr == (
         "… 7 is stored on 1 of 3 nodes, not yet on http://b (suspected, 12 entries behind), "
-        "http://c (healthy, 1 entry behind). It gets there by itself.\n"
+        "http://c (healthy, 1 entry behind). It will be replicated automatically.\n"
         f"  wait for it:  replog acks 7 -w all --url {node.url}\n"
     )
 
@@ -83,7 +83,7 @@ def test_pending_append_is_reported_when_health_is_unavailable(node):
     result = node.run("append", "x", "--timeout", "0")
     assert result.exit_code == 4
     assert result.stderr == (
-        "… 7 is stored on 1 node. It gets there by itself.\n"
+        "… 7 is stored on 1 node. It will be replicated automatically.\n"
         f"  wait for it:  replog acks 7 -w 3 --url {node.url}\n"
     )
 
@@ -102,15 +102,16 @@ def test_broken_connection_reports_an_unknown_outcome(node):
     node.answers = [Answer(b"{", size=100)]
     result = node.run("append", "x")
     assert result.exit_code == 5
-    assert "broke off" in result.stderr
+    assert "was lost" in result.stderr
     assert result.stderr.endswith(
-        "the entry may be stored or not, which it can tell once it answers; look before you append "
+        "the entry may or may not be stored; the node can tell once it is reachable; check "
+        "before you append "
         f"it again:\n  replog get --last 10 --url {node.url}\n"
     )
 
 
 LOOK = (
-    "the entry may be stored or not; look before you append it again:\n"
+    "the entry may or may not be stored; check before you append it again:\n"
     "  replog get --last 10 --url "
 )
 
@@ -215,7 +216,9 @@ def test_keyed_append_is_retried_after_a_lost_response(node):
     node.stored(8)
     result = node.run("append", "x", "--key", "k", "--timeout", "0")
     assert (result.exit_code, result.stdout) == (0, "8\n")
-    assert result.stderr.endswith("; sending again, with the same key: it is stored once\n")
+    assert result.stderr.endswith(
+        "; retrying with the same key, so the entry is stored only once\n"
+    )
     assert node.asked[0] == node.asked[1]
 
 
@@ -225,7 +228,7 @@ def test_keyed_append_in_doubt_suggests_retrying_with_the_key(node, monkeypatch)
     result = node.run("append", "x", "--key", "k")
     assert (result.exit_code, result.stdout) == (5, "")
     assert result.stderr.endswith(
-        f'append it again with --key "k" --url {node.url}: it is stored once\n'
+        f'append it again with --key "k" --url {node.url}: it is stored only once\n'
     )
 
 
@@ -236,10 +239,10 @@ def test_persistent_internal_error_is_printed_after_the_retries(node, monkeypatc
     assert len(node.asked) > 1
     assert (result.exit_code, result.stdout) == (1, "")
     again, said = result.stderr.splitlines()
-    assert again.endswith("; sending again, with the same key: it is stored once")
+    assert again.endswith("; retrying with the same key, so the entry is stored only once")
     assert said == (
-        "replog: No quorum: Bring nodes back. (HTTP 500); the entry may be stored or not; "
-        f'append it again with --key "k" --url {node.url}: it is stored once'
+        "replog: No quorum: Bring nodes back. (HTTP 500); the entry may or may not be stored; "
+        f'append it again with --key "k" --url {node.url}: it is stored only once'
     )
 
 

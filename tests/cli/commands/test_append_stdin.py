@@ -130,7 +130,7 @@ def test_failure_names_the_last_stored_line(node):
     assert result.stdout.splitlines()[-1] == "1004"
     assert result.stderr == (
         "replog: lines 1001 to 1003: No: Do this. (HTTP 503)\n"
-        "  stored last: line 1000, as id 1004; to go on behind it:\n"
+        "  stored last: line 1000, as id 1004; to resume after it:\n"
         f"  tail -n +1001 FILE | replog append - --url {node.url}\n"
     )
 
@@ -150,11 +150,11 @@ def test_lines_without_an_answer_are_in_doubt_and_named(node):
     result = node.run("append", "-", stdin=many(1003))
     assert result.exit_code == 5
     assert result.stderr.startswith(
-        f"replog: lines 1001 to 1003: the connection to {node.url} broke off"
+        f"replog: lines 1001 to 1003: the connection to {node.url} was lost"
     )
     assert result.stderr.endswith(
-        "\n  stored last: line 1000, as id 1004; lines 1001 to 1003 were under way and may be "
-        f"stored: look before you append it again:\n  replog get --from 1005 --url {node.url}\n"
+        "\n  stored last: line 1000, as id 1004; lines 1001 to 1003 were already sent and may be "
+        f"stored: check before you append it again:\n  replog get --from 1005 --url {node.url}\n"
     )
 
 
@@ -163,8 +163,8 @@ def test_lines_are_in_doubt_after_an_internal_error(node):
     result = node.run("append", "-", stdin="a\nb\n")
     assert (result.exit_code, result.stdout) == (1, "")
     assert result.stderr == (
-        "replog: lines 1 to 2: No: Do this. (HTTP 500); the lines may be stored or not\n"
-        "  no line was stored before it; lines 1 to 2 were under way and may be stored: look "
+        "replog: lines 1 to 2: No: Do this. (HTTP 500); the lines may or may not be stored\n"
+        "  no line was stored before it; lines 1 to 2 were already sent and may be stored: check "
         f"before you append it again:\n  replog get --last 10 --url {node.url}\n"
     )
 
@@ -178,7 +178,9 @@ def test_batch_is_resent_with_its_key_after_a_lost_response(node, monkeypatch):
     assert node.asked == [node.asked[0]] * 3
     assert len(set(node.keys)) == 1
     assert result.stderr.startswith("… lines 1 to 2: ")
-    assert result.stderr.endswith("; sending again, with the same key: it is stored once\n")
+    assert result.stderr.endswith(
+        "; retrying with the same key, so the entry is stored only once\n"
+    )
     assert result.stderr.count("\n") == 1
 
 
@@ -200,7 +202,7 @@ def test_file_with_invalid_utf_8_stores_nothing(node, tmp_path, monkeypatch):
     ):
         Lines(asked, Format.RAW, Input(file)).append()
     assert str(caught.value) == (
-        "line 5001: is not UTF-8 at its byte 3; from Windows it is often WINDOWS-1252\n"
+        "line 5001: is not UTF-8 at byte 3; files from Windows are often WINDOWS-1252\n"
         "  no line was stored before it; to convert it first:\n"
         f"  iconv -f WINDOWS-1252 -t UTF-8 FILE | replog append - --url {node.url}"
     )
@@ -212,8 +214,8 @@ def test_piped_input_is_stored_up_to_the_batch_with_a_bad_line(node):
     result = node.run("append", "-", "--exact", stdin=many(1003).encode() + b"\xff\n")
     assert result.exit_code == 2
     assert result.stderr == (
-        "replog: line 1004: is not UTF-8 at its byte 0; from Windows it is often WINDOWS-1252\n"
-        "  stored last: line 1000, as id 1004; to go on behind it:\n"
+        "replog: line 1004: is not UTF-8 at byte 0; files from Windows are often WINDOWS-1252\n"
+        "  stored last: line 1000, as id 1004; to resume after it:\n"
         "  tail -n +1001 FILE | iconv -f WINDOWS-1252 -t UTF-8 | "
         f"replog append - --exact --url {node.url}\n"
     )
@@ -237,8 +239,8 @@ def test_pending_lines_do_not_stop_the_stream_and_are_counted_at_its_end(node):
     result = node.run("append", "-", "--timeout", "0", stdin="a\nb\n")
     assert (result.exit_code, result.stdout) == (4, "7\n8\n")
     assert result.stderr == (
-        "… 2 lines stored up to id 8; 2 of them are not on all nodes asked for, not yet on "
-        "http://b (healthy, 1 entry behind): it gets there by itself\n"
+        "… 2 lines stored up to id 8; 2 of them are not on all required nodes, not yet on "
+        "http://b (healthy, 1 entry behind): it will be replicated automatically\n"
     )
 
 

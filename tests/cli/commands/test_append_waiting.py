@@ -12,9 +12,12 @@ from tests.cli.runner import invoke
 from tests.cli.scripted_node import Answer
 from tests.support.waiting import wait_until
 
-ITSELF = ". What the master has stored gets there by itself; Ctrl-C only ends the waiting.\n"
-REACHED = "once it can be reached (`replog doctor --url {0}` says what to do)"
-END = ITSELF.replace("by itself", REACHED)
+ITSELF = (
+    ". What the master has stored will be replicated automatically; Ctrl-C only stops the "
+    "waiting.\n"
+)
+REACHED = "once the node is reachable (`replog doctor --url {0}` says what to do)"
+END = ITSELF.replace("automatically", REACHED)
 MANY = 100_000
 
 
@@ -76,7 +79,7 @@ def test_notice_suggests_majority_when_it_is_already_met(node, said):
     node.answers = [health(secondary("there"), AWAY)] * MANY
     with explained(node.url):
         looked(node, 8)
-    assert said().endswith("the waiting. With -w majority it would be answered by now.\n")
+    assert said().endswith("the waiting. With -w majority it would already be acknowledged.\n")
 
 
 def test_notice_repeats_for_a_link_change_but_not_for_lag_or_health(node, said):
@@ -99,7 +102,7 @@ def test_notice_says_when_a_link_will_not_recover_automatically(node, said):
     with explained(node.url):
         wait_until(lambda: "http://other (diverged)" in said(), "it is said")
     doctor = f"`replog doctor --url {node.url}` says what to do"
-    assert f"does not get there by itself: {doctor}" in said()
+    assert f"will not be replicated automatically: {doctor}" in said()
 
 
 def test_notice_lists_a_disconnected_node_even_without_lag(node, said):

@@ -126,11 +126,11 @@ def test_doctor_reports_consumers_that_need_attention(monkeypatch):
         result = invoke("doctor", "--url", log.url)
     assert result.exit_code == 1
     for said in (
-        "the consumer mailer stands still, with 3 entries to go",
-        "the consumer archive has set 1 entry aside: 2: bad",
-        "nobody runs the consumer nightly, with 3 entries to go",
-        "nobody runs the consumer killed since web1:7 fell silent, with 3 entries to go",
-        "the consumer late has not handled entries 2 to 3, and they are deleted\n  to skip",
+        "the consumer mailer is making no progress, with 3 entries to go",
+        "the consumer archive has marked 1 entry as failed: 2: bad",
+        "the consumer nightly is not running, with 3 entries to go",
+        "the consumer killed is not running since web1:7 stopped responding, with 3 entries to go",
+        "the consumer late has not processed entries 2 to 3, which have been deleted\n  to skip",
         "to skip them: replog consumers set late --from start",
     ):
         assert said in result.stdout
@@ -143,5 +143,5 @@ def test_trim_names_consumers_that_would_lose_entries(node):
         Answer(b'{"first":8}'),
     ]
     said = node.run("trim", "--to", "8", "--yes").stderr
-    assert "the consumer mailer has not handled entries 6 to 7, and would lose them\n" in said
+    assert "the consumer mailer has not processed entries 6 to 7, and would lose them\n" in said
     assert "archive" not in said

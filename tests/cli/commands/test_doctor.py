@@ -54,7 +54,7 @@ def test_doctor_passes_nodes_with_the_same_log(examined):
     head = master.hash_at(6)[:12]
     assert rows == [
         ["NODE", "ROLE", "STATE", "LAST", "COMMITTED", "HEAD", "LOG"],
-        [master.url, "master", "ok", "6", "6", head, "what the others are compared with"],
+        [master.url, "master", "ok", "6", "6", head, "the reference for the other nodes"],
         [same.url, "secondary", "ok", "6", "6", head, "identical"],
         [behind.url, "secondary", "ok", "3", "3", behind.hash_at(3)[:12], "the same up to its 3"],
     ]
@@ -122,7 +122,7 @@ def test_doctor_reports_differing_batches_with_equal_entries(examined):
     master, _ = examined(ShownLog(ONE), ShownLog([*ONE[:2], (ONE[2][0], "another epoch")]))
     result = doctor(master)
     assert result.exit_code == 7
-    assert "its entries are alike, and their batches (epoch, time, keys) differ from 4 on" in (
+    assert "its entries are identical, but their batches (epoch, time, keys) differ from 4 on" in (
         result.stdout
     )
 
@@ -257,7 +257,7 @@ def test_retention_waiting_for_a_full_segment_is_not_a_failure(examined):
     examined(log)
     result = doctor(log)
     assert result.exit_code == 0
-    assert f"! {log.url}: old entries stay: only whole files go, and …\n" in result.stdout
+    assert f"! {log.url}: retention is paused: only whole files go, and …\n" in result.stdout
 
 
 def test_doctor_reports_a_hung_node_as_paused(stack, examined):

@@ -169,7 +169,7 @@ def test_get_prints_received_entries_and_fails_when_it_cannot_resume(reader, for
     result = reader.run("get", "-o", form)
     assert result.exit_code == 5
     assert result.stdout == {"table": "1\ta\n", "json": '[{"id":1,"message":"a"}'}[form]
-    assert result.stderr.startswith("replog: the answer broke off behind entry 1, and then: ")
+    assert result.stderr.startswith("replog: the response was cut off after entry 1: ")
     assert result.stderr.endswith(f"\n  replog get --from 2 --url {reader.url}\n")
 
 

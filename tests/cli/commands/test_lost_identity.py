@@ -11,10 +11,9 @@ from replog.storage.node_state import NodeState, store_node_state
 from replog.testing import free_ports
 from tests.support.cluster import replog
 
-REFILLS = "Move the directory away and start this node again: it fills an empty one from its master"
+REFILLS = "Move the directory away and start this node again: it copies the log from its master"
 BACKUP = (
-    "This master has no secondary that could hold the log too: put the whole directory back "
-    "from a backup"
+    "This master has no secondary with a copy of the log: restore the whole directory from a backup"
 )
 
 
@@ -41,7 +40,7 @@ def set_state(data, *, log_id):
 
 def test_secondary_is_told_that_it_can_refill_from_the_master(data):
     assert last_line(data, "--role", "secondary") == (
-        f"replog: {data} holds segments of a log, but its node.json names no log: it was lost, or "
+        f"replog: {data} holds segments of a log, but its node.json has no log id: it was lost, or "
         f"a restore did not finish. {REFILLS}"
     )
 
@@ -49,9 +48,10 @@ def test_secondary_is_told_that_it_can_refill_from_the_master(data):
 def test_master_is_told_to_restore_from_its_secondaries(data):
     line = last_line(data, "--role", "master", "--secondary", "http://b:1")
     assert line.endswith(
-        "Move the directory away, bring the log back from the secondaries with: "
-        f"replog restore --from http://b:1 {data}  and start this node again. Keep what you moved "
-        "away: entries that no secondary has yet are in its segments alone, as text"
+        "Move the directory away, restore the log from the secondaries with: "
+        f"replog restore --from http://b:1 {data}  and start this node again. Keep the old "
+        "directory: its segments hold, as text, the only copy of entries that were not yet "
+        "replicated"
     )
 
 

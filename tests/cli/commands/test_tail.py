@@ -48,7 +48,7 @@ def test_tail_starts_a_number_of_entries_before_the_end(node, flags, committed, 
 def test_invalid_start_position_is_a_usage_error(node, place):
     result = node.run("tail", f"--from={place}")
     assert (result.exit_code, node.asked) == (2, [])
-    assert "expected start, now, an id, a place such as 43-1f3a9c2b, or -10" in result.stderr
+    assert "expected start, now, an id, a cursor such as 43-1f3a9c2b, or -10" in result.stderr
 
 
 @pytest.mark.parametrize(
@@ -76,7 +76,7 @@ def test_tail_reconnects_and_reports_each_disconnect_once(node):
     result = node.run("tail", "--from", "1", "--limit", "5")
     assert (result.exit_code, result.stdout) == (0, "".join(f"{i}\tm{i}\n" for i in range(1, 6)))
     assert followed(node) == [f"GET /logs/stream?from={first}" for first in (1, 3, 3, 3, 4)]
-    lost = f"… the connection to {node.url} ended; reconnecting, and going on behind entry"
+    lost = f"… the connection to {node.url} ended; reconnecting to resume after entry"
     assert result.stderr == f"{lost} 2\n{lost} 3\n"
 
 

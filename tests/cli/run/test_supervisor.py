@@ -94,20 +94,21 @@ def test_port_in_use_prints_one_error_and_starts_nothing(tmp_path):
         result = invoke(*arguments)
     assert (result.exit_code, result.stdout) == (1, "")
     assert result.stderr.count("\n") == 1
-    assert f"port {port} on 127.0.0.1 cannot be taken" in result.stderr
+    assert f"port {port} on 127.0.0.1 cannot be used" in result.stderr
     assert result.stderr.endswith(
-        f", or choose others: replog up --port PORT --secondaries 0 --data-dir {tmp_path}\n"
+        f", or choose other ports: replog up --port PORT --secondaries 0 --data-dir {tmp_path}\n"
     )
     assert list(tmp_path.iterdir()) == []
 
 
 ALL_RUN = (
-    "the cluster in {0} runs already: end that with Ctrl-C where it runs, or start another one "
-    "beside it: replog up --failover new --port PORT --data-dir DIR"
+    "the cluster in {0} is already running: stop it with Ctrl-C in its terminal, or start a "
+    "second one: replog up --failover new --port PORT --data-dir DIR"
 )
-ONE_RUNS = """secondary-1 of {0} runs already, and master not. Start what is missing with:
+ONE_RUNS = """the cluster in {0} is partly running (running: secondary-1; stopped: master). \
+Start the stopped nodes with:
     replog serve --role master --port {1} --data-dir {0}/master --secondary http://127.0.0.1:{2}
-  or end what runs, to start all of them here: kill $(lsof -t {0}/secondary-1/lock)"""
+  or stop the running ones, to start all of them here: kill $(lsof -t {0}/secondary-1/lock)"""
 
 
 @pytest.mark.parametrize(
@@ -151,7 +152,7 @@ def test_two_running_nodes_are_named_in_one_line(tmp_path):
     for node in nodes:
         Path(node.data_dir).mkdir()
     locks = [PosixFilesystem().lock(f"{node.data_dir}/lock") for node in nodes[:2]]
-    with pytest.raises(CommandError, match=r"^a and b of data run already, and c not\. Start"):
+    with pytest.raises(CommandError, match=r"\(running: a and b; stopped: c\)\. Start"):
         refuse_running(nodes, "data")
     for lock in locks:
         lock.close()
@@ -297,7 +298,7 @@ def test_death_of_the_master_explains_the_effect_on_appends(capfd):
     asyncio.run(cluster._pause(node, -signal.SIGKILL, 0.1))
     assert capfd.readouterr().err == (
         f"✗ {node.url} was ended by SIGKILL, and is started again in 0 s; "
-        "until then appends are refused after some seconds, and reads go on\n"
+        "until then, appends are rejected after a few seconds and reads continue\n"
     )
 
 
@@ -342,7 +343,7 @@ def test_a_process_that_ends_between_two_signals_keeps_its_exit_status(monkeypat
 
 def test_processes_that_ignore_sigterm_are_killed_and_named(capfd):
     assert ends_of(UNWILLING, UNWILLING, within_s=0.1) == [-9, -9]
-    said = [f"node {number} did not end within 0.1 s: killed" for number in (0, 1)]
+    said = [f"node {number} did not stop within 0.1 s: killed" for number in (0, 1)]
     assert capfd.readouterr().err.splitlines() == said
 
 
@@ -384,7 +385,9 @@ def test_fresh_deletes_nothing_when_a_node_directory_is_a_symlink(tmp_path):
         (tmp_path / name).mkdir(parents=True)
         (tmp_path / name / "node.json").touch()
     (tmp_path / "data" / "secondary-1").symlink_to(tmp_path / "disk")
-    with pytest.raises(CommandError, match=r"secondary-1 leads to .*/disk, .* Nothing was deleted"):
+    with pytest.raises(
+        CommandError, match=r"secondary-1 is a link .*/disk\)\. Nothing was deleted"
+    ):
         remove_data(str(tmp_path / "data"))
     assert (tmp_path / "data" / "master" / "node.json").exists()
     (tmp_path / "disk" / "node.json").unlink()

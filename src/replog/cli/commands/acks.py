@@ -45,12 +45,15 @@ HASH_DIGITS = 12
 
 def acks(
     asked: Annotated[
-        str, typer.Argument(metavar="ID", parser=entry_from(1), help="the id of the entry")
+        str, typer.Argument(metavar="ID", parser=entry_from(1), help="The id of the entry.")
     ],
     concern: Annotated[
         str | None,
         typer.Option(
-            "-w", "--write-concern", metavar="W", help="wait for so many: 1, 2 …, majority, all"
+            "-w",
+            "--write-concern",
+            metavar="W",
+            help="Wait for this many nodes: 1, 2 …, majority or all.",
         ),
     ] = None,
     wait: Annotated[
@@ -59,7 +62,7 @@ def acks(
             "--wait",
             metavar="SECONDS",
             parser=taking(seconds(0, inf), "seconds like 1.5 or 500ms"),
-            help="wait so long for them [no limit]",
+            help="The longest time to wait. [no limit]",
         ),
     ] = None,
     url: UrlOption = DEFAULT_URL,
@@ -69,12 +72,12 @@ def acks(
     """Show which nodes have stored an entry, or wait for more.
 
     \b
-    replog acks 1043                              who holds it now; exit code 4 if not all do
-    replog acks 1043 -w all                       waits until all do
-    replog acks 1043 -w majority --wait 10        the same, for ten seconds at the most
+    replog acks 1043                              list the nodes; exit code 4 if any is missing
+    replog acks 1043 -w all                       wait until all nodes have it
+    replog acks 1043 -w majority --wait 10        wait at most ten seconds for a majority
 
-    It appends nothing: after exit code 4 of an append, or after an answer that got lost, it
-    tells what became of the entry. Exit code 3: there is no such entry.
+    Use this command to check on an entry after an append exited with code 4 or its response was
+    lost. It appends nothing. Exit code 3 means that the entry does not exist.
     """
     form = chosen(output, as_json=as_json)
     w = parse_concern(concern)
@@ -92,7 +95,7 @@ def acks(
     if not found.is_met:
         id_, held, still = found.id, len(found.nodes), count(found.required, "node")
         hint = "" if is_waiting else f"\n  wait for it:  replog acks {id_} -w all{at_url(url)}"
-        note_open(f"{id_} is on {held} of {still} asked for{not_yet_on(url, id_)}{hint}")
+        note_open(f"{id_} is on {held} of {still} required{not_yet_on(url, id_)}{hint}")
         raise typer.Exit(ExitCode.WRITE_CONCERN_NOT_MET)
 
 
@@ -137,7 +140,7 @@ class _Picture:
 
 STARTING = _Picture(
     ("starting",),
-    "waiting: the master is starting, and asks its secondaries what they hold before it stores",
+    "waiting: the master is starting, and checks its secondaries' logs before it accepts appends",
 )
 
 
@@ -190,12 +193,12 @@ def _picture(health: replog.NodeStatus, goal: int) -> _Picture | None:
         return None
     nodes = 1 + len(health.secondaries)
     is_on_majority = nodes - len(missing) > nodes // 2
-    less = " With -w majority it would be answered by now." if is_on_majority else ""
+    less = " With -w majority it would already be acknowledged." if is_on_majority else ""
     # Not "it is stored": nobody has said so yet, and the disk may be what hangs.
     return _Picture(
         tuple(f"{one.url} {one.link}" for one in missing),
         f"waiting: not yet on {listed(missing)}. What the master has stored "
-        f"{gets_there(missing, health.url)}; Ctrl-C only ends the waiting.{less}",
+        f"{gets_there(missing, health.url)}; Ctrl-C only stops the waiting.{less}",
     )
 
 
@@ -221,10 +224,10 @@ def gets_there(missing: Iterable[replog.SecondaryStatus], url: str) -> str:
     doctor = f"`{own_command()} doctor{at_url(url)}` says what to do"
     links = {one.link for one in missing}
     if "down" in links:
-        return f"gets there once it can be reached ({doctor})"
+        return f"will be replicated once the node is reachable ({doctor})"
     if links & ENDED_LINKS:
-        return f"does not get there by itself: {doctor}"
-    return "gets there by itself"
+        return f"will not be replicated automatically: {doctor}"
+    return "will be replicated automatically"
 
 
 def listed(secondaries: Iterable[replog.SecondaryStatus]) -> str:

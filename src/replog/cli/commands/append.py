@@ -62,14 +62,14 @@ ExpectOption = Annotated[
         "--expect",
         metavar="ID",
         parser=entry_from(0),
-        help="only if this is the last id; 0: none",
+        help="Append only if this is the last id; 0 means no entries.",
     ),
 ]
 
 
 def append(
     text: Annotated[
-        str, typer.Argument(metavar="TEXT", help="the message, or - for a message a line of stdin")
+        str, typer.Argument(metavar="TEXT", help="The message, or - to append each line of stdin.")
     ],
     concern: Annotated[
         str | None,
@@ -77,7 +77,7 @@ def append(
             "-w",
             "--write-concern",
             metavar="W",
-            help="nodes that must hold it before the answer: 1, 2 …, majority, all",
+            help="How many nodes must store the entry: 1, 2 …, majority or all.",
         ),
     ] = None,
     timeout: Annotated[
@@ -86,23 +86,23 @@ def append(
             "--timeout",
             metavar="SECONDS",
             parser=taking(seconds(0, inf), "seconds like 1.5 or 500ms"),
-            help="stop waiting then; the entry stays stored",
+            help="Stop waiting after this time. The entry stays stored.",
         ),
     ] = None,
     key: Annotated[
         str | None,
-        typer.Option("--key", metavar="KEY", help="the same key is stored once, however often"),
+        typer.Option(
+            "--key", metavar="KEY", help="An idempotency key: a retry is stored only once."
+        ),
     ] = None,
     expect: ExpectOption = None,
     topic: Annotated[
         str | None,
-        typer.Option("--topic", metavar="TOPIC", help="what it belongs to, such as order-17"),
+        typer.Option("--topic", metavar="TOPIC", help="The entry's topic, such as order-17."),
     ] = None,
     exact: Annotated[
         bool,
-        typer.Option(
-            "--exact", help="with -: messages keep their line ends, and a byte order mark"
-        ),
+        typer.Option("--exact", help="With -, keep line endings and a byte order mark."),
     ] = False,
     url: UrlOption = DEFAULT_URL,
     output: OutputOption = None,
@@ -111,24 +111,27 @@ def append(
     """Append an entry, and wait until enough nodes hold it.
 
     \b
-    replog append "order 17 paid"                 waits for all nodes (or what the node says)
-    replog append "order 17 paid" -w majority     waits for a majority of them
-    replog append x -w all --timeout 1            exit code 4 where it is stored, not yet on all
-    replog append "order 17 paid" --key order-17  stored once, also when this is run again
-    replog append x --expect 41                   exit code 6 where the log does not end at 41
-    replog append paid --topic order-17           an entry of a topic; --expect is about that then
-    seq 100000 | replog append -                  a line is an entry; -- before a TEXT with dashes
-    replog append - --exact < notes.txt           `replog get --exact` gives the same file back
+    replog append "order 17 paid"                 use the node's default write concern
+    replog append "order 17 paid" -w majority     wait for a majority of the nodes
+    replog append x -w all --timeout 1            exit code 4 if stored but not yet on all nodes
+    replog append "order 17 paid" --key order-17  stored only once, even if you run this again
+    replog append x --expect 41                   exit code 6 unless the last id is 41
+    replog append paid --topic order-17           --expect then applies to this topic
+    seq 100000 | replog append -                  append each line as an entry
+    replog append - --exact < notes.txt           `replog get --exact` returns the same file
 
-    Piped, it prints the id alone. When it has waited for a second it says for which nodes.
-    Where no answer came (Ctrl-C, a connection that broke off) it says what may be stored and
-    how to see it: look before you append it again.
+    Put -- before a TEXT that starts with a dash. In a pipe, the command prints only the id. After
+    waiting for a second, it lists the missing nodes. If no response arrives (Ctrl-C, a lost
+    connection), it reports what may be stored and how to check before you append it again.
     """
     form = chosen(output, as_json=as_json)
     if form is Format.JSON and text == "-":
-        fail("-o json is one document: the answers of many batches are -o jsonl", ExitCode.USAGE)
+        fail(
+            "-o json prints one document, but stdin may need several batches: use -o jsonl",
+            ExitCode.USAGE,
+        )
     if exact and text != "-":
-        fail("--exact is for -: a TEXT is always taken as it is", ExitCode.USAGE)
+        fail("--exact only applies to stdin (-): TEXT is always stored unchanged", ExitCode.USAGE)
     w, key, topic = parse_concern(concern), _checked_key(key, text), parse_topic(topic)
     with NodeClient(url) as node:
         if text == "-":
@@ -143,7 +146,10 @@ def _checked_key(key: str | None, text: str) -> str | None:
     if key is None:
         return None
     if text == "-":
-        fail("--key is for one TEXT: what comes from stdin gets keys of its own", ExitCode.USAGE)
+        fail(
+            "--key only applies to a single TEXT: lines from stdin get keys automatically",
+            ExitCode.USAGE,
+        )
     try:
         size = len(key.encode())
     except UnicodeEncodeError:
@@ -161,8 +167,10 @@ def _failed(node: NodeClient, error: replog.ClientError, *, doubt: str) -> Comma
         return node.explained(error)
     cause = error.__cause__
     if isinstance(cause, replog.UnreachableError) and cause.reason is not None:
-        text = f"the connection to {cause.url} broke off ({cause.reason}): {doubt}, which it can"
-        return InDoubtError(f"{text} tell once it answers", ExitCode.NO_NODE_REACHABLE)
+        text = f"the connection to {cause.url} was lost ({cause.reason}): {doubt}"
+        return InDoubtError(
+            f"{text}; the node can tell once it is reachable", ExitCode.NO_NODE_REACHABLE
+        )
     if not isinstance(cause, replog.ClientError):
         return InDoubtError(f"{error.reason}; {doubt}", ExitCode.NO_NODE_REACHABLE)
     told = node.explained(cause)
@@ -172,7 +180,7 @@ def _failed(node: NodeClient, error: replog.ClientError, *, doubt: str) -> Comma
 
 
 def _say_again(what: object) -> None:
-    note_open(f"{what}; sending again, with the same key: it is stored once")
+    note_open(f"{what}; retrying with the same key, so the entry is stored only once")
 
 
 def _how_to_see(node: NodeClient, topic: str | None, *, after: int = 0) -> str:
@@ -184,7 +192,7 @@ def _how_to_see(node: NodeClient, topic: str | None, *, after: int = 0) -> str:
     """
     first = f" --from {after + 1}" if after else " --last 10"
     where = f"{first}{of_topic(topic)} --url {node.url}"
-    return f"look before you append it again:\n  {own_command()} get{where}"
+    return f"check before you append it again:\n  {own_command()} get{where}"
 
 
 def _as_json(
@@ -220,7 +228,7 @@ def _append_one(
     try:
         text.encode()
     except UnicodeEncodeError:
-        fail("TEXT is not UTF-8: a log holds text", ExitCode.USAGE)
+        fail("TEXT is not UTF-8: the log stores only text", ExitCode.USAGE)
     started = time.monotonic()
     # For other nodes, and beyond what the answer after a short timeout explains anyway.
     may_wait_long = w != 1 and (timeout is None or timeout >= EXPLAIN_TIMEOUT_S_MIN)
@@ -241,10 +249,13 @@ def _append_one(
     try:
         stored = node.or_beside(send)
     except KeyboardInterrupt:  # P3: it has left, and nobody takes it back
-        note(f"stopped: the entry was under way and may be stored; {_what_to_do(node, key, topic)}")
+        note(
+            "stopped: the entry was already sent and may be stored; "
+            f"{_what_to_do(node, key, topic)}"
+        )
         raise
     except replog.ClientError as error:
-        failed = _failed(node, error, doubt="the entry may be stored or not")
+        failed = _failed(node, error, doubt="the entry may or may not be stored")
         if isinstance(failed, InDoubtError) and not failed.says_where:
             failed = CommandError(f"{failed}; {_what_to_do(node, key, topic)}", failed.code)
         raise failed from error
@@ -264,7 +275,7 @@ def _what_to_do(node: NodeClient, key: str | None, topic: str | None) -> str:
     """Return what a person does where nobody knows whether an entry is stored."""
     if key is None:
         return _how_to_see(node, topic)
-    return f'append it again with --key "{key}"{at_url(node.url)}: it is stored once'
+    return f'append it again with --key "{key}"{at_url(node.url)}: it is stored only once'
 
 
 def _print(
@@ -278,7 +289,7 @@ def _print(
         sign = style_of(sys.stdout).green("✓")
         of = "" if stored.nodes is None else f"{stored.held} of "
         nodes = f"on {of}{count(stored.nodes or stored.held, 'node')}"
-        before = "   stored before, with this key" if stored.is_replayed else ""
+        before = "   already stored with this key" if stored.is_replayed else ""
         print(f"{sign} {stored.id}   {nodes}   {duration(took_s)}{before}")
 
 
@@ -415,7 +426,7 @@ class Lines:
                 where, encoding = f"line {error.line}", error.encoding
         else:
             lines = "the line" if self._under_way == 1 else "the lines"
-            failed = _failed(self._node, error, doubt=f"{lines} may be stored or not")
+            failed = _failed(self._node, error, doubt=f"{lines} may or may not be stored")
         if isinstance(failed, InDoubtError):
             return CommandError(f"{where}: {failed}\n  {self._stored_so_far()}", failed.code)
         text = str(failed)
@@ -440,7 +451,7 @@ class Lines:
         steps.append(
             f"{own_command()} append -{exact}{of_topic(self._topic)}{at_url(self._node.url)}"
         )
-        what = "to go on behind it" if self._lines else "to convert it first"
+        what = "to resume after it" if self._lines else "to convert it first"
         return f"; {what}:\n  {' | '.join(steps)}"
 
     def _stored_so_far(self) -> str:
@@ -450,7 +461,7 @@ class Lines:
         if not self._under_way:
             return known
         verb = "was" if self._under_way == 1 else "were"
-        doubt = f"{_span(self._lines + 1, self._under_way)} {verb} under way and may be stored"
+        doubt = f"{_span(self._lines + 1, self._under_way)} {verb} already sent and may be stored"
         return f"{known}; {doubt}: {_how_to_see(self._node, self._topic, after=self._last_id)}"
 
     def _summary(self) -> None:
@@ -458,9 +469,9 @@ class Lines:
         if self._pending:
             verb = "is" if self._pending == 1 else "are"
             note_open(
-                f"{count(self._lines, 'line')} stored up to id {self._last_id}; "
-                f"{self._pending} of them {verb} not on all nodes asked for"
-                f"{not_yet_on(self._node.url, self._last_id)}"
+                f"{count(self._lines, 'line')} stored up to id {self._last_id}; {self._pending} "
+                f"of them {verb} not on all required "
+                f"nodes{not_yet_on(self._node.url, self._last_id)}"
             )
             raise typer.Exit(ExitCode.WRITE_CONCERN_NOT_MET)
         if sys.stdout.isatty() and self._form is Format.TABLE and self._lines:
@@ -585,7 +596,7 @@ class Input:
         try:
             return line.decode()
         except UnicodeDecodeError as error:
-            text = f"is not UTF-8 at its byte {error.start}; from Windows it is often WINDOWS-1252"
+            text = f"is not UTF-8 at byte {error.start}; files from Windows are often WINDOWS-1252"
             raise BadLineError(text, self._given, encoding="WINDOWS-1252") from None
 
     def _lines(self) -> Iterator[bytes | None]:

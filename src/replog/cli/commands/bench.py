@@ -53,9 +53,10 @@ class Workload(StrEnum):
 
 
 def bench(
-    what: Annotated[Workload, typer.Argument(metavar="append|read|tail", help="what is measured")],
+    what: Annotated[Workload, typer.Argument(metavar="append|read|tail", help="The workload.")],
     number: Annotated[
-        int, typer.Option("-n", "--entries", metavar="N", min=1, help="how many, in all")
+        int,
+        typer.Option("-n", "--entries", metavar="N", min=1, help="The total number of entries."),
     ] = 1000,
     size: Annotated[
         int,
@@ -63,21 +64,30 @@ def bench(
             "--size",
             metavar="BYTES",
             parser=taking(bytes_of(1, 1 << 20), "bytes from 1 to 1048576, like 1000, 1kB or 1KiB"),
-            help="of a message",
+            help="The size of each message.",
         ),
     ] = 100,
     batch: Annotated[
         int | None,
         typer.Option(
-            "--batch", metavar="N", min=1, max=10_000, help="entries a request [1; reads 1000]"
+            "--batch",
+            metavar="N",
+            min=1,
+            max=10_000,
+            help="Entries per request. [1; 1000 for read]",
         ),
     ] = None,
     clients: Annotated[
-        int, typer.Option("--clients", metavar="N", min=1, max=256, help="at the same time")
+        int,
+        typer.Option(
+            "--clients", metavar="N", min=1, max=256, help="The number of concurrent clients."
+        ),
     ] = 1,
     concern: Annotated[
         str | None,
-        typer.Option("-w", "--write-concern", metavar="W", help="of the appends [all]"),
+        typer.Option(
+            "-w", "--write-concern", metavar="W", help="The write concern of the appends. [all]"
+        ),
     ] = None,
     url: UrlOption = DEFAULT_URL,
     output: OutputOption = None,
@@ -86,14 +96,14 @@ def bench(
     """Measure throughput and latency.
 
     \b
-    replog bench append                           1,000 entries, one after the other, w=all
+    replog bench append                           1,000 entries, one at a time, w=all
     replog bench append -n 100000 --batch 1000    in batches
     replog bench append --clients 32 -w 2         32 clients at the same time
     replog bench read -n 100000                   pages of 1,000, from the node you name
-    replog bench tail                             from the append to its arrival at a follower
+    replog bench tail                             from the append to its arrival at a subscriber
 
-    append and tail append for real: the entries stay in the log. What the numbers depend on
-    (w, fsync, the machine) is said beside them.
+    The append and tail workloads write real entries, which stay in the log. The results are
+    printed with the conditions that affect them (write concern, fsync, the machine).
     """
     form = chosen(output, as_json=as_json)
     plan = Plan(
@@ -140,29 +150,29 @@ def _circumstances(what: Workload, plan: Plan, nodes: int | None) -> dict[str, s
     """Return what the numbers depend on, in words."""
     size = f"{plan.size} bytes each"
     if what is Workload.READ:
-        times = f"a time is one page of {count(plan.batch, 'entry')}, read whole"
+        times = f"latency is the time to read one page of {count(plan.batch, 'entry')}"
         return {"times": times, "machine": _machine()}
     of = "" if nodes is None else f" of {count(nodes, 'node')}"
     holders = {"all": f"on all{of}", "majority": f"on a majority{of}"}
     where = holders.get(str(plan.concern), f"on {plan.concern}{of}")
     request = "a message" if plan.batch == 1 else f"a batch of {plan.batch}"
     times = {
-        Workload.APPEND: f"a time is {request}, {size}, from the request to its answer",
-        Workload.TAIL: f"a time is from the append of {request}, {size}, "
-        "to its arrival at a follower",
+        Workload.APPEND: f"latency is for {request}, {size}, from the request to its response",
+        Workload.TAIL: f"latency is for {request}, {size}, from its append "
+        "to its arrival at a subscriber",
     }[what]
     return {
         "fsync": f"w={plan.concern}: {where}, each after its fsync; no setting skips it",
         "times": times,
         "machine": _machine(),
-        "left": f"{count(plan.entries, 'entry')} more stay in the log",
+        "left": f"the benchmark left {count(plan.entries, 'entry')} in the log",
     }
 
 
 def _machine() -> str:
     kind = f"{platform.system()} {platform.machine()}"
     cores = count(os.cpu_count() or 1, "core")
-    return f"machine of the clients: {kind}, {cores}, Python {platform.python_version()}"
+    return f"client machine: {kind}, {cores}, Python {platform.python_version()}"
 
 
 def _as_json(
@@ -276,7 +286,7 @@ def _read(node: NodeClient, plan: Plan) -> BenchResult:
                 page = list(client.read(first, size, page=size))
                 times.append(time.perf_counter() - began)
                 if len(page) != size:
-                    raise CommandError("a page is not whole", ExitCode.ENVIRONMENT)
+                    raise CommandError("the node returned an incomplete page", ExitCode.ENVIRONMENT)
                 read_bytes += sum(len(entry.message.encode()) for entry in page)
                 left -= size
                 first = held.start if first + size == held.stop else first + size

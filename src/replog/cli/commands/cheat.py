@@ -19,19 +19,19 @@ SHEET = """\
   curl -H 'If-Match: "{last}"' -d '{"message":"next"}' {master}/logs
   # one entry, with the default write concern
   curl -d '{"message":"hello"}' {master}/logs
-  # held by a majority, waiting 5 s at the most
+  # held by a majority, waiting at most 5 s
   curl -d '{"message":"hello","w":"majority","timeout":5}' {master}/logs
   # stored once, however often it is sent
   curl -H 'Idempotency-Key: order-17' -d '{"message":"paid"}' {master}/logs
-  # an entry of a topic, which its first entry makes
+  # an entry with a topic, which is created automatically
   curl -d '{"message":"paid","topic":"order-17"}' {master}/logs
   # several at once, all or none
   curl -H 'Content-Type: application/json' -d '[{"message":"a"},{"message":"b"}]' {master}/logs
-  # a file, a line an entry: {"message":"…"}
+  # a file with one entry per line: {"message":"…"}
   curl -H 'Content-Type: application/x-ndjson' --data-binary @FILE {master}/logs
-  # who holds it
+  # which nodes have it
   curl {master}/logs/{entry}/acks
-  # wait until all do, 10 s at the most
+  # wait until all do, for at most 10 s
   curl '{master}/logs/{entry}/acks?w=all&wait=10'
 
 # Read, at any node
@@ -39,23 +39,23 @@ SHEET = """\
   curl {reader}/logs
   # a page
   curl '{reader}/logs?from=1&limit=10'
-  # the last three, a line each
+  # the last three, one per line
   curl -H 'Accept: application/x-ndjson' '{reader}/logs?last=3'
   # one entry
   curl {reader}/logs/{entry}
   # the entries of one topic
   curl '{reader}/logs?topic=order-17'
-  # which topics there are
+  # the list of topics
   curl {reader}/topics
-  # what you have just written, wherever you ask
+  # read your own write, at any node
   curl '{reader}/logs?min_id={entry}&last=1'
-  # checked with the master at this moment
+  # a read that is confirmed with the master
   curl '{reader}/logs?level=master&last=1'
-  # follow it, a line each
+  # follow the log, one entry per line
   curl -N -H 'Accept: application/x-ndjson' {reader}/logs/stream
 
-# Look after it
-  # how the cluster is
+# Operate
+  # the cluster's health
   curl {master}/health
   # ready to serve?
   curl {reader}/readyz
@@ -72,8 +72,8 @@ def cheat(url: UrlOption = DEFAULT_URL) -> None:
     """Print curl examples for this cluster.
 
     \b
-    replog cheat                                  for the cluster at the usual place
-    replog cheat --url http://10.0.0.5:8000       for yours
+    replog cheat                                  for the cluster at the default URL
+    replog cheat --url http://10.0.0.5:8000       for another cluster
     """
     shown = without_login(url.rstrip("/"))
     places = {"master": shown, "reader": shown, "last": "1", "entry": "1"}

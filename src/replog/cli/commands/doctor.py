@@ -103,7 +103,7 @@ def _print(
             str(member.health.last_id) if member.is_there else "-",
             str(member.health.committed_id) if member.is_there else "-",
             (member.health.head or "-")[:HASH_DIGITS],
-            relations.get(member.url, "what the others are compared with")
+            relations.get(member.url, "the reference for the other nodes")
             if member.is_there
             else "-",
         )
@@ -528,7 +528,7 @@ def _findings(member: Member, there: set[str], *, is_master: bool) -> Iterator[F
         is_well = health.trim_paused.startswith(ONLY_WHOLE_FILES)
         advice = "fix the cause; the node retries every few seconds"
         advice = "no action needed: they are deleted once their file is full" if is_well else advice
-        text = f"old entries stay: {health.trim_paused}"
+        text = f"retention is paused: {health.trim_paused}"
         yield Finding(url, text, advice, is_passing=is_well)
     if health.status not in _DEPOSED:
         for seen in health.secondaries:
@@ -614,19 +614,19 @@ def examine_consumers(member: Member) -> Iterator[Finding]:
         if one.handled_id + 1 < member.health.first_id:
             ids = f"entries {one.handled_id + 1} to {member.health.first_id - 1}"
             advice = f"to skip them: replog consumers set {one.name} --from start"
-            yield found(f"{name} has not handled {ids}, and they are deleted", advice)
+            yield found(f"{name} has not processed {ids}, which have been deleted", advice)
         if one.failed:
             told = ": ".join(map(str, filter(None, min(one.failed.items()))))  # "" for some tokens
-            text = f"{name} has set {count(len(one.failed), 'entry')} aside: {told}"
+            text = f"{name} has marked {count(len(one.failed), 'entry')} as failed: {told}"
             advice = "fix and restart the consumer, which retries them. All errors: "
             yield found(text, f"{advice}replog consumers --json")
         if one.lag and (one.is_silent or not one.holder):
             advice = f"start it, or delete it: replog consumers delete {one.name}"
-            last = f" since {one.holder} fell silent" if one.is_silent else ""
-            yield found(f"nobody runs {name}{last}, with {lacks}", advice, is_passing=True)
+            last = f" since {one.holder} stopped responding" if one.is_silent else ""
+            yield found(f"{name} is not running{last}, with {lacks}", advice, is_passing=True)
         elif one.lag and one.name in before and before[one.name].handled_id == one.handled_id:
             advice = f"check the output of {one.holder}: it may be retrying one entry"
-            yield found(f"{name} stands still, with {lacks}", advice, is_passing=True)
+            yield found(f"{name} is making no progress, with {lacks}", advice, is_passing=True)
 
 
 def _consumers_at(member: Member) -> dict[str, replog.Consumer]:
@@ -744,7 +744,8 @@ def _divergence(pair: _Pair, common: int) -> Comparison:
     found = pair.difference(different, common)
     if found is None:
         text = (
-            f"its entries are alike, and their batches (epoch, time, keys) differ from {different}"
+            "its entries are identical, but their batches (epoch, time, keys) differ from "
+            f"{different}"
         )
         return _different(pair, f"{text} on", same, different, None)
     id_, ours, theirs = found

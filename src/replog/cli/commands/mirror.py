@@ -95,8 +95,8 @@ def mirror(
         options = " --accept-late-sync" if accept_late_sync else ""
         options += "".join(f" --monitor {one}" for one in monitor or ())
         fail(
-            f"{error}. Keep it, and begin a new one:\n"
-            f"  {own_command()} mirror --to {without_login(to)}-new{at_url(url)}{options}",
+            f"{error}. Keep the stream, and start a new one:\n  {own_command()} mirror --to "
+            f"{without_login(to)}-new{at_url(url)}{options}",
             ExitCode.ENVIRONMENT,
         )
     except (RefusedError, replog.ClientError) as error:
@@ -157,7 +157,7 @@ class _Progress:
     def hear(self, error: replog.ClientError) -> None:
         """Report a failed request before it is retried."""
         if self.copier is not None:
-            self.copier.report_stall(f"no node gives the log: {error}")
+            self.copier.report_stall(f"cannot read the log from any node: {error}")
 
     def say(self, text: str) -> None:
         self._line.end()
@@ -170,7 +170,7 @@ class _Progress:
         text = f"entry {stored_id} of {last_id}, {count(lag, 'entry')} behind, {speed:,.0f}/s"
         if last_id and not lag and not self._has_caught_up:
             self._has_caught_up = True
-            self.say(f"caught up: the stream has entry {stored_id}, and gets what comes")
+            self.say(f"caught up: the stream has entry {stored_id}; waiting for new entries")
         elif lag and now - self._said_at >= LOG_EVERY_S and not sys.stderr.isatty():
             self._said_at = now
             self.say(text)

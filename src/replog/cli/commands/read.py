@@ -49,82 +49,84 @@ TopicOption = Annotated[
     typer.Option(
         "--topic",
         metavar="TOPIC",
-        help="only this topic; 'order-*' is a prefix, and '*' is all entries with their topics",
+        help=(
+            "Print only this topic. 'order-*' matches a prefix; '*' prints all entries "
+            "with their topics."
+        ),
     ),
 ]
 TimeOption = Annotated[
-    bool, typer.Option("--time", help="show when each entry was stored, as on a terminal")
+    bool, typer.Option("--time", help="Show when each entry was stored (default on a terminal).")
 ]
 
 
 def get(
     first: Annotated[
         str | None,
-        typer.Option("--from", metavar="ID", parser=entry_from(1), help="first id to print"),
+        typer.Option("--from", metavar="ID", parser=entry_from(1), help="The first id to print."),
     ] = None,
     limit: Annotated[
-        int | None, typer.Option("--limit", metavar="N", min=1, help="print N entries at the most")
+        int | None, typer.Option("--limit", metavar="N", min=1, help="Print at most N entries.")
     ] = None,
     last: Annotated[
-        int | None, typer.Option("--last", metavar="N", min=1, help="print the last N entries")
+        int | None, typer.Option("--last", metavar="N", min=1, help="Print the last N entries.")
     ] = None,
     since: Annotated[
         str | None,
-        typer.Option("--since", metavar="TIME", help="print what was stored then or later"),
+        typer.Option("--since", metavar="TIME", help="Print entries stored at or after this time."),
     ] = None,
     until: Annotated[
         str | None,
-        typer.Option("--until", metavar="TIME", help="print what was stored before that time"),
+        typer.Option("--until", metavar="TIME", help="Print entries stored before this time."),
     ] = None,
     topic: TopicOption = None,
     by: Annotated[
         str | None,
         typer.Option(
-            "--by", metavar="NAME", help="print only the entries that this token appended"
+            "--by", metavar="NAME", help="Print only the entries that this token appended."
         ),
     ] = None,
     contains: Annotated[
         str | None,
         typer.Option(
-            "--contains", metavar="TEXT", help="print only the messages that contain this text"
+            "--contains", metavar="TEXT", help="Print only the messages that contain this text."
         ),
     ] = None,
     has_times: TimeOption = False,
     exact: Annotated[
         bool,
-        typer.Option("--exact", help="print the messages alone, and no line end of ours"),
+        typer.Option("--exact", help="Print only the messages, without adding line endings."),
     ] = False,
     url: UrlOption = DEFAULT_URL,
     output: OutputOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Print the entries of the log, oldest first, an entry a line.
+    """Print the entries of the log, oldest first, one per line.
 
     \b
     replog get                                    everything that is committed
-    replog get --from 100 --limit 10              ten entries from id 100 on
+    replog get --from 100 --limit 10              ten entries, starting at id 100
     replog get --last 3                           the last three
     replog get --since 10m                        what was stored in the last ten minutes
-    replog get --since 2026-11-22T08:00:00Z       or since a time; a day alone begins in UTC
+    replog get --since 2026-11-22T08:00:00Z       since a time; a date means midnight UTC
     replog get --since 2026-11-22 --until 1w      from that day to a week ago
     replog get --topic order-17                   the entries of one topic
     replog get --topic 'order-*'                  the entries of all topics with a prefix
     replog get --by billing --contains refund     search by author and by text
     replog get --url http://127.0.0.1:8001        the same, from a secondary
     replog get --json | jq -r .message            exact messages
-    replog get -o raw > messages.txt              the messages alone, a line each
-    replog get --exact > notes.txt                what `replog append - --exact` took
+    replog get -o raw > messages.txt              only the messages, one per line
+    replog get --exact > notes.txt                the input of `replog append - --exact`
 
-    A line is the id, a tab, and the message; what is not printable in a message (line ends
-    too) is written as an escape, so that a line stays a line. On a terminal the time, in your
-    time zone, stands between the two; with a * in --topic the topic does. --json keeps the message
-    exact, and has the topic, the time, and the name of the token that appended it.
+    Each line has the id, a tab, and the message. Unprintable characters, including line endings,
+    are escaped. A terminal also shows the local time, and a * in --topic adds the topic. --json
+    prints the exact message, the topic, the time, and the name of the token that appended it.
     """
     if sum(one is not None for one in (first, last, since)) > 1:
-        fail("give one of --from, --last and --since", ExitCode.USAGE)
+        fail("use only one of --from, --last and --since", ExitCode.USAGE)
     form = chosen(Format.RAW if exact and output is None else output, as_json=as_json)
     if exact and form is not Format.RAW:
-        fail(f"--exact prints messages alone, and -o {form} asks for more", ExitCode.USAGE)
+        fail(f"--exact prints only the messages, which conflicts with -o {form}", ExitCode.USAGE)
 
     where = _Where(
         first,
@@ -216,7 +218,7 @@ def _read(node: NodeClient, printer: Printer, where: _Where) -> None:
             if not printer.written:
                 raise
             if printer.written == before:
-                text = f"the answer broke off behind entry {printer.last_id}, and then:"
+                text = f"the response was cut off after entry {printer.last_id}:"
                 behind = f"--from {printer.place}{where.filter_options}{at_url(node.url)}"
                 go_on = f"{own_command()} get {behind}"
                 raise CommandError(
@@ -241,11 +243,13 @@ def tail(
     place: Annotated[
         str,
         typer.Option(
-            "--from", metavar="PLACE", help="start, now, the first id, or -N for the last N"
+            "--from",
+            metavar="PLACE",
+            help="Where to start: start, now, an id, a cursor, or -N for the last N.",
         ),
     ] = "-10",
     limit: Annotated[
-        int | None, typer.Option("--limit", metavar="N", min=1, help="end after N entries")
+        int | None, typer.Option("--limit", metavar="N", min=1, help="Exit after N entries.")
     ] = None,
     topic: TopicOption = None,
     has_times: TimeOption = False,
@@ -253,24 +257,24 @@ def tail(
     output: OutputOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Print entries as they come, until Ctrl-C.
+    """Print entries as they arrive, until Ctrl-C.
 
     \b
-    replog tail                                   the last ten, and what comes from now on
-    replog tail --from now                        only what comes
-    replog tail --from start                      everything, and what comes
-    replog tail --from 100                        from id 100 on
-    replog tail --from 101-1f3a9c2b               where another one ended, in the same log
-    replog tail --topic order-17                  the same of one topic
-    replog tail --topic 'order-*'                 or of all topics with a prefix
-    replog tail --json | jq -r .message           each entry at once, also through a pipe
+    replog tail                                   the last ten, then new entries
+    replog tail --from now                        only new entries
+    replog tail --from start                      everything, then new entries
+    replog tail --from 100                        starting at id 100
+    replog tail --from 101-1f3a9c2b               resume from a cursor
+    replog tail --topic order-17                  only one topic
+    replog tail --topic 'order-*'                 all topics with a prefix
+    replog tail --json | jq -r .message           unbuffered, even in a pipe
     replog tail --from now --limit 1              wait for the next entry
 
-    When the node restarts it goes on behind the last entry by itself, and says so on stderr:
-    nothing is missed and nothing comes twice. At its end it says on a terminal where to go on.
+    If the node restarts, the command reports it on stderr and resumes after the last entry, with
+    no gaps or duplicates. On a terminal, it prints the cursor to resume from when it exits.
     """
     if not _PLACE.fullmatch(place):
-        expected = "start, now, an id, a place such as 43-1f3a9c2b, or -10"
+        expected = "start, now, an id, a cursor such as 43-1f3a9c2b, or -10"
         fail(f'--from: got "{place}", expected {expected}', ExitCode.USAGE)
     topic = parse_topic(topic, may_be_all=True)
 
@@ -289,7 +293,7 @@ def tail(
         finally:
             if printer.written and sys.stderr.isatty():
                 where = f"{printer.place}{of_topic(topic)}{at_url(url)}"
-                note(f"go on with `{own_command()} tail --from {where}`")
+                note(f"resume with `{own_command()} tail --from {where}`")
 
 
 def _follow(node: NodeClient, printer: Printer, *, place: str, topic: str | None) -> None:
@@ -299,7 +303,7 @@ def _follow(node: NodeClient, printer: Printer, *, place: str, topic: str | None
     def say_lost(error: replog.ClientError) -> None:
         if printer.written:
             lost = f"the connection to {node.url} ended"
-            note_open(f"{lost}; reconnecting, and going on behind entry {printer.last_id}")
+            note_open(f"{lost}; reconnecting to resume after entry {printer.last_id}")
         else:
             note_open(f"{error}; trying again")
 
@@ -338,20 +342,23 @@ def _first(node: NodeClient, place: str, topic: str | None) -> str | int | None:
 
 def topics(
     prefix: Annotated[
-        str, typer.Argument(metavar="PREFIX", help="how their names begin", show_default=False)
+        str,
+        typer.Argument(
+            metavar="PREFIX", help="List only the topics with this prefix.", show_default=False
+        ),
     ] = "",
     url: UrlOption = DEFAULT_URL,
     output: OutputOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """List the topics, with the entries and the last id of each.
+    """List the topics, with their entry counts and last ids.
 
     \b
-    replog topics                                 all, in the order of their names
-    replog topics order-                          those that begin so
-    replog topics --json | jq -r .topic           the names alone
+    replog topics                                 all topics, sorted by name
+    replog topics order-                          the topics with this prefix
+    replog topics --json | jq -r .topic           only the names
 
-    The last id is what `replog append --topic … --expect` takes.
+    Pass the last id to `replog append --topic … --expect` for a conditional append.
     """
     import msgspec
 
@@ -370,7 +377,7 @@ def topics(
         print_table(header, rows, numbers=numbers, has_header=form is not Format.RAW)
     sys.stdout.flush()
     if not found and form is Format.TABLE:
-        note(f"there is none; `{own_command()} append TEXT --topic NAME` makes one")
+        note(f"no topics found; `{own_command()} append TEXT --topic NAME` creates one")
 
 
 def written_time(time: datetime) -> str:

@@ -39,31 +39,33 @@ _UNIX_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 def restore(
-    data_dir: Annotated[str, typer.Argument(metavar="DATA_DIR", help="an empty directory")],
+    data_dir: Annotated[str, typer.Argument(metavar="DATA_DIR", help="An empty directory.")],
     source: Annotated[
         str,
         typer.Option(
-            "--from", metavar="URL|DIR", help="any node that still holds the log, or a backup"
+            "--from", metavar="URL|DIR", help="Any node that still has the log, or a backup."
         ),
     ],
     to_id: Annotated[
         str | None,
         typer.Option(
-            "--to-id", metavar="ID", parser=entry_from(1), help="of a backup: up to this entry"
+            "--to-id", metavar="ID", parser=entry_from(1), help="Restore a backup up to this entry."
         ),
     ] = None,
     to_time: Annotated[
         str | None,
-        typer.Option("--to-time", metavar="TIME", help="of a backup: what was stored by then"),
+        typer.Option("--to-time", metavar="TIME", help="Restore a backup up to this time."),
     ] = None,
     force: Annotated[
         bool,
-        typer.Option("--force", help="go on although a node cannot be asked, or a master is well"),
+        typer.Option(
+            "--force", help="Continue even if a node is unreachable or a master is running."
+        ),
     ] = False,
     output: OutputOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Bring a log back into an empty data directory.
+    """Restore a log into an empty data directory.
 
     \b
     replog restore --from http://127.0.0.1:8001 replog-data/master
@@ -71,25 +73,28 @@ def restore(
     replog restore --from /backup/orders --to-id 1042 replog-data/master
     replog restore --from /backup/orders --to-time 2026-11-22T08:00:00Z replog-data/master
 
-    From a node: for a master that lost its disk; beside one that is well it does nothing. All nodes
-    that the named one knows are asked how far they hold the log, and the furthest one gives it.
-    Then start the master on that directory with its usual flags. A node that cannot be asked may
-    hold more than the others: --force goes on without it.
+    Restore from a node when the master has lost its disk. The command refuses while the master is
+    healthy. It queries all nodes that the given node knows, and copies the most up-to-date log.
+    Then start the master on that directory with its usual flags. An unreachable node may have more
+    entries than the others; --force continues without it.
 
-    From a backup: when all nodes are lost, or to go back in time. The result is a new log. Start
-    the master on it, and the other nodes with empty directories.
+    Restore from a backup if all nodes are lost, or to go back in time.
+    The result is a new log. Start the master on it, and the other nodes with empty directories.
     """
     form = chosen(output, as_json=as_json)
     if os.path.isdir(source):
         if force:
-            fail("--force is for --from URL: a backup is restored whole or not", ExitCode.USAGE)
+            fail(
+                "--force only applies to --from URL: a backup is restored completely or not at all",
+                ExitCode.USAGE,
+            )
         from replog.client.wire import id_and_log
 
         last_id, of_log = (None, "") if to_id is None else id_and_log(to_id)
         _restore_backup(source, data_dir, _point(last_id, to_time), form, of_log=of_log)
         return
     if to_id is not None or to_time is not None:
-        fail(f"--to-id and --to-time need a backup: {source} is no folder", ExitCode.USAGE)
+        fail(f"--to-id and --to-time need a backup: {source} is not a directory", ExitCode.USAGE)
     head = _restore_from_nodes(source, data_dir, force=force)
     if form.is_json:
         print(json.dumps({"head": {"last_id": head.last_id, "hash": head.hash.hex()}}))
@@ -115,13 +120,13 @@ def _restore_from_nodes(source: str, data_dir: str, *, force: bool) -> Head:
     try:
         [url] = SECONDARIES.parse(source)
     except ValueError:
-        expected = "a URL like http://127.0.0.1:8001, or the folder of a backup"
+        expected = "a URL like http://127.0.0.1:8001, or a backup directory"
         fail(f'--from: got "{without_login(source)}", expected {expected}', ExitCode.USAGE)
     master = None if force else reigning_beside(url)
     if master is not None:
         fail(
-            f"{master} is this log's master, and well: one that starts on a copy would give its "
-            "ids again. Stop it first, or give --force for a copy that no node starts on",
+            f"{master} is this log's master and is healthy: a second master on a copy would reuse "
+            "its ids. Stop it first, or use --force if no node will start on the copy",
             ExitCode.ENVIRONMENT,
         )
     line = ProgressLine()
@@ -149,7 +154,7 @@ def _point(to_id: int | None, to_time: str | None) -> RestorePoint:
     if to_time is None:
         return RestorePoint(None if to_id is None else EntryId(to_id))
     if to_id is not None:
-        fail("give one of --to-id and --to-time", ExitCode.USAGE)
+        fail("use only one of --to-id and --to-time", ExitCode.USAGE)
     text = moment_of(to_time)
     try:
         moment = datetime.fromisoformat(text)
@@ -158,7 +163,7 @@ def _point(to_id: int | None, to_time: str | None) -> RestorePoint:
     if moment is not None and moment.tzinfo is None and len(text) == len("2026-11-22"):
         moment = moment.replace(tzinfo=UTC)
     if moment is None or moment.tzinfo is None:
-        expected = "2026-11-22T08:00:00Z, a day (its beginning in UTC), or 90s, 10m, 2h, 3d ago"
+        expected = "2026-11-22T08:00:00Z, a date (midnight UTC), or 90s, 10m, 2h, 3d ago"
         fail(f'--to-time: got "{to_time}", expected a time such as {expected}', ExitCode.USAGE)
     return RestorePoint(time_ms=(moment - _UNIX_EPOCH) // timedelta(milliseconds=1))
 
@@ -178,7 +183,7 @@ def _restore_backup(
 
     found = verify_directory(source)
     _refuse_damage(found, point)
-    assert found.log_id is not None, "what holds entries has a name"
+    assert found.log_id is not None, "a directory with entries has a log id"
     if not found.log_id.startswith(of_log):
         fail(f"{source} holds another log than {of_log}", ExitCode.NOT_FOUND)
     line = ProgressLine()
@@ -197,12 +202,12 @@ def _restore_backup(
     if not found.is_end_known and point.last_id is None:
         note(f"warning: {source}/marks is missing or corrupt, so later entries may have existed")
     if made.first_id > 1:
-        note(f"entries 1 to {made.first_id - 1} are not in {source}: the log begins behind them")
+        note(f"entries 1 to {made.first_id - 1} are not in {source}: the log starts after them")
     if made.left_out:
         first_id, last_id = made.left_out[0], made.left_out[-1]
         note(
-            f"entries {first_id} to {last_id} are left out: they were stored together with what is "
-            "behind them, whole or not at all"
+            f"entries {first_id} to {last_id} are left out: their batch extends past the restore "
+            "point, and a batch is restored completely or not at all"
         )
     place = f"{made.head.last_id + 1}-{made.log_id[:LOG_DIGITS]}"
     if form.is_json:
@@ -227,8 +232,8 @@ def _refuse_damage(found: VerifiedDirectory, point: RestorePoint) -> None:
     last_id = found.head.last_id
     if found.damage and (point.last_id is None or point.last_id > last_id):
         damage = "\n".join(f"  {explain(one)}" for one in found.damage)
-        way = f"; --to-id {last_id} restores what stands before that" if last_id else ""
-        text = f"{found.path} does not verify, and nothing was restored{way}:\n{damage}"
+        way = f"; --to-id {last_id} restores the entries before the corruption" if last_id else ""
+        text = f"{found.path} fails verification, and nothing was restored{way}:\n{damage}"
         fail(text, ExitCode.VERIFICATION_FAILED)
     if last_id < found.first_id:
         fail(f"{found.path} holds no entries", ExitCode.ENVIRONMENT)

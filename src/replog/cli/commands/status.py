@@ -368,8 +368,8 @@ def top(
     \b
     replog top                                    every second
     replog top --interval 5                       every five seconds
-    replog top | cat                              not on a terminal: one look, after an interval
-    replog top --json                             what GET /health answers, an object a look
+    replog top | cat                              in a pipe: one snapshot, after one interval
+    replog top --json                             the response of GET /health at each refresh
     """
     form = chosen(output, as_json=as_json)
     look = look_at if is_named(context) else look_at_master

@@ -28,20 +28,18 @@ Row = dict[str, object]
 def trim(
     to: Annotated[
         str,
-        typer.Option(
-            "--to", metavar="ID", parser=entry_from(1), help="the first entry that is to stay"
-        ),
+        typer.Option("--to", metavar="ID", parser=entry_from(1), help="The first entry to keep."),
     ],
     *,
-    yes: Annotated[bool, typer.Option("--yes", help="do not ask")] = False,
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
     url: UrlOption = DEFAULT_URL,
 ) -> None:
     """Permanently delete the oldest entries on all nodes.
 
     \b
-    replog trim --to 250000                       shows what goes, and asks
+    replog trim --to 250000                       show what would be deleted, and confirm
 
-    Whole files go: some entries before ID may stay. Any node can be asked.
+    Only whole files are deleted, so some entries before ID may remain. --url can be any node.
     """
     from replog.client.wire import id_and_log
 
@@ -65,7 +63,7 @@ def trim(
         for one in consumers_of(node) if gone else ():
             if one.handled_id + 1 < first:
                 ids = f"entries {one.handled_id + 1} to {first - 1}"
-                note(f"the consumer {one.name} has not handled {ids}, and would lose them")
+                note(f"the consumer {one.name} has not processed {ids}, and would lose them")
         if gone and not yes:
             _ask()
         told = node.ask_object("POST", "/trim", body={"to": to_id})
@@ -76,18 +74,24 @@ def trim(
 def _say(gone: list[Row], first: int, oldest: Row) -> None:
     if not gone:
         ids = f"entries {_number(oldest, 'first')} to {_number(oldest, 'last')}"
-        note(f"nothing goes: only whole files do, of up to 16 MiB, and the oldest one has {ids}")
+        note(
+            "nothing to delete: only whole files of up to 16 MiB are deleted, and the oldest has "
+            f"{ids}"
+        )
         return
     size = sum(_number(row, "bytes") for row in gone)
     ids = f"entries {_number(gone[0], 'first')} to {_number(gone[-1], 'last')}"
     files = f"{count(len(gone), 'file')}, {size / 1e6:,.1f} MB on each node"
-    note(f"{ids} go ({files}); the log then begins with entry {first}")
+    note(f"{ids} will be deleted ({files}); the log then begins with entry {first}")
 
 
 def _ask() -> None:
     """Return if a person wants it. Raises: CommandError, typer.Abort."""
     if not sys.stdin.isatty():
-        fail("nobody is there to be asked: give --yes to delete them", ExitCode.USAGE)
+        fail(
+            "cannot ask for confirmation without a terminal: use --yes to delete them",
+            ExitCode.USAGE,
+        )
     typer.confirm("Delete them?", abort=True, err=True)
 
 

@@ -88,7 +88,9 @@ def run(settings: Settings, *, parent: Parent) -> NoReturn:
     waiting_max = settings.waiting_appends_max * (1 + len(settings.secondaries))
     allow_open_files(settings.followers_max + waiting_max + FILES_BESIDE)
     write_in_background(
-        lambda lines: _log.warning("%s left out here: nobody read on", count(lines, "line"))
+        lambda lines: _log.warning(
+            "%s dropped here because the output was not being read", count(lines, "line")
+        )
     )
     set_up_logging(
         level=logging.getLevelNamesMapping()[settings.log_level.upper()],
@@ -242,7 +244,7 @@ async def _start(settings: Settings, access: Access) -> Node:
 def _tell_defect(task: asyncio.Task[None]) -> None:
     """Log what ended a task for which nobody waits: the process ends without a word of asyncio."""
     if not task.cancelled() and (defect := task.exception()) is not None:
-        _log.error("a defect in the program", exc_info=defect)
+        _log.error("internal error", exc_info=defect)
 
 
 async def _stop_when_fatal(fatal: asyncio.Event, stop: asyncio.Event) -> None:
@@ -321,7 +323,7 @@ def _fault_of_identity(directory: str) -> str:
     except OSError:
         return ""
     is_named = state is not None and state.log_id is not None
-    return "" if is_named else "names no log: it was lost, or a restore did not finish"
+    return "" if is_named else "has no log id: it was lost, or a restore did not finish"
 
 
 def _holds_segments(directory: str) -> bool:
@@ -335,17 +337,16 @@ def _way_out(settings: Settings) -> str:
     """A secondary refills by itself; a master begins no new log over one that others hold (R9)."""
     if settings.role == "secondary":
         return (
-            "Move the directory away and start this node again: it fills an empty one from its "
-            "master"
+            "Move the directory away and start this node again: it copies the log from its master"
         )
     if settings.secondaries:
         words = ["replog", "restore", "--from", settings.secondaries[0], settings.data_dir]
         return (
-            "Move the directory away, bring the log back from the secondaries with: "
-            f"{shlex.join(words)}  and start this node again. Keep what you moved away: entries "
-            "that no secondary has yet are in its segments alone, as text"
+            "Move the directory away, restore the log from the secondaries with: "
+            f"{shlex.join(words)}  and start this node again. Keep the old directory: its "
+            "segments hold, as text, the only copy of entries that were not yet replicated"
         )
     return (
-        "This master has no secondary that could hold the log too: put the whole directory back "
-        "from a backup"
+        "This master has no secondary with a copy of the log: restore the whole directory from a "
+        "backup"
     )

@@ -129,14 +129,14 @@ def refuse_running(nodes: Sequence[PlannedNode], data_dir: str) -> None:
     if missing:
         lines = "".join(f"\n    {node.command_for_people()}" for node in missing)
         text = (
-            f"{names_of(running)} of {data_dir} run{'s' * (len(running) == 1)} already, and "
-            f"{names_of(node.name for node in missing)} not. Start what is missing with:{lines}\n"
-            f"  or end what runs, to start all of them here: {end_line(running)}"
+            f"the cluster in {data_dir} is partly running (running: {names_of(running)}; stopped: "
+            f"{names_of(node.name for node in missing)}). Start the stopped nodes with:{lines}\n  "
+            f"or stop the running ones, to start all of them here: {end_line(running)}"
         )
     else:
         text = (
-            f"the cluster in {data_dir} runs already: end that with Ctrl-C where it runs, or start "
-            f"another one beside it: {own_command()} up --failover new --port PORT --data-dir DIR"
+            f"the cluster in {data_dir} is already running: stop it with Ctrl-C in its terminal, "
+            f"or start a second one: {own_command()} up --failover new --port PORT --data-dir DIR"
         )
     fail(text, ExitCode.ENVIRONMENT)
 
@@ -218,7 +218,7 @@ def remove_data(data_dir: str) -> int:
     for path in found:
         if os.path.islink(path) or os.path.ismount(path):  # whatever else may be on that disk
             fail(
-                f"--fresh: {path} leads to {os.path.realpath(path)}, a place of its own. Nothing "
+                f"--fresh: {path} is a link or a mount point ({os.path.realpath(path)}). Nothing "
                 "was deleted: empty that directory yourself, and run this again",
                 ExitCode.ENVIRONMENT,
             )
@@ -249,7 +249,7 @@ EXPLAIN_AFTER_S = 5.0
 RESTART_AFTER_S = (5.0, 10.0, 20.0)
 """Pauses before a node that died is started again: long enough to see another one take over. A node
 that lives no longer than that gets the next pause, and after the last one it takes a person."""
-WITHOUT_MASTER = "until then appends are refused after some seconds, and reads go on"
+WITHOUT_MASTER = "until then, appends are rejected after a few seconds and reads continue"
 FAILOVER_TAKES = 3
 """Nodes: of two, each would stop the other."""
 STOP_WITHIN_S = 0.85
@@ -301,8 +301,8 @@ def take_port(host: str, port: int, elsewhere: str) -> socket.socket:
     except OSError as error:
         listener.close()
         fail(
-            f"port {port} on {host} cannot be taken ({error.strerror}): stop what "
-            f"listens there, or choose others: {elsewhere}",
+            f"port {port} on {host} cannot be used ({error.strerror}): stop the process that "
+            f"listens there, or choose other ports: {elsewhere}",
             ExitCode.ENVIRONMENT,
         )
     return listener
@@ -372,7 +372,9 @@ class Supervisor:
             self._failover = "off"  # what began without goes on so
         # The nodes' logs are read on, and signals heard, also while nobody reads what this prints.
         write_in_background(
-            lambda lines: note(f"replog: {count(lines, 'line')} left out here: nobody read on")
+            lambda lines: note(
+                f"replog: {count(lines, 'line')} dropped here because the output was not being read"
+            )
         )
         return asyncio.run(self._run())
 
@@ -425,7 +427,7 @@ class Supervisor:
         finally:
             for task in (*ends, *teaching):
                 task.cancel()
-        note("replog: no node that it started is left")
+        note("replog: all nodes that this command started have exited")
         self._say_running()
         return ExitCode.ENVIRONMENT
 
@@ -434,7 +436,7 @@ class Supervisor:
         running = running_locks(self._nodes)
         if running:
             end = end_line(running)
-            note(f"started by hand, and still running: {names_of(running)}. End with: {end}")
+            note(f"started by hand, and still running: {names_of(running)}. Stop with: {end}")
 
     async def _start(self, node: PlannedNode) -> None:
         listener = self._listeners[node.name]
@@ -527,7 +529,7 @@ class Supervisor:
             if deaths and time.monotonic() - began > RESTART_AFTER_S[deaths - 1]:
                 deaths = 0
             if node.name in self._returns:
-                note(f"{node.url} was ended by the lesson, and will return")
+                note(f"{node.url} was stopped by the lesson, and will return")
                 await self._returns[node.name].wait()
             elif status and self._is_ready and deaths < len(RESTART_AFTER_S):
                 await self._pause(node, status, RESTART_AFTER_S[deaths])
@@ -601,7 +603,7 @@ class Supervisor:
         else:
             note(f"{what} before all nodes were ready: the others are stopped as well")
             if not self._is_any_lost:
-                note("Start one alone to see its message:")
+                note("Start one node separately to see its error:")
                 note("\n".join(f"    {one.command_for_people()}" for one in self._nodes))
             self._is_any_lost = True
 
@@ -675,7 +677,7 @@ async def end_processes(
         await asyncio.wait(ends, timeout=within_s)
     for name, process in running.items():
         if process.returncode is None:
-            note(f"{name} did not end within {within_s:g} s: killed")
+            note(f"{name} did not stop within {within_s:g} s: killed")
             tell(process, signal.SIGKILL)
     await asyncio.gather(*ends)
 
