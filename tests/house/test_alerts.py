@@ -34,12 +34,12 @@ def test_dashboard_filters_by_cluster_even_when_all_nodes_are_down(tmp_path):
         return {"expr": f"sum({expr})", "eval_time": "0m", "exp_samples": samples}
 
     tests = [
-        shows("Nodes that answer", "two", 2),
-        shows("Nodes that answer", ".*", 3),
-        shows("Nodes that answer", "gone", 0),
+        shows("Reachable nodes", "two", 2),
+        shows("Reachable nodes", ".*", 3),
+        shows("Reachable nodes", "gone", 0),
         shows("Master", "one", 1),
-        shows("Last entry that is shown", "two", 7),
-        shows("Last entry that is shown", "gone"),
+        shows("Last committed entry", "two", 7),
+        shows("Last committed entry", "gone"),
     ]
     path = tmp_path / "dashboard.json"  # which is YAML, too
     path.write_text(json.dumps({"tests": [{"input_series": series, "promql_expr_test": tests}]}))

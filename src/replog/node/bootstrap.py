@@ -1,6 +1,6 @@
-"""The core of a node, made from its settings and from what its data directory holds.
+"""Build a node's core from its settings and its data directory.
 
-SHELL. What must differ from run to run is drawn here: the reign, and what a new log is called.
+The random values that the pure core needs (its incarnation and a new log's id) are drawn here.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _log = logging.getLogger("replog.node")
 
 
 def _warn_of_fewer_copies(members: Sequence[str], secondaries: Sequence[str]) -> None:
-    """Say that nodes are left out: "all" means fewer from now on, down to this one."""
+    """Warn if the configuration dropped nodes, because w=all then means fewer copies."""
     if 1 + len(secondaries) < len(members):
         _log.warning(
             "this log was kept on %d nodes (%s) and is on %d from now on, so new entries have "
@@ -37,10 +37,10 @@ def _warn_of_fewer_copies(members: Sequence[str], secondaries: Sequence[str]) ->
 
 
 def is_elected(settings: Settings, directory: DataDirectory) -> bool:
-    """Whether the log's nodes elect their master, now or once all of them are there.
+    """Return whether the log uses failover, now or as soon as all its nodes have joined.
 
-    How a log began stays, until an operator switches it on; one that lost something is mended
-    first by the master that it had.
+    A log keeps the mode that it was created with until an operator enables failover. A log that
+    lost data must first be repaired by its current master.
     """
     state = directory.state
     is_whole = not directory.log.damage and not state.is_loss_unsettled
@@ -100,10 +100,11 @@ def new_core(settings: Settings, directory: DataDirectory, *, now: Tick) -> Raft
 
 
 def shown_at_start(log: Log) -> EntryId:
-    """Return up to where a secondary shows its log before a master has proven it: whole batches.
+    """Return the highest id that a secondary serves before a master has verified its log.
 
-    A disk that lied can bring back a batch whose place another one has taken. What was noted as
-    committed then ends inside of it, and says nothing about it.
+    The result is always the end of a batch. A disk that ignored an fsync can bring back a batch
+    that was later replaced. The stored commit id may then point into that batch without applying to
+    it.
     """
     noted = EntryId(min(log.known_committed, log.durable.last_id))
     try:
@@ -114,5 +115,5 @@ def shown_at_start(log: Log) -> EntryId:
 
 
 def refusal_of_links(core: Raft) -> Refusal | None:
-    """Return what a node is told that opens a link to this one; None where that is welcome."""
+    """Return the refusal to send to a node that opens a link, or None to accept the link."""
     return core.single_voter.refuse_master() if core.is_fixed and core.single_voter else None

@@ -1,7 +1,4 @@
-"""A data directory while a node has it open: its lock, what it says of the node, its log.
-
-SHELL.
-"""
+"""An open data directory: its lock, the node's state (node.json), and the log."""
 
 from __future__ import annotations
 
@@ -40,14 +37,14 @@ def state_path(directory: str) -> str:
 
 
 class DataDirectory:
-    """One open data directory. After `open_directory` only `Writer` changes it.
+    """An open data directory. After `open_directory`, only `DiskWorker` changes it.
 
     Attributes:
-        state: what node.json says; replaced whole, so that any thread may read it.
-        role: what the node runs as.
-        given: the decisions that the operator gave at this start, as flags.
-        left_in_place: those that an earlier start has used up, and that decide nothing at this one.
-        urls: where clients reach this node, and where other nodes do; None where it is no matter.
+        state: the contents of node.json. It is replaced atomically, so any thread may read it.
+        role: the role that the node was started with.
+        given: the one-time flags (--take-over, --accept-loss) passed at this start.
+        left_in_place: the flags that an earlier start already applied, which have no effect now.
+        urls: this node's client URL and peer URL; None if the caller does not need them.
     """
 
     urls: tuple[str, str] | None = None
@@ -74,18 +71,19 @@ class DataDirectory:
 
     @property
     def is_taking_over(self) -> bool:
-        """Whether a master runs on what is still a secondary's directory: it has not served yet."""
+        """Whether a master runs on a secondary's directory and has not started serving yet."""
         return self.role is Role.MASTER and self.state.role == Role.SECONDARY.value
 
     def decides(self, decision: Decision) -> bool:
-        """Whether the operator decided so for this start."""
+        """Return whether the flag was passed and has not been applied by an earlier start."""
         return decision in self.given and decision not in self.left_in_place
 
     def as_spoken(self, members: Members | None) -> Members | None:
-        """Return a list of the log with the schemes that its nodes speak now, https for one.
+        """Return `members` with their URLs changed to the scheme (http or https) now in use.
 
-        They change it together, while all are stopped, so this node's own URLs tell of the others'.
-        By the old ones no node would reach another, and no master could write a new list.
+        All nodes change scheme together while stopped, so this node's own URLs show what the others
+        use. With the stored URLs no node could reach another, and no master could write a new
+        membership.
         """
         own = {one.node_id: one for one in members.nodes} if members is not None else {}
         before = own.get(self.state.node_id)
@@ -103,7 +101,7 @@ class DataDirectory:
         return structs.replace(members, nodes=tuple(nodes))
 
     def store_epoch(self, stored: StoreEpoch) -> None:
-        """Note an epoch; one of this node's own uses up the decisions of its start.
+        """Store an epoch. Storing one of this node's own marks the one-time flags as applied.
 
         Raises: as `store`.
         """
@@ -117,7 +115,7 @@ class DataDirectory:
         )
 
     def store_loss(self, stored: StoreTailLoss, *, is_newest: bool = True) -> None:
-        """Note whether the log may lack entries, unless a newer word did not wait for the disk.
+        """Store whether the log may have lost its tail, unless a newer update overtook this one.
 
         Raises: as `store`.
         """
@@ -141,10 +139,12 @@ class DataDirectory:
         list_number: int | None = None,
         beginning: TrimPoint | None = None,
     ) -> None:
-        """Change node.json durably; what is None stays as it is. Raises: as `store_node_state`.
+        """Update node.json durably. An argument that is None leaves its field unchanged.
 
-        Who promises itself to another master has no loss of its own to settle any more (R8); where
-        masters are elected it has one until that master has given it all.
+        Without failover, a node that accepts another master's epoch no longer has a tail loss to
+        settle (R8). With failover, the loss stands until that master has sent all entries.
+
+        Raises: as `store_node_state`.
         """
         state = self.state
         if accepted is None or (state.accepted and accepted.epoch < state.accepted.epoch):
@@ -174,9 +174,11 @@ class DataDirectory:
             self.state = changed
 
     def note_list(self) -> None:
-        """Note the number of the log's list, once that is durable: its end may get lost.
+        """Store the number of the log's durable membership, in case the log loses its tail.
 
-        Where no end is, a newer one that was noted was cut: nobody had committed it.
+        If no tail is lost and the stored number is higher, that membership was uncommitted and has
+        been truncated, so the number is lowered.
+
         Raises: as `store`.
         """
         members, state = self.log.members, self.state
@@ -186,31 +188,31 @@ class DataDirectory:
             self.store(list_number=members.number)
 
     def trim(self, first_id: EntryId) -> None:
-        """Delete the segments before the one that holds `first_id`; what is gone is no loss.
+        """Delete the segments before the one that holds `first_id`, and record that as a trim.
 
         Raises: as `store` and `Log.trim`.
         """
         start = self.log.start_of(first_id)
         if start is not None and start.last_id:
-            with suppress(DiskFullError):  # the oldest files go first: there is more space then
+            with suppress(DiskFullError):  # On a full disk, delete the files first to free space.
                 self.store(beginning=TrimPoint(start.last_id, start.epoch, start.hash.hex()))
             self.log.trim(start)
         self.log.trimmed_id = max(self.log.trimmed_id, EntryId(first_id - 1))
 
     def look(self) -> None:
-        """Return once the filesystem has answered: on a network it asks its server for that."""
+        """Block until the filesystem responds. A network filesystem must contact its server."""
         with suppress(OSError):
             self._filesystem.open(state_path(self.path), writable=False).close()
 
     def close(self) -> None:
-        """Note how far the log is durable and give the directory back."""
+        """Record the log's durable end and release the directory lock."""
         try:
             self.log.close()
         finally:
             self._lock.close()
 
     def release(self) -> None:
-        """Give the directory back as it is, after the disk failed: nothing is written."""
+        """Release the directory lock without writing anything. Use this after a disk failure."""
         self._lock.close()
 
 
@@ -231,19 +233,20 @@ def open_directory(
     new_id: Callable[[], NodeId] | None = None,
     segment_bytes_max: int = SEGMENT_BYTES_MAX,
 ) -> DataDirectory:
-    """Open the data directory at `path`, or make it, for a node of this role.
+    """Open or create the data directory at `path` for a node with this role.
 
-    The lock first, then the role, then the log: a directory that another process has, or
-    that this role must not take, is left as it is. With `accept_loss` a master's damage, and
-    what is behind it, goes to the quarantine: the operator gives up what nobody can mend. A flag
-    that an earlier start has used, and that was left in place since, decides nothing.
-    `new_id` makes the node_id of a new directory. With `has_failover` a log that begins now is one
-    whose nodes elect their master.
+    The lock and the role are checked before the log is opened, so a directory that is in use or has
+    the wrong role stays unchanged. A flag that an earlier start already applied has no effect.
+
+    Args:
+        accept_loss: move a master's corrupt range, and all after it, to the quarantine.
+        has_failover: a log that is created now uses failover.
+        new_id: creates the node id of a new directory.
 
     Raises:
-        DirectoryLockedError: another process has it open.
-        ConfigurationError: a secondary's directory is to be a master's without take-over.
-        StorageError: it cannot be used; the text says why.
+        DirectoryLockedError: another process has the directory open.
+        ConfigurationError: a master was started on a secondary's directory without take-over.
+        StorageError: the directory cannot be used; the message says why.
     """
     lock = lock_directory(filesystem, path)
     try:
@@ -258,7 +261,8 @@ def open_directory(
             and state.log_id is not None
             and are_marks_lost(DataFiles(filesystem, path))
         ):
-            # Before the log has good ones again: nobody would know then that its end may be lost.
+            # Store this before opening the log rewrites the marks, which would hide that the tail
+            # may be lost.
             state = replace(state, is_loss_unsettled=True)
             store_node_state(filesystem, state_path(path), state)
         log = Log.open(
@@ -292,17 +296,17 @@ def open_directory(
 def _as_opened(
     state: NodeState, log: Log, role: Role, *, has_failover: bool, accept_loss: bool
 ) -> NodeState:
-    """Return what is to be noted of a log that was just opened, before any of it is mended (R8).
+    """Return the state to store for a newly opened log, before any repair starts (R8).
 
-    The log is whole then after a restart, while a node that was not heard may still hold more of
-    what was lost.
+    Otherwise, after a repair and a restart, the log would look intact although an unreachable node
+    may still have more of the lost entries.
     """
-    # Lost marks are no damage by themselves: nobody knows then where the log should end.
-    # Good batches behind a damaged range say by their hashes what stood in it, and no more did.
+    # Lost marks are not corruption, but they leave the expected end of the log unknown. A corrupt
+    # range followed by intact batches is bounded by their hashes, so it hides no further entries.
     is_found = any(each.last_id is None for each in log.damage) or bool(log.notices)
     is_unsettled = (is_found or state.is_loss_unsettled) and not accept_loss
     is_answerable = role is Role.MASTER or has_failover
-    # It stays a secondary's until the master on it serves: see `is_taking_over`.
+    # The directory remains a secondary's until the master serves: see `is_taking_over`.
     is_kept = role is Role.MASTER and state.role == Role.SECONDARY.value and not has_failover
     return replace(
         state,
@@ -314,17 +318,16 @@ def _as_opened(
 
 
 def _decisions(role: Role, *, take_over: bool, accept_loss: bool) -> tuple[Decision, ...]:
-    """Return what the operator gives as flags; a secondary has nothing to decide."""
+    """Return the one-time flags that were passed. They do not apply to a secondary."""
     flags: dict[Decision, bool] = {"take-over": take_over, "accept-loss": accept_loss}
     return tuple(flag for flag, is_given in flags.items() if is_given and role is Role.MASTER)
 
 
 def load_state(filesystem: Filesystem, path: str) -> NodeState | None:
-    """Return what node.json in the directory `path` says; None where there is none yet.
+    """Return the contents of node.json in the directory `path`, or None if it does not exist.
 
     Raises:
-        StorageError: it is damaged, or cannot be read, or there are segments of a log that it
-            does not name.
+        StorageError: the file is corrupt or unreadable, or there are segments but no log id.
     """
     segments = os.path.join(path, SEGMENTS_NAME)
     try:
@@ -341,11 +344,11 @@ def load_state(filesystem: Filesystem, path: str) -> NodeState | None:
 
 
 def lock_directory(filesystem: Filesystem, path: str) -> File:
-    """Make the directory `path` where it is missing, and take its lock.
+    """Create the directory `path` if it is missing, and lock it.
 
     Raises:
-        DirectoryLockedError: another process has it open.
-        StorageError: it cannot be used; the text says why.
+        DirectoryLockedError: another process has the directory open.
+        StorageError: the directory cannot be used; the message says why.
     """
     try:
         filesystem.make_directory(path)
@@ -365,12 +368,12 @@ def _state_for(
     take_over: bool,
     new_id: Callable[[], NodeId],
 ) -> NodeState:
-    """Return what node.json says, or what a new one says; the new one is durable."""
+    """Return the contents of node.json, creating the file durably if it is missing."""
     state = load_state(filesystem, path)
     if state is None:
         state = NodeState(node_id=new_id())
         store_node_state(filesystem, state_path(path), state)
-    # One that opened an epoch of its own goes on with what it was told to at an earlier start.
+    # A node that already opened its own epoch is continuing a take-over from an earlier start.
     is_anothers = state.epoch_owner is None or node_of(state.epoch_owner) != state.node_id
     is_secondarys = state.role == Role.SECONDARY.value and is_anothers and not state.has_failover
     if role is Role.MASTER and is_secondarys and not take_over:

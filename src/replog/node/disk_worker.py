@@ -1,8 +1,8 @@
-"""What changes the disk: jobs in, one after another, events back.
+"""Run the jobs that change the disk, one at a time, and report the results as events.
 
-SHELL. One thread does the jobs, and all syncs; while it has none, small appends that came
-together are written on the event loop, which never waits for a sync. Order is that of submission: a
-log id or an epoch is durable before what was submitted after it.
+One thread runs the jobs and every fsync. While it is idle, small batches are written on the event
+loop, which never waits for an fsync. Jobs run in submission order, so a log id or an epoch is
+durable before anything that was submitted after it.
 """
 
 from __future__ import annotations
@@ -64,22 +64,22 @@ from replog.storage.format import NO_KEYS, SALT_BYTES, LimitError
 _log = logging.getLogger("replog.node")
 
 REFUSING_DISK_AGAIN_AFTER_S: Final = 1.0
-"""How long a job that the disk refused waits; a stop does not wait for it."""
+"""The delay before a failed write is retried. Stopping the node interrupts the delay."""
 
 
 WRITTEN_AT_ONCE_BYTES: Final = 64 * 1024
-"""An append up to this size is encoded, hashed and written in some 0.1 ms, or 0.5 ms where it
-has a thousand entries, each of which counts for more than its bytes; a larger one is the
-thread's, whose hashing and writing release the interpreter."""
+"""The largest batch that is written on the event loop. Encoding, hashing and writing it takes about
+0.1 ms, or 0.5 ms with a thousand entries. Larger batches go to the thread, where hashing and
+writing release the GIL."""
 
 QUICK_SYNC_S: Final = 0.02
-"""A write to the page cache waits where the filesystem's journal does, and then syncs do too:
-after one that took longer the thread writes, until one is quick again."""
+"""A write to the page cache blocks when the filesystem's journal does, which also slows fsync.
+After an fsync slower than this, the thread does all writes until an fsync is fast again."""
 
 QUICK_FOR_S: Final = 0.1
-"""How long a quick sync vouches for the disk. A write to one that hangs (a network filesystem whose
-server is away) would take the event loop with it, and so every read and probe. Writing on the loop
-pays under load only, and there the last sync is always younger."""
+"""How long after a fast fsync the disk is assumed healthy. A write to a hung disk (such as an
+unreachable network filesystem) would block the event loop, and with it all reads and probes.
+Writing on the loop only helps under load, when the last fsync is always more recent than this."""
 
 
 # --- jobs ----------------------------------------------------------------------------------------
@@ -87,17 +87,17 @@ pays under load only, and there the last sync is always younger."""
 
 @dataclass(frozen=True, slots=True)
 class NoteDurable:
-    """Note how far the log is durable, synced: about once a second while that moves."""
+    """Record the log's durable end, with an fsync. Runs about once a second while the log grows."""
 
 
 @dataclass(frozen=True, slots=True)
 class ProbeDisk:
-    """Ask the filesystem for something small, so that a quiet node learns when it hangs."""
+    """Make a small filesystem request, so that an idle node notices a hung disk."""
 
 
 @dataclass(frozen=True, slots=True)
 class Drain:
-    """Say when everything before it is done."""
+    """Resolve `drained` once all earlier jobs are done."""
 
     drained: asyncio.Future[None]
 
@@ -109,7 +109,7 @@ class Sync:
 
 @dataclass(frozen=True, slots=True)
 class Broken:
-    """A write on the event loop left the disk unknown: end, as after one in the thread."""
+    """A write on the event loop failed and left the disk in an unknown state: stop the node."""
 
     error: ReplogError | OSError
 
@@ -136,19 +136,19 @@ Job = (
 
 
 class TakeEvents(Protocol):
-    """What takes events, in order."""
+    """A callback that receives events in order."""
 
     def __call__(self, *events: Event) -> None: ...
 
 
 class DiskWorker:
-    """Runs disk jobs in one thread until it is stopped, or the disk fails.
+    """Runs disk jobs in one thread until it is stopped or the disk fails.
 
-    After a failure no further job is run: what the disk holds is not known any more, and a
-    second fdatasync would report success while the data is gone.
+    No job runs after a failure. The disk's contents are then unknown, and a second fdatasync would
+    report success although the data is lost.
 
     Attributes:
-        written_bytes: of all batches that were written.
+        written_bytes: the total size of the batches written.
     """
 
     def __init__(
@@ -160,14 +160,14 @@ class DiskWorker:
         failed: Callable[[str], None],
         synced: Callable[[float], None],
     ) -> None:
-        """Start the thread. All callbacks but `synced` are made on the event loop.
+        """Start the thread. All callbacks except `synced` run on the event loop.
 
         Args:
-            post: takes what came of the jobs, one or more events in order.
-            rejected: takes the reason why received batches do not fit on this log, after
-                the `PersistRefused` that says that they are not stored.
-            failed: takes the reason why the node must end, once.
-            synced: takes how long a sync took, in seconds, in the thread.
+            post: receives the results of jobs, as one or more events in order.
+            rejected: receives the reason why replicated batches do not fit this log, after the
+                `PersistRefused` event for them.
+            failed: receives the reason why the node must stop. Called at most once.
+            synced: receives the duration of each fsync in seconds. Runs in the thread.
         """
         self._directory = directory
         self._log = directory.log
@@ -181,11 +181,11 @@ class DiskWorker:
         self._loop = asyncio.get_running_loop()
         self._jobs: SimpleQueue[Job | None] = SimpleQueue()
         self._newest: dict[type[Job], Job] = {}
-        self.written_bytes = 0  # whoever writes counts: the thread or the loop, never both
+        self.written_bytes = 0  # Updated by the thread or the loop, never both at once.
         self._submitted = 0
-        self._done = 0  # the thread's to count
+        self._done = 0  # Updated only by the thread.
         self._quick_until = time.monotonic() + QUICK_FOR_S  # the log was just opened
-        self._busy_since: float | None = None  # the thread's to note
+        self._busy_since: float | None = None  # Updated only by the thread.
         self._is_stopping = threading.Event()
         self._has_given_up = False
         self._ended: asyncio.Future[None] = self._loop.create_future()
@@ -194,20 +194,20 @@ class DiskWorker:
 
     @property
     def busy_s(self) -> float:
-        """How long the disk has been at the present job; 0 while there is none."""
+        """How long the current job has been running; 0 if there is none."""
         since = self._busy_since
         return 0.0 if since is None else time.monotonic() - since
 
     def submit(self, job: Job) -> None:
-        """Queue a job; what comes of it arrives as an event.
+        """Queue a job. Its result arrives as an event.
 
-        Small appends that came together, and that nothing stands before, are written here and now,
-        and only their sync is queued.
+        If the queue is empty, a small batch of several entries is written immediately, and only its
+        fsync is queued.
         """
         if isinstance(job, StoreMembers | StoreTailLoss):
             self._newest[type(job)] = job
         elif isinstance(job, StoreEpoch) and job.has_lost_tail:
-            self._newest[StoreTailLoss] = job  # it says the same, and later
+            self._newest[StoreTailLoss] = job  # This job supersedes earlier `StoreTailLoss` jobs.
         elif isinstance(job, Persist) and self._may_write_here(job):
             written = self._write_here(job)
             if written is None:
@@ -216,14 +216,14 @@ class DiskWorker:
         self._queue(job)
 
     def _queue(self, job: Job) -> None:
-        """Invariant: every job is queued here, or the loop would take a busy thread for idle."""
+        """Queue a job. All jobs must pass through here, or a busy thread would look idle."""
         self._submitted += 1
         self._jobs.put(job)
 
     def _may_write_here(self, job: Persist) -> bool:
-        """Return whether a write on the event loop pays, holds nobody up, and nobody else writes.
+        """Return whether writing on the event loop is worthwhile, fast and free of races.
 
-        For a lone append it pays little, and a disk that hangs would take the loop along.
+        For a single entry the gain is too small to risk blocking the loop on a hung disk.
         """
         return (
             len(job.messages) > 1
@@ -236,23 +236,23 @@ class DiskWorker:
         )
 
     def _write_here(self, job: Persist) -> Sync | Broken | None:
-        """Return what is left for the thread."""
+        """Write on the event loop, and return the follow-up job for the thread, if any."""
         try:
             written = self._write(job, self._post)
         except (ReplogError, OSError) as error:
             return Broken(error)
         if written is None:
-            self._quick_until = 0.0  # until a sync shows that the disk is well
+            self._quick_until = 0.0  # Use the thread until a fast fsync shows a healthy disk.
             return None
         self._post(written)
         return Sync()
 
     async def finish(self, drained: Callable[[], None], *, within_s: float) -> bool:
-        """Do what was queued, note how far the log is durable, and close the directory.
+        """Finish the queued jobs, record the log's durable end, and close the directory.
 
-        `drained` is called between the two, once the events of what was queued were taken; and
-        also where that does not come to pass. Returns False where the disk did not get to the
-        end in time; the thread is a daemon and does not keep the process.
+        `drained` is called once the events of the queued jobs have been delivered, or on a timeout
+        or failure. Returns False if the disk did not finish in time. The thread is a daemon, so it
+        does not keep the process alive.
         """
         self._is_stopping.set()
         end = self._loop.time() + within_s
@@ -273,7 +273,7 @@ class DiskWorker:
                 self._busy_since = time.monotonic()
                 events = self._do(job)
                 self._busy_since = None
-                self._done += 1  # before it is told: the next append may be written at once
+                self._done += 1  # Count first, so that the next append can be written inline.
                 if events:
                     self._tell(*events)
             self._directory.close()
@@ -286,7 +286,7 @@ class DiskWorker:
             self._call(partial(self._end, failure))
 
     def _call(self, act: Callable[[], object]) -> None:
-        """Have the event loop call `act`; it is closed if the node ended without its disk."""
+        """Schedule `act` on the event loop, unless the node has already exited and closed it."""
         with suppress(RuntimeError):
             self._loop.call_soon_threadsafe(act)
 
@@ -296,7 +296,7 @@ class DiskWorker:
             self._failed(failure)
 
     def _do(self, job: Job) -> tuple[Event, ...]:
-        """Do a job, in the thread, and return what is to be told at its end."""
+        """Run a job in the thread, and return the events to post when it is done."""
         match job:
             case Persist() | PersistBatches():
                 return self._persist(job)
@@ -321,8 +321,8 @@ class DiskWorker:
         return ()
 
     def _note(self, job: StoreMembers | StoreTailLoss) -> None:
-        """Store what nothing rests on, later where the disk refuses; what comes behind goes on."""
-        is_newest = self._newest[type(job)] is job  # else it waited, and another one did not
+        """Store state that no later job depends on. A failure is retried without blocking them."""
+        is_newest = self._newest[type(job)] is job  # False for a retry that was overtaken.
         try:
             if isinstance(job, StoreTailLoss):
                 self._directory.store_loss(job, is_newest=is_newest)
@@ -336,9 +336,9 @@ class DiskWorker:
     def _once_the_disk_takes_it(
         self, job: StoreEpoch | StoreLogId | TruncateLog
     ) -> tuple[Event, ...]:
-        """Run a job that leaves nothing behind where the disk refuses, until it is done.
+        """Retry a job until it succeeds. A failed attempt must leave the disk unchanged.
 
-        What was submitted behind it waits, for it may rest on it; a stop gives up all of that.
+        Later jobs wait, because they may depend on this one. Stopping the node abandons them all.
         """
         said = False
         while True:
@@ -357,13 +357,13 @@ class DiskWorker:
                 if said:
                     _log.warning("the disk write succeeded after retrying")
                 return events
-            self._busy_since = None  # the disk has answered
+            self._busy_since = None  # The disk responded, so it is not hung.
             if self._is_stopping.wait(REFUSING_DISK_AGAIN_AFTER_S):
                 self._has_given_up = True
                 return ()
             self._busy_since = time.monotonic()
             if is_last_try:
-                return (TruncateRefused(),)  # the master says anew what is to go
+                return (TruncateRefused(),)  # The master will request the truncation again.
 
     def _change(self, job: StoreEpoch | StoreLogId | TruncateLog) -> tuple[Event, ...]:
         match job:
@@ -377,7 +377,7 @@ class DiskWorker:
             case TruncateLog(to, is_trimmed, is_spare):
                 try:
                     report = self._log.cut(to, is_trimmed=is_trimmed, is_spare=is_spare)
-                except DamagedLogError:  # a read found it after the cut was decided
+                except DamagedLogError:  # A read found it after the truncation was decided.
                     return (*map(DamageFound, self._log.damage), TruncateRefused())
                 files = [moved.path for moved in report.quarantined]
                 if files:
@@ -386,12 +386,12 @@ class DiskWorker:
                 return (*self._changed(), LogTruncated(to))
 
     def _persist(self, job: Persist | PersistBatches) -> tuple[Event, ...]:
-        """Write, tell, sync, tell: the batch travels while its fdatasync runs (R7)."""
+        """Write, report the write, then fsync, so that replication overlaps the fsync (R7)."""
         written = self._write(job, self._tell)
         if written is None:
             return ()
         if isinstance(job, PersistBatches):
-            # What was received goes nowhere before it is durable (R5): that alone is told.
+            # Replicated batches are not acknowledged or used until they are durable (R5).
             return (*self._changed(), self._sync())
         self._tell(*self._changed(), written)
         return (self._sync(),)
@@ -416,10 +416,11 @@ class DiskWorker:
             self._is_list_noted = True
 
     def _write(self, job: Persist | PersistBatches, tell: TakeEvents) -> Written | None:
-        """Write a batch or what was received; None where it was refused, which `tell` was told.
+        """Write the job's batches. If they are refused, report that and return None.
 
         Raises:
-            ReplogError, OSError: unknown what the disk holds (`tell` was told): the node must end.
+            ReplogError, OSError: the disk's state is unknown and the node must stop. The failure
+                has already been reported.
         """
         try:
             return self._written(job)
@@ -469,20 +470,20 @@ class DiskWorker:
             raise
         except (BadBatch, StorageError) as error:
             reason, is_other = str(error), isinstance(error, ChainDiverged)
-        # Bytes that could not be read may be read by now, or not though they are new: only what
-        # is there counts.
+        # Check the disk itself: unreadable bytes may have become readable, and newly written ones
+        # may still be unreadable.
         is_left = self._log.lacks(job.damage)
         told: Event = DamageRepaired(job.damage, self._log.head)
         if is_left:
             told = RepairFailed(job.damage, reason, is_other)
-        # What the repair brought to light comes first: nothing may be served, answered
-        # or taken in between as if the log were whole (R13).
+        # Report corruption that the repair uncovered first. Otherwise the core could serve or
+        # accept entries in between as if the log were intact (R13).
         return (*map(DamageFound, self._log.damage), *self._changed(), told)
 
     def _trim(self, first_id: EntryId) -> tuple[Event, ...]:
-        """Delete what the log no longer begins with; damage there is nobody's loss.
+        """Delete the segments before `first_id`. Corruption in them is reported as repaired.
 
-        Where the disk refuses, the core says so again soon.
+        If the deletion fails, the core requests it again soon.
         """
         before = self._log.damage
         try:
@@ -496,7 +497,7 @@ class DiskWorker:
         return (*self._changed(), *(DamageRepaired(one, head) for one in gone))
 
     def _changed(self) -> tuple[Event, ...]:
-        """Return what is to be told before the end of a job: new nodes, and consumers."""
+        """Return events for membership and consumer changes, which precede a job's own result."""
         members, consumers = self._log.newest_list, self._log.consumers.all
         events: list[Event] = []
         if members is not self._members and members != self._members:
@@ -508,7 +509,7 @@ class DiskWorker:
         return tuple(events)
 
     def _tell(self, *events: Event) -> None:
-        try:  # as `_call`, for each batch
+        try:  # This inlines `_call`, because it runs for every batch.
             self._loop.call_soon_threadsafe(self._post, *events)
         except RuntimeError:
             _log.debug("the event loop was closed before the disk was done")

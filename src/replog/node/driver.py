@@ -1,8 +1,8 @@
-"""The core at work: events in, one after another, each one's effects done before the next.
+"""Feed events and ticks to the core, performing each event's effects before the next event.
 
-SHELL. Nothing here decides. The core's time is brought up to date before events; the timer alone
-has it look for what is due, so it may be coarse while nothing is. Performing an effect never waits:
-what takes time runs in a thread, and what comes of it goes back as an event.
+The core's clock is updated before each event, but only timer ticks make it check its deadlines, so
+the timer can be coarse while nothing is due. Performing an effect never blocks: slow work runs in a
+thread, and its result comes back as an event.
 """
 
 from __future__ import annotations
@@ -23,33 +23,33 @@ from replog.core.types import TICK_S, Tick, ticks
 from replog.node.entry_trace import EntryTrace
 
 IDLE_TICK_S: Final = 0.05
-"""Between ticks while nothing is due to the hundredth: a tenth of a heartbeat (R11)."""
+"""The tick interval while no precise deadline is pending: a tenth of the heartbeat interval."""
 
 LATE_AFTER: Final = ticks(0.15)
-"""So long after a tick the process was asleep, or busy: the next one comes before anything else."""
+"""If the last tick is older than this, the process stalled, and a tick precedes the next event."""
 
 
 class Core(Protocol):
-    """What a master and a secondary have in common.
+    """The state machine that the driver runs.
 
     Attributes:
-        now: its time, which the shell moves on before events. What is due waits for a `Ticked`.
+        now: the core's clock, which the driver advances. Deadlines fire only on `Ticked`.
     """
 
     now: Tick
 
     def start(self) -> list[Effect]:
-        """Return what is to be done before the first event."""
+        """Return the effects to perform before the first event."""
 
     def step(self, event: Event) -> list[Effect]:
-        """Take one event in; return what is to be done for it, in order."""
+        """Handle one event, and return the effects to perform, in order."""
 
 
 class CoreDriver:
-    """Owns a core's time and order.
+    """Owns the core's clock and the order of its events.
 
     Attributes:
-        now: the core's present tick.
+        now: the core's current tick.
     """
 
     def __init__(
@@ -60,12 +60,12 @@ class CoreDriver:
         failed: Callable[[str], None],
         trail: EntryTrace,
     ) -> None:
-        """Prepare; nothing happens before `begin`.
+        """Create the driver. Nothing runs until `begin` is called.
 
         Args:
-            is_precise: whether something may be due to the hundredth of a second now.
-            on_tick: called after the core has heard of a tick of the timer.
-            failed: takes why the node must end: a defect, whose traceback is raised as well.
+            is_precise: returns whether a deadline needs 10 ms precision now.
+            on_tick: called after the core has handled a timer tick.
+            failed: called with the reason after an internal error, which is also raised.
         """
         self._is_precise = is_precise
         self._on_tick = on_tick
@@ -83,30 +83,30 @@ class CoreDriver:
         self.now = Tick(0)
 
     def begin(self, core: Core, perform: Callable[[Effect], None]) -> None:
-        """Let `core` live: do what it wants done first, and start its time."""
+        """Perform the core's initial effects and start its timer."""
         self._core = core
         self._perform = perform
         self._take_turn(core.start)
         self._tick()
 
     def handle(self, *events: Event) -> None:
-        """Feed `events` to the core, in order; during a step they wait for their turn.
+        """Feed `events` to the core in order.
 
-        What performing an effect brings about at once is such an event.
+        Events that arrive during a step, such as the immediate result of an effect, are queued.
         """
         self._events.extend(events)
         core = self._core
         if self._is_stepping or core is None:
             return
         now = Tick(int((self._loop.time() - self._origin) / TICK_S))
-        if now > self._ticked_at + LATE_AFTER:  # the timer could not run: what is due comes first
+        if now > self._ticked_at + LATE_AFTER:  # The timer is late: fire deadlines first.
             self._events.appendleft(self._ticked(now))
         elif now > self.now:
             self.now = core.now = now
         self._take_turn()
 
     def end(self) -> None:
-        """Stop the time, and take no more events."""
+        """Stop the timer and ignore all further events."""
         self._core = None
         self._events.clear()
         if self._timer is not None:
@@ -129,9 +129,9 @@ class CoreDriver:
         return Ticked(now)
 
     def _take_turn(self, start: Callable[[], list[Effect]] | None = None) -> None:
-        """Take the events that wait, each one's effects before the next, and let nobody in between.
+        """Handle the queued events, performing each one's effects before the next. Not reentrant.
 
-        After a defect the core takes nothing at all any more.
+        After an exception the core's state is unreliable, so it receives no further events.
         """
         assert not self._is_stepping, "the core handles one event at a time"
         assert self._perform is not None

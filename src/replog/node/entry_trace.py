@@ -1,9 +1,4 @@
-"""The core at work: events in, one after another, each one's effects done before the next.
-
-SHELL. Nothing here decides. The core's time is brought up to date before events; the timer alone
-has it look for what is due, so it may be coarse while nothing is. Performing an effect never waits:
-what takes time runs in a thread, and what comes of it goes back as an event.
-"""
+"""Log each step in the life of an entry at DEBUG, so that its id can be traced on all nodes."""
 
 from __future__ import annotations
 
@@ -35,12 +30,10 @@ from replog.core.messages import (
 )
 from replog.core.types import EntryId, Head
 
-# --- the life of each entry at DEBUG: one line a step, found by its id on every node --------------
-
 _entry_log = logging.getLogger("replog.entry")
 
 SINGLY_MAX = 1000
-"""A longer run (catch-up) is one line that names its first and last id."""
+"""A longer range, as during catch-up, is logged as one line with its first and last id."""
 
 
 class EntryTrace:
@@ -62,11 +55,11 @@ class EntryTrace:
         return _entry_log.isEnabledFor(logging.DEBUG)
 
     def event(self, event: Event) -> None:
-        """Note what came to pass."""
+        """Log the steps that `event` reports."""
         match event:
             case Written(head):
                 self._written = _step("written", self._written, head.last_id)
-            case Persisted(head):  # what came from others is told once, when it is durable
+            case Persisted(head):  # Replicated batches are reported only once durable.
                 self._written = _step("written", self._written, head.last_id)
                 self._durable = _step("stored", self._durable, head.last_id)
             case BatchesSent(size=0):
@@ -96,7 +89,7 @@ class EntryTrace:
         self._sent[link] = _step("sent", before, head.last_id, more=more)
 
     def effects(self, effects: Iterable[Effect]) -> None:
-        """Note what is about to be done."""
+        """Log the steps that `effects` are about to perform."""
         for effect in effects:
             match effect:
                 case Persist(first_id, messages):
@@ -123,10 +116,10 @@ class EntryTrace:
 def _step(
     step: str, before: EntryId, last: EntryId, *, more: str = "", sender: str = ""
 ) -> EntryId:
-    """Write that every entry after `before` up to `last` made this step; return `last`.
+    """Log `step` for each entry after `before` up to `last`, and return the higher id.
 
     Args:
-        more: what the line says after the step, which stands alone in the record's `step`.
+        more: text added to the message after the step, but not to the record's `step` field.
         sender: the node whose message caused the step; it becomes the record's `sender` field.
     """
     fields = {"step": step, "sender": sender} if sender else {"step": step}

@@ -1,8 +1,7 @@
-"""The core at work: events in, one after another, each one's effects done before the next.
+"""Perform the core's effects, in the order given.
 
-SHELL. Nothing here decides. The core's time is brought up to date before events; the timer alone
-has it look for what is due, so it may be coarse while nothing is. Performing an effect never waits:
-what takes time runs in a thread, and what comes of it goes back as an event.
+Performing an effect never blocks. Slow work runs in a thread, and its result goes back to the core
+as an event.
 """
 
 from __future__ import annotations
@@ -76,8 +75,6 @@ from replog.storage.batches import BatchSpan
 from replog.storage.log import Log
 from replog.transport.link import APPENDS_COME_S
 
-# --- what the core wants done, in the order given -------------------------------------------------
-
 _log = logging.getLogger("replog.node")
 
 LEVELS = {
@@ -90,23 +87,23 @@ LEVELS = {
 T = TypeVar("T")
 
 QUESTIONS_MAX: Final = 8
-"""Of one link that are open. A master asks one after the other; some more are under way where it
-begins anew."""
+"""The limit on open requests per link. A master sends one at a time, but a few more can be in
+flight when it starts over."""
 
 UNTAKEN_BYTES_MAX: Final = 64 * 1024
-"""Whoever asks on has taken the answer before, but for heartbeats."""
+"""A well-behaved peer reads each response before its next request, so only heartbeats queue up."""
 
 Unread = ReplogError | OSError
 """Why the log could not be read."""
 
 
 class EffectExecutor:
-    """Does the effects of one core.
+    """Performs the effects of one core.
 
     Attributes:
-        clients: who waits for an answer.
-        feed: what readers of this node see.
-        is_quiet: the node stops, so that its links end is no news to its operator.
+        clients: the requests that wait for a response.
+        feed: tracks which entries are visible to readers.
+        is_quiet: the node is stopping, so the core's messages below ERROR are logged at DEBUG.
     """
 
     def __init__(
@@ -141,7 +138,7 @@ class EffectExecutor:
         self._told_missing: Damage | None = None
 
     def perform(self, effect: Effect) -> None:
-        """Do one effect. The frequent ones stand first."""
+        """Perform one effect. The most frequent cases come first, for speed."""
         match effect:
             case AnswerAppend(request, outcome):
                 self.clients.answer_append(request, outcome)
@@ -150,8 +147,8 @@ class EffectExecutor:
             case SendBatches():
                 self._send_batches(effect)
             case StoreCommitId(committed_id):
-                # On the loop, not in the writer: it must precede the Show that follows, and
-                # must not wait for the fdatasync that the writer is in.
+                # This runs on the loop, not in the disk thread: it must precede the `MakeVisible`
+                # that follows, and must not wait for a running fdatasync.
                 self._note_commit(committed_id)
             case MakeVisible(committed_id):
                 if self._may_show:
@@ -221,7 +218,7 @@ class EffectExecutor:
         try:
             self._disk_log.note_commit(committed_id)
         except (ReplogError, OSError) as error:
-            self._may_show = False  # R7: after the next start it might not be shown any more
+            self._may_show = False  # Entries shown now could disappear after a restart (R7).
             self._failed(str(error))
 
     # --- what is read from the log ------------------------------------------------------
@@ -229,11 +226,11 @@ class EffectExecutor:
     def _in_thread(
         self, read: Callable[[], T], then: Callable[[T], None], *, unread: Callable[[Unread], None]
     ) -> None:
-        """Run `read` in a thread, then `then` on the loop with what it returned.
+        """Run `read` in a thread, then call `then` with its result on the loop.
 
-        Where the log cannot be read, `unread` takes the reason: it says nothing about what is
-        written, and the node goes on. Whoever found damage, the core hears of it first: what is
-        behind it looks as if it were not there (R13).
+        If the log cannot be read, `unread` receives the error and the node keeps running, because a
+        read error says nothing about writes. Corruption is reported to the core first, since the
+        entries after it would otherwise appear not to exist (R13).
         """
 
         def done(reading: asyncio.Future[T]) -> None:
@@ -254,11 +251,11 @@ class EffectExecutor:
         self._loop.run_in_executor(self._threads, read).add_done_callback(done)
 
     def _answer(self, link: LinkId, read: Callable[[], T], then: Callable[[T], None]) -> None:
-        """Read what the other end of a link asks for, if it waits for answers and takes them."""
+        """Serve a peer's read request, or close the link if the peer ignores the responses."""
         open_link = self._links.get(link)
         if open_link is None:
             return
-        # Anybody may open a link and ask: without a limit one stranger has all reading threads.
+        # Without a limit, a single peer could occupy all reader threads.
         if open_link.questions >= QUESTIONS_MAX or open_link.waiting_bytes > UNTAKEN_BYTES_MAX:
             open_link.close("the peer keeps sending requests without reading the responses")
             return
@@ -275,7 +272,7 @@ class EffectExecutor:
         self._in_thread(read, answered, unread=unread)
 
     def _verify_sent(self, link: LinkId) -> None:
-        """Verify again what was read for a link whose other end refused it (R13)."""
+        """Verify again the batches that were read for a peer that rejected them (R13)."""
         if (open_link := self._links.get(link)) is None:
             return
 
@@ -286,7 +283,7 @@ class EffectExecutor:
         self._in_thread(verify, lambda _: None, unread=unread)
 
     def _look_for(self, effect: LoadKeys | ConfirmKeys | FindTopic) -> None:
-        """Find out what appends need to know of the log."""
+        """Look up the idempotency keys or topic state that an append depends on."""
         match effect:
             case LoadKeys():
                 self._load_keys(effect)
@@ -321,7 +318,7 @@ class EffectExecutor:
         )
 
     def _cannot_read(self, link: LinkId, error: Unread) -> None:
-        """There is no answer: the link is ended, and the next one begins from a hello."""
+        """Close the link, because its request cannot be answered. The next link starts over."""
         if (open_link := self._links.get(link)) is not None:
             open_link.close(f"the log cannot be read: {error}")
 
@@ -330,9 +327,9 @@ class EffectExecutor:
         return await self._loop.run_in_executor(self._threads, self._disk_log.batch_of, id)
 
     def scrub(self) -> None:
-        """Verify one more sealed segment again, in the background (R13).
+        """Verify the next sealed segment in the background (R13).
 
-        One at a time: on a disk that hangs they would take all threads.
+        Only one scrub runs at a time, because on a hung disk they would occupy all threads.
         """
         if self._is_scrubbing:
             return
@@ -350,9 +347,9 @@ class EffectExecutor:
         scrubbing.add_done_callback(done)
 
     def tell_damage(self) -> None:
-        """Tell the core of damage that any read has found since it was told last (R13).
+        """Report to the core any corruption that reads have found since the last call (R13).
 
-        Who asked for that read may have hung up: nobody else would tell.
+        The reader cannot be relied on to report it, because its client may have disconnected.
         """
         missing = self._disk_log.missing
         if missing != self._told_missing:
@@ -375,10 +372,10 @@ class EffectExecutor:
     # --- batches out --------------------------------------------------------------------
 
     def _send_batches(self, effect: SendBatches) -> None:
-        """Send what stands in memory at once; what is on the disk is read in a thread.
+        """Send batches from memory immediately, or read them from disk in a thread.
 
-        A stream that keeps up gets the batches appended last, without a thread hop for each.
-        The disk may have to verify a whole segment first.
+        A secondary that keeps up gets recent batches without a thread switch. A disk read may have
+        to verify a whole segment first.
         """
         link = self._links.get(effect.link)
         if link is None:
@@ -398,8 +395,8 @@ class EffectExecutor:
         if link is None:
             return
         if batches is None:
-            # The range turned out damaged since it was asked for. If it is repaired already,
-            # nothing would ask again on this link.
+            # The range was found corrupt after it was requested. If it is already repaired, nothing
+            # would request it again on this link, so close the link.
             if self._disk_log.damage:
                 self._none_read(effect)
             else:
@@ -422,14 +419,14 @@ class EffectExecutor:
             self._cannot_read(effect.link, error)
 
     def _none_read(self, effect: SendBatches) -> None:
-        """Answer that nothing could be read; `DamageFound` has said why (R13)."""
+        """Report that no batches were sent. `DamageFound` has already given the reason (R13)."""
         after = effect.after
         self._handle(BatchesSent(effect.link, after, 0, effect.committed_id, after))
 
     def _fetch(self, effect: AnswerFetch) -> tuple[bool, list[Batches]]:
-        """Read what was asked for: whether its beginning is known, and the batches.
+        """Return whether the requested start is in this log, and the batches after it.
 
-        What somebody has just removed here is not known.
+        A start that has just been trimmed counts as not found.
         """
         try:
             return self._fetch_there(effect)
@@ -467,5 +464,5 @@ class EffectExecutor:
 
 
 def _problem(error: Unread) -> str:
-    """Return what a key could not be looked for over; "" for damage, which was told."""
+    """Return why a key lookup failed; "" for corruption, which is reported separately."""
     return "" if isinstance(error, DamagedLogError) else str(error)

@@ -1,7 +1,4 @@
-"""What a node's machine keeps from it, and its core cannot see: a disk that answers, and files.
-
-SHELL.
-"""
+"""Detect host problems that the core cannot see: a hung disk and the open-file limit."""
 
 from __future__ import annotations
 
@@ -17,23 +14,23 @@ from replog.node.status import DISK_HANGS, OUT_OF_FILES, HostProblem
 _log = logging.getLogger("replog.node")
 
 HANGS_AFTER_S: Final = 5.0
-"""An ordinary sync takes milliseconds, on a busy hard disk up to a few seconds."""
+"""A normal fsync takes milliseconds, or up to a few seconds on a busy hard disk."""
 
 
 class HostMonitor:
-    """Looks now and then whether the machine is well, and logs when that changes.
+    """Checks the host periodically, and logs when a problem starts or ends.
 
     Attributes:
-        trouble: what was found by the last look; None where all is well.
+        trouble: the problem found by the last check; None if there was none.
     """
 
     def __init__(self, disk_busy_s: Callable[[], float]) -> None:
-        """`disk_busy_s` says how long the disk has been at its present job."""
+        """`disk_busy_s` returns how long the current disk job has been running."""
         self._disk_busy_s = disk_busy_s
         self.trouble: HostProblem | None = None
 
     def look(self) -> None:
-        """Look anew; to be called about every second. Takes some microseconds."""
+        """Check the host. This takes microseconds; call it about once a second."""
         before, self.trouble = self.trouble, self._hanging_disk() or _missing_files()
         status = None if self.trouble is None else self.trouble.status
         if before is not None and before.status != status:
@@ -53,7 +50,7 @@ class HostMonitor:
 
 
 def _missing_files() -> HostProblem | None:
-    """Try whether one more file can be opened: the system turns connections away without a word."""
+    """Try to open a file, because connections are dropped silently at the open-file limit."""
     try:
         os.close(os.open(os.devnull, os.O_RDONLY | os.O_CLOEXEC))
     except OSError as error:

@@ -1,7 +1,4 @@
-"""The node behind its links: numbers them, and turns what happens on them into events.
-
-SHELL.
-"""
+"""Track a node's links (replication connections), and turn their callbacks into core events."""
 
 from __future__ import annotations
 
@@ -43,11 +40,11 @@ from replog.transport.link import Link
 _log = logging.getLogger("replog.link")
 
 LISTEN_EVERY = ticks(0.5)
-"""Often enough beside the seconds after which a silent peer is given up."""
+"""This is well below the several seconds after which a silent peer is considered unreachable."""
 
 
 SAY_VERSION_EVERY_S = 60.0
-"""A node of another version asks again every 2 s at least."""
+"""Limits the log rate, because a node with another protocol version retries at least every 2 s."""
 
 
 class NodeLinks:
@@ -63,12 +60,12 @@ class NodeLinks:
         copied: Callable[[str, float], None],
         ends: Callable[[], None],
     ) -> None:
-        """Prepare.
+        """Create an empty set of links.
 
         Args:
-            refusal: returns why nobody may open a link to this node now; None where that is so.
-            copied: takes the URL of a secondary, and how long it took to hold a batch.
-            ends: called before the core hears that a link has ended.
+            refusal: returns why this node refuses incoming links now, or None if it accepts them.
+            copied: receives a secondary's URL and the replication latency of a batch.
+            ends: called before the core is told that a link has closed.
         """
         self._disk_log = log
         self._threads = threads
@@ -87,18 +84,18 @@ class NodeLinks:
         self._all_ended.set()
 
     def name(self, link: LinkId) -> str:
-        """Return the URL at the other end of a link; an address until its master has told it."""
+        """Return the peer's URL, or its socket address until the peer has sent its URL."""
         running = self._running.get(link)
         return f"link {link}" if running is None else running.name
 
     def get(self, link: LinkId) -> Link | None:
-        """Return a link that is open; None as soon as either end wants its end."""
+        """Return an open link, or None once either end has started to close it."""
         running = self._running.get(link)
         return None if running is None or running.close_reason is not None else running
 
     @property
     def open(self) -> list[Link]:
-        """All that neither end wants to end."""
+        """The links that neither end has started to close."""
         return [link for link in self._running.values() if link.close_reason is None]
 
     def upgrade(self, transport: asyncio.Transport, head: Headers, rest: bytes) -> bool:
@@ -124,14 +121,14 @@ class NodeLinks:
             _log.error("internal error", exc_info=defect)
 
     async def close_all(self) -> None:
-        """End every link, also one whose dial succeeds meanwhile; return when each has ended."""
+        """Close all links, including those that open meanwhile, and wait until they are closed."""
         self._is_ending = True
         for link in list(self._running.values()):
             link.close("the node is stopping")
         await self._all_ended.wait()
 
     def listen(self, now: Tick) -> None:
-        """Tell now and then of every link on which something came since the last time (R11)."""
+        """Periodically report links that are receiving a partial message, as a sign of life."""
         if now < self._listens_at:
             return
         self._listens_at = Tick(now + LISTEN_EVERY)
@@ -144,7 +141,7 @@ class NodeLinks:
                     self._handle(BytesReceived(link.id, size))
 
     def reject(self, reason: str) -> None:
-        """What arrived does not fit on this log: end whoever may have sent it (R5)."""
+        """Close all links after received batches did not fit this log; any may be the sender."""
         for link in list(self._running.values()):
             if link.close_reason is None:
                 self.received_bad(link, reason)
@@ -184,7 +181,7 @@ class NodeLinks:
             link.heard_keeps = message.keeps
             link.clock_ahead_ms = message.time_ms - retention.now_ms()
         elif isinstance(message, Welcome):
-            # Until now it was the ephemeral port from which the master had dialled.
+            # Until now, the name was the ephemeral port that the master dialled from.
             link.name = message.url
         link.delivered_bytes = link.received_bytes
         self._handle(Received(link.id, message))
@@ -206,7 +203,7 @@ class NodeLinks:
         except (BadBatch, FormatError) as error:
             self.received_bad(link, str(error))
             return
-        if link.close_reason is None:  # R2: else it was closed while its bytes were verified
+        if link.close_reason is None:  # It may have closed during verification (R2).
             self._handle(Received(link.id, message))
 
     def received_bad(self, link: Link, reason: str) -> None:
@@ -228,44 +225,44 @@ class NodeLinks:
         self._handle(DialFailed(secondary, reason))
 
 
-# --- batches that arrive are verified before the core hears of them (R5) --------------------------
+# --- verification of incoming batches (R5) --------------------------------------------------------
 #
-# They are the only messages with bytes that will stand in a file: every check that a receiver makes
-# is made here, before anything is written, on either side of a link.
+# Batches are the only messages whose bytes are written to a file. Every receiver-side check runs
+# here, before the core sees them.
 
 LONG_BYTES: Final = 256 * 1024
-"""From here on verifying a batch takes longer (about 1 ms) than one turn of the event loop may."""
+"""From this size, verifying a batch (about 1 ms) would block the event loop for too long."""
 
 TURN_BYTES: Final = 64 * 1024
-"""What is verified of a long frame before everybody else has a turn: about 0.25 ms."""
+"""How much of a large frame is verified before yielding to the event loop: about 0.25 ms."""
 
 
 class BatchVerifier:
     """The receiver's checks for the batches of one link.
 
-    Invariant: `_last` is the frame before, so that a time that goes back and a segment that
-    begins in the wrong place are found across frames of one stream. Where a frame follows on
-    something else, the log compares its end with them before it writes.
+    Invariant: `_last` is the previous frame, so that a decreasing timestamp or a misplaced segment
+    start is detected across frames. If a frame does not follow the previous one, the log makes
+    those checks against its own end before it writes.
     """
 
     def __init__(self) -> None:
         self._last: Run | None = None
 
     def verify_now(self, batches: Batches, *, log_id: LogId | None) -> None:
-        """Return if the payload leads from `after` to `head`, as a log of `log_id`.
+        """Check that the payload leads from `after` to `head` in the log `log_id`.
 
         Raises:
-            BadBatch, FormatError: it must not be stored.
+            BadBatch, FormatError: the batches must not be stored.
         """
         walk = self._walk(batches, log_id)
         walk.verify_next(len(batches.payload))
         self._keep(walk, batches)
 
     async def verify(self, batches: Batches, *, log_id: LogId | None, threads: Executor) -> None:
-        """Do as `verify_now` in several turns of the event loop.
+        """Like `verify_now`, but yield to the event loop between steps.
 
-        Only a long batch is verified in a thread: thread and loop would have to wait for each
-        other's interpreter at each of the short ones.
+        Only large batches go to a thread. For small ones, contention for the GIL would cost more
+        than it saves.
         """
         loop = asyncio.get_running_loop()
         walk = self._walk(batches, log_id)
@@ -283,7 +280,7 @@ class BatchVerifier:
             raise BadBatch(0, "this node has no log yet to which it could belong")
         after = batches.after
         if after == GENESIS:
-            after = beginning_in(batches.payload).head  # older ones may be missing over there
+            after = beginning_in(batches.payload).head  # The sender may lack older batches.
         last = self._last if self._last is not None and self._last.stop.head == after else None
         return BatchWalker(
             batches.payload,

@@ -1,6 +1,7 @@
-"""The requests of clients that wait for the core: appends, receipts, reads.
+"""Client requests that wait for the core: appends, acknowledgements, reads and consumer commands.
 
-SHELL. Each one is an event with a number, and a future that its answer fulfils.
+Each request becomes an event with a request id. The core's response resolves a future or calls a
+callback.
 """
 
 from __future__ import annotations
@@ -49,46 +50,46 @@ _OF_THE_REQUEST = frozenset(
         RefusalReason.TOO_LARGE,
     }
 )
-"""Refusals that are the client's to mend: nothing for an operator to do."""
+"""Refusals caused by the request itself, which need no action from an operator."""
 
 _STORED = (Stored, Pending)
 
 
 Answered = Callable[[AppendOutcome | None], None]
-"""Takes the outcome of an append; None where the node fails and nobody knows it any more."""
+"""Receives the outcome of an append, or None if the node failed and the outcome is unknown."""
 
 
 GATHERING_S_MAX: Final = 0.005
-"""After so long appends are handed over though more arrive: as many as clients usually are
-answered together come within 1 ms on a quick machine, and within 3 on a busy one."""
+"""The longest time that appends are collected into one batch. Clients that were acknowledged
+together usually send again within 1 ms on a fast machine, and within 3 ms on a busy one."""
 
 
 EMPTY_TURNS_MAX: Final = 30
-"""Turns of the loop, some tenths of a millisecond together, that are waited for the others."""
+"""How many idle loop iterations (under a millisecond in total) to wait for more appends."""
 
 GATHERED_ENTRIES_MAX: Final = 64
-"""An append of more messages is worth a batch of its own: the nodes work on it while the next
-one is read. Four clients with a thousand entries each lost a tenth by being gathered."""
+"""An append with more messages gets its own batch, which the nodes process while the next request
+is read. Grouping cost four clients with a thousand entries each 10% of their throughput."""
 
 
 class Begin(Protocol):
-    """Begins a request whose outcome is that of an append."""
+    """Starts a request whose result is an `AppendOutcome`."""
 
     def __call__(self, *, answered: Answered) -> RequestId: ...
 
 
 class NodeFailedError(ReplogError):
-    """The node ends over a defect, or its disk, and does not know what to answer."""
+    """The node is stopping after an internal error or a disk failure; the outcome is unknown."""
 
 
 class PendingRequests:
-    """Who waits for an answer of this node.
+    """The requests that wait for a response from this node.
 
-    Outcomes are told after the step that brought them, all of a batch in one turn of the loop:
-    what the step wants done for the next batch comes first.
+    Outcomes are delivered after the core's step, a whole batch in one loop iteration, so that the
+    effects that start the next batch run first.
 
     Attributes:
-        answered_at: when an append was answered last, by the loop's clock.
+        answered_at: the loop time of the last response to an append.
     """
 
     answered_at = -inf
@@ -96,19 +97,20 @@ class PendingRequests:
     def __init__(
         self, handle: Callable[[Event], None], *, measured: Callable[[float, int], None]
     ) -> None:
-        """Args: measured: takes the seconds of an append, and how many were answered with it."""
+        """`measured` receives an append's latency in seconds and the size of its group."""
         self._failure: NodeFailedError | None = None
         self._handle = handle
         self._loop = asyncio.get_running_loop()
         self._ids = map(RequestId, count(1))
         self._measured = measured
         self._appends: dict[RequestId, tuple[Answered, float | None]] = {}
-        """With the time at which an append came; None for a receipt."""
+        """Each request's callback and arrival time. The time is None for an acknowledgement
+        query."""
         self._arrived: list[AppendRequested] = []
-        self._arrived_at = 0.0  # the first of them
+        self._arrived_at = 0.0  # When the first of `_arrived` came.
         self._gathered = 0
         self._gathers_until = 0.0
-        self._together = 1  # when appends were last handed over
+        self._together = 1  # The size of the last group of appends.
         self._empty_turns = 0
         self._outcomes: deque[tuple[RequestId, AppendOutcome | None]] = deque()
         self._reads: dict[RequestId, asyncio.Future[ReadPoint]] = {}
@@ -117,15 +119,15 @@ class PendingRequests:
 
     @property
     def is_timed(self) -> bool:
-        """Whether somebody waits for a time that is due to the hundredth of a second."""
+        """Whether a request has a deadline that needs 10 ms precision."""
         return bool(self._timed)
 
     @property
     def waiting_longest(self) -> RequestId | None:
-        """Who has waited longest for the outcome of an append, if somebody does."""
+        """The oldest append that is waiting for its outcome, if any."""
         return next(iter(self._appends), None)
 
-    # --- asking -------------------------------------------------------------------------
+    # --- requests -----------------------------------------------------------------------
 
     def begin_append(
         self,
@@ -160,13 +162,12 @@ class PendingRequests:
         return request
 
     def _gather(self) -> None:
-        """Let appends that arrive at the same time make one batch.
+        """Collect concurrent appends into one batch (group commit).
 
-        Clients that were answered together ask again together, one after another: the core
-        hears of all at the first turn of the loop that brings no further one, or some turns later
-        where fewer have come than the last time. Handed over one by one, the first would make a
-        batch of its own, and the others wait for its sync.
-        Only a lone client, which came alone the last time as well, waits for no empty turn.
+        Clients that were acknowledged together send their next requests together. The group goes to
+        the core at the first loop iteration that adds no append, or a few iterations later if it is
+        smaller than the last group. Otherwise the first append would get its own batch, and the
+        others would wait for its fsync. A client that was also alone last time does not wait.
         """
         count = len(self._arrived)
         is_more = count > self._gathered
@@ -181,7 +182,7 @@ class PendingRequests:
     def _hand_over(self) -> None:
         arrived, self._arrived = self._arrived, []
         if not arrived:
-            return  # a long append took them along
+            return  # A large append already flushed the group.
         appends = tuple([append for append in arrived if append.request in self._appends])
         self._together = len(appends)
         if len(appends) == 1:
@@ -197,7 +198,7 @@ class PendingRequests:
         timeout_s: float | None,
         answered: Answered,
     ) -> RequestId:
-        """Have the outcome told as that of an append of the stored entry `id` (P2)."""
+        """Wait for `concern` on the stored entry `id`, as if it had just been appended (P2)."""
         request = next(self._ids)
         timeout = None if timeout_s is None else ticks(timeout_s)
         event = AcksAwaited(request, id, concern, timeout)
@@ -208,7 +209,7 @@ class PendingRequests:
     def _is_waiting(
         self, request: RequestId, waiting: tuple[Answered, float | None], *, is_timed: bool
     ) -> bool:
-        """Let `request` wait for the core's answer; False where there is no core any more."""
+        """Register `request` as waiting. If the core has failed, refuse it and return False."""
         self._appends[request] = waiting
         if self._failure is not None:
             refused = Refused(RefusalReason.STOPPING, "the node is stopping; nothing was stored")
@@ -219,13 +220,13 @@ class PendingRequests:
         return True
 
     def abandon(self, request: RequestId) -> None:
-        """Its client hung up: it is told nothing more. What is stored stays stored."""
+        """Drop a request whose client disconnected. Stored entries stay stored."""
         if self._appends.pop(request, None) is not None:
             self._timed.discard(request)
             self._handle(RequestAbandoned(request))
 
     async def outcome(self, begin: Begin) -> AppendOutcome:
-        """Begin and wait for what comes of it; who is cancelled has hung up.
+        """Start a request and wait for its outcome. Cancellation abandons the request.
 
         Raises: NodeFailedError.
         """
@@ -270,7 +271,7 @@ class PendingRequests:
                 self._handle(RequestAbandoned(request))
 
     def read_point_now(self) -> ReadPoint | None:
-        """Return what `read_point` does, where the core says it at once; else None."""
+        """See `Node.read_point_now`."""
         if self._failure is not None:
             return None
         request = next(self._ids)
@@ -298,10 +299,10 @@ class PendingRequests:
         finally:
             del self._consumers[request]
 
-    # --- answering ----------------------------------------------------------------------
+    # --- responses ----------------------------------------------------------------------
 
     def answer_append(self, request: RequestId, outcome: AppendOutcome) -> None:
-        """Give the outcome to who waits for it, if anybody still does."""
+        """Deliver the outcome, if the request is still waiting."""
         if isinstance(outcome, Refused):
             reason = outcome.reason
             level = logging.INFO if reason in _OF_THE_REQUEST else logging.WARNING
@@ -332,11 +333,11 @@ class PendingRequests:
             if stored:
                 self._measured(took_s, stored)
         finally:
-            if outcomes:  # telling one met a defect, which is not the others'
+            if outcomes:  # One callback raised; the others still get their outcomes.
                 self._loop.call_soon(self._tell)
 
     def answer_read(self, answer: AnswerRead) -> None:
-        """Let a read go on, if anybody still waits for it."""
+        """Resume a read, if it is still waiting."""
         waiting = self._reads.pop(answer.request, None)
         if waiting is not None and not waiting.done():
             lag_s = None if answer.lag is None else answer.lag * TICK_S
@@ -345,22 +346,22 @@ class PendingRequests:
             )
 
     def answer_consumer(self, request: RequestId, outcome: Outcome | Refused) -> None:
-        """Tell what became of a wish, if anybody still waits for that."""
+        """Deliver the outcome of a consumer command, if it is still waiting."""
         waiting = self._consumers.get(request)
         if waiting is not None and not waiting.done():
             waiting.set_result(outcome)
 
     def fail_read(self, request: RequestId, reason: str) -> None:
-        """The node ends, and must not show any more what this read is to show."""
+        """Fail a read whose entries the stopping node must no longer make visible."""
         waiting = self._reads.pop(request, None)
         if waiting is not None and not waiting.done():
             waiting.set_exception(NodeFailedError(reason))
 
     def give_up(self, reason: str) -> None:
-        """The core is gone, and its answers with it: who waits gets a `NodeFailedError`.
+        """Fail all waiting requests with `NodeFailedError`, because the core has stopped.
 
-        What it knew of ids cannot be trusted after a defect, so that nobody is told one: an
-        append that waits may be stored or not. One that comes from now on is not.
+        The core's ids cannot be trusted after an internal error, so none is returned. A waiting
+        append may or may not be stored; a later one is not stored.
         """
         self._failure = NodeFailedError(reason)
         self._arrived.clear()
@@ -371,18 +372,17 @@ class PendingRequests:
         for waiting in futures:
             if not waiting.done():
                 waiting.set_exception(NodeFailedError(reason))
-                waiting.exception()  # the one whose event was the defect does not come to look
+                waiting.exception()  # Mark it retrieved: the request that crashed never awaits it.
         self._reads.clear()
 
 
-# --- receipts: which nodes hold an entry, as the master can tell ----------------------------------
+# --- acknowledgements: which nodes have an entry, as the master sees it ---------------------------
 #
-# Ticks become times of day here, for people: nothing is decided by them.
+# Ticks are converted to wall-clock times for display only. No decision depends on them.
 
 TICK_MS: Final = round(TICK_S * 1000)
 CLOCK_WAS_SET_MS: Final = 1000
-"""A wall clock that is so far from where it was expected was set; what is less is a tick that
-came late."""
+"""A larger deviation means that the wall clock was changed; a smaller one is a late tick."""
 
 
 def _wall_ms() -> int:
@@ -390,15 +390,15 @@ def _wall_ms() -> int:
 
 
 class TickClock:
-    """Tells when ticks were: of one tick the same whenever it is asked, until the clock is set."""
+    """Converts ticks to wall-clock times. A tick's time is stable until the clock is changed."""
 
     def __init__(self, wall_ms: Callable[[], int] = _wall_ms) -> None:
-        """Args: wall_ms: the time of day, in milliseconds of Unix."""
+        """`wall_ms` returns the Unix time in milliseconds."""
         self._wall_ms = wall_ms
         self._origin_ms: int | None = None
 
     def of(self, tick: Tick, *, now: Tick) -> str:
-        """Return the time of day of `tick`, RFC 3339, as the clock is at the tick `now`."""
+        """Return the RFC 3339 time of `tick`, given that the current tick is `now`."""
         origin_ms = self._wall_ms() - now * TICK_MS
         if self._origin_ms is None or abs(origin_ms - self._origin_ms) > CLOCK_WAS_SET_MS:
             self._origin_ms = origin_ms
@@ -406,7 +406,7 @@ class TickClock:
 
 
 def holders(core: Leader, entry_id: EntryId, *, times: TickClock) -> tuple[Holder, ...]:
-    """Return who holds an entry now, the master first. Args: times: those of this process."""
+    """Return the nodes that have an entry now, starting with the master."""
     state = core.state
     own = state.durable
     found = [Holder(state.url, state.node_id, None, own.last_id, own.hash.hex())]
@@ -423,11 +423,11 @@ def holders(core: Leader, entry_id: EntryId, *, times: TickClock) -> tuple[Holde
 def receipt(
     outcome: Stored | Pending, required: int, told: tuple[Holder, ...], batch: BatchSpan
 ) -> Receipt:
-    """Return the receipt of the last entry of `outcome`: the master holds it since it was made.
+    """Return the acknowledgements of the last entry of `outcome`.
 
     Args:
-        told: from `holders`, at the moment of the outcome.
-        batch: that of the entry.
+        told: the result of `holders` at the time of the outcome.
+        batch: the entry's batch. Its timestamp is reported as the master's `since`.
     """
     master, *others = told
     return Receipt(

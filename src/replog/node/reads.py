@@ -1,7 +1,4 @@
-"""What a node serves to readers: how far they may see, and the entries, in bounded memory.
-
-SHELL.
-"""
+"""Serve entries to readers in bounded memory, and track which entries are visible."""
 
 from __future__ import annotations
 
@@ -27,15 +24,15 @@ _Found = TypeVar("_Found")
 
 
 class ReadInterruptedError(ReplogError):
-    """The node stops: a read in the middle is broken off, never ended early as if whole."""
+    """The node is stopping. The read is aborted, so a partial result cannot look complete."""
 
 
 class CommitWatcher:
-    """How far readers may see, and who is told when that moves.
+    """Tracks the highest visible id, and notifies listeners when it changes.
 
     Attributes:
-        shown_id: readers of this node see everything up to here. It goes back only where
-            damage hides what was shown, until that is repaired (R13).
+        shown_id: the highest id that readers of this node can see. It decreases only while
+            corruption hides entries that were visible (R13).
     """
 
     def __init__(self) -> None:
@@ -43,27 +40,26 @@ class CommitWatcher:
         self._listeners: set[Callable[[], None]] = set()
 
     def show(self, committed_id: EntryId) -> None:
-        """Readers may see everything up to `committed_id` from now on."""
+        """Make all entries up to `committed_id` visible."""
         self.shown_id = committed_id
         for listener in self._listeners:
             listener()
 
     def subscribe(self, listener: Callable[[], None]) -> None:
-        """Call `listener` after each move of `shown_id`; an append waits for it meanwhile."""
+        """Call `listener` after each change of `shown_id`. It must be fast: appends wait for it."""
         self._listeners.add(listener)
 
     def unsubscribe(self, listener: Callable[[], None]) -> None:
-        """Call `listener` no more."""
+        """Remove `listener`, if it is subscribed."""
         self._listeners.discard(listener)
 
 
 class EntrySource:
-    """The entries of a log, and what is known of them; small pages are read on the event loop.
+    """Reads entries and their metadata from the log.
 
-    That is done while the disk answers at once: from the page cache a page takes 0.05 ms, and
-    a thread hop would double it. What it took tells whether it was there: after two slow ones in
-    a row the threads take over for a while, so that a disk that has to be asked stops the loop
-    twice a second at the most.
+    Small pages are read on the event loop while the disk is fast: a page takes 0.05 ms from the
+    page cache, and a thread switch would double that. After two slow reads in a row, threads take
+    over for a while, so a cold disk blocks the loop at most twice a second.
     """
 
     def __init__(self, log: Log, threads: Executor, *, stopping: asyncio.Event) -> None:
@@ -74,7 +70,7 @@ class EntrySource:
         self._slow_until = 0.0
 
     def page_at_hand(self, first: EntryId, last: EntryId) -> Page | None:
-        """Return the entries `first` to `last` and the hash behind them; None: read them."""
+        """Return the entries `first` to `last` and their end hash, or None to use `read`."""
         started = time.monotonic()
         if last - first >= SMALL_PAGE_ENTRIES or started < self._slow_until:
             return None
@@ -83,18 +79,18 @@ class EntrySource:
         return page
 
     def _note_read(self, started: float, ended: float) -> None:
-        """One slow read alone may be a busy processor's doing, not the disk's."""
+        """Count slow reads. A single one may be caused by a busy CPU rather than the disk."""
         self._slow_reads = self._slow_reads + 1 if ended - started > SLOW_READ_S else 0
         if self._slow_reads >= SLOW_READS:
             self._slow_reads = 0
             self._slow_until = ended + SLOW_FOR_S
 
     async def read(self, first: EntryId, last: EntryId) -> AsyncGenerator[bytes, None]:
-        """Yield the lines of the entries from `first` to `last`, some at a time, in order.
+        """Yield the lines of the entries from `first` to `last` in order, in chunks.
 
         Raises:
-            DamagedLogError: bytes in the range do not verify (R13); what was yielded is good.
-            ReadInterruptedError: the node stops before the range is through.
+            DamagedLogError: part of the range is corrupt (R13). The chunks yielded are intact.
+            ReadInterruptedError: the node stopped before the end of the range.
         """
         reader = self._disk_log.reader(first, last)
         reading: Future[bytes | None] | None = None
@@ -106,15 +102,15 @@ class EntrySource:
                 if chunk is None:
                     return
                 handed_on = [chunk]
-                del chunk  # nothing of it is held here, however long its client takes
+                del chunk  # Keep no reference while a slow client receives the chunk.
                 yield handed_on.pop()
             raise ReadInterruptedError("the node is stopping; try again when it is back")
         finally:
             if reading is None:
                 reader.close()
             else:
-                # A client that hangs up ends this while a thread may still read: the descriptors
-                # must not be closed, and their numbers given to other files, under it.
+                # A client can disconnect while a thread is still reading. Closing the file
+                # descriptors now could let other files reuse their numbers under that thread.
                 reading.cancel()
                 reading.add_done_callback(lambda _: reader.close())
 
@@ -123,7 +119,7 @@ class EntrySource:
         return await self._looked_up(partial(self._hash_at, id))
 
     def _hash_at(self, id: EntryId) -> bytes:
-        """Read it where one small read gives it: else the whole batch is hashed anew."""
+        """Read the hash with one small read if possible, or else rehash the whole batch."""
         page = self._disk_log.reader(id, id).page_at_hand()
         if page is not None:
             return page.hash
@@ -131,11 +127,11 @@ class EntrySource:
         return (below if above is None else above).hash
 
     async def first_since(self, time_ms: int) -> EntryId:
-        """Return the first id whose batch was made then or later. Raises: DamagedLogError."""
+        """Return the first id stored at or after `time_ms`. Raises: DamagedLogError."""
         return await self._looked_up(partial(self._disk_log.first_since, time_ms))
 
     async def segments(self, committed_id: EntryId) -> tuple[CommittedSegment, ...]:
-        """Return the log's files up to there. Raises: DamagedLogError."""
+        """Return the segments up to `committed_id`. Raises: DamagedLogError."""
         return await self._looked_up(partial(self._disk_log.committed_segments, committed_id))
 
     async def segment(

@@ -1,8 +1,8 @@
-"""Makes a new log of a backup, for a master that begins with the same entries.
+"""Create a new log with the entries of a backup.
 
-SHELL. Ids behind its end will be given again. So it has a `log_id` and hashes of its own: nodes and
-followers of the old log do not take it for theirs. node.json is written last, so that what an
-interrupted run leaves behind cannot be started.
+Ids after the restore point will be reused, so the new log gets its own `log_id` and hashes. Nodes
+and subscribers of the old log then cannot mistake it for theirs. node.json is written last, so a
+node cannot start on the result of an interrupted restore.
 """
 
 from __future__ import annotations
@@ -26,10 +26,10 @@ from replog.storage.node_state import NodeState, store_node_state
 
 @dataclass(frozen=True, slots=True)
 class NewLog:
-    """What was made.
+    """The restored log.
 
     Attributes:
-        left_out: entries up to the point whose batch goes on beyond it.
+        left_out: the ids up to the restore point that were omitted because their batch crosses it.
     """
 
     log_id: LogId
@@ -48,13 +48,13 @@ def new_log(
     point: RestorePoint,
     progress: Callable[[EntryId], None] = lambda _: None,
 ) -> NewLog:
-    """Fill an empty data directory with the entries of a backup, up to a point.
+    """Fill an empty data directory with the entries of a backup, up to `point`.
 
     Args:
-        old_id, end: the log in the backup, and where it ends, as was verified.
+        old_id, end: the id and the verified end of the log in the backup.
 
     Raises:
-        ReplogError: the directory cannot be started; the text says why and what to do.
+        ReplogError: the restore failed, and no node can start on the directory.
     """
     offsets = load_offsets(filesystem, backup)
     with ExitStack() as cleanup:

@@ -1,8 +1,7 @@
-"""Brings a log back into an empty data directory, from the nodes that still hold it (R9).
+"""Restore a log into an empty data directory from the nodes that still have it (R9).
 
-SHELL. node.json is written last, so that what an interrupted restore leaves behind cannot be
-started. The nodes are connected to as by a master that never welcomes anybody: none changes
-because of it.
+node.json is written last, so a node cannot start on the result of an interrupted restore. The
+restore connects like a master but never sends `Welcome`, so it changes nothing on the other nodes.
 """
 
 from __future__ import annotations
@@ -41,16 +40,16 @@ from replog.transport.connection import Connection, ConnectionLostError
 from replog.transport.dialer import dial
 
 ANSWER_WITHIN_S: Final = 30.0
-"""A node reads at most one window of batches from its disk for an answer."""
+"""A node reads at most one window of batches from its disk per response."""
 
 
 class RestoreError(ReplogError):
-    """The log could not be brought back whole; nothing was left that could be started."""
+    """The log could not be restored completely. No node can start on the partial result."""
 
 
 @dataclass(slots=True)
 class Donor:
-    """A node that was reached, what it said first, and the end of its log."""
+    """A reachable node, with its `Hello` message and the end of its log."""
 
     url: str
     line: DonorConnection
@@ -60,13 +59,13 @@ class Donor:
 
 @dataclass(frozen=True, slots=True)
 class DonorSurvey:
-    """Who can give the log.
+    """The nodes that can supply the log.
 
     Attributes:
-        donors: the furthest log first; only its link is still open.
-        log_id: the log that they hold.
-        latest: the word of who followed the latest reign of it.
-        is_all: no more of the log can be anywhere than the first one gives.
+        donors: sorted with the most up-to-date log first. Only that node's link is still open.
+        log_id: the id of their log.
+        latest: the `Hello` with the highest epoch.
+        is_all: no node can have more of the log than the first donor.
     """
 
     donors: list[Donor]
@@ -77,7 +76,7 @@ class DonorSurvey:
 
 @dataclass(frozen=True, slots=True)
 class RestoreProgress:
-    """How far a restore has come: the last id here, the last id there, and from where."""
+    """The last id copied so far, the last id to copy, and the donor's URL."""
 
     last_id: EntryId
     of_id: EntryId
@@ -95,16 +94,15 @@ async def restore(
 ) -> Head:
     """Copy every durable batch of the log that the node at `from_url` follows.
 
-    Also those that nobody knows to be committed, from the highest position among all
-    members that can be reached. Afterwards `directory` starts as the master of that log.
+    The source is the most up-to-date reachable member, and batches not known to be committed are
+    included. Afterwards a master of that log can start on `directory`.
 
     Args:
-        force: go on although a member cannot be asked, or speaks against this log.
-        token: what the members want to see of a node, if anything.
+        force: continue even if a member is unreachable or has a conflicting log.
+        token: the node token, if the members require authentication.
 
     Raises:
-        ReplogError: nothing was changed, or what is left behind cannot be started; the text
-            says why and what to do.
+        ReplogError: the restore failed. Either nothing changed, or no node can start on the result.
     """
     filesystem = filesystem or PosixFilesystem()
     lock = lock_directory(filesystem, directory)
@@ -125,7 +123,7 @@ async def restore(
 
 
 def state_without_log(filesystem: Filesystem, directory: str) -> NodeState | None:
-    """Return what node.json says where there is no log yet. Raises: ConfigurationError."""
+    """Return the contents of node.json. Raises: ConfigurationError if it already names a log."""
     state = load_state(filesystem, directory)
     if state is not None and state.log_id is not None:
         raise ConfigurationError(
@@ -142,9 +140,9 @@ async def _copy(
     threads: ThreadPoolExecutor,
     token: str | None,
 ) -> Head:
-    """Fetch from the furthest donor; where its log is damaged, go on with the next one.
+    """Fetch from the most up-to-date donor, falling back to the next if its log is corrupt.
 
-    A donor that follows a master which still takes appends gives more than it had.
+    A donor whose master still accepts appends may send more than it first reported.
     """
     goal = donors[0].head
     verifier = BatchVerifier()
@@ -178,7 +176,7 @@ async def _window(
     log_id: LogId | None,
     threads: ThreadPoolExecutor,
 ) -> list[Batches]:
-    """Return some verified batches that follow on `after`; none where there are no more."""
+    """Return the next verified batches after `after`; empty if there are no more."""
     await donor.line.send(Fetch(after, None))
     batches: list[Batches] = []
     while True:
@@ -200,14 +198,14 @@ def _store(log: Log, batches: list[Batches]) -> None:
 def state_of_a_master(
     state: NodeState | None, hellos: Sequence[Hello], log_id: LogId, head: Head | None
 ) -> NodeState:
-    """Return a node.json that claims an epoch above every one that was heard of.
+    """Return a node state that claims an epoch above all that the donors reported.
 
-    To restore is to take over: the log's owner so far was the directory that was lost. Two
-    nodes that claim one epoch are told apart by the secondaries, who follow one (R8).
+    A restore is a take-over from the lost directory that owned the log. If two nodes claim the same
+    epoch, each secondary follows only one of them (R8).
 
     Args:
-        head: where the log ended, so that who knows more is no news; None where that is not
-            certain: then the master stops if somebody does.
+        head: the end of the log, if it is certain. With None, the master stops when it meets a node
+            that has more entries.
     """
     state = state or NodeState(node_id=new_node_id())
     latest = max(hellos, key=lambda hello: hello.epoch)
@@ -223,11 +221,11 @@ def state_of_a_master(
     )
 
 
-# --- the nodes that are asked ---------------------------------------------------------------
+# --- querying the donors ----------------------------------------------------------------
 
 
 class DonorConnection:
-    """A connection to a node, on which messages go to and fro."""
+    """A connection to a donor that sends and receives decoded messages."""
 
     def __init__(self, connection: Connection) -> None:
         self.connection = connection
@@ -237,10 +235,10 @@ class DonorConnection:
         await self.connection.send(self._codec.encode(message))
 
     async def receive(self) -> Message:
-        """Return the next message but heartbeats.
+        """Return the next message that is not a heartbeat.
 
         Raises:
-            ConnectionLostError: none came.
+            ConnectionLostError: no valid message arrived.
         """
         while True:
             try:
@@ -251,7 +249,7 @@ class DonorConnection:
                 return message
 
     async def _frame(self) -> bytes:
-        """Return the next frame, however long it takes to come as long as it does."""
+        """Return the next frame. The timeout applies only while no bytes arrive."""
         coming = asyncio.ensure_future(self.connection.receive())
         try:
             while True:
@@ -272,15 +270,16 @@ class DonorConnection:
 
 
 async def meet(from_url: str, *, force: bool, token: str | None) -> DonorSurvey:
-    """Connect to every member that can be reached.
+    """Connect to every reachable member.
 
-    Who followed the latest reign knows the members: one that was away then may lack a newer one.
+    The membership comes from the node with the highest epoch, because the others may have missed a
+    change.
 
     Args:
-        force: go by the node at `from_url`, and by those that do not speak against it.
+        force: use the node at `from_url` and those that agree with it, and ignore the rest.
 
     Raises:
-        RestoreError: something speaks against it, and `force` was not given.
+        RestoreError: a member is unreachable or has a conflicting log, and `force` is false.
     """
     try:
         first = await _greet(from_url, token)
@@ -302,10 +301,10 @@ async def meet(from_url: str, *, force: bool, token: str | None) -> DonorSurvey:
 
 
 async def _judge(met: list[Donor], missing: list[str], *, force: bool) -> DonorSurvey:
-    """Leave out who holds another log, or another history, than the first one that holds any.
+    """Exclude nodes whose log or history differs from that of the first node with a log.
 
     Args:
-        missing: who could not be asked; not the master, which is gone or being restored.
+        missing: the unreachable members, apart from the master that is being restored.
     """
     first = next((one for one in met if one.hello.log_id is not None), None)
     if first is None or first.hello.log_id is None:
@@ -318,16 +317,16 @@ async def _judge(met: list[Donor], missing: list[str], *, force: bool) -> DonorS
     if why and not force:
         raise RestoreError(why)
     agreeing.sort(key=lambda one: one.head.position, reverse=True)
-    # A secondary does not wait for hours for who says nothing: the others are dialled again.
+    # A secondary closes an idle link, so the other donors are dialled again when needed.
     await hang_up_all([one for one in met if one is not agreeing[0]])
     return DonorSurvey(agreeing, log_id, _latest([one.hello for one in of_log]), not doubt)
 
 
 async def _agree(one: Donor, other: Donor, *, force: bool) -> bool:
-    """Whether neither knows entries to be committed that the higher log of both has not.
+    """Return whether the more up-to-date log contains all committed entries of the other.
 
     Raises:
-        RestoreError: one of them was lost meanwhile; where `force` is given, that is a no.
+        RestoreError: a connection was lost. With `force`, the result is False instead.
     """
     higher, lower = (one, other) if one.head.position >= other.head.position else (other, one)
     try:
@@ -340,7 +339,7 @@ async def _agree(one: Donor, other: Donor, *, force: bool) -> bool:
 
 
 async def _end_below(donor: Donor, id: EntryId) -> Head:
-    """Return the last batch end of a node's log that is not behind `id`."""
+    """Return the donor's last batch end at or before `id`."""
     try:
         await donor.line.send(Probe(id))
         answer = await donor.line.receive()
@@ -384,7 +383,7 @@ def _other_histories(first: Donor, of_log: list[Donor], agreeing: list[Donor]) -
 
 
 def _hidden(met: list[Donor]) -> str:
-    """Return what stood behind the highest log and cannot be had now, "" for nothing."""
+    """Return an error if corruption hides entries beyond the most up-to-date log, or else ""."""
     end = max(met, key=lambda donor: donor.head.position).head.last_id
     hidden = [donor for donor in met if donor.hello.lost_id > end]
     if not hidden:
@@ -400,7 +399,7 @@ def _hidden(met: list[Donor]) -> str:
 
 
 def _members(donors: list[Donor]) -> tuple[str, ...]:
-    """Return the URLs of the log's nodes, the master's first, as the latest reign had them."""
+    """Return the members' URLs in the highest epoch, starting with the master."""
     return _latest([donor.hello for donor in donors]).members
 
 
@@ -409,10 +408,10 @@ def _latest(hellos: Sequence[Hello]) -> Hello:
 
 
 async def _greet(url: str, token: str | None) -> Donor:
-    """Connect to a node and learn how far its log goes.
+    """Connect to a node and find the end of its log.
 
     Raises:
-        ConnectionLostError: it cannot be reached, or gives nothing.
+        ConnectionLostError: the node is unreachable or refuses the link.
     """
     connection = await dial(url, token=token)
     with contextlib.ExitStack() as unless_learnt:

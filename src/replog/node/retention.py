@@ -1,6 +1,6 @@
-"""The limits of the log at work: the master looks now and then whether its oldest segments may go.
+"""Apply the retention limits: the master periodically checks whether to trim the log.
 
-SHELL. What may go decides `core.retention`; that it goes the log says itself, on all nodes.
+`core.retention` decides what to delete. The trim is recorded in the log, so all nodes apply it.
 """
 
 from __future__ import annotations
@@ -45,16 +45,16 @@ def limits_in(settings: Settings) -> RetentionPolicy:
 
 
 class RetentionTask:
-    """Looks after the limits of one node's log.
+    """Enforces the retention limits of one node's log.
 
     Attributes:
-        paused: why entries stay beyond a limit; "" where they do not.
+        paused: why entries are kept beyond a limit; "" if none are.
     """
 
     def __init__(
         self, limits: RetentionPolicy, log: Log, *, trim: Callable[[EntryId], object]
     ) -> None:
-        """`trim` lets the log begin with an entry."""
+        """`trim` is called with the first id to keep."""
         self._limits = limits
         self._disk_log = log
         self._trim = trim
@@ -63,11 +63,11 @@ class RetentionTask:
         log.seal_after_ms = limits.seal_after_ms
 
     def signed(self, message: Heartbeat) -> Heartbeat:
-        """Return a sign of life that tells this node's clock and limits, too."""
+        """Return the heartbeat with this node's wall clock and retention limits added."""
         return structs.replace(message, time_ms=now_ms(), keeps=str(self._limits))
 
     def look(self, links: Iterable[Link]) -> None:
-        """Trim the log if its limits allow it; to be called every some seconds on the master."""
+        """Trim the log if it exceeds its limits. Call this every few seconds on the master."""
         if not self._limits.is_any or self._disk_log.damage:
             return
         heard = {link.name: link for link in links if link.heard_keeps is not None}
@@ -79,7 +79,7 @@ class RetentionTask:
             _log.warning("retention %s", f"is paused: {why}" if why else "has resumed")
 
     def _look(self, heard: dict[str, Link]) -> str:
-        """Do it; return why entries stay beyond a limit, if so."""
+        """Request a trim if one is due. Return why entries are kept beyond a limit, or ""."""
         log, limits, now = self._disk_log, self._limits, now_ms()
         why, old_until = "", b""
         if limits.age_ms is not None:
