@@ -1,6 +1,6 @@
-"""`python -m replog`, and the command `replog`: the command line, or what is to be installed first.
+"""The entry point of `replog` and `python -m replog`. It reports missing extras.
 
-SHELL. `pip install replog` brings the client alone; commands and nodes are extras.
+`pip install replog` installs only the client. The command line and the server are extras.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ EXTRA_OF_MODULES = {
 def main() -> None:
     """Run the command line of this process."""
     is_server = not SERVERS.isdisjoint(sys.argv[1:2])
-    if is_server:  # until its event loop runs, and has its own way to end
+    if is_server:  # These handlers apply until the event loop installs its own.
         for number in end_signals():
             signal.signal(number, _end)
     try:
@@ -35,19 +35,19 @@ def main() -> None:
     except ModuleNotFoundError as error:
         missing = (error.name or "").partition(".")[0]
         if missing in {"", "replog"}:
-            raise  # a defect, not an installation without extras
+            raise  # This is a bug, not a missing extra.
         extra = EXTRA_OF_MODULES.get(missing, "server")
         print(f"replog: {missing} is not installed: pip install 'replog[{extra}]'", file=sys.stderr)  # noqa: T201
         sys.exit(1)
-    except KeyboardInterrupt:  # while it imports: later the command says what that means
+    except KeyboardInterrupt:  # During imports only; later, the command handles Ctrl-C.
         sys.exit(128 + signal.SIGINT)
 
 
 def _end(number: int, frame: FrameType | None) -> None:
-    """End at once: a stop is no failure, and nobody waits for an answer yet.
+    """Exit immediately with status 0, because no request is waiting yet.
 
-    What is done to a data directory meanwhile ends as by a kill, at any call (P2). An exception
-    would come up wherever Python is: within the event loop, or where it is dropped.
+    The data directory tolerates a kill at any system call (P2). Raising an exception instead is
+    unsafe: it could surface inside the event loop, or somewhere that discards it.
     """
     del number, frame
     end_process(0)

@@ -1,10 +1,10 @@
-"""The settings of one node: what can be set, and each value from flags, environment and file.
+"""A node's settings: their definitions, and loading them from flags, environment and file.
 
-SHELL. A setting is taken from its flag, else its environment variable, else the file, else
-its default. All of them pass through one table of texts and parsers, which help and documents
-share, so that every error is one line that names the setting, its source, what was got and what is
-expected. pydantic-settings would do this too, but its import alone takes 0.13 s of a start budget
-of 2 s for three nodes, and its errors are several lines.
+A flag overrides the environment, which overrides the file, which overrides the default. One table
+of parsers and descriptions serves all sources, the help and the documentation, so each error is one
+line with the setting, its source, the given value and the expected one. pydantic-settings is not
+used because its import takes 0.13 s of a 2 s start budget for three nodes, and its errors span
+several lines.
 """
 
 from __future__ import annotations
@@ -30,9 +30,9 @@ T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
 
 
-# --- texts as values ------------------------------------------------------------------------------
+# --- parsers --------------------------------------------------------------------------------------
 
-"""Parsers: a text in, its value out, ValueError where it is none."""
+"""Each parser takes text and returns its value, or raises ValueError."""
 
 _SECONDS = {"": 1, "ms": 0.001, "s": 1, "m": 60, "h": 3600, "d": 86_400}
 _BYTES = {"": 1, "b": 1, "kb": 10**3, "mb": 10**6, "gb": 10**9}
@@ -89,7 +89,7 @@ def seconds(least: float, most: float) -> Callable[[str], float]:
 
 
 def _measured(text: str, units: Mapping[str, float]) -> tuple[str, float]:
-    """Return the number in `text`, and what its unit stands for."""
+    """Split `text` into its number and the factor of its unit."""
     number = text.rstrip(ascii_letters)
     unit = text[len(number) :].lower()
     if unit not in units:
@@ -113,21 +113,21 @@ def write_concern(text: str) -> WriteConcern:
 
 
 def node_url(text: str) -> str:
-    """Return the base URL of a node in its one spelling: equal texts are the same URL."""
+    """Return a node's base URL in canonical form, so that URLs can be compared as strings."""
     parts = urlsplit(text)
-    port = parts.port  # raises ValueError where it is none
+    port = parts.port  # Raises ValueError for an invalid port.
     if parts.scheme not in _DEFAULT_PORTS or not parts.hostname or port == 0:
         raise ValueError(text)
     if parts.path not in {"", "/"} or parts.query or parts.fragment or "@" in parts.netloc:
         raise ValueError(text)
     if any(map(str.isspace, text)):
         raise ValueError(text)
-    parts.hostname.encode("idna")  # raises UnicodeError, a ValueError: nobody could resolve it
+    parts.hostname.encode("idna")  # Raises UnicodeError, a ValueError, for an invalid name.
     return base_url(parts.scheme, parts.hostname, port)
 
 
 def base_url(scheme: str, host: str, port: int | None) -> str:
-    """Return `scheme://host:port` in small letters, without a port that goes without saying."""
+    """Return `scheme://host:port` in lowercase, omitting a default port."""
     name = f"[{host}]" if ":" in host else host
     end = "" if port in {None, _DEFAULT_PORTS[scheme]} else f":{port}"
     return f"{scheme}://{name.lower()}{end}"
@@ -152,7 +152,7 @@ def truth(text: str) -> bool:
 
 
 def shown(value: object) -> str:
-    """Return the value of a setting for people: `none`, `true`, `http://b:1,http://c:1`."""
+    """Format a setting's value for display: `none`, `true`, `http://b:1,http://c:1`."""
     if value is None or value == ():
         return "none"
     if isinstance(value, bool):
@@ -162,7 +162,7 @@ def shown(value: object) -> str:
     return str(value).removesuffix(".0") if isinstance(value, float) else str(value)
 
 
-# --- what can be set ------------------------------------------------------------------------------
+# --- the settings ---------------------------------------------------------------------------------
 
 ENVIRONMENT_PREFIX = "REPLOG_"
 
@@ -183,12 +183,12 @@ LogFormat = Literal["plain", "json"]
 
 @dataclass(frozen=True, slots=True)
 class Setting(Generic[T_co]):
-    """One thing that can be set for a node.
+    """The definition of one setting.
 
     Attributes:
-        name: as in a TOML file; the flag has dashes, the environment capitals and a prefix.
-        parse: gives the value of a text; raises ValueError where it is none.
-        expects: what `parse` takes, for an error: "got …, expected …".
+        name: the TOML key. The flag uses dashes, and the variable uppercase with a prefix.
+        parse: converts text to a value, or raises ValueError.
+        expects: describes valid values in an error: "got …, expected …".
         help: one line for `--help` and docs/reference/configuration.md.
     """
 
@@ -208,7 +208,7 @@ class Setting(Generic[T_co]):
 
 
 _FLAGS = {"secondaries": "--secondary"}
-"""The one flag that is not its setting's name: it is given once for each secondary."""
+"""The only flag that differs from its setting's name, because it is repeated per secondary."""
 
 
 ROLE: Setting[Role | None] = Setting(
@@ -349,7 +349,7 @@ DEFAULT_TIMEOUT: Setting[float | None] = Setting(
 )
 MESSAGE_BYTES_MAX = Setting(
     name="message_bytes_max",
-    # The format's batch ends at 32 MiB encoded, and a NUL takes six bytes as JSON.
+    # An encoded batch is limited to 32 MiB, and a NUL takes six bytes as JSON.
     parse=bytes_of(1, 5 * MIB),
     expects=f"bytes from 1 to {5 * MIB}, like 1000000, 1MB or 1MiB",
     default=MIB,
@@ -372,7 +372,7 @@ REQUEST_BYTES_IN_FLIGHT_MAX = Setting(
 )
 BATCH_ENTRIES_MAX = Setting(
     name="batch_entries_max",
-    # With the next one: whatever is within both fits into the format's batch, see `Limits`.
+    # A request within this limit and the next one always fits into one batch; see `Limits`.
     parse=whole_number(1, 100_000),
     expects="a whole number from 1 to 100000",
     default=10_000,
@@ -457,9 +457,10 @@ TABLE: tuple[Setting[object], ...] = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Settings:
-    """The effective configuration of one node; the table says what each member means.
+    """A node's effective configuration. `TABLE` describes each field.
 
-    `write_concern` is None where nobody gave one: then it depends on how the log has its masters.
+    `write_concern` is None if it was not set. The default then depends on whether the log uses
+    failover.
     """
 
     role: Role
@@ -493,15 +494,15 @@ class Settings:
     followers_max: int
 
 
-# --- where it comes from --------------------------------------------------------------------------
+# --- loading --------------------------------------------------------------------------------------
 
 
 class UsageError(ConfigurationError):
-    """A flag was given a value that it does not take."""
+    """A flag is missing or has an invalid value."""
 
 
 class Origin(StrEnum):
-    """Where a setting was given, as an error names it."""
+    """The source of a setting, as worded in errors."""
 
     FLAG = "the command line"
     ENVIRONMENT = "the environment"
@@ -510,7 +511,7 @@ class Origin(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Given:
-    """The text of one setting and where it stood; `place` is its name there."""
+    """A setting's raw text and its source. `place` is the setting's name in that source."""
 
     text: str
     origin: Origin
@@ -518,7 +519,7 @@ class Given:
 
 
 class Sources:
-    """The texts that were given, by setting; a flag hides the environment, that the file."""
+    """The raw text of each setting. Flags override the environment, which overrides the file."""
 
     def __init__(
         self,
@@ -544,8 +545,8 @@ class Sources:
         """Return the value of `setting`.
 
         Raises:
-            UsageError: a flag was given a value that it does not take.
-            ConfigurationError: the environment or the file gives such a value.
+            UsageError: a flag has an invalid value.
+            ConfigurationError: the environment or the file has an invalid value.
         """
         given = self._given.get(setting.name)
         if given is None:
@@ -571,11 +572,11 @@ def load_settings(
     environment: Mapping[str, str],
     config_path: str | None = None,
 ) -> Settings:
-    """Return what a node is to run with.
+    """Load and validate a node's settings.
 
     Raises:
-        UsageError: a flag is missing, or has a value that it does not take.
-        ConfigurationError: so does another source, or the settings contradict each other.
+        UsageError: a flag is missing or has an invalid value.
+        ConfigurationError: another source has an invalid value, or settings conflict.
     """
     file = read_file(config_path) if config_path else {}
     sources = Sources(flags=flags, environment=environment, file=file, file_path=config_path or "")
@@ -644,7 +645,7 @@ def cluster_wide(settings: Settings) -> dict[str, str]:
 
 
 def unusual(settings: Settings) -> dict[str, object]:
-    """Return what differs from its default, by name."""
+    """Return the settings that differ from their defaults, by name."""
     scheme = "http" if settings.tls_cert is None else "https"
     url = base_url(scheme, settings.host, settings.port)
     usual = {setting.name: setting.default for setting in TABLE} | {
@@ -656,18 +657,18 @@ def unusual(settings: Settings) -> dict[str, object]:
 
 
 def without_wildcard(url: str, name: str) -> str:
-    """Return the URL with `name` where it has `0.0.0.0` or `::`, which lead nobody here."""
+    """Replace the host `0.0.0.0` or `::`, which others cannot connect to, with `name`."""
     try:
         parts = urlsplit(url)
         found = socket.getaddrinfo(parts.hostname, None, flags=socket.AI_NUMERICHOST)
-    except (OSError, ValueError):  # it is a name, or none
+    except (OSError, ValueError):  # The host is a name, or is invalid.
         return url
     is_wildcard = found[0][4][0] in {"0.0.0.0", "::"}  # noqa: S104 - compared
     return base_url(parts.scheme, name, parts.port) if is_wildcard else url
 
 
 def is_loopback(host: str) -> bool:
-    """Return whether nobody but this machine reaches `host`, which is an address or a name."""
+    """Return whether `host`, an address or a name, is reachable only from this machine."""
     try:
         return ip_address(host).is_loopback
     except ValueError:
@@ -675,18 +676,18 @@ def is_loopback(host: str) -> bool:
 
 
 def in_home(directory: str) -> str:
-    """Return the path with `~` as the home directory, as a shell has it.
+    """Expand `~` to the home directory, as a shell does.
 
-    A folder that is named `~` stays where the log is, if it holds one already: as `./~`.
+    If a directory literally named `~` already holds a log, it is kept and returned as `./~`.
     """
-    nodes = ("", "master")  # of `replog serve`, of `replog up`
+    nodes = ("", "master")  # The layouts of `replog serve` and `replog up`.
     if any(os.path.exists(os.path.join(directory, node, "node.json")) for node in nodes):
         return f"./{directory}" if directory.startswith("~") else directory
     return os.path.expanduser(directory)
 
 
 def warning_of_tilde(directory: str) -> str | None:
-    """Return what to say of a path from `in_home` that has a folder named `~`."""
+    """Return a warning if a path from `in_home` uses a directory literally named `~`."""
     if not directory.startswith("./~"):
         return None
     return (
@@ -698,7 +699,8 @@ def warning_of_tilde(directory: str) -> str | None:
 def _read_toml(path: str) -> Mapping[str, object]:
     try:
         with open(path, "rb") as stream:
-            data = stream.read().replace(b"\0", b"\xff")  # of UTF-16, which may lack its mark
+            # Reject UTF-16, even without a byte order mark.
+            data = stream.read().replace(b"\0", b"\xff")
         members: Mapping[str, object] = tomllib.loads(data.decode("utf-8-sig"))
     except OSError as error:
         raise ConfigurationError(f"--config {path}: cannot be read: {error.strerror}") from error
@@ -724,10 +726,10 @@ def read_file(path: str) -> Mapping[str, object]:
 
 
 def ignored_variables(environment: Mapping[str, str]) -> list[str]:
-    """Return the REPLOG_… variables that are given and set nothing.
+    """Return the REPLOG_… variables that are set but are not settings.
 
-    They are worth a warning, not an error: Kubernetes adds some to every container beside a
-    Service named "replog" (REPLOG_SERVICE_HOST, REPLOG_PORT_8000_TCP).
+    They get a warning rather than an error, because Kubernetes sets some in every container next to
+    a Service named "replog" (REPLOG_SERVICE_HOST, REPLOG_PORT_8000_TCP).
     """
     settings = {setting.variable: setting for setting in TABLE}
     others = {"REPLOG_CONFIG", "REPLOG_TOKEN", "REPLOG_URL", "REPLOG_WEBHOOK_SECRET"}
@@ -767,7 +769,7 @@ def _required(sources: Sources, setting: Setting[T | None]) -> T:
 
 
 def _refuse_what_the_role_does_not_take(sources: Sources, role: Role) -> None:
-    # What is ignored in silence is believed to work.
+    # Reject these rather than ignore them, or the user would assume that they work.
     masters: tuple[Setting[object], ...] = (SECONDARIES, QUORUM, TAKE_OVER, ACCEPT_LOSS)
     others: tuple[Setting[object], ...] = masters if role == "secondary" else (DELAY,)
     for setting in others:
@@ -777,7 +779,7 @@ def _refuse_what_the_role_does_not_take(sources: Sources, role: Role) -> None:
 
 
 def _reachable_write_concern(sources: Sources, *, nodes: int) -> WriteConcern | None:
-    """Refuse a default that no append could ever meet (R10). A secondary knows no number."""
+    """Reject a default that no append could meet (R10). Only a master knows the node count."""
     concern = sources.read(WRITE_CONCERN)
     given = sources.given(WRITE_CONCERN)
     is_master = sources.read(ROLE) == "master"

@@ -1,7 +1,7 @@
-"""How a node logs: plain lines for people, JSON lines for machines, on stderr.
+"""A node's logging to stderr, as plain text or JSON lines.
 
-SHELL. One line a record, handed on whole, so that the lines of several nodes on one terminal do
-not mix. Times are for people; nothing is decided by them.
+Each record is written as one complete line, so that the output of several nodes on one terminal
+does not interleave. Timestamps are for display only.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ class PlainFormatter(logging.Formatter):
         colour = _COLOURS.get(record.levelno)
         if self._is_coloured and colour:
             level = f"\x1b[{colour}m{level}\x1b[0m"
-        said = printable(record.getMessage())  # it may carry what a client sent
+        said = printable(record.getMessage())  # It may contain text from a client.
         line = f"{clock}.{int(record.msecs):03d} {level} {self._node}  {said}"
         return f"{line}\n{trace}" if (trace := _trace(self, record)) else line
 
@@ -47,13 +47,13 @@ _OF_EVERY_RECORD = frozenset(logging.makeLogRecord({}).__dict__) | {
     "asctime",
     "taskName",
 }
-"""What is no `extra` of a record; `taskName` came with Python 3.12."""
+"""The attributes of a record that are not `extra` fields. Python 3.12 added `taskName`."""
 
 
 class JsonFormatter(logging.Formatter):
-    """One JSON object a line: time (UTC), level, node, url, logger, message, extras, a trace.
+    """One JSON object per line: time (UTC), level, node, url, logger, message, extras, trace.
 
-    An `extra` of a record is a member of its own; it never takes the place of another one.
+    Each `extra` of a record becomes its own field, but never overwrites a standard one.
     """
 
     def __init__(self, *, node: str, url: str) -> None:
@@ -93,12 +93,12 @@ def set_up_logging(
     stream: TextIO | None = None,
     environment: Mapping[str, str] = os.environ,
 ) -> None:
-    """Send the records of this process to `stream` (stderr) as lines for people or as JSON.
+    """Send this process's log records to `stream` (stderr by default), as plain text or JSON.
 
-    `level` (of `logging`) holds for the node's own records; libraries are heard from WARNING on.
+    `level` applies to the node's own loggers. Libraries are logged at WARNING and above.
 
     Args:
-        node: stands in a plain line, being short; every JSON line has both.
+        node: the node's short name for plain lines. JSON lines have both `node` and `url`.
     """
     stream = sys.stderr if stream is None else stream
     handler = logging.StreamHandler(stream)
@@ -112,7 +112,7 @@ def set_up_logging(
     root.setLevel(logging.WARNING)
     logging.getLogger("replog").setLevel(level)
     logging.captureWarnings(capture=True)
-    logging.raiseExceptions = False  # a closed terminal must not end the node in tracebacks
+    logging.raiseExceptions = False  # A closed terminal must not cause tracebacks.
 
 
 def start_failure_as_json(message: str, *, url: str) -> str:

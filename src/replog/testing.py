@@ -1,6 +1,6 @@
-"""A real cluster on this machine, for the tests of programs that use a log.
+"""A real local cluster, for testing programs that use a log.
 
-SHELL. It needs the extra `server`: pip install 'replog[server]'.
+It requires the `server` extra: pip install 'replog[server]'.
 """
 
 from __future__ import annotations
@@ -30,28 +30,28 @@ from replog.storage.node_state import load_node_state
 from replog.tokens import TokensFile
 
 PORTS = range(15_000, 32_000)
-"""Below the ports that a kernel hands to outgoing connections, which could take ours while a
-node restarts."""
+"""This range is below the ephemeral ports, so an outgoing connection cannot take a node's port
+while the node restarts."""
 LANE_PORTS = 500
-"""How many of them one process has to itself while it runs."""
+"""The number of ports that each process reserves for itself."""
 READY_WITHIN_S = 30.0
 STOP_WITHIN_S = 10.0
 POLL_INTERVAL_S = 0.02
 
 
 class LocalCluster:
-    """A master and secondaries as processes, on free ports and with real disks.
+    """A master and secondaries as local processes, on free ports and with real disks.
 
-    They end with the `with` block, and with this process however it dies. Between these any of
-    them can be stopped, killed and started again: `cluster.kill("master")`.
+    The nodes stop at the end of the `with` block, or when this process dies. Meanwhile, any node
+    can be stopped, killed and restarted: `cluster.kill("master")`.
 
     Args:
-        secondaries: how many, besides the master: "secondary-1", "secondary-2" …
-        directory: where the data goes and stays; None is a directory that goes with the cluster.
+        secondaries: the number of secondaries, named "secondary-1", "secondary-2" …
+        directory: where to keep the data. With None, a temporary directory is used and deleted.
         failover: whether the nodes elect a new master when the master fails. It requires two or
             more secondaries. The `with` block starts once the cluster can fail over.
-        master_options: further options of `replog serve` for the master.
-        secondary_options: the same for each secondary, ["--delay", "0.5"] for one.
+        master_options: extra `replog serve` options for the master.
+        secondary_options: extra options for each secondary, such as ["--delay", "0.5"].
     """
 
     def __init__(
@@ -80,12 +80,12 @@ class LocalCluster:
 
     @property
     def names(self) -> tuple[str, ...]:
-        """The nodes, the master first."""
+        """The names of the nodes, starting with the master."""
         return tuple(self._ports)
 
     @property
     def urls(self) -> tuple[str, ...]:
-        """The URLs of all nodes, the master's first: what a `Client` takes."""
+        """The URLs of all nodes, starting with the master. Pass them to `Client`."""
         return tuple(map(self.url, self._ports))
 
     def url(self, name: str) -> str:
@@ -114,7 +114,7 @@ class LocalCluster:
         self.close()
 
     def close(self) -> None:
-        """End every node at once, and remove the data where the directory is a temporary one."""
+        """Kill all nodes, and delete the data if the directory is temporary."""
         for name in self._processes:
             self._signal(name, signal.SIGCONT)
             self._signal(name, signal.SIGKILL)
@@ -126,10 +126,10 @@ class LocalCluster:
     # --- one node -------------------------------------------------------------------------------
 
     def start(self, name: str, *, wait: bool = True) -> None:
-        """Start a node that does not run, on the data it has; `wait` until it is ready.
+        """Start a stopped node on its existing data. With `wait`, block until it is ready.
 
         Raises:
-            RuntimeError: it did not become ready; the text is the end of its log.
+            RuntimeError: the node did not become ready. The message has the end of its log.
         """
         if self.is_running(name):
             raise RuntimeError(f"{name} runs already")
@@ -144,18 +144,18 @@ class LocalCluster:
                 stdout=log,
                 stderr=log,
                 env=_environment(),
-                start_new_session=True,  # Ctrl-C ends the tests, and they end the nodes
+                start_new_session=True,  # Only the tests get Ctrl-C, and they stop the nodes.
             )
         if wait:
             self.wait_ready(name)
 
     def stop(self, name: str) -> None:
-        """End a node by SIGTERM."""
+        """Stop a node with SIGTERM."""
         self._signal(name, signal.SIGTERM)
         self._wait(name)
 
     def kill(self, name: str) -> None:
-        """End a node by SIGKILL, as a power failure would."""
+        """Kill a node with SIGKILL, to simulate a crash."""
         self._signal(name, signal.SIGKILL)
         self._wait(name)
 
@@ -163,7 +163,7 @@ class LocalCluster:
         return name in self._processes and self._processes[name].poll() is None
 
     def wait_ready(self, name: str, *, within_s: float = READY_WITHIN_S) -> None:
-        """Wait until a node that was started serves."""
+        """Wait until a started node is ready."""
         end = time.monotonic() + within_s
         while not self._is_ready(name):
             if not self.is_running(name) or time.monotonic() > end:
@@ -171,7 +171,7 @@ class LocalCluster:
             time.sleep(POLL_INTERVAL_S)
 
     def log(self, name: str) -> str:
-        """Return what a node wrote, over all its starts."""
+        """Return a node's log output from all its runs."""
         path = self._log(name)
         return path.read_text(errors="replace") if path.exists() else ""
 
@@ -230,10 +230,10 @@ class LocalCluster:
 
 
 def free_ports(count: int) -> list[int]:
-    """Return ports of this machine that nobody listens on right now.
+    """Return local ports that are currently free.
 
-    Each process takes them from a lane of its own, in turn: so no other cluster is given the
-    port of a node that is stopped for a while.
+    Each process cycles through its own range of ports, so no other cluster gets the port of a
+    temporarily stopped node.
     """
     ports: list[int] = []
     while len(ports) < count:
@@ -251,10 +251,10 @@ def free_ports(count: int) -> list[int]:
 
 @cache
 def _lane() -> Iterator[int]:
-    """Return the ports of this process in turn, without end.
+    """Return an endless cycle of this process's ports.
 
-    A UDP socket on the number of the first, which no node uses, claims them on this machine
-    until the process ends. Where all lanes are claimed, one is shared.
+    A UDP socket on the first port, which no node uses, reserves the range until the process exits.
+    If all ranges are reserved, one is shared.
     """
     starts = PORTS[::LANE_PORTS]
     for start in random.sample(starts, len(starts)):
@@ -269,7 +269,7 @@ os.register_at_fork(after_in_child=_lane.cache_clear)
 
 
 def _environment() -> dict[str, str]:
-    """Return this process's environment without settings of a node, and with this package."""
+    """Return this process's environment without node settings, and with `replog` importable."""
     kept = {name: value for name, value in os.environ.items() if not name.startswith("REPLOG_")}
     source = str(Path(__file__).parents[1])
     path = os.pathsep.join(filter(None, (source, kept.get("PYTHONPATH"))))

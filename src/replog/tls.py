@@ -1,6 +1,6 @@
-"""The certificate that a node shows: read again when its file changes.
+"""A node's TLS certificate, reloaded when its files change.
 
-SHELL. Connections that stand keep what they began with.
+Open connections keep the certificate that they started with.
 """
 
 from __future__ import annotations
@@ -22,15 +22,15 @@ class Certificate:
     """A certificate and its key.
 
     Attributes:
-        context: what a server gives the next connection; another one after each change.
-        expires_s: when the certificate ends, in seconds since 1970.
+        context: the context for new connections. It is replaced on each reload.
+        expires_s: when the certificate expires, as Unix time.
     """
 
     def __init__(self, cert: str, key: str | None) -> None:
-        """`key` is None where it stands in the file of the certificate.
+        """Load the files. `key` is None if the key is in the certificate file.
 
         Raises:
-            ConfigurationError: one cannot be read, or they do not fit.
+            ConfigurationError: a file cannot be read, or the key does not match the certificate.
         """
         self._paths = (cert, key)
         self._fault = ""
@@ -50,9 +50,9 @@ class Certificate:
         return tuple(found)
 
     def _load(self) -> tuple[ssl.SSLContext, float]:
-        """Return what the files hold, and when it ends; half a pair must not count.
+        """Load the files into a new context, and return it with the expiry time.
 
-        A context that is in use would be without its key for a moment.
+        Reloading into the active context would briefly leave it with a certificate but no key.
         """
         cert, key = self._paths
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -68,7 +68,7 @@ class Certificate:
             ) from error
 
     def look(self) -> None:
-        """Show what the files hold now; a faulty pair changes nothing, and is logged once."""
+        """Reload the files if they changed. An invalid pair is ignored and logged once."""
         try:
             data = self._read()
             if data != self._data:
@@ -85,9 +85,9 @@ class Certificate:
 
 
 def _expires_s(server: ssl.SSLContext, cert: str) -> float:
-    """Return when the certificate ends that `server` shows, as a client reads it that trusts it.
+    """Return the expiry time of `server`'s certificate, by a handshake with a trusting client.
 
-    `ssl` tells a certificate's content to clients alone, and only of one that they verified.
+    `ssl` exposes a certificate's contents only to a client that has verified it.
     """
     client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     client.check_hostname = False

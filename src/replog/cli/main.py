@@ -1,7 +1,7 @@
-"""The command `replog`: its commands, its help, and what their errors look like.
+"""The `replog` command: its subcommands, help and error handling.
 
-SHELL. Every error that is expected ends here as one line on stderr and an exit code; what
-remains is a defect, and keeps its traceback.
+An expected error becomes one line on stderr and an exit code. Any other error is a bug, and keeps
+its traceback.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ from replog.core.errors import ReplogError
 P = ParamSpec("P")
 
 ASKED_BY_SHELLS = "_REPLOG_COMPLETE"
-"""The variable in which a shell says what it wants of a program made with typer."""
+"""The environment variable through which a shell requests completions from Typer."""
 
 OUTPUT_ERRORS = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EIO, errno.EFBIG})
 
@@ -85,7 +85,7 @@ def about(
 
 
 class Shell(StrEnum):
-    """Shells that can be taught; the value is the word on the command line."""
+    """The shells that support completion. The value is the command-line argument."""
 
     BASH = "bash"
     ZSH = "zsh"
@@ -128,8 +128,8 @@ def _guarded(command: Callable[P, None], *, is_server: bool) -> Callable[P, None
         except KeyboardInterrupt:
             raise typer.Exit(ExitCode.INTERRUPTED) from None
         except BrokenPipeError:
-            # The reader has enough (`replog get | head`). The interpreter's own last flush
-            # must not fail again.
+            # The reader closed the pipe, as `head` does. Keep the interpreter's final flush from
+            # failing again.
             drop_output()
             raise typer.Exit(ExitCode.OK) from None
         except OSError as error:
@@ -176,9 +176,9 @@ app.command()(_guarded(completion, is_server=False))
 
 
 def _open_missing_streams() -> None:
-    """Put /dev/null where stdin, stdout or stderr is closed.
+    """Open /dev/null for any of stdin, stdout and stderr that is closed.
 
-    Else the first socket or file gets that number, and what is meant for a person ends there.
+    Otherwise the first socket or file would get that descriptor, and output would be written to it.
     """
     for number, name in enumerate(("stdin", "stdout", "stderr")):
         try:
@@ -196,5 +196,5 @@ def main() -> None:
     """Run the command line of this process."""
     _open_missing_streams()
     if isinstance(sys.stdout, io.TextIOWrapper):
-        sys.stdout.reconfigure(encoding="utf-8")  # entries are, whatever the locale
+        sys.stdout.reconfigure(encoding="utf-8")  # Entries are UTF-8 in every locale.
     app(prog_name="replog")

@@ -1,6 +1,6 @@
-"""One node as the client commands ask it, and what failures mean for a person at a shell.
+"""The commands' connection to a node, and the conversion of its failures to command errors.
 
-NETWORK. All HTTP is `replog.client`'s, which is imported when a node is asked: `--help` is fast.
+All HTTP goes through `replog.client`, which is imported lazily to keep `--help` fast.
 """
 
 from __future__ import annotations
@@ -49,16 +49,16 @@ _CODE_OF_STATUS = {
     421: ExitCode.USAGE,
     422: ExitCode.USAGE,
 }
-"""Everything else is the node's environment: exit 1."""
+"""Any other status exits with `ExitCode.ENVIRONMENT`."""
 
 T = TypeVar("T")
 
 
 class NoNodeError(CommandError):
-    """No node answers there.
+    """No node is reachable at the URL.
 
     Attributes:
-        reason: why not, in a few words.
+        reason: a short description of the failure.
     """
 
     def __init__(self, url: str, reason: str) -> None:
@@ -72,7 +72,7 @@ class NoNodeError(CommandError):
         self.reason = reason
 
     def for_people(self) -> str:
-        """Return the line; a secondary that answers beside it is named."""
+        """Return the message, pointing to a reachable secondary of the cluster if there is one."""
         other = secondary_of(self.url)
         if other is None:
             return str(self)
@@ -81,19 +81,19 @@ class NoNodeError(CommandError):
 
 
 class NodeClient:
-    """A node, asked once each time: what fails is told at once, with its exit code.
+    """A connection to a node that reports failures immediately instead of retrying.
 
-    An error of the client that leaves the `with` block becomes a `CommandError` for a person.
+    A client error that leaves the `with` block is converted to a `CommandError`.
 
     Attributes:
-        client: knows this node alone, and learns the others from it.
-        on_retry: is told once what a call of `client` met that goes on all the same.
+        client: starts with only this node, and discovers the others from it.
+        on_retry: called once with the error when a call of `client` retries after all.
     """
 
     def __init__(
         self, url: str, *, timeout_s: float = CONNECT_TIMEOUT_S, token: str | None = None
     ) -> None:
-        """Args: token: as `replog.Client` takes it."""
+        """`token` has the same meaning as for `replog.Client`."""
         from replog.client.wire import url_of
 
         asked = url_of(url)
@@ -112,7 +112,7 @@ class NodeClient:
         self._timeout_s = timeout_s
         try:
             self.client = self._client_of(asked)
-        except ValueError as error:  # the token is none
+        except ValueError as error:  # The token is malformed.
             fail(str(error), ExitCode.USAGE)
         self.url = self.client.urls[0]
 
@@ -135,10 +135,10 @@ class NodeClient:
             raise self.explained(error) from error
 
     def or_beside(self, change: Callable[[], T]) -> T:
-        """Return what `change` does at this node, or at another one where this one is gone.
+        """Run `change` at this node, or at another node if this one is unreachable.
 
-        That is another node of the same `replog up`, whose nodes elect their master; it is said,
-        and the calls that follow go there. A change that may have left is not repeated.
+        The fallback is another node of the same `replog up` cluster with failover. The switch is
+        reported, and applies to later calls too. A request that may have been sent is not repeated.
         """
         try:
             return change()
@@ -161,11 +161,11 @@ class NodeClient:
         body: object = None,
         within_s: float | None = ANSWER_WITHIN_S,
     ) -> Answer:
-        """Return the good answer to one request; `body` goes out as JSON.
+        """Send one request, with `body` as JSON, and return the successful response.
 
         Raises:
-            InDoubtError: the connection broke off before the answer.
-            CommandError: refused, or no node was reached.
+            InDoubtError: the connection was lost before the response arrived.
+            CommandError: the request was refused, or no node was reachable.
         """
         from replog.client.clients import run
         from replog.client.responses import RetryLater, judge
@@ -192,7 +192,7 @@ class NodeClient:
     def ask_object(
         self, method: str, path: str, *, body: object = None, within_s: float = ANSWER_WITHIN_S
     ) -> dict[str, object]:
-        """Return the JSON object that is answered; raises as `ask`."""
+        """Return the JSON object in the response. Raises: as `ask`."""
         content = self.ask(method, path, body=body, within_s=within_s).body
         try:
             value: object = json.loads(content)
@@ -203,7 +203,7 @@ class NodeClient:
         return value
 
     def health(self) -> replog.NodeStatus:
-        """Return how the node is. Raises: CommandError: it does not tell."""
+        """Return the node's health. Raises: CommandError."""
         return self.read_health(self.health_as_told())
 
     def read_health(self, answer: Answer) -> replog.NodeStatus:
@@ -241,11 +241,11 @@ class NodeClient:
         from replog.client.wire import committed_of, path_of
 
         path = "/logs?limit=0" if topic is None else path_of("/logs", {"last": 0, "topic": topic})
-        answer = self.ask("GET", path)  # not HEAD: it leaves out a problem
+        answer = self.ask("GET", path)  # Not HEAD, which omits the error details.
         return range(int(answer.headers.get("log-first", "1")), committed_of(answer) + 1)
 
     def explained(self, error: replog.ClientError) -> CommandError:
-        """Return what an error of the client means for a person."""
+        """Convert a client error to a message and an exit code."""
         if isinstance(error, replog.ProblemError):
             problem = error.problem
             title = f"{problem.title}: " if problem.title not in {"", problem.detail} else ""
@@ -256,7 +256,7 @@ class NodeClient:
         return CommandError(str(error), ExitCode.ENVIRONMENT)
 
 
-# --- a node beside a master that is away --------------------------------------------------------
+# --- falling back to another node ---------------------------------------------------------------
 
 
 def _first_reachable(given: str) -> str:
@@ -303,9 +303,9 @@ def connect_to_all(
 
 
 def ask_any(url: str, question: Callable[[NodeClient], T]) -> T:
-    """Return what the node at `url` is asked; a master of `replog up` that is away is not alone.
+    """Run `question` at `url`, or at a secondary if `url` is a stopped `replog up` master.
 
-    A secondary of it is asked instead, and that is said.
+    The fallback is reported on stderr.
     """
     try:
         with NodeClient(url) as node:
@@ -320,7 +320,7 @@ def ask_any(url: str, question: Callable[[NodeClient], T]) -> T:
 
 
 def secondary_of(master: str) -> replog.NodeStatus | None:
-    """Return a node that answers, where `master` is the first one of a `replog up`."""
+    """Return a reachable secondary, if `master` is the first node of a `replog up` cluster."""
     for url in secondaries_beside(master):
         with NodeClient(url, timeout_s=SECONDARY_WITHIN_S) as node, suppress(CommandError):
             health = node.health()
@@ -331,7 +331,7 @@ def secondary_of(master: str) -> replog.NodeStatus | None:
 
 
 def secondaries_beside(url: str) -> list[str]:
-    """Return where `replog up` puts the first secondaries of a master at `url`."""
+    """Return the URLs that `replog up` gives the first secondaries of a master at `url`."""
     parts = urlsplit(url)
     if parts.hostname not in {"127.0.0.1", "localhost"} or parts.port is None:
         return []
@@ -340,7 +340,7 @@ def secondaries_beside(url: str) -> list[str]:
 
 
 def master_of(health: replog.NodeStatus) -> str | None:
-    """Return the URL of the master that a secondary has, or had when it last heard of one."""
+    """Return the URL of a secondary's current or last known master."""
     if health.master is not None and health.master.url is not None:
         return health.master.url
     return health.members[0] if health.members else None

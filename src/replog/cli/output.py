@@ -1,7 +1,7 @@
-"""What commands take and print alike: options, exit codes, tables, notes, numbers for people.
+"""Options and output shared by the commands: exit codes, tables, notes and formatted numbers.
 
-SHELL. Data goes to stdout, notes go to stderr. Tables and signs are for terminals; piped
-output is plain, one record a line, fields separated by tabs.
+Data goes to stdout, and notes go to stderr. Tables and symbols are for terminals. Piped output is
+plain, with one record per line and tab-separated fields.
 """
 
 from __future__ import annotations
@@ -33,20 +33,20 @@ DEFAULT_SECONDARIES = 2
 
 
 class ExitCode(IntEnum):
-    """What a script can tell from the end of a command."""
+    """The exit codes of the commands."""
 
     OK = 0
     ENVIRONMENT = 1
-    """A port, a disk, the configuration, or the node itself could not do it."""
+    """A problem with a port, a disk, the configuration or the node."""
     USAGE = 2
     NOT_FOUND = 3
     WRITE_CONCERN_NOT_MET = 4
-    """The entry is stored, and will get there by itself."""
+    """The entry is stored, and replication continues."""
     NO_NODE_REACHABLE = 5
     PRECONDITION_FAILED = 6
     VERIFICATION_FAILED = 7
     INTERRUPTED = 130
-    """A client command was stopped by Ctrl-C: 128 and the signal's number, as shells do."""
+    """A client command was stopped by Ctrl-C. As in shells, this is 128 plus the signal number."""
 
 
 class CommandError(Exception):
@@ -57,15 +57,15 @@ class CommandError(Exception):
         self.code = code
 
     def for_people(self) -> str:
-        """Return the line; looking for what helps may take a moment."""
+        """Return the message to print. Subclasses may query nodes to add advice."""
         return str(self)
 
 
 class InDoubtError(CommandError):
-    """No answer says what became of an append: its entry may be stored (P3).
+    """An append's outcome is unknown: its entry may be stored (P3).
 
     Attributes:
-        says_where: the node's own words say where to look for it.
+        says_where: the node's message already explains how to check.
     """
 
     def __init__(self, text: str, code: ExitCode, *, says_where: bool = False) -> None:
@@ -81,13 +81,13 @@ def fail(text: str, code: ExitCode) -> NoReturn:
 
 
 class Format(StrEnum):
-    """What a command prints on stdout.
+    """The output format on stdout.
 
     Attributes:
-        TABLE: for people; piped, it is plain: tabs between fields.
+        TABLE: aligned columns on a terminal, and tab-separated fields in a pipe.
         JSON: one document.
-        JSONL: an object a line, as it comes.
-        RAW: the data alone: messages, ids, fields without a header.
+        JSONL: one object per line, streamed.
+        RAW: only the data (messages, ids or fields), without a header.
     """
 
     TABLE = "table"
@@ -101,11 +101,11 @@ class Format(StrEnum):
 
 
 def taking(parse: Callable[[str], T], expects: str) -> Callable[[object], T]:
-    """Return a `parser` for an option that takes what a setting of a node does.
+    """Return an option parser that accepts the same values as a node setting.
 
     Args:
-        parse: of `replog.config`.
-        expects: what it takes, for the error.
+        parse: a parser from `replog.config`.
+        expects: describes valid values in the error.
     """
 
     def parser(given: object) -> T:
@@ -118,7 +118,7 @@ def taking(parse: Callable[[str], T], expects: str) -> Callable[[object], T]:
 
 
 def entry_from(least: int) -> Callable[[object], str]:
-    """Return a `parser` for what names an entry: an id from `least` on, or a place with one."""
+    """Return an option parser for an entry id or a cursor, with a minimum id of `least`."""
 
     def parse(text: str) -> str:
         from replog.client.wire import id_and_log
@@ -138,14 +138,14 @@ JsonOption = Annotated[bool, typer.Option("--json", help="Same as -o jsonl: one 
 
 
 def chosen(output: Format | None, *, as_json: bool) -> Format:
-    """Return the format that two options name together."""
+    """Return the format selected by `-o` and `--json`."""
     if as_json and output not in {None, Format.JSONL}:
         fail(f"--json is short for -o jsonl, which conflicts with -o {output}", ExitCode.USAGE)
     return Format.JSONL if as_json else output or Format.TABLE
 
 
 def parse_concern(text: str | None) -> replog.WriteConcern | None:
-    """Return what `-w` says. Raises: CommandError: it makes no sense."""
+    """Parse the value of `-w`. Raises: CommandError."""
     try:
         return None if text is None else write_concern(text)
     except ValueError:
@@ -153,7 +153,7 @@ def parse_concern(text: str | None) -> replog.WriteConcern | None:
 
 
 def parse_topic(text: str | None, name: str = "--topic", *, may_be_all: bool = False) -> str | None:
-    """Return what the option `name` says. Raises: CommandError: no topic has such a name."""
+    """Validate the topic given for the option `name`. Raises: CommandError."""
     if text is None:
         return None
     from replog.client.pagination import topic_filter_of
@@ -166,17 +166,17 @@ def parse_topic(text: str | None, name: str = "--topic", *, may_be_all: bool = F
 
 
 def of_topic(topic: str | None) -> str:
-    """Return what a command line needs to be about the same topic."""
+    """Return the `--topic` option for a suggested command, or "" without a topic."""
     return "" if topic is None else f" --topic {shlex.quote(topic)}"
 
 
 def at_url(url: str) -> str:
-    """Return what a command line needs to ask the same node again: nothing at the default."""
+    """Return the `--url` option for a suggested command, or "" for the default URL."""
     return "" if url.rstrip("/") == DEFAULT_URL else f" --url {without_login(url)}"
 
 
 def in_data_dir(data_dir: str) -> str:
-    """Return what `replog up` needs to take the same data again: nothing at the default."""
+    """Return the `--data-dir` option for a suggested command, or "" for the default."""
     return "" if data_dir == DEFAULT_DATA_DIR else f" --data-dir {shlex.quote(data_dir)}"
 
 
@@ -185,7 +185,7 @@ def in_data_dir(data_dir: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Style:
-    """Colours of one stream; every method returns its text unchanged where there are none."""
+    """The colours of one stream. If colours are off, each method returns its text unchanged."""
 
     is_coloured: bool
 
@@ -226,30 +226,30 @@ def style_of(stream: TextIO, environment: Mapping[str, str] = os.environ) -> Sty
 
 
 def drop_output() -> None:
-    """Let what is printed from now on go nowhere: its reader has gone, or the disk is full."""
+    """Discard further output, after the reader has gone or the disk has filled up."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
 def note(text: str) -> None:
-    """Say something beside the data; it is no error where stderr takes nothing."""
+    """Print a note on stderr, ignoring write errors."""
     with contextlib.suppress(OSError):
         print(text, file=sys.stderr, flush=True)
 
 
 def note_open(text: str) -> None:
-    """Say what is not over yet, or not done."""
+    """Print a note about something that is still pending or incomplete."""
     note(f"{style_of(sys.stderr).yellow('…')} {text}")
 
 
 def require_reader() -> None:
-    """Find out that nobody reads stdout any more, without writing to it.
+    """Check that stdout still has a reader, without writing to it.
 
     Raises:
-        BrokenPipeError: it is a pipe whose other end is closed.
+        BrokenPipeError: stdout is a pipe whose other end is closed.
     """
     try:
         waiting = select.poll()
-        waiting.register(sys.stdout.fileno(), 0)  # 0: errors alone, which are always told
+        waiting.register(sys.stdout.fileno(), 0)  # A mask of 0 polls only for errors.
     except (OSError, AttributeError):
         return  # no descriptor, as in tests, or a system without poll
     if any(event & select.POLLERR for _, event in waiting.poll(0)):
@@ -263,11 +263,11 @@ def print_table(
     numbers: frozenset[str] = frozenset(),
     has_header: bool = True,
 ) -> None:
-    """Print aligned columns to a terminal, tab-separated lines to a pipe.
+    """Print aligned columns to a terminal, or tab-separated lines to a pipe.
 
     Args:
-        numbers: the headers whose columns are aligned to the right.
-        has_header: without one the lines are tab-separated on a terminal too.
+        numbers: the headers of the right-aligned columns.
+        has_header: if False, the lines are tab-separated on a terminal too.
     """
     lines = [list(header), *(list(row) for row in rows)]
     if has_header and sys.stdout.isatty():
@@ -278,7 +278,7 @@ def print_table(
 
 
 def aligned(lines: Sequence[Sequence[str]], numbers: frozenset[str]) -> list[str]:
-    """Return the lines of a table, the header first, with columns of one width."""
+    """Return the lines of a table, starting with the header, with aligned columns."""
     header = lines[0]
     widths = [max(len(line[column]) for line in lines) for column in range(len(header))]
     made = []
@@ -292,9 +292,9 @@ def aligned(lines: Sequence[Sequence[str]], numbers: frozenset[str]) -> list[str
 
 
 def own_command() -> str:
-    """Return what to type for this command, in any shell that stands in this directory.
+    """Return a way to run this command that works in any shell in the current directory.
 
-    A clone's own `.venv/bin/replog` may be on the PATH of this shell and of no other one.
+    A clone's `.venv/bin/replog` may be on the PATH of only this shell.
     """
     called = os.path.abspath(sys.argv[0])
     if os.path.basename(called) != "replog":
@@ -330,20 +330,20 @@ INTERVAL_S = 0.2
 
 
 class ProgressLine:
-    """The line; it first stands there after one interval."""
+    """A progress line on a terminal. It first appears after one interval."""
 
     def __init__(self) -> None:
         self._shown_at = time.monotonic()
 
     def show(self, text: Callable[[], str]) -> None:
-        """Show what `text` returns, which is called only where it is shown."""
+        """Update the line. `text` is called only if an update is due."""
         now = time.monotonic()
         if sys.stderr.isatty() and now - self._shown_at >= INTERVAL_S:
             self._shown_at = now
             self._write(f"  {text()}")
 
     def end(self) -> None:
-        """Take the line away, so that something else can be said."""
+        """Erase the line, so that other output can follow."""
         if sys.stderr.isatty():
             self._write("")
 

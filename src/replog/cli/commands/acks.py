@@ -1,7 +1,4 @@
-"""Which nodes hold an entry: `replog acks`, and what an append that waits says of it.
-
-SHELL.
-"""
+"""`replog acks`, and the messages that explain which nodes a waiting append still needs."""
 
 from __future__ import annotations
 
@@ -118,21 +115,21 @@ def _print(found: replog.Acks, form: Format) -> None:
     sys.stdout.flush()
 
 
-# --- what is waited for ---------------------------------------------------------------------------
+# --- explaining a wait ----------------------------------------------------------------------------
 
 LOOKS_S = (0.8, 0.2)
-"""Pauses before the first two looks. The first one learns how far the log goes by now, which
-is as far as the entry can stand; a node that is not there at the second one is waited for."""
+"""The delays before the first two polls. The first finds the master's last id, an upper bound for
+the entry's id. A node that lacks that id at the second poll is reported as missing."""
 LOOK_AGAIN_S = 3.0
 ENDS_WITHIN_S = 1.0
-"""How long the look that is under way is waited for at the end; most take milliseconds."""
+"""How long to wait for a running poll on exit. Most polls take milliseconds."""
 
 THREAD_NAME = "replog-waiting"
 
 
 @dataclass(frozen=True, slots=True)
 class _Picture:
-    """What is waited for; the same key is no news, since a lag alone changes all the time."""
+    """An explanation of a wait. It is printed only when `key` changes, because lag always does."""
 
     key: tuple[str, ...]
     text: str
@@ -146,9 +143,10 @@ STARTING = _Picture(
 
 @contextmanager
 def explained(url: str) -> Iterator[None]:
-    """Say on stderr what is waited for at the node `url`, until the block ends.
+    """Explain on stderr what the node at `url` is waiting for, until the block ends.
 
-    Once about a second has passed, and again when other nodes are missing, or for another reason.
+    The first message appears after about a second, and another whenever the missing nodes or their
+    states change.
     """
     over = threading.Event()
     saying = threading.Lock()
@@ -159,9 +157,9 @@ def explained(url: str) -> Iterator[None]:
     try:
         yield
     finally:
-        with saying:  # what is half said is said first, and nothing is said afterwards
+        with saying:  # Let a message in progress finish, and prevent later ones.
             over.set()
-        watcher.join(ENDS_WITHIN_S)  # a thread that decodes while the interpreter ends crashes it
+        watcher.join(ENDS_WITHIN_S)  # A thread that decodes during shutdown crashes Python.
 
 
 def _watch(url: str, over: threading.Event, saying: threading.Lock) -> None:
@@ -187,14 +185,14 @@ def _watch(url: str, over: threading.Event, saying: threading.Lock) -> None:
 
 
 def _picture(health: replog.NodeStatus, goal: int) -> _Picture | None:
-    """Return who does not hold the log up to id `goal`; None where nobody can be named."""
+    """Explain which nodes lack the log up to id `goal`; return None if none does."""
     missing = _lacking(health, goal)
     if not missing:
         return None
     nodes = 1 + len(health.secondaries)
     is_on_majority = nodes - len(missing) > nodes // 2
     less = " With -w majority it would already be acknowledged." if is_on_majority else ""
-    # Not "it is stored": nobody has said so yet, and the disk may be what hangs.
+    # Do not say "it is stored": that is unconfirmed, and the master's disk may be hung.
     return _Picture(
         tuple(f"{one.url} {one.link}" for one in missing),
         f"waiting: not yet on {listed(missing)}. What the master has stored "
@@ -204,7 +202,7 @@ def _picture(health: replog.NodeStatus, goal: int) -> _Picture | None:
 
 def _lacking(health: replog.NodeStatus, id_: int) -> list[replog.SecondaryStatus]:
     """Return the secondaries that do not hold the log up to `id_`, as their master sees them."""
-    # Without a link a node counts for nothing, however far it came (R6).
+    # A disconnected node does not count towards a write concern, whatever it has stored (R6).
     return [
         one
         for one in health.secondaries
@@ -213,14 +211,14 @@ def _lacking(health: replog.NodeStatus, id_: int) -> list[replog.SecondaryStatus
 
 
 def not_yet_on(url: str, id_: int) -> str:
-    """Return who lacks the stored entry `id_` by what the master at `url` sees, to end a line."""
+    """Return a message suffix that lists the nodes that lack entry `id_`, or ""."""
     health = health_of(url)
     missing = [] if health is None else _lacking(health, id_)
     return f", not yet on {listed(missing)}: it {gets_there(missing, url)}" if missing else ""
 
 
 def gets_there(missing: Iterable[replog.SecondaryStatus], url: str) -> str:
-    """Return how what the master at `url` has stored comes to nodes that miss it."""
+    """Return a phrase that says whether and when entries will reach the `missing` nodes."""
     doctor = f"`{own_command()} doctor{at_url(url)}` says what to do"
     links = {one.link for one in missing}
     if "down" in links:

@@ -1,6 +1,6 @@
-"""`replog append`: one entry from the command line, or one for each line of standard input.
+"""`replog append`: append one entry from the command line, or one per line of stdin.
 
-SHELL. The client finds the master, and stores nothing twice; here is what a person is told.
+The client finds the master and deduplicates retries. This module reports the results to the user.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ from replog.core.text import BYTE_ORDER_MARK, wide_encoding_of
 EXPLAIN_TIMEOUT_S_MIN = 5.0
 KEY_BYTES_MAX = 255
 RETRY_FOR_S = 30.0
-"""How long an append with a key is sent again, once it may be stored."""
+"""How long an append with an idempotency key is retried after an unknown outcome."""
 BAR_WIDTH = 24
 
 
@@ -160,8 +160,8 @@ def _checked_key(key: str | None, text: str) -> str | None:
 
 
 def _failed(node: NodeClient, error: replog.ClientError, *, doubt: str) -> CommandError:
-    """Return what an error of an append means: it was refused, or `doubt` says what may be."""
-    if isinstance(error, replog.TrimmedError):  # the topic is known up to an entry that is gone
+    """Convert a failed append to a command error, adding `doubt` if the outcome is unknown."""
+    if isinstance(error, replog.TrimmedError):  # The topic's last known entry was trimmed.
         return CommandError(str(node.explained(error)), ExitCode.PRECONDITION_FAILED)
     if not isinstance(error, replog.InDoubtError):
         return node.explained(error)
@@ -184,11 +184,11 @@ def _say_again(what: object) -> None:
 
 
 def _how_to_see(node: NodeClient, topic: str | None, *, after: int = 0) -> str:
-    """Return the way to learn of an entry without an answer.
+    """Return a command that shows whether an unacknowledged entry was stored.
 
     Args:
-        topic: of the entry.
-        after: the last id that is known to stand before the entry; 0 for none.
+        topic: the entry's topic.
+        after: the last id that is known to precede the entry; 0 if there is none.
     """
     first = f" --from {after + 1}" if after else " --last 10"
     where = f"{first}{of_topic(topic)} --url {node.url}"
@@ -198,7 +198,7 @@ def _how_to_see(node: NodeClient, topic: str | None, *, after: int = 0) -> str:
 def _as_json(
     stored: replog.Appended | replog.AppendedMany, message: str = "", topic: str | None = None
 ) -> str:
-    """Return what the node answered."""
+    """Return the result in the JSON form of the node's response."""
     import msgspec
 
     told: dict[str, object] = {"status": "pending" if stored.is_pending else "success"}
@@ -230,7 +230,7 @@ def _append_one(
     except UnicodeEncodeError:
         fail("TEXT is not UTF-8: the log stores only text", ExitCode.USAGE)
     started = time.monotonic()
-    # For other nodes, and beyond what the answer after a short timeout explains anyway.
+    # Explain long waits for other nodes. After a short timeout, the response explains itself.
     may_wait_long = w != 1 and (timeout is None or timeout >= EXPLAIN_TIMEOUT_S_MIN)
     node.on_retry = _say_again
 
@@ -248,7 +248,7 @@ def _append_one(
 
     try:
         stored = node.or_beside(send)
-    except KeyboardInterrupt:  # P3: it has left, and nobody takes it back
+    except KeyboardInterrupt:  # The request was sent and cannot be withdrawn (P3).
         note(
             "stopped: the entry was already sent and may be stored; "
             f"{_what_to_do(node, key, topic)}"
@@ -272,7 +272,7 @@ def _append_one(
 
 
 def _what_to_do(node: NodeClient, key: str | None, topic: str | None) -> str:
-    """Return what a person does where nobody knows whether an entry is stored."""
+    """Return advice for an append whose outcome is unknown."""
     if key is None:
         return _how_to_see(node, topic)
     return f'append it again with --key "{key}"{at_url(node.url)}: it is stored only once'
@@ -296,7 +296,7 @@ def _print(
 def _explain_pending(
     node: NodeClient, stored: replog.Appended, w: replog.WriteConcern | None
 ) -> str:
-    """Say who does not hold the entry yet, in which state they are, and how to wait for them."""
+    """Return which nodes lack the entry, their states, and how to wait for them."""
     try:
         others = node.health().secondaries
     except CommandError:
@@ -315,11 +315,10 @@ def _explain_pending(
 
 
 class Lines:
-    """Appends the lines of an input in their order, one batch after the other.
+    """Appends the lines of an input in order, one batch at a time.
 
-    No pipelining: the next batch goes out when the last one is answered, so the entries stand
-    in the log as the lines stand in the file, and where it breaks off exactly one batch can be
-    in doubt.
+    Batches are not pipelined. Entries therefore keep the order of the lines, and after a failure at
+    most one batch has an unknown outcome.
     """
 
     def __init__(
@@ -348,11 +347,11 @@ class Lines:
         self._under_way = 0
 
     def append(self) -> None:
-        """Append them all.
+        """Append all lines.
 
         Raises:
-            CommandError: what it met, in which line, and how to go on behind what is stored.
-            typer.Exit: the last ones are not on as many nodes as asked for.
+            CommandError: an append failed. The message has the line and how to resume.
+            typer.Exit: the last entries have not met the write concern.
         """
         try:
             self._given.look_through()
@@ -383,16 +382,17 @@ class Lines:
             )
         )
         self._under_way = 0
-        if self._expect is not None:  # nobody comes between two batches either
+        if self._expect is not None:  # Also reject other writes between two batches.
             self._expect = stored.last
         self._lines += len(batch)
-        # Who has a batch has what stands before it: one that is met answers for those too.
+        # Acknowledgements are cumulative: a batch that meets the concern covers the earlier ones.
         self._pending = self._pending + len(batch) if stored.is_pending else 0
         self._first_id = self._first_id or stored.first
         self._last_id = stored.last
         try:
             self._print(stored)
-        except BrokenPipeError:  # `| head -1` has enough of the ids; the lines are still to store
+        # `| head -1` wants no more ids, but the lines must still be stored.
+        except BrokenPipeError:
             drop_output()
         except OSError:
             self._progress.end()
@@ -415,9 +415,9 @@ class Lines:
         _say_again(f"{_span(self._lines + 1, self._under_way)}: {error}")
 
     def _explained(self, error: CommandError | replog.ClientError) -> CommandError:
-        """Return an error with the lines that it is about, and how to go on behind what is stored.
+        """Return the error with the affected lines, and how to resume after the stored ones.
 
-        A node counts the lines of a batch; here they are counted from the beginning.
+        The node numbers lines within a batch; the result numbers them from the start of the input.
         """
         where, encoding = _span(self._lines + 1, max(1, self._under_way)), None
         if isinstance(error, CommandError):
@@ -440,7 +440,7 @@ class Lines:
         return CommandError(text + self._how_to_go_on(encoding), failed.code)
 
     def _how_to_go_on(self, encoding: str | None) -> str:
-        """Return the command that appends the rest, converted where that is why it is refused."""
+        """Return the command that appends the remaining lines, converting them if needed."""
         steps = [f"tail -n +{self._lines + 1}"] if self._lines else []
         if encoding is not None:
             steps.append(f"iconv -f {encoding} -t UTF-8")
@@ -485,7 +485,7 @@ def _span(first: int, size: int) -> str:
 
 
 def bar(given: Input) -> str:
-    """Return how far a file is read; nothing where nobody knows the end."""
+    """Return a progress bar for a file, or "" if the input's size is unknown."""
     size = given.size
     if not size:
         return ""
@@ -497,22 +497,22 @@ def bar(given: Input) -> str:
 
 BATCH_LINES_MAX = 1000
 LINE_BYTES_MAX = 16 << 20
-"""More than a node takes in any configuration worth having: input without line ends."""
+"""Above any sensible message limit. It bounds memory for input without line endings."""
 
 READ_BYTES = 1 << 20
 
 WAIT_S = 0.5
-"""How long one wait for lines takes: a Ctrl-C that came right before it is noticed at its end."""
+"""The timeout of one wait for input. A Ctrl-C just before the wait is noticed when it expires."""
 
 _LINE = re.compile(rb"[^\n]*\n")
 
 
 class BadLineError(CommandError):
-    """A line that is no message.
+    """A line that cannot be stored as a message.
 
     Attributes:
-        line: its number, from 1.
-        encoding: what the input may be written in, as iconv names it; None where it is UTF-8.
+        line: the line number, starting at 1.
+        encoding: the input's probable encoding, as iconv names it; None if it is UTF-8.
     """
 
     def __init__(self, text: str, line: int, *, encoding: str | None = None) -> None:
@@ -522,11 +522,11 @@ class BadLineError(CommandError):
 
 
 class Input:
-    """Lines of UTF-8 as messages, cut into batches of what is there: it never waits to fill one.
+    """Reads UTF-8 lines as messages, in batches. It never waits for a batch to fill up.
 
     Args:
-        is_exact: the messages keep their line ends, and the first one a byte order mark: together
-            they are the input. Else both are left out, those of Windows too.
+        is_exact: keep line endings and a byte order mark, so that the messages concatenate to the
+            input. Otherwise both are removed, including Windows line endings.
     """
 
     def __init__(self, stream: BinaryIO, *, is_exact: bool = False) -> None:
@@ -543,19 +543,19 @@ class Input:
 
     @property
     def size(self) -> int | None:
-        """Of a file; None where nobody knows how much there will be."""
+        """The size of an input file; None for a pipe or a terminal."""
         if self._descriptor is None:
             return None
         status = os.fstat(self._descriptor)
         return status.st_size if stat.S_ISREG(status.st_mode) else None
 
     def look_through(self) -> None:
-        """Read a file to its end and return to where it was, before anything of it is stored.
+        """Validate a whole file and seek back, before any of it is stored.
 
-        A pipe may never end: each batch of it is looked through before it is sent.
+        A pipe may never end, so its batches are validated one by one before they are sent.
 
         Raises:
-            BadLineError: as `batches` would.
+            BadLineError: as `batches`.
         """
         if self.size is None:
             return
@@ -568,7 +568,7 @@ class Input:
         """Yield the messages, a batch at a time.
 
         Raises:
-            BadLineError: at the first line that is none; those of its batch are not given.
+            BadLineError: a line is invalid. The other lines of its batch are not yielded.
         """
         from replog.client.batching import AROUND_BYTES, BATCH_BYTES, encode
 
@@ -600,7 +600,7 @@ class Input:
             raise BadLineError(text, self._given, encoding="WINDOWS-1252") from None
 
     def _lines(self) -> Iterator[bytes | None]:
-        """Yield lines with their ends; None before it would have to wait for the next one."""
+        """Yield lines with their endings, and None before blocking for more input."""
         while not self._is_over:
             if not self._is_more_there():
                 yield None
@@ -616,7 +616,7 @@ class Input:
             yield self._rest
 
     def _read(self) -> bytes:
-        """Return what came of whole lines."""
+        """Read once, and return the complete lines received."""
         data = self._stream.read1(READ_BYTES)  # type: ignore[attr-defined]  # of buffers
         assert isinstance(data, bytes)
         self._is_over = not data

@@ -1,6 +1,6 @@
-"""`replog bench`: how fast a real cluster appends, reads and follows, beside what that depends on.
+"""`replog bench`: measure how fast a real cluster appends, reads and streams.
 
-SHELL. Threads with the Python client, and a clock around each request.
+Each client is a thread that uses the Python client and times each request.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ NUMBERS = frozenset(HEADER[2:])
 
 
 class Workload(StrEnum):
-    """What is measured; the value is the word on the command line."""
+    """The operation to measure. The value is the command-line argument."""
 
     APPEND = "append"
     READ = "read"
@@ -113,7 +113,7 @@ def bench(
         clients=min(clients, number),
         concern=parse_concern(concern) or "all",
     )
-    with NodeClient(url) as node:  # is it there, and how large is the cluster?
+    with NodeClient(url) as node:  # Check that it is reachable, and get the cluster size.
         secondaries = node.or_beside(node.health).secondaries
         nodes = 1 + len(secondaries) if secondaries else None
         measured = measure(node, what, plan)
@@ -147,7 +147,7 @@ def _row(what: Workload, plan: Plan, measured: BenchResult) -> tuple[str, ...]:
 
 
 def _circumstances(what: Workload, plan: Plan, nodes: int | None) -> dict[str, str]:
-    """Return what the numbers depend on, in words."""
+    """Return descriptions of the conditions that affect the results."""
     size = f"{plan.size} bytes each"
     if what is Workload.READ:
         times = f"latency is the time to read one page of {count(plan.batch, 'entry')}"
@@ -198,14 +198,14 @@ def _as_json(
 
 FOLLOW_WITHIN_S = 30.0
 MARK_BYTES = 39
-"""How long a message must be at least so that a follower knows it as one of this run."""
+"""The minimum message size that holds the marker by which a subscriber recognises this run."""
 
 T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """What a run does."""
+    """The parameters of a run."""
 
     entries: int
     size: int
@@ -214,17 +214,17 @@ class Plan:
     concern: replog.WriteConcern
 
     def shares(self) -> list[int]:
-        """Return how many entries each client takes."""
+        """Return the number of entries for each client."""
         share, rest = divmod(self.entries, self.clients)
         return [share + (at < rest) for at in range(self.clients)]
 
 
 @dataclass(frozen=True, slots=True)
 class BenchResult:
-    """What came of a run.
+    """The result of a run.
 
     Attributes:
-        times_s: ascending.
+        times_s: the latencies, in ascending order.
     """
 
     entries: int
@@ -233,14 +233,14 @@ class BenchResult:
     times_s: Sequence[float]
 
     def percentile(self, part: float) -> float:
-        """Return the smallest time that `part` of all do not exceed (nearest rank)."""
+        """Return the latency at the quantile `part`, by the nearest-rank method."""
         rank = max(1, -(-len(self.times_s) * round(part * 1000) // 1000))
         return self.times_s[rank - 1]
 
 
 @dataclass(frozen=True, slots=True)
 class _Share:
-    """What one client did."""
+    """The result of one client."""
 
     entries: int
     message_bytes: int
@@ -248,7 +248,7 @@ class _Share:
 
 
 def measure(node: NodeClient, what: Workload, plan: Plan) -> BenchResult:
-    """Perform a run. Raises: a request failed: a run is whole or it is none."""
+    """Run the benchmark. A failed request raises, so there are no partial results."""
     return {Workload.APPEND: _append, Workload.READ: _read, Workload.TAIL: _tail}[what](node, plan)
 
 
@@ -280,7 +280,7 @@ def _read(node: NodeClient, plan: Plan) -> BenchResult:
         read_bytes, first = 0, held.start
         for wanted in _batches(share, plan.batch):
             left = wanted
-            while left:  # from its end the log is read again from the beginning
+            while left:  # At the end of the log, start again from the beginning.
                 size = min(left, held.stop - first)
                 began = time.perf_counter()
                 page = list(client.read(first, size, page=size))
@@ -296,7 +296,7 @@ def _read(node: NodeClient, plan: Plan) -> BenchResult:
 
 
 def _tail(node: NodeClient, plan: Plan) -> BenchResult:
-    """Append at the master, and let each client follow the named node."""
+    """Append at the master while each client subscribes at the given node."""
     w = plan.concern
     mark = f"bench {uuid.uuid4().hex} "
     message = mark + "x" * max(0, plan.size - len(mark))
@@ -305,7 +305,7 @@ def _tail(node: NodeClient, plan: Plan) -> BenchResult:
     ready = threading.Barrier(plan.clients + 1, timeout=FOLLOW_WITHIN_S)
 
     def follow() -> list[float]:
-        """Return when each batch had arrived whole."""
+        """Return the time at which each batch had fully arrived."""
         arrived: list[float] = []
         seen, due = 0, batches[0]
         with replog.Client(node.url, retry_for=FOLLOW_WITHIN_S) as client:
@@ -338,7 +338,7 @@ def _tail(node: NodeClient, plan: Plan) -> BenchResult:
 
 
 def _together(url: str, plan: Plan, run: Callable[[replog.Client, int], _Share]) -> BenchResult:
-    """Let every client do its share, beginning at the same moment."""
+    """Run all clients, starting at the same moment."""
     ready = threading.Barrier(plan.clients + 1, timeout=FOLLOW_WITHIN_S)
 
     def work(share: int) -> _Share:
@@ -360,7 +360,7 @@ def _together(url: str, plan: Plan, run: Callable[[replog.Client, int], _Share])
 
 
 def _started(work: Callable[[], T]) -> Future[T]:
-    """Start a thread that nobody has to wait for: Ctrl-C, or a failure, ends the run at once."""
+    """Run `work` in a daemon thread, so that Ctrl-C or a failure ends the run immediately."""
     future: Future[T] = Future()
 
     def run() -> None:

@@ -1,7 +1,4 @@
-"""`replog cheat`: lines for curl that work at this server as they stand.
-
-SHELL.
-"""
+"""`replog cheat`: print curl commands that can be run unchanged against this cluster."""
 
 from __future__ import annotations
 
@@ -65,7 +62,7 @@ SHEET_OF_SECONDARIES = """\
   curl -X PUT -d '{"seconds":0.5}' {reader}/delay
 """
 OF_AN_ENTRY = re.compile(r"^  #.*\n.*\{entry\}.*\n", re.MULTILINE)
-"""What asks for an entry by its id: an empty log has none."""
+"""Matches the examples that need an entry id. They are omitted for an empty log."""
 
 
 def cheat(url: UrlOption = DEFAULT_URL) -> None:
@@ -92,7 +89,7 @@ def cheat(url: UrlOption = DEFAULT_URL) -> None:
 
 
 def _places(health: replog.NodeStatus) -> dict[str, str]:
-    """Return where to append, where to read, the end of the log, and an id that is shown."""
+    """Return the template values: the append URL, the read URL, the last id and a visible id."""
     readers = [one.url for one in health.secondaries] or [health.url]
     found = {"last": health.last_id, "entry": health.committed_id, "reader": readers[0]}
     if health.master is not None and health.master.url is not None:

@@ -1,8 +1,8 @@
-"""`replog doctor`: asks all nodes, compares their logs, and says what to do.
+"""`replog doctor`: query all nodes, compare their logs, and suggest fixes.
 
-SHELL. The entity tag of an entry holds the hash of the log at its end, which covers every byte
-before it: so a tag that is the same on two nodes says that all before it is, and halving finds the
-place in a log of a billion entries with thirty questions to each node.
+An entry's ETag contains a hash that covers the whole log up to it. Equal tags on two nodes
+therefore mean equal prefixes, and a binary search finds the first difference among a billion
+entries with thirty requests per node.
 """
 
 from __future__ import annotations
@@ -172,11 +172,11 @@ def _as_json(
     }
 
 
-# --- all nodes, and what is wrong by their own word -----------------------------------------------
+# --- surveying the nodes and the problems that they report ----------------------------------------
 
 ANSWER_WITHIN_S = 3.0
 MOVES_WITHIN_S = 1.0
-"""A consumer whose place does not move for so long may stand still."""
+"""A consumer whose offset does not advance for this long may be stuck."""
 
 _ADVICE_OF_STATUS = {
     "starting": "wait: the master checks its secondaries' logs before it accepts appends",
@@ -215,10 +215,11 @@ _ADVICE_OF_LINK = {
     "refused": "fix the cause; the master reconnects automatically",
 }
 _REIGNS = frozenset({"ok", "no-quorum", "disk-full", "disk-hangs", "out-of-files"})
-"""What a master says that gives the next ids, now or soon."""
+"""The statuses of a master that assigns the next ids, now or soon."""
 
 _DEPOSED = frozenset({"log-found-elsewhere", "superseded"})
-"""What a master says that may be the wrong one: what it refuses is no fault of the others."""
+"""The statuses of a master that may have been replaced. Its refusals do not count against
+others."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -226,14 +227,13 @@ class Member:
     """One node of the cluster.
 
     Attributes:
-        url: where clients reach it, as the others tell it.
-        health: what it says of itself, at the URL where it answered; of one that does not answer,
-            what the others say.
-        told: its answer to `GET /health`; null where there is none.
-        reason: why it did not answer.
-        is_silent: something took the connection there, and did not answer.
-        is_hidden: only from here it cannot be reached; its master does, and calls it healthy.
-        start_line: starts it again, on a line of its own; "" where that is not known here.
+        url: the node's client URL, as the other nodes report it.
+        health: the node's own report, or the other nodes' view if it is unreachable.
+        told: the body of its `GET /health` response; JSON null if there is none.
+        reason: why the node is unreachable.
+        is_silent: the connection was accepted, but no response came.
+        is_hidden: the node is unreachable only from here; its master reports it as healthy.
+        start_line: the command that restarts the node, on its own line; "" if unknown.
     """
 
     url: str
@@ -250,7 +250,7 @@ class Member:
 
     @property
     def is_master(self) -> bool:
-        """Whether it says so itself."""
+        """Whether the node itself reports that it is the master."""
         return self.is_there and self.health.role == "master"
 
     @property
@@ -264,10 +264,10 @@ class Member:
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """What a person should know of one node, and do.
+    """A problem on one node, with advice.
 
     Attributes:
-        is_passing: it needs nobody, or goes by itself.
+        is_passing: the problem needs no action, or resolves automatically.
     """
 
     url: str
@@ -278,10 +278,10 @@ class Finding:
 
 
 def survey(node: NodeClient) -> list[Member]:
-    """Return every node of the cluster, the master first where it is known.
+    """Return every node of the cluster, starting with the master if it is known.
 
     Raises:
-        CommandError: the asked node does not answer.
+        CommandError: the given node is unreachable.
     """
     answer = node.health_as_told()
     asked = Member(node.url, node.read_health(answer), answer.body)
@@ -293,7 +293,7 @@ def survey(node: NodeClient) -> list[Member]:
     known[asked.url] = asked
     urls = [seen.url for member in known.values() for seen in member.health.secondaries]
     if not any(member.is_master for member in known.values()):
-        urls += asked.health.members  # as a master told it that may be gone for long
+        urls += asked.health.members  # This list may come from a master that is long gone.
     others = [url for url in dict.fromkeys(urls) if url not in known]
     if others:
         with ThreadPoolExecutor(max_workers=min(16, len(others))) as pool:
@@ -320,10 +320,10 @@ def survey(node: NodeClient) -> list[Member]:
 
 
 def start_lines(log_id: str | None) -> dict[str, str]:
-    """Return what starts each node of a log again, by its URL, where `replog up` ran it here."""
+    """Return each node's start command by URL, if a local `replog up` created this log."""
     from replog.cli.run.supervisor import noted_nodes
 
-    with suppress(OSError, StorageError):  # there is none, or it is not for this user
+    with suppress(OSError, StorageError):  # The directory is missing or unreadable.
         names = os.listdir(DEFAULT_DATA_DIR)
         nodes = noted_nodes(DEFAULT_DATA_DIR, names, log_id=log_id) if log_id else ()
         return {node.url: f"\n    {node.command_for_people()}" for node in nodes}
@@ -331,7 +331,7 @@ def start_lines(log_id: str | None) -> dict[str, str]:
 
 
 def _ask(url: str, role: str = "secondary", *, told_by: str) -> Member:
-    """Args: role: what the others take it for; told_by: the URL of a node that knows it."""
+    """Query a node. `role` is its presumed role, and `told_by` is a node that knows it."""
     lost = Member(url, replog.NodeStatus(url=url, role=role, status=AWAY))
     for one in urls_of(url, told_by=told_by):
         try:
@@ -349,18 +349,18 @@ def _ask(url: str, role: str = "secondary", *, told_by: str) -> Member:
 
 
 def reigning_beside(url: str) -> str | None:
-    """Return the URL of a master that is well, of the cluster of the node at `url`."""
+    """Return the URL of an active master in the cluster of the node at `url`, if any."""
     try:
         with NodeClient(url, timeout_s=ANSWER_WITHIN_S) as node:
             return next((member.url for member in survey(node) if member.is_reigning), None)
     except CommandError:
-        return None  # who asks it next says why
+        return None  # The caller's next request reports the error.
 
 
 def reference_of(members: list[Member]) -> Member:
-    """Return the node that others are compared with: a master before the furthest one.
+    """Return the node to compare the others with: a master, or else the most up-to-date node.
 
-    A master that was replaced comes last: by its log the good copies would be the wrong ones.
+    A replaced master ranks last, because its log would make the correct copies look wrong.
     """
     return max(
         members,
@@ -371,7 +371,7 @@ def reference_of(members: list[Member]) -> Member:
 
 
 def examine(members: list[Member]) -> list[Finding]:
-    """Return what needs somebody, node by node."""
+    """Return the problems that the nodes report."""
     electing = _with_the_only_log(members) or _with_epoch_gap(members) or _without_master(members)
     if electing is not None:
         said = {"no-master", AWAY}
@@ -381,7 +381,7 @@ def examine(members: list[Member]) -> list[Finding]:
 
 
 def _with_the_only_log(members: list[Member]) -> Finding | None:
-    """Return what to do where all nodes run, and most came back with empty disks."""
+    """Return advice if all nodes are running, but most came back with empty disks."""
     holding = [one for one in members if one.health.log_id is not None]
     empty = [one.url for one in members if one.health.log_id is None]
     if not (holding and empty) or any(one.is_master or not one.is_there for one in members):
@@ -389,7 +389,7 @@ def _with_the_only_log(members: list[Member]) -> Finding | None:
     last = max(holding, key=lambda one: (one.health.epoch or 0, one.health.last_id))
     voting = last.health.voting
     if voting is not None and len(holding) >= (voting.required or 0):
-        return None  # they elect one
+        return None  # The nodes can elect a master.
     text = f"it has the log, and {' and '.join(empty)} lost theirs, so no master can be elected"
     advice = (
         "restart this node, from which the others will then copy the log, with "
@@ -439,7 +439,7 @@ def _with_epoch_gap(members: list[Member]) -> Finding | None:
 
 
 def _without_master(members: list[Member]) -> Finding | None:
-    """Return what to do where the nodes elect a master, and there is none."""
+    """Return advice if failover is enabled and there is no master."""
     voters = [one for one in members if one.health.voting is not None]
     if not voters or any(one.is_master for one in members):
         return None
@@ -472,7 +472,7 @@ def _examine(members: list[Member]) -> list[Finding]:
     found = [
         finding
         for member in members
-        # It is said of the master, or of the link between both.
+        # This is already reported for the master or for its link.
         if not (member.health.status == "no-master" and (has_lost_master or member.url in ended))
         for finding in _findings(member, there, is_master=member.url in named)
     ]
@@ -480,13 +480,14 @@ def _examine(members: list[Member]) -> list[Finding]:
     found += [
         Finding(one.url, "a second master", _ADVICE_OF_STATUS["superseded"])
         for one in masters
-        if one is not reference_of(masters) and one.health.voting is None  # it steps down by itself
+        # With failover, it steps down automatically.
+        if one is not reference_of(masters) and one.health.voting is None
     ]
     return found
 
 
 def _findings(member: Member, there: set[str], *, is_master: bool) -> Iterator[Finding]:
-    """`is_master`: some node says so; one that does not answer cannot."""
+    """Yield a node's problems. `is_master` comes from any node, since this one may be down."""
     url, health = member.url, member.health
     if member.is_hidden:
         text = f"cannot be reached from here: {member.reason}"
@@ -536,7 +537,7 @@ def _findings(member: Member, there: set[str], *, is_master: bool) -> Iterator[F
 
 
 def _seen(seen: replog.SecondaryStatus, *, is_there: bool) -> Iterator[Finding]:
-    """What a master says of one of its secondaries."""
+    """Yield the problems that a master reports about one of its secondaries."""
     url, link = seen.url, seen.link or ""
     if link in _ADVICE_OF_LINK:
         problem = f": {seen.problem}" if seen.problem else ""
@@ -593,7 +594,7 @@ def examine_configuration(members: list[Member]) -> Iterator[Finding]:
 
 
 def open_nodes(members: list[Member]) -> Iterator[Finding]:
-    """Ask each node without a token; it should answer only where nobody else can reach it."""
+    """Report the nodes that respond without a token on a non-loopback address."""
     for member in members:
         if member.is_there and not is_loopback(
             _told_without_token(member.health.url) or "localhost"
@@ -604,7 +605,7 @@ def open_nodes(members: list[Member]) -> Iterator[Finding]:
 
 
 def examine_consumers(member: Member) -> Iterator[Finding]:
-    """Ask the master, or the furthest node, for consumers that need somebody."""
+    """Report the consumers that need attention, as `member` sees them."""
     before = _consumers_at(member)
     if any(one.holder and one.lag and not one.is_silent for one in before.values()):
         time.sleep(MOVES_WITHIN_S)
@@ -636,9 +637,9 @@ def _consumers_at(member: Member) -> dict[str, replog.Consumer]:
 
 
 def _told_without_token(url: str) -> str | None:
-    """Return the host under which clients reach a node; None where it keeps that to itself."""
+    """Return a node's client host, queried without a token; None if the node refuses."""
     with suppress(CommandError), NodeClient(url, timeout_s=ANSWER_WITHIN_S, token="") as node:
-        match node.ask_object("GET", "/cluster?last=0&self=1"):  # which begins with the node itself
+        match node.ask_object("GET", "/cluster?last=0&self=1"):  # It lists itself first.
             case {"nodes": [{"url": str(own)}, *_]}:
                 return urlsplit(own).hostname
             case _:
@@ -655,7 +656,7 @@ def _master_of(member: Member) -> str | None:
     return master_of(member.health)
 
 
-# --- whether two nodes hold one log ---------------------------------------------------------------
+# --- comparing logs -------------------------------------------------------------------------------
 
 PAGE = 1000
 
@@ -667,14 +668,14 @@ ADVICE = (
 
 @dataclass(frozen=True, slots=True)
 class Comparison:
-    """How the committed log of one node stands to that of another, the reference.
+    """The comparison of one node's committed log with that of a reference node.
 
     Attributes:
-        relation: in words.
-        same_up_to: the last id up to which they are known to be the same.
-        first_difference: the first id in which they differ; None where they do not.
-        lines: the reference's entry there, and this node's; None where they are alike.
-        is_broken_off: one of them did not tell; `relation` says why.
+        relation: a description of the result.
+        same_up_to: the last id up to which the logs are known to be equal.
+        first_difference: the first id at which they differ; None if they do not.
+        lines: the reference's entry and this node's at that id; None if the entries are equal.
+        is_broken_off: a request failed, and `relation` says why.
     """
 
     url: str
@@ -689,7 +690,7 @@ class Comparison:
 
 
 def compare(reference: replog.NodeStatus, other: replog.NodeStatus) -> Comparison:
-    """Compare what both nodes show; nothing is said about what is not committed yet."""
+    """Compare the committed entries of two nodes. Uncommitted entries are ignored."""
     common = min(reference.committed_id, other.committed_id)
     is_other_log = None not in (ids := {reference.log_id, other.log_id}) and len(ids) == 2
     same = partial(Comparison, other.url, reference.url)
@@ -717,11 +718,11 @@ class _Pair:
     first_id: int
 
     def is_same(self, id_: int) -> bool:
-        """Return whether everything up to the batch that holds an entry is the same."""
+        """Return whether the logs are equal up to the end of the batch that holds `id_`."""
         return _tag(self.one, id_) == _tag(self.two, id_)
 
     def difference(self, first: int, last: int) -> tuple[int, str, str] | None:
-        """Return the first entry from `first` to `last` that differs, from both."""
+        """Return the first differing id from `first` to `last`, with both nodes' entries."""
         while first <= last:
             size = min(PAGE, last - first + 1)
             ours, theirs = _page(self.one, first, size), _page(self.two, first, size)
@@ -733,7 +734,7 @@ class _Pair:
 
 
 def _divergence(pair: _Pair, common: int) -> Comparison:
-    """Return the comparison of two logs of one id that are not the same at `common`."""
+    """Find the first difference of two logs with the same log id that differ at `common`."""
     same, different = pair.first_id - 1, common  # Invariant: the same at `same`, not at `different`
     while different - same > 1:
         middle = (same + different) // 2

@@ -1,8 +1,8 @@
-"""`replog members`: the nodes that share a log; lets nodes join, leave and lead.
+"""`replog members`: list the membership, add or remove nodes, and transfer leadership.
 
-SHELL. A node passes a change on to the master. Which nodes there are is looked up again and again
-until the change is through: the asked node may be the one that leaves, and a master may fall with
-what it was asked for, so that the next one must be asked again.
+Any node forwards a change to the master. The command polls the membership until the change is
+complete, because the queried node may be the one that leaves, and a master may fail before it
+completes the change. The request is then repeated at the next master.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ Row = Mapping[str, object]
 
 
 class Change(StrEnum):
-    """What is to become of a node; the value is the word on the command line."""
+    """A membership operation. The value is the command-line argument."""
 
     ADD = "add"
     REMOVE = "remove"
@@ -111,20 +111,20 @@ def _cells(row: Row, *, is_raw: bool) -> tuple[str, ...]:
 
 
 class _Nodes:
-    """The nodes of a cluster, as many as are known, any of which answers for all."""
+    """The known nodes of a cluster. Any of them can serve a request."""
 
     def __init__(self, url: str) -> None:
         self._urls = [url]
 
     def look(self) -> Row:
-        """Return what `GET /members` tells, at a node that has a master if there is one.
+        """Return the response of `GET /members`, preferably from a node that has a master.
 
         Raises:
-            CommandError: no node answers, or one refuses.
+            CommandError: no node is reachable, or one refuses the request.
         """
         found: Row | None = None
         lost: CommandError | None = None
-        for url in self._urls:  # which grows meanwhile
+        for url in self._urls:  # The list grows during the loop.
             try:
                 told = self._ask(url, "GET", PATH)
             except (NoNodeError, InDoubtError) as error:
@@ -143,7 +143,7 @@ class _Nodes:
         return found
 
     def change(self, change: Change, name: str) -> None:
-        """Ask for a change at the node that last told of a master. Raises: CommandError."""
+        """Request a change at the node that last reported a master. Raises: CommandError."""
         url = self._urls[0]
         match change:
             case Change.ADD:
@@ -164,7 +164,7 @@ def _begin(url: str) -> tuple[_Nodes, Row]:
 
 
 def _spelt(name: str) -> str:
-    """Return a URL as nodes spell it, and a node_id as it is."""
+    """Return a URL in canonical form, and a node_id unchanged."""
     try:
         return node_url(name)
     except ValueError:
@@ -172,10 +172,10 @@ def _spelt(name: str) -> str:
 
 
 def _carry_out(nodes: _Nodes, told: Row, change: Change, name: str) -> Row:
-    """Ask for a change, and each next master again, until it is through; return the nodes then.
+    """Request a change from each new master until it completes, and return the membership.
 
     Raises:
-        CommandError: it was refused.
+        CommandError: the change was refused.
     """
     line = ProgressLine()
     asked: str | None = None
@@ -207,7 +207,7 @@ def _carry_out(nodes: _Nodes, told: Row, change: Change, name: str) -> Row:
 def _is_done(told: Row, change: Change, name: str) -> bool:
     row = _row_of(told, name)
     if _master_in(told) is None:
-        return False  # what a node without one knows may be old
+        return False  # A node without a master may have a stale membership.
     if told.get("committed") is False:
         return False
     if change is Change.REMOVE:
@@ -237,7 +237,7 @@ def _master_in(told: Row) -> str | None:
 
 
 def _row_of(told: Row, name: str) -> Row | None:
-    """Return the node that has a URL or a node_id."""
+    """Return the row of the node whose URL or node_id is `name`."""
     rows = members_of(told.get("nodes"))
     names = ("url", "peer_url", "node_id")
     return next((row for row in rows if name in [row.get(one) for one in names]), None)

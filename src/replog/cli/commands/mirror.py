@@ -1,6 +1,6 @@
 """`replog mirror`: copy the log into a NATS JetStream stream, and keep it up to date.
 
-SHELL. `replog.mirror` does the work, and is imported only when the command runs.
+`replog.mirror` does the work, and is imported only when the command runs.
 """
 
 from __future__ import annotations

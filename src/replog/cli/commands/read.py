@@ -1,6 +1,6 @@
-"""`replog get`, `replog tail` and `replog topics`: what the log holds, or what comes.
+"""`replog get`, `replog tail` and `replog topics`: read and follow the log.
 
-SHELL. Memory holds one piece of the log.
+Only one chunk of the log is in memory at a time.
 """
 
 from __future__ import annotations
@@ -169,7 +169,7 @@ def _say_if_missing(topic: str, node: NodeClient) -> None:
 
 @dataclass(frozen=True)
 class _Where:
-    """What `get` asks for."""
+    """The range and filters of a `get` command."""
 
     first: str | None
     last: int | None
@@ -188,11 +188,11 @@ class _Where:
 
 
 def _read(node: NodeClient, printer: Printer, where: _Where) -> None:
-    """Print what is committed, as long as something comes: a node may restart meanwhile.
+    """Print committed entries, resuming after a lost connection while that makes progress.
 
     Raises:
-        ClientError: refused, and nothing was printed.
-        CommandError: broken off; it names where to go on.
+        ClientError: the read was refused, and nothing was printed.
+        CommandError: the read was cut off. The message says how to resume.
     """
     from replog.client.clients import lists_of
 
@@ -230,7 +230,7 @@ def _read(node: NodeClient, printer: Printer, where: _Where) -> None:
 
 
 def moment_of(since: str) -> str:
-    """Return a time as a node takes it: `10m` and its like count back from this machine's clock."""
+    """Return a time in the node's format. `10m` and the like count back from the local clock."""
     from replog.client.times import time_text
 
     return time_text(since)
@@ -297,7 +297,7 @@ def tail(
 
 
 def _follow(node: NodeClient, printer: Printer, *, place: str, topic: str | None) -> None:
-    """Print what comes from `place` on, until the printer is full."""
+    """Print entries starting at the cursor `place`, until the printer reaches its limit."""
     from replog.client.clients import lists_of
 
     def say_lost(error: replog.ClientError) -> None:
@@ -318,12 +318,12 @@ def _follow(node: NodeClient, printer: Printer, *, place: str, topic: str | None
                 break
             if some:
                 node.on_retry = say_lost
-            else:  # a sign of life: nothing was printed that would tell it
+            else:  # Nothing was printed yet, so say that the connection works.
                 require_reader()
 
 
 def _first(node: NodeClient, place: str, topic: str | None) -> str | int | None:
-    """Return the entry to begin with; None is behind what is committed now."""
+    """Return the entry to start at; None means after the last committed entry."""
     if place == "now":
         return None
     if place == "start":
@@ -381,21 +381,21 @@ def topics(
 
 
 def written_time(time: datetime) -> str:
-    """Return a time as nodes write it."""
+    """Return a time in the nodes' format: RFC 3339 in UTC, with milliseconds."""
     return time.astimezone(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
 class Printer:
-    """Writes entries in one format, and everything of a chunk before it returns.
+    """Writes entries in one format, and flushes after each chunk.
 
     Attributes:
-        place: behind the last entry that it wrote.
+        place: the cursor after the last entry written.
 
     Args:
-        limit: how many entries to write; `is_full` then.
-        is_exact: of raw messages, write no line end that is not theirs.
-        has_topics: entries for people show their topics.
-        has_times: … and when they were stored.
+        limit: the number of entries after which `is_full` is true.
+        is_exact: add no line endings to raw messages.
+        has_topics: show each entry's topic in the table format.
+        has_times: show when each entry was stored in the table format.
     """
 
     def __init__(
@@ -432,7 +432,7 @@ class Printer:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        """An array that broke off stays open: what reads it must not take it for whole."""
+        """Close the JSON array only on success, so that partial output cannot look complete."""
         if self._form is Format.JSON and kind is None:
             sys.stdout.write("]\n")
             sys.stdout.flush()
@@ -442,7 +442,7 @@ class Printer:
         return self.left == 0
 
     def goes_without_details(self, error: replog.ClientError) -> bool:
-        """Return whether a node refused because it is of a version that knows no details."""
+        """Return whether `error` comes from an older node that cannot send entry details."""
         is_old = (
             self.has_details
             and not self.written

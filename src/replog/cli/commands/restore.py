@@ -1,7 +1,4 @@
-"""`replog restore`: fill an empty data directory from other nodes (R9), or from a backup.
-
-SHELL.
-"""
+"""`replog restore`: fill an empty data directory from other nodes (R9), or from a backup."""
 
 from __future__ import annotations
 
@@ -147,7 +144,7 @@ def _restore_from_nodes(source: str, data_dir: str, *, force: bool) -> Head:
 
 
 def _point(to_id: int | None, to_time: str | None) -> RestorePoint:
-    """Return where to end. A time without its offset could be any."""
+    """Return the restore point. A time without a UTC offset is ambiguous, and is rejected."""
     from replog.core.types import EntryId
     from replog.storage.backup import RestorePoint
 
@@ -171,10 +168,10 @@ def _point(to_id: int | None, to_time: str | None) -> RestorePoint:
 def _restore_backup(
     source: str, data_dir: str, point: RestorePoint, form: Format, *, of_log: str
 ) -> None:
-    """Make a new log of what was verified, and say what of it is not there.
+    """Create a new log from a verified backup, and report any entries that are left out.
 
     Args:
-        of_log: how the id of the log begins that the point is in.
+        of_log: the log id prefix from the --to-id cursor, which the backup must match.
     """
     from replog.cli.directory_check import verify_directory
     from replog.client.wire import LOG_DIGITS
@@ -226,7 +223,7 @@ def _restore_backup(
 
 
 def _refuse_damage(found: VerifiedDirectory, point: RestorePoint) -> None:
-    """Refuse a backup that does not verify up to the point, or does not go so far."""
+    """Reject a backup that fails verification before `point`, or does not contain it."""
     from replog.cli.directory_check import explain
 
     last_id = found.head.last_id

@@ -1,7 +1,4 @@
-"""`replog serve` and `replog up`: one node, or a cluster on this machine, until a signal ends it.
-
-SHELL.
-"""
+"""`replog serve` and `replog up`: run one node or a local cluster until a signal stops it."""
 
 from __future__ import annotations
 
@@ -136,7 +133,7 @@ def serve(
     try:
         settings = load_settings(flags=flags, environment=os.environ, config_path=config)
         url = settings.advertise_url
-        gc.disable()  # importing makes no garbage; `run` enables it again
+        gc.disable()  # Imports create no garbage. `run` enables the collector again.
         from replog.cli.run.node_process import Parent, run
 
         run(settings, parent=Parent(until_stdin_ends=until_stdin_ends, listen_fd=listen_fd))
@@ -249,7 +246,7 @@ def up(
     data_dir = in_home(data_dir)
     if warning := warning_of_tilde(data_dir):
         note(warning)
-    failover = "new" if lab and failover == "off" else failover  # the lesson is about that
+    failover = "new" if lab and failover == "off" else failover  # The lesson needs failover.
     nodes = plan_nodes(
         secondaries=secondaries,
         port=port,
@@ -271,7 +268,7 @@ def up(
 
 
 def _has_roles(secondaries: int) -> bool:
-    """Return whether the lesson can be played with so many; say so if not."""
+    """Return whether the lesson supports this many secondaries, and print a note if not."""
     if 2 <= secondaries <= 6:
         return True
     note("without the lesson: it requires three to seven nodes (--secondaries 2 to 6)")
@@ -279,7 +276,7 @@ def _has_roles(secondaries: int) -> bool:
 
 
 def parse_delays(texts: list[str], *, secondaries: int) -> dict[int, float]:
-    """Return seconds by the secondary's number, from 1 on."""
+    """Return the delays in seconds by secondary number, starting at 1."""
     delays: dict[int, float] = {}
     for text in texts:
         number, _, seconds = text.partition("=")

@@ -1,8 +1,8 @@
-"""`replog status` and `replog top`: who is there, in which state, and how far; once, or live.
+"""`replog status` and `replog top`: show each node's state and progress, once or live.
 
-SHELL. One `GET /health` at the node that is asked, and at its master where that is wanted; then one
-at each of the secondaries, together and briefly, for what only they know of themselves.
-`GET /cluster` tells what happened lately; a node of an older version does not know that.
+The commands send `GET /health` to the given node and, if needed, to its master. They then query the
+secondaries concurrently, with a short timeout, for what only those know. Recent events come from
+`GET /cluster`, which older nodes lack.
 """
 
 from __future__ import annotations
@@ -46,28 +46,28 @@ if TYPE_CHECKING:
 
 HEADER = ("NODE", "ROLE", "HEALTH", "EPOCH", "LAST", "COMMITTED", "LAG", "LAST CONTACT")
 DELAY = "DELAY"
-"""A last column, where any node has an injected delay: without one it would be noise."""
+"""An extra column, shown only if a node has an injected delay."""
 LATENCY = "LATENCY"
-"""Likewise, where something was appended lately: until an append was answered by the master, and
-until a secondary held a batch."""
+"""An extra column, shown only after recent appends: the append latency for the master, and the
+replication latency for a secondary."""
 NUMBERS = frozenset({"EPOCH", "LAST", "COMMITTED", "LAG", "LAST CONTACT", DELAY, LATENCY})
 
 EVENTS_SHOWN = 3
 
 MASTER_WITHIN_S = 1.0
-"""Between containers nodes have names that lead nowhere from here."""
+"""This is short because nodes in containers may have names that are unreachable from here."""
 
 ENDED_LINKS = frozenset({"diverged", "refused"})
-"""Ended on purpose: they do not come back before somebody acts."""
+"""The states of links that were closed deliberately, and need an operator to recover."""
 
 AWAY = "away"
-"""The one word for a node that does not answer."""
+"""The state shown for an unreachable node."""
 
 Members = Mapping[str, object]
 
 
 class Look(Protocol):
-    """Returns how the cluster is, and unless `is_brief` what happened lately."""
+    """Returns the cluster's health and, unless `is_brief`, its recent events and metrics."""
 
     def __call__(
         self, node: NodeClient, *, is_brief: bool
@@ -92,7 +92,7 @@ def status(
         with NodeClient(url) as node:
             print(as_told(node))
         return
-    is_raw = form is Format.RAW  # for scripts, which count columns
+    is_raw = form is Format.RAW  # Scripts rely on a fixed set of columns.
     look = look_at if is_named(context) else look_at_master
     health, cluster = ask_any(url, lambda node: look(node, is_brief=is_raw))
     header, rows = with_latency(health.url, table(health, is_raw=is_raw), cluster)
@@ -106,7 +106,7 @@ def status(
 
 
 def _print_consumers(url: str) -> None:
-    """Print a second table, where there are consumers."""
+    """Print a table of consumers, if there are any."""
     from replog.cli.commands.consumers import consumers_of, print_consumers
 
     with suppress(CommandError), NodeClient(url, timeout_s=MASTER_WITHIN_S) as node:
@@ -116,18 +116,18 @@ def _print_consumers(url: str) -> None:
 
 
 def is_named(context: typer.Context) -> bool:
-    """Return whether the command line names a node, whose own view is wanted then."""
+    """Return whether --url was given, which requests that node's own view."""
     source = context.get_parameter_source("url")
     return source is not None and source.name == "COMMANDLINE"
 
 
 def look_at(node: NodeClient, *, is_brief: bool) -> tuple[replog.NodeStatus, Members]:
-    """Look at what a node sees itself."""
+    """Return the node's own view."""
     return node.health(), {} if is_brief else lately(node)
 
 
 def look_at_master(node: NodeClient, *, is_brief: bool) -> tuple[replog.NodeStatus, Members]:
-    """Look at what the master of a node sees; what the node does, where no master answers here."""
+    """Return the view of the node's master, or the node's own if the master is unreachable."""
     seen = look_at(node, is_brief=is_brief)
     master = master_in(seen[0])
     if master is None or master.url is None:
@@ -140,19 +140,19 @@ def look_at_master(node: NodeClient, *, is_brief: bool) -> tuple[replog.NodeStat
 
 
 def as_told(node: NodeClient) -> str:
-    """Return what `GET /health` answers, on one line."""
+    """Return the response of `GET /health` on one line."""
     return json.dumps(json.loads(node.health_as_told().body), ensure_ascii=False)
 
 
 def table(
     health: replog.NodeStatus, *, is_raw: bool = False
 ) -> tuple[tuple[str, ...], list[list[str]]]:
-    """Return a header and a row for each node that the asked one knows, its own first.
+    """Return a header and a row for each node that this node knows, starting with its own.
 
-    Of the other secondaries a secondary knows the URLs: they are asked as well.
+    A secondary knows only the URLs of the other secondaries, so those are queried too.
 
     Args:
-        is_raw: scripts read it, which know the words of `GET /health`, and "unreachable".
+        is_raw: use the values of `GET /health`, and "unreachable", for scripts.
     """
     rows, delays = [own_row(health)], [health.delay_s]
     views = _own_views([seen.url for seen in health.secondaries], told_by=health.url)
@@ -181,9 +181,9 @@ def table(
 
 
 def master_in(health: replog.NodeStatus) -> MasterStatus | None:
-    """Return what a secondary sees of its master; None where there is none to be seen.
+    """Return a secondary's view of its master, or None if it has no master.
 
-    Where masters are elected, one that fell is a node like the others.
+    With failover, a failed master is treated like any other node.
     """
     master = health.master
     is_gone = health.voting is not None and health.status == "no-master"
@@ -191,7 +191,7 @@ def master_in(health: replog.NodeStatus) -> MasterStatus | None:
 
 
 def own_row(health: replog.NodeStatus) -> list[str]:
-    """The asked node answers, so it is healthy, or says in one word what keeps it."""
+    """Return the row of the queried node, which responded and so reports its own status."""
     return [
         health.url,
         health.role,
@@ -207,7 +207,7 @@ def own_row(health: replog.NodeStatus) -> list[str]:
 def secondary_row(
     seen: replog.SecondaryStatus, own: replog.NodeStatus | None, *, is_raw: bool
 ) -> list[str]:
-    """What the master sees of a secondary, and what that secondary says of itself."""
+    """Return a secondary's row, combining the master's view with the secondary's own."""
     last_id = own.last_id if seen.last_id is None and own is not None else seen.last_id
     return [
         seen.url,
@@ -224,10 +224,10 @@ def secondary_row(
 def state_of(
     seen: replog.SecondaryStatus, own: replog.NodeStatus | None = None, *, is_raw: bool = False
 ) -> str:
-    """Return how a secondary is, in one word.
+    """Return a secondary's state in one word.
 
-    A link ended on purpose does not come back; and one that its master hears may have a full
-    disk, say, or one that hangs, which only it knows.
+    A deliberately closed link takes precedence. A secondary that looks healthy to its master may
+    still have a problem that only it knows, such as a full or hung disk.
     """
     if seen.link in ENDED_LINKS:
         return str(seen.link)
@@ -236,13 +236,13 @@ def state_of(
 
 
 def health_in_words(health: object, link: str | None = None, *, is_raw: bool = False) -> str:
-    """Return how a node seems to another one, which may have a link to it."""
+    """Return a node's health as another node sees it, taking their link into account."""
     is_away = not is_raw and (health == "UNHEALTHY" or link == "down")
     return AWAY if is_away else text(health).lower()
 
 
 def remarks(health: replog.NodeStatus) -> list[str]:
-    """What does not fit into a table: damage, and how many nodes answer of those that must."""
+    """Return the lines below the table, about corruption and missing quorum."""
     lines = [
         f"damage: from id {text(one.first_id)}, {text(one.segment)} at byte {text(one.offset)}: "
         f"{text(one.reason)}"
@@ -266,7 +266,7 @@ def voters_line(voting: Reach) -> str:
 
 
 def lately(node: NodeClient) -> Members:
-    """Return what happened lately in the cluster; nothing where the node does not tell."""
+    """Return the cluster's recent events and metrics; empty if they are unavailable."""
     with suppress(CommandError):
         return node.ask_object("GET", "/cluster?last=0")
     return {}
@@ -275,7 +275,7 @@ def lately(node: NodeClient) -> Members:
 def with_latency(
     url: str, shown: tuple[tuple[str, ...], list[list[str]]], cluster: Members
 ) -> tuple[tuple[str, ...], list[list[str]]]:
-    """Return a table with a last column of latencies, where `cluster` knows any."""
+    """Return the table with a latency column added, if `cluster` reports any latencies."""
     header, rows = shown
     found: dict[str, object] = {}
     nodes = members_of(cluster.get("nodes"))
@@ -294,7 +294,7 @@ def with_latency(
 
 
 def events(cluster: Members, most: int) -> list[str]:
-    """Return a line for each of the last events, the latest last."""
+    """Return a line for each of the most recent events, oldest first."""
     lines = []
     for event in members_of(cluster.get("events"))[-most:]:
         entries, seconds = event.get("entries"), event.get("seconds")
@@ -314,7 +314,7 @@ def text(value: object) -> str:
 
 
 def health_of(url: str, *, told_by: str = "") -> replog.NodeStatus | None:
-    """Return what a node says of itself; None where it does not answer within a moment."""
+    """Return a node's own health report, or None if it does not respond quickly."""
     for one in urls_of(url, told_by=told_by):
         with suppress(CommandError), NodeClient(one, timeout_s=1.0) as node:
             return node.health()
@@ -329,9 +329,9 @@ def _own_views(urls: list[str], *, told_by: str) -> list[replog.NodeStatus | Non
 
 
 def urls_of(url: str, *, told_by: str) -> Iterator[str]:
-    """Yield where to ask a node: at `url`, which is for clients, and then where the others do.
+    """Yield the URLs to try for a node: its client URL `url`, and then its peer URL.
 
-    Between containers the first may lead nowhere. The node at `told_by` knows the second.
+    Inside a container the client URL may be unreachable. The node at `told_by` knows the peer URL.
     """
     yield url
     if told_by:
@@ -386,14 +386,14 @@ def top(
 
 
 class _Watch:
-    """Looks at a cluster again and again, and knows what it saw before.
+    """Polls a cluster, and keeps the previous sample to compute rates.
 
     Attributes:
-        remarks: what was to be said beside the last table.
+        remarks: the lines to print below the last table.
     """
 
     def __init__(self, node: NodeClient, look: Look, *, is_plain: bool = False) -> None:
-        """Args: is_plain: for scripts, which count columns."""
+        """`is_plain` keeps the set of columns fixed, for scripts."""
         self._node = node
         self._look = look
         self._is_plain = is_plain
@@ -436,8 +436,8 @@ def _print_once(watch: _Watch, interval: float, form: Format) -> None:
 
 
 def _live(watch: _Watch, interval: float) -> None:
-    """Show it again and again; a node that is away is shown as such, and looked for."""
-    lines = _screen(watch)  # a node that is not there at all is an error, as everywhere
+    """Refresh the screen until interrupted. An unreachable node is shown as such and retried."""
+    lines = _screen(watch)  # A node that is unreachable at the start is an error.
     with _other_screen():
         while True:
             size = shutil.get_terminal_size()
@@ -465,7 +465,7 @@ def _screen(watch: _Watch) -> list[str]:
 
 @contextmanager
 def _other_screen() -> Iterator[None]:
-    """Use the screen that full-screen programs use, so that the shell's stays as it was."""
+    """Switch to the terminal's alternate screen, which preserves the shell's output."""
     sys.stdout.write("\x1b[?1049h\x1b[?25l")
     try:
         yield

@@ -1,7 +1,4 @@
-"""`replog trim`: deletes the oldest entries on all nodes.
-
-SHELL.
-"""
+"""`replog trim`: delete the oldest entries on all nodes."""
 
 from __future__ import annotations
 
@@ -86,7 +83,7 @@ def _say(gone: list[Row], first: int, oldest: Row) -> None:
 
 
 def _ask() -> None:
-    """Return if a person wants it. Raises: CommandError, typer.Abort."""
+    """Ask the user to confirm. Raises: CommandError, typer.Abort."""
     if not sys.stdin.isatty():
         fail(
             "cannot ask for confirmation without a terminal: use --yes to delete them",

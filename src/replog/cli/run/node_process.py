@@ -1,7 +1,4 @@
-"""One node as a process: here the parts are put together, run, and ended by a signal.
-
-SHELL.
-"""
+"""Assemble a node and its HTTP server, and run them as a process until a signal arrives."""
 
 from __future__ import annotations
 
@@ -45,31 +42,31 @@ from replog.transport import partitions
 
 STOP_TIMEOUT_S = 5.0
 LOOK_EVERY_S = 5.0
-"""A new file of tokens, or a certificate, counts so soon."""
+"""How often the tokens file and the certificate are checked for changes."""
 HAND_OVER_WITHIN_S = 0.3
-"""An election takes some 20 ms. Where all nodes end together nobody can take over."""
+"""An election takes about 20 ms. The limit matters when all nodes stop, so none can take over."""
 
 FILES_BESIDE = 1024
-"""Open files beside followers and waiting appends: reads, segments, links."""
+"""File descriptors for reads, segments and links, on top of subscribers and waiting appends."""
 
 GC_THRESHOLDS = (700, 10, 100)
-"""Python's own, but for the last: a look at all objects is ten times as rare. With 10,000
-connections it takes the loop for 0.1 to 0.3 s, and finds next to nothing."""
+"""Python's defaults, except that full collections are ten times rarer. With 10,000 connections, one
+blocks the event loop for 0.1 to 0.3 s and frees almost nothing."""
 
 FREED_AT_START_BYTES = 16 * 1024 * 1024
-"""glibc gives the kernel back what a batch used, and asks for it anew for the next one, until it
-has seen a block of this size freed. Batches of 1,000 entries are 1.15 times as fast so."""
+"""glibc returns each batch's memory to the kernel and requests it again, until it has seen a block
+of this size freed. Freeing one at start makes batches of 1,000 entries 1.15 times as fast."""
 
 _log = logging.getLogger("replog.serve")
 
 
 @dataclass(frozen=True, slots=True)
 class Parent:
-    """What ties a node to the `replog up` that started it; nothing where a person did.
+    """A node's connection to the `replog up` that started it, if any.
 
     Attributes:
-        until_stdin_ends: stop when stdin does, which is when the parent is gone.
-        listen_fd: an inherited socket that listens at the node's port already.
+        until_stdin_ends: stop at the end of stdin, which means that the parent has exited.
+        listen_fd: an inherited socket that already listens on the node's port.
     """
 
     until_stdin_ends: bool
@@ -77,13 +74,12 @@ class Parent:
 
 
 def run(settings: Settings, *, parent: Parent) -> NoReturn:
-    """Run the node that `settings` describe until a signal, or until it cannot go on.
+    """Run a node until a signal or a fatal error, and then exit the process.
 
-    Its end is the end of the process: with status 0 after a signal, with 1 where it could not
-    go on and has said why in its log.
+    The exit status is 0 after a signal, and 1 after a fatal error, which is logged.
 
     Raises:
-        ReplogError: it could not start.
+        ReplogError: the node could not start.
     """
     waiting_max = settings.waiting_appends_max * (1 + len(settings.secondaries))
     allow_open_files(settings.followers_max + waiting_max + FILES_BESIDE)
@@ -95,7 +91,7 @@ def run(settings: Settings, *, parent: Parent) -> NoReturn:
     set_up_logging(
         level=logging.getLevelNamesMapping()[settings.log_level.upper()],
         is_json=settings.log_format == "json",
-        node=settings.advertise_url.partition("://")[2],  # its role may change
+        node=settings.advertise_url.partition("://")[2],  # Not the role, which may change.
         url=settings.advertise_url,
     )
     if settings.log_format == "json":
@@ -115,13 +111,13 @@ def run(settings: Settings, *, parent: Parent) -> NoReturn:
         if parent.until_stdin_ends:
             Thread(target=_heed_parent, args=(runner.get_loop(),), daemon=True).start()
         has_failed = runner.run(_serve(settings, parent))
-        # Not behind the loop's end, nor the interpreter's: both wait for threads, of which one may
-        # be looking up a name, another reading from a disk that does not answer. The log is closed.
+        # Skip the shutdown of the loop and the interpreter. Both wait for threads, which may be
+        # stuck in a DNS lookup or on a hung disk. The log is already closed.
         end_process(ExitCode.ENVIRONMENT if has_failed else ExitCode.OK)
 
 
 async def _serve(settings: Settings, parent: Parent) -> bool:
-    """Return whether the node ended because it could not go on."""
+    """Run the node, and return whether it stopped because of a fatal error."""
     limits = Limits(
         message_bytes_max=settings.message_bytes_max,
         waiting_appends_max=settings.waiting_appends_max,
@@ -133,7 +129,7 @@ async def _serve(settings: Settings, parent: Parent) -> bool:
     access = Access(None if settings.tokens is None else TokensFile(settings.tokens))
     cert, key = settings.tls_cert, settings.tls_key
     certificate = None if cert is None else Certificate(cert, key)
-    # The port first: a second node of the same command must not touch the data directory.
+    # Bind the port first, so that a duplicate command fails before it touches the data directory.
     listeners = _listeners(settings, parent)
     _guard_host_names(access, listeners, settings)
     try:
@@ -148,7 +144,7 @@ async def _serve(settings: Settings, parent: Parent) -> bool:
         await told.wait()
         try:
             await node.hand_over(within_s=HAND_OVER_WITHIN_S)
-            node.request_stop()  # whoever waits is answered before the server closes
+            node.request_stop()  # Answer waiting requests before the server closes.
         finally:
             stop.set()
 
@@ -215,7 +211,7 @@ def _listeners(settings: Settings, parent: Parent) -> list[socket.socket]:
 
 
 def _settle_memory() -> None:
-    # What was imported stays: no collection need look at it again, nor the end of the process.
+    # Imported objects live forever, so exclude them from collections, including the one at exit.
     gc.freeze()
     gc.set_threshold(*GC_THRESHOLDS)
     gc.enable()
@@ -223,7 +219,7 @@ def _settle_memory() -> None:
 
 
 async def _watch(is_told: asyncio.Event, access: Access, certificate: Certificate | None) -> None:
-    """Look at the files again and again, and at once where `is_told` is set."""
+    """Reload the tokens and the certificate periodically, and whenever `is_told` is set."""
     while True:
         with suppress(TimeoutError):
             async with asyncio.timeout(LOOK_EVERY_S):
@@ -242,7 +238,7 @@ async def _start(settings: Settings, access: Access) -> Node:
 
 
 def _tell_defect(task: asyncio.Task[None]) -> None:
-    """Log what ended a task for which nobody waits: the process ends without a word of asyncio."""
+    """Log a background task's exception, because the process exits before asyncio would."""
     if not task.cancelled() and (defect := task.exception()) is not None:
         _log.error("internal error", exc_info=defect)
 
@@ -253,30 +249,30 @@ async def _stop_when_fatal(fatal: asyncio.Event, stop: asyncio.Event) -> None:
 
 
 def _heed_parent(loop: asyncio.AbstractEventLoop) -> None:
-    """Stop once the parent's end of stdin is closed, by it or by its death.
+    """Stop the node when stdin ends, because the parent closed it or died.
 
-    Until then a line there names the nodes whose cables are cut: see `replog.cli.lesson`.
+    Until then, each line on stdin lists the peers that the lesson has partitioned this node from.
     """
     with open(0, closefd=False) as told:
         for line in told:
             loop.call_soon_threadsafe(partitions.cut, line.split())
     os.kill(os.getpid(), signal.SIGTERM)
     time.sleep(STOP_TIMEOUT_S)
-    os._exit(ExitCode.ENVIRONMENT)  # it hangs, and nobody is left who could kill it
+    os._exit(ExitCode.ENVIRONMENT)  # The node is hung, and no parent is left to kill it.
 
 
-# --- how many connections the system lets it have -------------------------------------------------
+# --- the open-file limit --------------------------------------------------------------------------
 
 
 def allow_open_files(count: int) -> None:
-    """Raise this process's limit of open files to `count`, or as far as the system lets it.
+    """Raise this process's open-file limit to `count`, or as far as the system allows.
 
-    Shells begin with 1,024 (256 on macOS), which is less than a node's own limit of followers:
-    clients beyond it would wait for an answer for ever. A higher limit stays as it is.
+    Shells start with 1,024 (256 on macOS), which is below a node's subscriber limit, so further
+    clients would wait forever. A higher limit is left unchanged.
 
-    To be called while the process has one thread: the kernel's table of its files becomes that
-    long now. Where threads share the table, each time that it doubles holds up who opens a file,
-    the event loop say, for 10 to 20 ms (the kernel waits for all of its processors).
+    Call this while the process has one thread, because it also grows the kernel's descriptor table.
+    Once threads share the table, each doubling blocks the thread that opens a file, such as the
+    event loop, for 10 to 20 ms while the kernel synchronises all CPUs.
     """
     _raise_limit(count)
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -292,15 +288,15 @@ def _raise_limit(count: int) -> None:
     wanted = count if hard == resource.RLIM_INFINITY else min(count, hard)
     if soft in (resource.RLIM_INFINITY, wanted) or soft > wanted:
         return
-    with suppress(ValueError, OSError):  # macOS has a limit of its own below its "infinity"
+    with suppress(ValueError, OSError):  # macOS has a hidden limit below its "infinity".
         resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
 
 
-# --- where its directory does not say any more whose log it holds ---------------------------------
+# --- recovery advice for a lost or corrupt node.json ----------------------------------------------
 
 
 def with_way_out(error: StorageError, settings: Settings) -> StorageError:
-    """Return what to say in place of `error`; `error` itself where it is about something else."""
+    """Return an error with recovery advice if node.json is the cause, or else `error`."""
     directory = settings.data_dir
     if isinstance(error, DirectoryLockedError) or not _holds_segments(directory):
         return error
@@ -313,7 +309,7 @@ def with_way_out(error: StorageError, settings: Settings) -> StorageError:
 
 
 def _fault_of_identity(directory: str) -> str:
-    """Return what is wrong with node.json; "" where it names a log, or its format is newer."""
+    """Return what is wrong with node.json; "" if it has a log id or a newer format."""
     try:
         state = load_node_state(PosixFilesystem(), os.path.join(directory, STATE_NAME))
     except FormatError:
@@ -334,7 +330,7 @@ def _holds_segments(directory: str) -> bool:
 
 
 def _way_out(settings: Settings) -> str:
-    """A secondary refills by itself; a master begins no new log over one that others hold (R9)."""
+    """Return recovery advice. A master must not start a new log while others have the old one."""
     if settings.role == "secondary":
         return (
             "Move the directory away and start this node again: it copies the log from its master"

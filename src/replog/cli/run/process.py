@@ -1,7 +1,7 @@
-"""A process that runs until a signal ends it, and goes on though nobody reads what it prints.
+"""Signal handling for servers, and output that never blocks.
 
-SHELL. A terminal that is paused (Ctrl-S), a pager or a log collector that hangs: the kernel makes
-whoever writes there wait, and an event loop that waits serves nobody.
+Writes block on a paused terminal (Ctrl-S), a pager or a hung log collector. A blocked event loop
+would serve no requests, so a thread does the writing.
 """
 
 from __future__ import annotations
@@ -16,27 +16,28 @@ from threading import Condition, Thread, current_thread
 from typing import Final, NoReturn
 
 HELD_BYTES_MAX: Final = 8 * 1024 * 1024
-"""What may wait for a reader: 80,000 lines, or what a node says at `debug` of a large batch."""
+"""The output buffer limit: about 80,000 lines, or a node's debug log for one large batch."""
 
 END_WITHIN_S: Final = 1.0
-"""How long the end of a process waits for a reader that does not read."""
+"""How long an exiting process waits for its buffered output to be read."""
 
 
 def end_signals() -> list[signal.Signals]:
-    """Return what ends a server in order: Ctrl-C, a supervisor, a terminal that is closed."""
+    """Return the signals for a graceful stop: SIGINT, SIGTERM and, except under nohup, SIGHUP."""
     is_under_nohup = signal.getsignal(signal.SIGHUP) == signal.SIG_IGN
     return [signal.SIGINT, signal.SIGTERM, *([] if is_under_nohup else [signal.SIGHUP])]
 
 
 def write_in_background(say_left_out: Callable[[int], None]) -> None:
-    """Let a thread write what this process prints from now on, by whatever way Python has.
+    """Route this process's stdout and stderr through background threads.
 
     Args:
-        say_left_out: is given the number of lines that were left out, once the reader reads on;
-            called in that thread.
+        say_left_out: called in that thread with the number of dropped lines, once the reader
+            resumes.
     """
     _files.append(BackgroundFile(1, say_left_out))
-    if not os.path.samestat(os.fstat(1), os.fstat(2)):  # else the order of lines would be lost
+    # Share one thread for one file, to keep the order.
+    if not os.path.samestat(os.fstat(1), os.fstat(2)):
         _files.append(BackgroundFile(2, say_left_out))
     out, error = _files[0], _files[-1]
     sys.stdout = TextIOWrapper(out, sys.stdout.encoding, "replace", line_buffering=True)
@@ -45,7 +46,7 @@ def write_in_background(say_left_out: Callable[[int], None]) -> None:
 
 
 def end_process(status: int) -> NoReturn:
-    """End the process once what it printed is written, whatever its threads are in."""
+    """Flush the output and exit, without waiting for other threads."""
     _finish()
     os._exit(status)
 
@@ -56,10 +57,10 @@ def _finish() -> None:
 
 
 class BackgroundFile(BufferedIOBase):
-    """A descriptor whose writer never waits, and never fails: a thread writes for it.
+    """A file whose `write` never blocks or fails, because a thread does the writing.
 
-    Lines that wait together are written together. What finds `HELD_BYTES_MAX` waiting, or what
-    the system refuses, is left out and counted.
+    Queued lines are written together. Lines are dropped and counted if the buffer exceeds
+    `HELD_BYTES_MAX` or the write fails.
     """
 
     def __init__(self, descriptor: int, say_left_out: Callable[[int], None]) -> None:
@@ -84,9 +85,9 @@ class BackgroundFile(BufferedIOBase):
 
     def write(self, data: bytes, /) -> int:  # type: ignore[override]  # text streams give bytes
         with self._changed:
-            # Nothing goes behind a gap before that is taken: the order stays.
+            # After dropping a line, keep dropping until the gap is reported, to preserve the order.
             is_full = self._left_out or len(self._held) + len(data) > HELD_BYTES_MAX
-            if is_full and current_thread() is not self._thread:  # which says what is left out
+            if is_full and current_thread() is not self._thread:  # The thread reports the gap.
                 self._left_out += data.count(b"\n")
             else:
                 self._held += data
@@ -94,7 +95,7 @@ class BackgroundFile(BufferedIOBase):
         return len(data)
 
     def finish(self) -> None:
-        """Return once everything is written, at the latest after `END_WITHIN_S`."""
+        """Wait until everything is written, for at most `END_WITHIN_S`."""
         with self._changed:
             self._changed.wait_for(lambda: not (self._held or self._is_writing), END_WITHIN_S)
 
@@ -111,7 +112,7 @@ class BackgroundFile(BufferedIOBase):
             try:
                 while data:
                     del data[: os.write(self._descriptor, data)]
-            except OSError:  # the terminal is closed, the disk is full
+            except OSError:  # For example, a closed terminal or a full disk.
                 left_out += data.count(b"\n")
                 continue
             if left_out:

@@ -1,8 +1,8 @@
-"""The nodes of `replog up`: planned, started, watched, and ended together.
+"""Plan, start, watch and stop the nodes of `replog up`.
 
-SHELL. Each node is a process of its own with its stdin on a pipe whose other end only this
-process holds: it ends when that pipe does, so no node outlives its parent, however the parent
-dies. That works alike on Linux and macOS, and needs no cooperation of a dying parent.
+Each node is a separate process whose stdin is a pipe from this one. A node stops when the pipe
+closes, so it never outlives its parent, however the parent dies. This works on both Linux and
+macOS.
 """
 
 from __future__ import annotations
@@ -49,26 +49,27 @@ from replog.http.local_client import HOST, can_fail_over, request
 from replog.observability import START_FAILED
 from replog.storage.files import PosixFilesystem
 
-if TYPE_CHECKING:  # without a lesson nobody waits for its modules
+if TYPE_CHECKING:  # The lesson's modules are slow to import, so they are loaded on demand.
     from replog.lesson.player import Lesson
     from replog.lesson.server import LessonServer
 
-# --- before any process: planned, found running, their data deleted -------------------------------
+# --- planning nodes, detecting running ones, and deleting old data --------------------------------
 
 NODE_NAME = re.compile(r"master|secondary-[1-9][0-9]*")
 LOCK_FILE = "lock"
 SEGMENTS = "segments"
 NODE_FILE = "node.json"
-"""What makes a directory a node's: nothing else is ever deleted."""
+"""This file marks a node's data directory. No other directory is ever deleted."""
 
 
 @dataclass(frozen=True, slots=True)
 class PlannedNode:
-    """One node to start; `arguments` follow `replog serve`.
+    """A node to start. `arguments` follow `replog serve`.
 
     Attributes:
-        name: its directory's. The node `master` need not be the master: people are told URLs.
-        log_level: beside the others. A node that a person starts again says that it is up.
+        name: the name of its directory. The node `master` need not be the current master, so
+            messages use URLs.
+        log_level: kept out of `arguments`, so that a node restarted by hand logs its start.
     """
 
     name: str
@@ -98,7 +99,7 @@ def plan_nodes(
     log_level: str,
     failover: str = "off",
 ) -> list[PlannedNode]:
-    """Return the nodes in the order of their start: the secondaries, then the first master."""
+    """Return the nodes in start order: the secondaries, then the initial master."""
 
     def node(name: str, offset: int, *more: str) -> PlannedNode:
         directory = os.path.join(data_dir, name)
@@ -117,12 +118,12 @@ def plan_nodes(
 
 
 def refuse_running(nodes: Sequence[PlannedNode], data_dir: str) -> None:
-    """End the command where nodes of `data_dir` run already: nothing is started beside them."""
+    """Fail if any node of `data_dir` is already running."""
     running = running_locks(nodes)
     if not running:
         return
-    # Those of this call are others where it was given other options. A node that is started on them
-    # finds nobody, and a master takes appends alone.
+    # Use the stored ports, because this command's options may differ. A node started on other ports
+    # would find no peers, and a master would accept appends without them.
     nodes = noted_nodes(data_dir, running) or nodes
     running = running_locks(nodes)
     missing = [node for node in nodes if node.name not in running]
@@ -144,9 +145,9 @@ def refuse_running(nodes: Sequence[PlannedNode], data_dir: str) -> None:
 def noted_nodes(
     data_dir: str, names: Iterable[str], *, log_id: str | None = None
 ) -> Sequence[PlannedNode]:
-    """Return the nodes of `data_dir`, on the ports that one of those called `names` has noted.
+    """Return the nodes of `data_dir`, with the ports stored by one of the nodes in `names`.
 
-    There are none where `replog up` did not start them, or where they have not this `log_id`.
+    The result is empty if `replog up` did not start them, or if their log is not `log_id`.
     """
     from replog.storage.node_state import load_node_state
 
@@ -170,13 +171,13 @@ def noted_nodes(
 
 
 def running_locks(nodes: Sequence[PlannedNode]) -> dict[str, str]:
-    """Return the lock files of those of `nodes` that run, by their names."""
+    """Return the lock files of the running `nodes`, by node name."""
     locks = {node.name: os.path.join(node.data_dir, LOCK_FILE) for node in nodes}
     return {name: lock for name, lock in locks.items() if _is_held(lock)}
 
 
 def has_log(nodes: Sequence[PlannedNode]) -> bool:
-    """Return whether any of `nodes` has a log, of an earlier run."""
+    """Return whether any of `nodes` has a log from an earlier run."""
     segments = [os.path.join(node.data_dir, SEGMENTS) for node in nodes]
     return any(os.path.isdir(path) and os.listdir(path) for path in segments)
 
@@ -186,7 +187,7 @@ def names_of(names: Iterable[str]) -> str:
 
 
 def end_line(running: Mapping[str, str]) -> str:
-    """Args: running: lock files, as `running_locks` returns them."""
+    """Return a shell command that stops the nodes in a result of `running_locks`."""
     return f"kill $(lsof -t {shlex.join(running.values())})"
 
 
@@ -198,25 +199,22 @@ def _is_held(lock: str) -> bool:
     except DirectoryLockedError:
         return True
     except OSError:
-        return False  # the node that may not open it says so
+        return False  # The node reports the error when it starts.
     return False
 
 
 def remove_data(data_dir: str) -> int:
-    """Delete the nodes' directories of earlier runs, and nothing that is not one.
-
-    Returns:
-        how many there were.
+    """Delete the node directories of earlier runs, and return how many there were.
 
     Raises:
-        DirectoryLockedError: a node that runs has one of them open; nothing was deleted.
-        CommandError: one of them cannot be deleted; nothing was, where it is a link or a mount.
+        DirectoryLockedError: a running node has one open. Nothing was deleted.
+        CommandError: one cannot be deleted. If it is a link or a mount point, nothing was deleted.
     """
     names = os.listdir(data_dir) if os.path.isdir(data_dir) else []
     ours = [os.path.join(data_dir, name) for name in sorted(names) if NODE_NAME.fullmatch(name)]
     found = [path for path in ours if os.path.exists(os.path.join(path, NODE_FILE))]
     for path in found:
-        if os.path.islink(path) or os.path.ismount(path):  # whatever else may be on that disk
+        if os.path.islink(path) or os.path.ismount(path):  # That disk may hold other data.
             fail(
                 f"--fresh: {path} is a link or a mount point ({os.path.realpath(path)}). Nothing "
                 "was deleted: empty that directory yourself, and run this again",
@@ -241,20 +239,20 @@ def remove_data(data_dir: str) -> int:
 
 POLL_INTERVAL_S = 0.02
 LOOK_EVERY_S = 0.2
-"""For a node that is away: a person may start it again after hours."""
+"""The polling interval for a stopped node, which a user may restart hours later."""
 BACKLOG = 2048
 LESSON_AT = 90
-"""How far the port of the lesson is from the first node's; the next one is for those who watch."""
+"""The offset of the lesson's port from the first node's. The next port is for the audience."""
 EXPLAIN_AFTER_S = 5.0
 RESTART_AFTER_S = (5.0, 10.0, 20.0)
-"""Pauses before a node that died is started again: long enough to see another one take over. A node
-that lives no longer than that gets the next pause, and after the last one it takes a person."""
+"""The delays before restarting a crashed node, long enough to watch a failover. A node that crashes
+again within its delay gets the next one, and after the last it must be restarted by hand."""
 WITHOUT_MASTER = "until then, appends are rejected after a few seconds and reads continue"
 FAILOVER_TAKES = 3
-"""Nodes: of two, each would stop the other."""
+"""The minimum number of nodes for failover. With two, losing either one stops appends."""
 STOP_WITHIN_S = 0.85
-"""A node gives its streams 0.4 s, its links 0.2 s and its disk 0.2 s, and the whole cluster is to
-be gone within one second. A node that is killed loses nothing: it is made for that."""
+"""A node allows 0.4 s for streams, 0.2 s for links and 0.2 s for its disk, and the cluster should
+stop within one second. Killing a node after that is safe, because nodes tolerate crashes."""
 SCREEN_VARIABLES = ("DISPLAY", "WAYLAND_DISPLAY", "BROWSER")
 PEER_EVENTS = frozenset(
     {LogEvent.LINK_LOST, LogEvent.LINK_REFUSED, LogEvent.DIAL_FAILED, LogEvent.PEER_HEALTH_CHANGED}
@@ -264,7 +262,7 @@ LOG_LINE_BYTES_MAX = 1024 * 1024
 
 
 def environment_of_nodes(environment: Mapping[str, str]) -> dict[str, str]:
-    """What is set for one node on this machine is not meant for three others."""
+    """Return the environment without REPLOG_ settings, which are meant for a single node."""
     return {
         name: value
         for name, value in environment.items()
@@ -273,10 +271,10 @@ def environment_of_nodes(environment: Mapping[str, str]) -> dict[str, str]:
 
 
 def listen(nodes: Sequence[PlannedNode], elsewhere: str) -> dict[str, socket.socket]:
-    """Take the port of every node before any of them starts; `elsewhere` is what to type if not.
+    """Bind every node's port before any node starts. `elsewhere` is the command to suggest.
 
-    The sockets go to the nodes: what comes before a node is up waits for it, so a master
-    that starts faster than its secondaries is not refused, and a taken port is found here.
+    The nodes inherit the sockets. Early connections queue up, so a master that starts before its
+    secondaries is not refused, and a port conflict is detected here.
     """
     listeners: dict[str, socket.socket] = {}
     try:
@@ -290,10 +288,10 @@ def listen(nodes: Sequence[PlannedNode], elsewhere: str) -> dict[str, socket.soc
 
 
 def take_port(host: str, port: int, elsewhere: str) -> socket.socket:
-    """Return a socket that listens there. Raises: CommandError."""
+    """Return a socket that listens on `host` and `port`. Raises: CommandError."""
     listener = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
     listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-    # Accepted sockets inherit it: answers leave at once.
+    # Accepted sockets inherit this option, so responses are sent immediately.
     listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     try:
         listener.bind((host, port))
@@ -309,7 +307,7 @@ def take_port(host: str, port: int, elsewhere: str) -> socket.socket:
 
 
 class Supervisor:
-    """Runs planned nodes until a signal ends them, or until none is left."""
+    """Runs the planned nodes until a signal arrives or all of them have exited."""
 
     def __init__(
         self,
@@ -322,7 +320,7 @@ class Supervisor:
         is_lab: bool = False,
         room: str = "",
     ) -> None:
-        """Args: is_lab, room: play a lesson on the nodes, and let others watch it there."""
+        """`is_lab` runs the lesson, and `room` is the address at which others can watch it."""
         self._nodes = nodes
         self._data_dir = data_dir
         self._is_fresh = is_fresh
@@ -341,7 +339,7 @@ class Supervisor:
         self._listeners: dict[str, socket.socket] = {}
         self._relays: list[asyncio.Task[None]] = []
         self._missing: dict[str, asyncio.Task[None]] = {}
-        """The nodes that ended, by their names, and what waits for their return."""
+        """For each stopped node by name, the task that waits for its return."""
         self._is_ending = False
         self._is_ready = False
         self._is_any_lost = False
@@ -349,7 +347,7 @@ class Supervisor:
         self._has_failover = False
 
     def _command(self, *, port: str = "", failover: str = "") -> str:
-        """Return what to type for this cluster, with another port, or with failover."""
+        """Return the command line for this cluster, optionally with another port or failover."""
         first = min(node.port for node in self._nodes)
         options = {
             "--failover": (failover or self._failover, "off"),
@@ -369,8 +367,9 @@ class Supervisor:
         if self._is_fresh and (nodes := remove_data(self._data_dir)):
             print(f"deleted the data of {nodes} nodes in {self._data_dir}", flush=True)
         if self._failover == "new" and has_log(self._nodes):
-            self._failover = "off"  # what began without goes on so
-        # The nodes' logs are read on, and signals heard, also while nobody reads what this prints.
+            self._failover = "off"  # An existing log keeps failover disabled.
+        # Keep reading the nodes' logs and handling signals even if this process's output is
+        # blocked.
         write_in_background(
             lambda lines: note(
                 f"replog: {count(lines, 'line')} dropped here because the output was not being read"
@@ -408,7 +407,7 @@ class Supervisor:
             await asyncio.wait({ready, *ends}, return_when=asyncio.FIRST_COMPLETED)
             if not ready.done():
                 ready.cancel()
-                return ExitCode.ENVIRONMENT  # a node could not start, and has said why
+                return ExitCode.ENVIRONMENT  # A node could not start, and has logged why.
             self._is_ready = True
             if self._pages and not self._has_failover:
                 note("without the lesson: this log began without failover")
@@ -432,7 +431,7 @@ class Supervisor:
         return ExitCode.ENVIRONMENT
 
     def _say_running(self) -> None:
-        """Name the nodes that were started again by hand: this command does not end them."""
+        """List the nodes that were restarted by hand, because this command does not stop them."""
         running = running_locks(self._nodes)
         if running:
             end = end_line(running)
@@ -452,13 +451,13 @@ class Supervisor:
             stdin=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.PIPE,
             limit=LOG_LINE_BYTES_MAX,
-            start_new_session=True,  # Ctrl-C comes to this process, which ends the nodes
+            start_new_session=True,  # Only this process gets Ctrl-C, and it stops the nodes.
         )
-        listener.close()  # it is the node's alone now: its port must close when it dies
+        listener.close()  # Only the node holds the port now, so it closes when the node dies.
         self._relays.append(asyncio.create_task(self._relay(node, self._processes[node.name])))
 
     async def _relay(self, node: PlannedNode, process: asyncio.subprocess.Process) -> None:
-        """Pass on what a node says, from its log level on, and who is the master from now on."""
+        """Print a node's log records at or above its log level, and announce a new master."""
         assert process.stderr is not None
         style = style_of(sys.stderr)
         async for line in process.stderr:
@@ -519,7 +518,7 @@ class Supervisor:
         return pages
 
     async def _watch(self, node: PlannedNode) -> None:
-        """Start a node again that dies. Return when it was told to stop, or dies each time."""
+        """Restart a node when it crashes. Return if it stops on request or keeps crashing."""
         deaths = 0
         while True:
             began = time.monotonic()
@@ -539,14 +538,14 @@ class Supervisor:
                 return
             try:
                 self._listeners |= listen([node], self._command(port="PORT"))
-            except CommandError as error:  # somebody was faster
+            except CommandError as error:  # Another process took the port.
                 note(f"{node.url} is not started again: {error}")
                 return
             self._returns.pop(node.name, None)
             await self._start(node)
 
     async def _pause(self, node: PlannedNode, status: int, seconds: float) -> None:
-        """Say who died, what becomes of appends, and when the node comes back; wait for that."""
+        """Report the crash and its effect on appends, and wait until the restart is due."""
         left = len(self._nodes) - len(self._missing)
         takes_appends = 2 * left > len(self._nodes) if self._has_failover else node.role != "master"
         then = "" if takes_appends else f"; {WITHOUT_MASTER}"
@@ -554,7 +553,7 @@ class Supervisor:
         await asyncio.sleep(seconds)
 
     async def _say_return(self, node: PlannedNode) -> None:
-        """Say when a node that ended has the whole log again, whoever started it."""
+        """Report when a stopped node is back and caught up, however it was restarted."""
         has_all = False
         while not has_all:
             await asyncio.sleep(LOOK_EVERY_S)
@@ -566,7 +565,7 @@ class Supervisor:
         del self._missing[node.name]
 
     async def _roles(self) -> dict[str, str]:
-        """Return what each node is now, by its name; those that do not answer are left out."""
+        """Return the current role of each reachable node, by name."""
         answers = await asyncio.gather(*(ask(node, "/health") for node in self._nodes))
         told = {
             node.name: answer[1]
@@ -638,7 +637,7 @@ class Supervisor:
         if self._pages:
             page = self._pages[0].url
         print(f"""ready in {took_s:.1f} s · try:  curl -d '{{"message":"hello"}}' {url}/logs""")
-        # Without a screen, Python would start a browser for text in this terminal.
+        # Without a display, Python would start a text browser in this terminal.
         has_screen = sys.platform == "darwin" or any(map(os.environ.get, SCREEN_VARIABLES))
         if self._is_opened and has_screen:
             Thread(target=webbrowser.open, args=(page,), daemon=True).start()
@@ -654,10 +653,10 @@ class Supervisor:
 
 
 def tell(process: asyncio.subprocess.Process, number: signal.Signals) -> None:
-    """Send a signal to a process that may have ended.
+    """Send a signal to a process that may have exited.
 
-    Not by asyncio's own `send_signal`: that polls first, and where the process has just ended
-    takes its exit status away from the watcher, which then reports 255.
+    asyncio's `send_signal` polls first. If the process has just exited, that takes its exit status
+    from the watcher, which then reports 255.
     """
     if process.returncode is None:
         with contextlib.suppress(ProcessLookupError):
@@ -667,12 +666,12 @@ def tell(process: asyncio.subprocess.Process, number: signal.Signals) -> None:
 async def end_processes(
     processes: Mapping[str, asyncio.subprocess.Process], *, within_s: float
 ) -> None:
-    """End every process that runs: asked first, all at once; killed where it does not listen."""
+    """Send SIGTERM to all running processes, and kill those still running after `within_s`."""
     running = {name: process for name, process in processes.items() if process.returncode is None}
     ends = {asyncio.create_task(process.wait()) for process in running.values()}
     for process in running.values():
         tell(process, signal.SIGTERM)
-        tell(process, signal.SIGCONT)  # one that was halted with SIGSTOP hears it then
+        tell(process, signal.SIGCONT)  # A process paused by SIGSTOP must resume to handle it.
     if ends:
         await asyncio.wait(ends, timeout=within_s)
     for name, process in running.items():
@@ -683,13 +682,13 @@ async def end_processes(
 
 
 async def ask(node: PlannedNode, path: str) -> tuple[bool, dict[str, object]] | None:
-    """Return whether a node says 200, and the object in its answer; None where none comes."""
+    """Return whether the status is 200, and the JSON body; None if there is no response."""
     status, members = await request(node.port, "GET", path)
     return (status == 200, members if isinstance(members, dict) else {}) if status else None
 
 
 async def reasons_not_ready(node: PlannedNode) -> str:
-    """Ask a node's /readyz: "" is ready."""
+    """Return the reasons from a node's /readyz; "" if it is ready."""
     answer = await ask(node, "/readyz")
     if answer is None:
         return "away"
