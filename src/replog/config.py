@@ -581,7 +581,7 @@ def load_settings(
     file = read_file(config_path) if config_path else {}
     sources = Sources(flags=flags, environment=environment, file=file, file_path=config_path or "")
     role: Role = _required(sources, ROLE)
-    _refuse_what_the_role_does_not_take(sources, role)
+    _reject_other_roles_settings(sources, role)
     host, port = sources.read(HOST), sources.read(PORT)
     scheme = "http" if sources.read(TLS_CERT) is None else "https"
     url = sources.read(ADVERTISE_URL) or base_url(scheme, host, port)
@@ -768,7 +768,7 @@ def _required(sources: Sources, setting: Setting[T | None]) -> T:
     return value
 
 
-def _refuse_what_the_role_does_not_take(sources: Sources, role: Role) -> None:
+def _reject_other_roles_settings(sources: Sources, role: Role) -> None:
     # Reject these rather than ignore them, or the user would assume that they work.
     masters: tuple[Setting[object], ...] = (SECONDARIES, QUORUM, TAKE_OVER, ACCEPT_LOSS)
     others: tuple[Setting[object], ...] = masters if role == "secondary" else (DELAY,)

@@ -255,12 +255,8 @@ def open_directory(
         )
         is_new = state.log_id is None and role is Role.MASTER and has_failover
         has_failover = state.has_failover or is_new
-        is_answerable = role is Role.MASTER or has_failover
-        if (
-            is_answerable
-            and state.log_id is not None
-            and are_marks_lost(DataFiles(filesystem, path))
-        ):
+        may_lead = role is Role.MASTER or has_failover
+        if may_lead and state.log_id is not None and are_marks_lost(DataFiles(filesystem, path)):
             # Store this before opening the log rewrites the marks, which would hide that the tail
             # may be lost.
             state = replace(state, is_loss_unsettled=True)
@@ -305,13 +301,13 @@ def _as_opened(
     # range followed by intact batches is bounded by their hashes, so it hides no further entries.
     is_found = any(each.last_id is None for each in log.damage) or bool(log.notices)
     is_unsettled = (is_found or state.is_loss_unsettled) and not accept_loss
-    is_answerable = role is Role.MASTER or has_failover
+    may_lead = role is Role.MASTER or has_failover
     # The directory remains a secondary's until the master serves: see `is_taking_over`.
     is_kept = role is Role.MASTER and state.role == Role.SECONDARY.value and not has_failover
     return replace(
         state,
         role=state.role if is_kept else role.value,
-        is_loss_unsettled=is_unsettled if is_answerable else state.is_loss_unsettled,
+        is_loss_unsettled=is_unsettled if may_lead else state.is_loss_unsettled,
         has_failover=has_failover or log.members is not None,
         list_number=max(state.list_number, log.members.number if log.members else 0),
     )
@@ -374,9 +370,11 @@ def _state_for(
         state = NodeState(node_id=new_id())
         store_node_state(filesystem, state_path(path), state)
     # A node that already opened its own epoch is continuing a take-over from an earlier start.
-    is_anothers = state.epoch_owner is None or node_of(state.epoch_owner) != state.node_id
-    is_secondarys = state.role == Role.SECONDARY.value and is_anothers and not state.has_failover
-    if role is Role.MASTER and is_secondarys and not take_over:
+    is_foreign_epoch = state.epoch_owner is None or node_of(state.epoch_owner) != state.node_id
+    belongs_to_secondary = (
+        state.role == Role.SECONDARY.value and is_foreign_epoch and not state.has_failover
+    )
+    if role is Role.MASTER and belongs_to_secondary and not take_over:
         raise ConfigurationError(
             f"{path} is the data directory of a secondary; to make this node the master, stop the "
             "old master and start this node with --take-over"

@@ -63,7 +63,7 @@ from replog.storage.format import NO_KEYS, SALT_BYTES, LimitError
 
 _log = logging.getLogger("replog.node")
 
-REFUSING_DISK_AGAIN_AFTER_S: Final = 1.0
+WRITE_RETRY_INTERVAL_S: Final = 1.0
 """The delay before a failed write is retried. Stopping the node interrupts the delay."""
 
 
@@ -135,7 +135,7 @@ Job = (
 # --- the thread ----------------------------------------------------------------------------------
 
 
-class TakeEvents(Protocol):
+class EventSink(Protocol):
     """A callback that receives events in order."""
 
     def __call__(self, *events: Event) -> None: ...
@@ -155,7 +155,7 @@ class DiskWorker:
         self,
         directory: DataDirectory,
         *,
-        post: TakeEvents,
+        post: EventSink,
         rejected: Callable[[str], None],
         failed: Callable[[str], None],
         synced: Callable[[float], None],
@@ -208,8 +208,8 @@ class DiskWorker:
             self._newest[type(job)] = job
         elif isinstance(job, StoreEpoch) and job.has_lost_tail:
             self._newest[StoreTailLoss] = job  # This job supersedes earlier `StoreTailLoss` jobs.
-        elif isinstance(job, Persist) and self._may_write_here(job):
-            written = self._write_here(job)
+        elif isinstance(job, Persist) and self._may_write_inline(job):
+            written = self._write_inline(job)
             if written is None:
                 return
             job = written
@@ -220,7 +220,7 @@ class DiskWorker:
         self._submitted += 1
         self._jobs.put(job)
 
-    def _may_write_here(self, job: Persist) -> bool:
+    def _may_write_inline(self, job: Persist) -> bool:
         """Return whether writing on the event loop is worthwhile, fast and free of races.
 
         For a single entry the gain is too small to risk blocking the loop on a hung disk.
@@ -235,7 +235,7 @@ class DiskWorker:
             <= WRITTEN_AT_ONCE_BYTES
         )
 
-    def _write_here(self, job: Persist) -> Sync | Broken | None:
+    def _write_inline(self, job: Persist) -> Sync | Broken | None:
         """Write on the event loop, and return the follow-up job for the thread, if any."""
         try:
             written = self._write(job, self._post)
@@ -311,7 +311,7 @@ class DiskWorker:
             case StoreMembers() | StoreTailLoss():
                 self._note(job)
             case StoreEpoch() | StoreLogId() | TruncateLog():
-                return self._once_the_disk_takes_it(job)
+                return self._retry_until_stored(job)
             case Repair():
                 return self._repair(job)
             case Trim(first_id):
@@ -331,34 +331,32 @@ class DiskWorker:
         except SyncFailedError:
             raise
         except StorageError:
-            self._call(lambda: self._loop.call_later(REFUSING_DISK_AGAIN_AFTER_S, self._queue, job))
+            self._call(lambda: self._loop.call_later(WRITE_RETRY_INTERVAL_S, self._queue, job))
 
-    def _once_the_disk_takes_it(
-        self, job: StoreEpoch | StoreLogId | TruncateLog
-    ) -> tuple[Event, ...]:
+    def _retry_until_stored(self, job: StoreEpoch | StoreLogId | TruncateLog) -> tuple[Event, ...]:
         """Retry a job until it succeeds. A failed attempt must leave the disk unchanged.
 
         Later jobs wait, because they may depend on this one. Stopping the node abandons them all.
         """
-        said = False
+        is_logged = False
         while True:
             try:
                 events = self._change(job)
             except SyncFailedError:
                 raise
             except (OSError, StorageError) as error:
-                if not said:
+                if not is_logged:
                     _log.error("disk write failed: %s; retrying", error)
-                    said = True
-                way = "Free some space" if is_full(error) else "Fix the cause"
-                self._tell(StoreDelayed(f"{error}. {way}: the node resumes automatically"))
+                    is_logged = True
+                advice = "Free some space" if is_full(error) else "Fix the cause"
+                self._tell(StoreDelayed(f"{error}. {advice}: the node resumes automatically"))
                 is_last_try = isinstance(job, TruncateLog) and not is_full(error)
             else:
-                if said:
+                if is_logged:
                     _log.warning("the disk write succeeded after retrying")
                 return events
             self._busy_since = None  # The disk responded, so it is not hung.
-            if self._is_stopping.wait(REFUSING_DISK_AGAIN_AFTER_S):
+            if self._is_stopping.wait(WRITE_RETRY_INTERVAL_S):
                 self._has_given_up = True
                 return ()
             self._busy_since = time.monotonic()
@@ -415,7 +413,7 @@ class DiskWorker:
             self._directory.note_list()
             self._is_list_noted = True
 
-    def _write(self, job: Persist | PersistBatches, tell: TakeEvents) -> Written | None:
+    def _write(self, job: Persist | PersistBatches, tell: EventSink) -> Written | None:
         """Write the job's batches. If they are refused, report that and return None.
 
         Raises:

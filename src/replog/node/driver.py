@@ -70,12 +70,12 @@ class CoreDriver:
         self._is_precise = is_precise
         self._on_tick = on_tick
         self._failed = failed
-        self._trail = trail
+        self._trace = trail
         self._loop = asyncio.get_running_loop()
         self._origin = self._loop.time()
         self._events: deque[Event] = deque()
         self._is_stepping = False
-        self._is_trailing = trail.is_on
+        self._is_tracing = trail.is_on
         self._ticked_at = Tick(0)
         self._timer: asyncio.TimerHandle | None = None
         self._core: Core | None = None
@@ -86,7 +86,7 @@ class CoreDriver:
         """Perform the core's initial effects and start its timer."""
         self._core = core
         self._perform = perform
-        self._take_turn(core.start)
+        self._drain_events(core.start)
         self._tick()
 
     def handle(self, *events: Event) -> None:
@@ -103,7 +103,7 @@ class CoreDriver:
             self._events.appendleft(self._ticked(now))
         elif now > self.now:
             self.now = core.now = now
-        self._take_turn()
+        self._drain_events()
 
     def end(self) -> None:
         """Stop the timer and ignore all further events."""
@@ -125,10 +125,10 @@ class CoreDriver:
 
     def _ticked(self, now: Tick) -> Ticked:
         self.now = self._ticked_at = now
-        self._is_trailing = self._trail.is_on
+        self._is_tracing = self._trace.is_on
         return Ticked(now)
 
-    def _take_turn(self, start: Callable[[], list[Effect]] | None = None) -> None:
+    def _drain_events(self, start: Callable[[], list[Effect]] | None = None) -> None:
         """Handle the queued events, performing each one's effects before the next. Not reentrant.
 
         After an exception the core's state is unreliable, so it receives no further events.
@@ -137,22 +137,22 @@ class CoreDriver:
         assert self._perform is not None
         events, perform = self._events, self._perform
         self._is_stepping = True
-        is_sound = False
+        has_succeeded = False
         try:
             for effect in start() if start else ():
                 perform(effect)
             while events and self._core is not None:
                 event = events.popleft()
-                if self._is_trailing:
-                    self._trail.event(event)
+                if self._is_tracing:
+                    self._trace.event(event)
                 effects = self._core.step(event)
-                if self._is_trailing:
-                    self._trail.effects(effects)
+                if self._is_tracing:
+                    self._trace.effects(effects)
                 for effect in effects:
                     perform(effect)
-            is_sound = True
+            has_succeeded = True
         finally:
             self._is_stepping = False
-            if not is_sound:
+            if not has_succeeded:
                 self.end()
                 self._failed("internal error: see the traceback")

@@ -86,14 +86,14 @@ LEVELS = {
 
 T = TypeVar("T")
 
-QUESTIONS_MAX: Final = 8
+OPEN_REQUESTS_MAX: Final = 8
 """The limit on open requests per link. A master sends one at a time, but a few more can be in
 flight when it starts over."""
 
-UNTAKEN_BYTES_MAX: Final = 64 * 1024
+UNREAD_BYTES_MAX: Final = 64 * 1024
 """A well-behaved peer reads each response before its next request, so only heartbeats queue up."""
 
-Unread = ReplogError | OSError
+ReadFailure = ReplogError | OSError
 """Why the log could not be read."""
 
 
@@ -121,7 +121,7 @@ class EffectExecutor:
         feed: CommitWatcher,
         topics: Topics,
     ) -> None:
-        self._dial, self._keeper, self._topics = dial, keeper, topics
+        self._dial, self._retention, self._topics = dial, keeper, topics
         self._disk_log = log
         self._writer = writer
         self._threads = threads
@@ -175,9 +175,9 @@ class EffectExecutor:
                 if not self._disk_log.is_trimmed(first_id):
                     self._writer.submit(effect)
             case LogMessage(level, text, event, fields):
-                is_news = not self.is_quiet or level is LogLevel.ERROR
+                is_relevant = not self.is_quiet or level is LogLevel.ERROR
                 extra = None if event is None else {"event": event, **fields}
-                _log.log(LEVELS[level] if is_news else logging.DEBUG, "%s", text, extra=extra)
+                _log.log(LEVELS[level] if is_relevant else logging.DEBUG, "%s", text, extra=extra)
             case Dial() | StopDialling():
                 self._dial(effect)
             case CloseLink(link, reason):
@@ -187,7 +187,7 @@ class EffectExecutor:
                 self._in_thread(
                     partial(self._disk_log.contains_each, heads),
                     lambda present: self._handle(HeadsFound(link, heads, present)),
-                    unread=partial(self._cannot_read, link),
+                    on_error=partial(self._cannot_read, link),
                 )
             case VerifySent(link):
                 self._verify_sent(link)
@@ -210,7 +210,7 @@ class EffectExecutor:
         if isinstance(message, Batches):
             open_link.stream(message)
         elif isinstance(message, Heartbeat):
-            open_link.send(self._keeper.signed(message))
+            open_link.send(self._retention.signed(message))
         else:
             open_link.send(message)
 
@@ -224,11 +224,15 @@ class EffectExecutor:
     # --- what is read from the log ------------------------------------------------------
 
     def _in_thread(
-        self, read: Callable[[], T], then: Callable[[T], None], *, unread: Callable[[Unread], None]
+        self,
+        read: Callable[[], T],
+        then: Callable[[T], None],
+        *,
+        on_error: Callable[[ReadFailure], None],
     ) -> None:
         """Run `read` in a thread, then call `then` with its result on the loop.
 
-        If the log cannot be read, `unread` receives the error and the node keeps running, because a
+        If the log cannot be read, `on_error` receives the error and the node continues, because a
         read error says nothing about writes. Corruption is reported to the core first, since the
         entries after it would otherwise appear not to exist (R13).
         """
@@ -243,7 +247,7 @@ class EffectExecutor:
             elif isinstance(error, (ReplogError, OSError)):
                 if not isinstance(error, DamagedLogError):
                     _log.error("cannot read the log: %s", error)
-                unread(error)
+                on_error(error)
             else:
                 _log.error("internal error", exc_info=error)
                 self._failed(f"{type(error).__name__}: {error}")
@@ -256,7 +260,7 @@ class EffectExecutor:
         if open_link is None:
             return
         # Without a limit, a single peer could occupy all reader threads.
-        if open_link.questions >= QUESTIONS_MAX or open_link.waiting_bytes > UNTAKEN_BYTES_MAX:
+        if open_link.questions >= OPEN_REQUESTS_MAX or open_link.waiting_bytes > UNREAD_BYTES_MAX:
             open_link.close("the peer keeps sending requests without reading the responses")
             return
         open_link.questions += 1
@@ -265,22 +269,22 @@ class EffectExecutor:
             open_link.questions -= 1
             then(answer)
 
-        def unread(error: Unread) -> None:
+        def on_error(error: ReadFailure) -> None:
             open_link.questions -= 1
             self._cannot_read(link, error)
 
-        self._in_thread(read, answered, unread=unread)
+        self._in_thread(read, answered, on_error=on_error)
 
     def _verify_sent(self, link: LinkId) -> None:
         """Verify again the batches that were read for a peer that rejected them (R13)."""
         if (open_link := self._links.get(link)) is None:
             return
 
-        def unread(error: Unread) -> None:
+        def on_error(error: ReadFailure) -> None:
             _log.error("cannot re-verify the entries that were sent: %s", error)
 
         verify = partial(self._disk_log.verify_again, tuple(open_link.read_for))
-        self._in_thread(verify, lambda _: None, unread=unread)
+        self._in_thread(verify, lambda _: None, on_error=on_error)
 
     def _look_for(self, effect: LoadKeys | ConfirmKeys | FindTopic) -> None:
         """Look up the idempotency keys or topic state that an append depends on."""
@@ -297,7 +301,7 @@ class EffectExecutor:
         self._in_thread(
             partial(self._disk_log.keys.between, effect.first_id, effect.last_id),
             lambda keys: self._handle(KeysLoaded(keys, number)),
-            unread=lambda error: self._handle(KeysLoaded(None, number, _problem(error))),
+            on_error=lambda error: self._handle(KeysLoaded(None, number, _problem(error))),
         )
 
     def _confirm_keys(self, effect: ConfirmKeys) -> None:
@@ -312,12 +316,12 @@ class EffectExecutor:
         self._in_thread(
             confirm,
             lambda answer: self._handle(KeysConfirmed(request, *answer, number)),
-            unread=lambda error: self._handle(
+            on_error=lambda error: self._handle(
                 KeysConfirmed(request, None, is_same=False, number=number, problem=_problem(error))
             ),
         )
 
-    def _cannot_read(self, link: LinkId, error: Unread) -> None:
+    def _cannot_read(self, link: LinkId, error: ReadFailure) -> None:
         """Close the link, because its request cannot be answered. The next link starts over."""
         if (open_link := self._links.get(link)) is not None:
             open_link.close(f"the log cannot be read: {error}")
@@ -387,8 +391,11 @@ class EffectExecutor:
             return
         link.read_for.append(EntryId(effect.after.last_id + 1))
         read = partial(log.read_batches, effect.after, through=through, size_max=size_max)
-        then, unread = partial(self._batches_read, effect), partial(self._batches_unread, effect)
-        self._in_thread(read, then, unread=unread)
+        then, on_error = (
+            partial(self._batches_read, effect),
+            partial(self._batch_read_failed, effect),
+        )
+        self._in_thread(read, then, on_error=on_error)
 
     def _batches_read(self, effect: SendBatches, batches: tuple[Head, bytes] | None) -> None:
         link = self._links.get(effect.link)
@@ -412,7 +419,7 @@ class EffectExecutor:
         size = link.stream(message, rest_s=rest_s)
         self._handle(BatchesSent(effect.link, head, size, effect.committed_id, effect.after))
 
-    def _batches_unread(self, effect: SendBatches, error: Unread) -> None:
+    def _batch_read_failed(self, effect: SendBatches, error: ReadFailure) -> None:
         if isinstance(error, DamagedLogError) and self._disk_log.damage:
             self._none_read(effect)
         else:
@@ -463,6 +470,6 @@ class EffectExecutor:
         link.send(FetchEnd(after, found))
 
 
-def _problem(error: Unread) -> str:
+def _problem(error: ReadFailure) -> str:
     """Return why a key lookup failed; "" for corruption, which is reported separately."""
     return "" if isinstance(error, DamagedLogError) else str(error)

@@ -43,7 +43,7 @@ LISTEN_EVERY = ticks(0.5)
 """This is well below the several seconds after which a silent peer is considered unreachable."""
 
 
-SAY_VERSION_EVERY_S = 60.0
+VERSION_LOG_INTERVAL_S = 60.0
 """Limits the log rate, because a node with another protocol version retries at least every 2 s."""
 
 
@@ -77,7 +77,7 @@ class NodeLinks:
         self._verifiers: dict[LinkId, BatchVerifier] = {}
         self._running: dict[LinkId, Link] = {}
         self._served: set[asyncio.Task[None]] = set()
-        self._said_version_at = -SAY_VERSION_EVERY_S
+        self._version_logged_at = -VERSION_LOG_INTERVAL_S
         self._listens_at = Tick(0)
         self._is_ending = False
         self._all_ended = asyncio.Event()
@@ -105,8 +105,8 @@ class NodeLinks:
         connection = accept(transport, head, rest)
         if connection is None:
             now = time.monotonic()
-            if now - self._said_version_at >= SAY_VERSION_EVERY_S:
-                self._said_version_at = now
+            if now - self._version_logged_at >= VERSION_LOG_INTERVAL_S:
+                self._version_logged_at = now
                 _log.error("refused a link from %s: %s", name, other_version(asked_for(head)))
             return transport.is_closing()
         link = Link(self.new_link_id(), connection, name=name)
@@ -117,8 +117,8 @@ class NodeLinks:
 
     def _served_link(self, serving: asyncio.Task[None]) -> None:
         self._served.discard(serving)
-        if not serving.cancelled() and (defect := serving.exception()) is not None:
-            _log.error("internal error", exc_info=defect)
+        if not serving.cancelled() and (error := serving.exception()) is not None:
+            _log.error("internal error", exc_info=error)
 
     async def close_all(self) -> None:
         """Close all links, including those that open meanwhile, and wait until they are closed."""
@@ -176,7 +176,7 @@ class NodeLinks:
                 self.received_bad(link, str(error))
                 return True
         elif isinstance(message, Acknowledgement):
-            self._note_copies(link, message.head.last_id)
+            self._record_latencies(link, message.head.last_id)
         elif isinstance(message, Heartbeat):
             link.heard_keeps = message.keeps
             link.clock_ahead_ms = message.time_ms - retention.now_ms()
@@ -187,7 +187,7 @@ class NodeLinks:
         self._handle(Received(link.id, message))
         return True
 
-    def _note_copies(self, link: Link, last_id: EntryId) -> None:
+    def _record_latencies(self, link: Link, last_id: EntryId) -> None:
         on_way = link.on_way
         while on_way and on_way[0][0] <= last_id:
             _, sent = on_way.popleft()

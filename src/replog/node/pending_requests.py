@@ -41,7 +41,7 @@ from replog.storage.format import format_time
 _log = logging.getLogger("replog.node")
 
 
-_OF_THE_REQUEST = frozenset(
+_CLIENT_ERRORS = frozenset(
     {
         RefusalReason.BAD_WRITE_CONCERN,
         RefusalReason.UNKNOWN_ID,
@@ -110,7 +110,7 @@ class PendingRequests:
         self._arrived_at = 0.0  # When the first of `_arrived` came.
         self._gathered = 0
         self._gathers_until = 0.0
-        self._together = 1  # The size of the last group of appends.
+        self._last_group_size = 1  # The size of the last group of appends.
         self._empty_turns = 0
         self._outcomes: deque[tuple[RequestId, AppendOutcome | None]] = deque()
         self._reads: dict[RequestId, asyncio.Future[ReadPoint]] = {}
@@ -155,7 +155,7 @@ class PendingRequests:
             if len(messages) > GATHERED_ENTRIES_MAX:
                 self._hand_over()
             elif len(self._arrived) == 1:
-                is_alone = self._together == len(self._appends) == 1
+                is_alone = self._last_group_size == len(self._appends) == 1
                 self._gathered = int(is_alone)
                 self._gathers_until = self._arrived_at + GATHERING_S_MAX
                 self._loop.call_soon(self._gather)
@@ -172,7 +172,9 @@ class PendingRequests:
         count = len(self._arrived)
         is_more = count > self._gathered
         self._empty_turns = 0 if is_more else self._empty_turns + 1
-        may_wait = is_more or (count < self._together and self._empty_turns < EMPTY_TURNS_MAX)
+        may_wait = is_more or (
+            count < self._last_group_size and self._empty_turns < EMPTY_TURNS_MAX
+        )
         if may_wait and self._loop.time() < self._gathers_until:
             self._gathered = count
             self._loop.call_soon(self._gather)
@@ -184,7 +186,7 @@ class PendingRequests:
         if not arrived:
             return  # A large append already flushed the group.
         appends = tuple([append for append in arrived if append.request in self._appends])
-        self._together = len(appends)
+        self._last_group_size = len(appends)
         if len(appends) == 1:
             self._handle(appends[0])
         elif appends:
@@ -213,7 +215,7 @@ class PendingRequests:
         self._appends[request] = waiting
         if self._failure is not None:
             refused = Refused(RefusalReason.STOPPING, "the node is stopping; nothing was stored")
-            self._tell_later(request, refused)
+            self._deliver_later(request, refused)
             return False
         if is_timed:
             self._timed.add(request)
@@ -305,11 +307,11 @@ class PendingRequests:
         """Deliver the outcome, if the request is still waiting."""
         if isinstance(outcome, Refused):
             reason = outcome.reason
-            level = logging.INFO if reason in _OF_THE_REQUEST else logging.WARNING
+            level = logging.INFO if reason in _CLIENT_ERRORS else logging.WARNING
             _log.log(level, "append refused: %s", outcome.detail, extra={"reason": reason.value})
-        self._tell_later(request, outcome)
+        self._deliver_later(request, outcome)
 
-    def _tell_later(self, request: RequestId, outcome: AppendOutcome | None) -> None:
+    def _deliver_later(self, request: RequestId, outcome: AppendOutcome | None) -> None:
         if not self._outcomes:
             self.answered_at = self._loop.time()
             self._loop.call_soon(self._tell)
@@ -366,7 +368,7 @@ class PendingRequests:
         self._failure = NodeFailedError(reason)
         self._arrived.clear()
         for request in self._appends:
-            self._tell_later(request, None)
+            self._deliver_later(request, None)
         futures: list[asyncio.Future[ReadPoint] | asyncio.Future[Outcome | Refused]]
         futures = [*self._reads.values(), *self._consumers.values()]
         for waiting in futures:

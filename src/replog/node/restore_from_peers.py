@@ -312,7 +312,7 @@ async def _judge(met: list[Donor], missing: list[str], *, force: bool) -> DonorS
     log_id = first.hello.log_id
     of_log = [one for one in met if one.hello.log_id in {None, log_id}]
     agreeing = [one for one in of_log if one is first or await _agree(first, one, force=force)]
-    doubt = _unasked(missing) or _hidden(agreeing)
+    doubt = _unreachable_error(missing) or _hidden_entries_error(agreeing)
     why = _other_logs(met, of_log, log_id) or _other_histories(first, of_log, agreeing) or doubt
     if why and not force:
         raise RestoreError(why)
@@ -352,7 +352,7 @@ async def _end_below(donor: Donor, id: EntryId) -> Head:
     return answer.below
 
 
-def _unasked(missing: list[str]) -> str:
+def _unreachable_error(missing: list[str]) -> str:
     if not missing:
         return ""
     return (
@@ -382,7 +382,7 @@ def _other_histories(first: Donor, of_log: list[Donor], agreeing: list[Donor]) -
     )
 
 
-def _hidden(met: list[Donor]) -> str:
+def _hidden_entries_error(met: list[Donor]) -> str:
     """Return an error if corruption hides entries beyond the most up-to-date log, or else ""."""
     end = max(met, key=lambda donor: donor.head.position).head.last_id
     hidden = [donor for donor in met if donor.hello.lost_id > end]

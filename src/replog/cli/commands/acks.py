@@ -128,14 +128,14 @@ THREAD_NAME = "replog-waiting"
 
 
 @dataclass(frozen=True, slots=True)
-class _Picture:
+class _Explanation:
     """An explanation of a wait. It is printed only when `key` changes, because lag always does."""
 
     key: tuple[str, ...]
     text: str
 
 
-STARTING = _Picture(
+STARTING = _Explanation(
     ("starting",),
     "waiting: the master is starting, and checks its secondaries' logs before it accepts appends",
 )
@@ -149,21 +149,21 @@ def explained(url: str) -> Iterator[None]:
     states change.
     """
     over = threading.Event()
-    saying = threading.Lock()
+    print_lock = threading.Lock()
     watcher = threading.Thread(
-        target=_watch, args=(url, over, saying), name=THREAD_NAME, daemon=True
+        target=_watch, args=(url, over, print_lock), name=THREAD_NAME, daemon=True
     )
     watcher.start()
     try:
         yield
     finally:
-        with saying:  # Let a message in progress finish, and prevent later ones.
+        with print_lock:  # Let a message in progress finish, and prevent later ones.
             over.set()
         watcher.join(ENDS_WITHIN_S)  # A thread that decodes during shutdown crashes Python.
 
 
-def _watch(url: str, over: threading.Event, saying: threading.Lock) -> None:
-    told: tuple[str, ...] = ()
+def _watch(url: str, over: threading.Event, print_lock: threading.Lock) -> None:
+    last_key: tuple[str, ...] = ()
     goal: int | None = None
     pauses = chain(LOOKS_S, repeat(LOOK_AGAIN_S))
     while not over.wait(next(pauses)):
@@ -171,20 +171,20 @@ def _watch(url: str, over: threading.Event, saying: threading.Lock) -> None:
         if health is None:
             continue
         if health.status == "starting":
-            goal, picture = None, STARTING
+            goal, explanation = None, STARTING
         elif goal is None:
-            goal, picture = health.last_id, None
+            goal, explanation = health.last_id, None
         else:
-            picture = _picture(health, goal)
-        if picture is None or picture.key == told:
+            explanation = _explain_wait(health, goal)
+        if explanation is None or explanation.key == last_key:
             continue
-        told = picture.key
-        with saying:
+        last_key = explanation.key
+        with print_lock:
             if not over.is_set():
-                note_open(picture.text)
+                note_open(explanation.text)
 
 
-def _picture(health: replog.NodeStatus, goal: int) -> _Picture | None:
+def _explain_wait(health: replog.NodeStatus, goal: int) -> _Explanation | None:
     """Explain which nodes lack the log up to id `goal`; return None if none does."""
     missing = _lacking(health, goal)
     if not missing:
@@ -193,7 +193,7 @@ def _picture(health: replog.NodeStatus, goal: int) -> _Picture | None:
     is_on_majority = nodes - len(missing) > nodes // 2
     less = " With -w majority it would already be acknowledged." if is_on_majority else ""
     # Do not say "it is stored": that is unconfirmed, and the master's disk may be hung.
-    return _Picture(
+    return _Explanation(
         tuple(f"{one.url} {one.link}" for one in missing),
         f"waiting: not yet on {listed(missing)}. What the master has stored "
         f"{gets_there(missing, health.url)}; Ctrl-C only stops the waiting.{less}",

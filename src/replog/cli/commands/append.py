@@ -179,11 +179,11 @@ def _failed(node: NodeClient, error: replog.ClientError, *, doubt: str) -> Comma
     return InDoubtError(f"{told}; {doubt}", told.code)
 
 
-def _say_again(what: object) -> None:
+def _report_retry(what: object) -> None:
     note_open(f"{what}; retrying with the same key, so the entry is stored only once")
 
 
-def _how_to_see(node: NodeClient, topic: str | None, *, after: int = 0) -> str:
+def _how_to_check(node: NodeClient, topic: str | None, *, after: int = 0) -> str:
     """Return a command that shows whether an unacknowledged entry was stored.
 
     Args:
@@ -232,7 +232,7 @@ def _append_one(
     started = time.monotonic()
     # Explain long waits for other nodes. After a short timeout, the response explains itself.
     may_wait_long = w != 1 and (timeout is None or timeout >= EXPLAIN_TIMEOUT_S_MIN)
-    node.on_retry = _say_again
+    node.on_retry = _report_retry
 
     def send() -> replog.Appended:
         with explained(node.url) if may_wait_long else nullcontext():
@@ -274,7 +274,7 @@ def _append_one(
 def _what_to_do(node: NodeClient, key: str | None, topic: str | None) -> str:
     """Return advice for an append whose outcome is unknown."""
     if key is None:
-        return _how_to_see(node, topic)
+        return _how_to_check(node, topic)
     return f'append it again with --key "{key}"{at_url(node.url)}: it is stored only once'
 
 
@@ -412,7 +412,7 @@ class Lines:
 
     def _lost(self, error: replog.ClientError) -> None:
         self._progress.end()
-        _say_again(f"{_span(self._lines + 1, self._under_way)}: {error}")
+        _report_retry(f"{_span(self._lines + 1, self._under_way)}: {error}")
 
     def _explained(self, error: CommandError | replog.ClientError) -> CommandError:
         """Return the error with the affected lines, and how to resume after the stored ones.
@@ -437,9 +437,9 @@ class Lines:
             text = text.replace(f"In entry {line}: ", "", 1)
         self._under_way = 0
         text = f"{where}: {text}\n  {self._stored_so_far()}"
-        return CommandError(text + self._how_to_go_on(encoding), failed.code)
+        return CommandError(text + self._how_to_resume(encoding), failed.code)
 
-    def _how_to_go_on(self, encoding: str | None) -> str:
+    def _how_to_resume(self, encoding: str | None) -> str:
         """Return the command that appends the remaining lines, converting them if needed."""
         steps = [f"tail -n +{self._lines + 1}"] if self._lines else []
         if encoding is not None:
@@ -462,7 +462,7 @@ class Lines:
             return known
         verb = "was" if self._under_way == 1 else "were"
         doubt = f"{_span(self._lines + 1, self._under_way)} {verb} already sent and may be stored"
-        return f"{known}; {doubt}: {_how_to_see(self._node, self._topic, after=self._last_id)}"
+        return f"{known}; {doubt}: {_how_to_check(self._node, self._topic, after=self._last_id)}"
 
     def _summary(self) -> None:
         took_s = time.monotonic() - self._started

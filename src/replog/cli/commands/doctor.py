@@ -87,7 +87,7 @@ def doctor(
         _print(members, found, findings, form)
     if differing or any(finding.is_damage for finding in findings):
         raise typer.Exit(ExitCode.VERIFICATION_FAILED)
-    if not _is_well(found, findings):
+    if not _is_healthy(found, findings):
         raise typer.Exit(ExitCode.ENVIRONMENT)
 
 
@@ -127,14 +127,14 @@ def _print(
     for finding in findings:
         sign = style.red("✗") if finding.is_damage else style.yellow("!")
         print(f"{sign} {finding.url}: {finding.text}\n  {finding.advice}", file=stream)
-    if _is_well(found, findings):
+    if _is_healthy(found, findings):
         compared = sum(member.is_there for member in members)
         nothing = "nothing else" if findings else "nothing"
         what = f"{count(compared, 'node')}, one log, {nothing} to do"
         print(f"{style.green('✓')} {what}", file=stream)
 
 
-def _is_well(found: list[Comparison], findings: list[Finding]) -> bool:
+def _is_healthy(found: list[Comparison], findings: list[Finding]) -> bool:
     is_same = not any(one.is_different or one.is_broken_off for one in found)
     return is_same and all(finding.is_passing for finding in findings)
 
@@ -148,7 +148,7 @@ def _as_json(
     members: list[Member], found: list[Comparison], findings: list[Finding]
 ) -> dict[str, object]:
     return {
-        "ok": _is_well(found, findings),
+        "ok": _is_healthy(found, findings),
         "nodes": [
             {"url": member.url, "reachable": member.is_there, "health": json.loads(member.told)}
             for member in members
@@ -214,7 +214,7 @@ _ADVICE_OF_LINK = {
     "other node's directory and let it refill",
     "refused": "fix the cause; the master reconnects automatically",
 }
-_REIGNS = frozenset({"ok", "no-quorum", "disk-full", "disk-hangs", "out-of-files"})
+_ACTIVE_STATUSES = frozenset({"ok", "no-quorum", "disk-full", "disk-hangs", "out-of-files"})
 """The statuses of a master that assigns the next ids, now or soon."""
 
 _DEPOSED = frozenset({"log-found-elsewhere", "superseded"})
@@ -255,7 +255,7 @@ class Member:
 
     @property
     def is_reigning(self) -> bool:
-        return self.is_master and self.health.status in _REIGNS
+        return self.is_master and self.health.status in _ACTIVE_STATUSES
 
     @property
     def is_deposed(self) -> bool:
@@ -597,7 +597,7 @@ def open_nodes(members: list[Member]) -> Iterator[Finding]:
     """Report the nodes that respond without a token on a non-loopback address."""
     for member in members:
         if member.is_there and not is_loopback(
-            _told_without_token(member.health.url) or "localhost"
+            _host_without_token(member.health.url) or "localhost"
         ):
             text = "authentication is disabled, so anyone who can reach it has full access"
             advice = "enable authentication with --tokens, unless the network is trusted"
@@ -636,7 +636,7 @@ def _consumers_at(member: Member) -> dict[str, replog.Consumer]:
     return {}
 
 
-def _told_without_token(url: str) -> str | None:
+def _host_without_token(url: str) -> str | None:
     """Return a node's client host, queried without a token; None if the node refuses."""
     with suppress(CommandError), NodeClient(url, timeout_s=ANSWER_WITHIN_S, token="") as node:
         match node.ask_object("GET", "/cluster?last=0&self=1"):  # It lists itself first.

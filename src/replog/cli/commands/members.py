@@ -81,20 +81,22 @@ def members(
             f"the node's URL is missing, as in: replog members {change} http://127.0.0.1:8003",
             ExitCode.USAGE,
         )
-    nodes, told = ask_any(url, lambda node: _begin(node.url))
+    nodes, membership = ask_any(url, lambda node: _begin(node.url))
     if change is not None and name is not None:
-        told = _carry_out(nodes, told, change, _spelt(name))
+        membership = _carry_out(nodes, membership, change, _canonical(name))
     if form.is_json:
-        for document in members_of(told.get("nodes")) if output is Format.JSONL else [told]:
+        for document in (
+            members_of(membership.get("nodes")) if output is Format.JSONL else [membership]
+        ):
             print(json.dumps(document, ensure_ascii=False), flush=True)
         return
-    rows = members_of(told.get("nodes"))
+    rows = members_of(membership.get("nodes"))
     is_raw = form is Format.RAW
     cells = (_cells(row, is_raw=is_raw) for row in rows)
     print_table(HEADER, cells, numbers=NUMBERS, has_header=not is_raw)
     sys.stdout.flush()
     voters = sum(row.get("vote") is True for row in rows)
-    if told.get("number") is None:
+    if membership.get("number") is None:
         note("failover is disabled: enable it with `replog serve --failover on`")
     elif voters == 2:
         note("with two voters, appends stop if either one fails: add a third node")
@@ -126,17 +128,17 @@ class _Nodes:
         lost: CommandError | None = None
         for url in self._urls:  # The list grows during the loop.
             try:
-                told = self._ask(url, "GET", PATH)
+                membership = self._ask(url, "GET", PATH)
             except (NoNodeError, InDoubtError) as error:
                 lost = lost or error
                 continue
-            urls = [str(row.get("url")) for row in members_of(told.get("nodes"))]
+            urls = [str(row.get("url")) for row in members_of(membership.get("nodes"))]
             self._urls += [one for one in urls if one not in self._urls]
-            if _master_in(told) is not None:
+            if _master_in(membership) is not None:
                 self._urls.remove(url)
                 self._urls.insert(0, url)
-                return told
-            found = found or told
+                return membership
+            found = found or membership
         if found is None:
             assert lost is not None, "one URL is always known"
             raise lost
@@ -163,7 +165,7 @@ def _begin(url: str) -> tuple[_Nodes, Row]:
     return nodes, nodes.look()
 
 
-def _spelt(name: str) -> str:
+def _canonical(name: str) -> str:
     """Return a URL in canonical form, and a node_id unchanged."""
     try:
         return node_url(name)
@@ -171,7 +173,7 @@ def _spelt(name: str) -> str:
         return name
 
 
-def _carry_out(nodes: _Nodes, told: Row, change: Change, name: str) -> Row:
+def _carry_out(nodes: _Nodes, membership: Row, change: Change, name: str) -> Row:
     """Request a change from each new master until it completes, and return the membership.
 
     Raises:
@@ -180,16 +182,16 @@ def _carry_out(nodes: _Nodes, told: Row, change: Change, name: str) -> Row:
     line = ProgressLine()
     asked: str | None = None
     try:
-        while asked is None or not _is_done(told, change, name):
-            master, row = _master_in(told), _row_of(told, name)
+        while asked is None or not _is_done(membership, change, name):
+            master, row = _master_in(membership), _row_of(membership, name)
             is_joining = change is Change.ADD and row is not None and not row.get("vote")
             if (asked is None or master not in {None, asked}) and not is_joining:
                 nodes.change(change, name)
             else:
-                line.show(partial(_progress, told, change, name))
+                line.show(partial(_progress, membership, change, name))
                 time.sleep(LOOK_EVERY_S)
             asked = master or asked or ""
-            told = nodes.look()
+            membership = nodes.look()
     except KeyboardInterrupt:
         line.end()
         note(f"the change may still complete: `{own_command()} members` shows {name}")
@@ -201,28 +203,28 @@ def _carry_out(nodes: _Nodes, told: Row, change: Change, name: str) -> Row:
         Change.LEAD: "is now the master",
     }
     note(f"{style_of(sys.stderr).green('✓')} {name} {done[change]}")
-    return told
+    return membership
 
 
-def _is_done(told: Row, change: Change, name: str) -> bool:
-    row = _row_of(told, name)
-    if _master_in(told) is None:
+def _is_done(membership: Row, change: Change, name: str) -> bool:
+    row = _row_of(membership, name)
+    if _master_in(membership) is None:
         return False  # A node without a master may have a stale membership.
-    if told.get("committed") is False:
+    if membership.get("committed") is False:
         return False
     if change is Change.REMOVE:
         return row is None
     return row is not None and row.get("vote" if change is Change.ADD else "master") is True
 
 
-def _progress(told: Row, change: Change, name: str) -> str:
-    if _master_in(told) is None:
+def _progress(membership: Row, change: Change, name: str) -> str:
+    if _master_in(membership) is None:
         return "there is no master now: waiting for an election"
     if change is not Change.ADD:
         return (
             f"waiting for {name} to {'leave' if change is Change.REMOVE else 'become the master'}"
         )
-    row = _row_of(told, name)
+    row = _row_of(membership, name)
     if row is None:
         return f"waiting for the master to connect to {name}"
     lag = row.get("lag")
@@ -230,14 +232,14 @@ def _progress(told: Row, change: Change, name: str) -> str:
     return f"{name} is catching up before it becomes a voter:{behind or ' just started'}"
 
 
-def _master_in(told: Row) -> str | None:
+def _master_in(membership: Row) -> str | None:
     """Return the URL of the master; None while there is none."""
-    rows = members_of(told.get("nodes"))
+    rows = members_of(membership.get("nodes"))
     return next((str(row.get("url")) for row in rows if row.get("master")), None)
 
 
-def _row_of(told: Row, name: str) -> Row | None:
+def _row_of(membership: Row, name: str) -> Row | None:
     """Return the row of the node whose URL or node_id is `name`."""
-    rows = members_of(told.get("nodes"))
+    rows = members_of(membership.get("nodes"))
     names = ("url", "peer_url", "node_id")
     return next((row for row in rows if name in [row.get(one) for one in names]), None)

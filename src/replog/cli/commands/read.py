@@ -128,7 +128,7 @@ def get(
     if exact and form is not Format.RAW:
         fail(f"--exact prints only the messages, which conflicts with -o {form}", ExitCode.USAGE)
 
-    where = _Where(
+    where = _Query(
         first,
         last,
         since and moment_of(since),
@@ -147,7 +147,7 @@ def get(
     with printer:
         ask_any(url, lambda node: _read(node, printer, where))
     if not printer.written and where.topic not in {None, "*"}:
-        ask_any(url, partial(_say_if_missing, where.topic))
+        ask_any(url, partial(_warn_if_no_match, where.topic))
 
 
 def _search_text(option: str, text: str | None) -> str | None:
@@ -161,14 +161,14 @@ def _is_pattern(topic: str | None) -> bool:
     return topic is not None and topic.endswith("*")
 
 
-def _say_if_missing(topic: str, node: NodeClient) -> None:
+def _warn_if_no_match(topic: str, node: NodeClient) -> None:
     """Point out a filter that matches nothing in the whole log, because it may be a typo."""
     if not list(node.client.read(last=1, topic=topic)):
         note(f'no entry has the topic "{printable(topic)}"; `{own_command()} topics` lists all')
 
 
 @dataclass(frozen=True)
-class _Where:
+class _Query:
     """The range and filters of a `get` command."""
 
     first: str | None
@@ -187,7 +187,7 @@ class _Where:
         return of_topic(self.topic) + "".join(options)
 
 
-def _read(node: NodeClient, printer: Printer, where: _Where) -> None:
+def _read(node: NodeClient, printer: Printer, where: _Query) -> None:
     """Print committed entries, resuming after a lost connection while that makes progress.
 
     Raises:
@@ -236,7 +236,7 @@ def moment_of(since: str) -> str:
     return time_text(since)
 
 
-_PLACE = re.compile(r"start|now|-?[1-9][0-9]{0,14}|[1-9][0-9]{0,14}-[0-9a-f]{8}")
+_START_POSITION = re.compile(r"start|now|-?[1-9][0-9]{0,14}|[1-9][0-9]{0,14}-[0-9a-f]{8}")
 
 
 def tail(
@@ -273,7 +273,7 @@ def tail(
     If the node restarts, the command reports it on stderr and resumes after the last entry, with
     no gaps or duplicates. On a terminal, it prints the cursor to resume from when it exits.
     """
-    if not _PLACE.fullmatch(place):
+    if not _START_POSITION.fullmatch(place):
         expected = "start, now, an id, a cursor such as 43-1f3a9c2b, or -10"
         fail(f'--from: got "{place}", expected {expected}', ExitCode.USAGE)
     topic = parse_topic(topic, may_be_all=True)
@@ -300,14 +300,14 @@ def _follow(node: NodeClient, printer: Printer, *, place: str, topic: str | None
     """Print entries starting at the cursor `place`, until the printer reaches its limit."""
     from replog.client.clients import lists_of
 
-    def say_lost(error: replog.ClientError) -> None:
+    def report_disconnect(error: replog.ClientError) -> None:
         if printer.written:
             lost = f"the connection to {node.url} ended"
             note_open(f"{lost}; reconnecting to resume after entry {printer.last_id}")
         else:
             note_open(f"{error}; trying again")
 
-    node.on_retry = say_lost
+    node.on_retry = report_disconnect
     following = node.client.calls.follow(
         _first(node, place, topic), topic=topic, details=printer.has_details
     )
@@ -317,7 +317,7 @@ def _follow(node: NodeClient, printer: Printer, *, place: str, topic: str | None
             if printer.is_full:
                 break
             if some:
-                node.on_retry = say_lost
+                node.on_retry = report_disconnect
             else:  # Nothing was printed yet, so say that the connection works.
                 require_reader()
 

@@ -46,7 +46,7 @@ LOOK_EVERY_S = 5.0
 HAND_OVER_WITHIN_S = 0.3
 """An election takes about 20 ms. The limit matters when all nodes stop, so none can take over."""
 
-FILES_BESIDE = 1024
+EXTRA_OPEN_FILES = 1024
 """File descriptors for reads, segments and links, on top of subscribers and waiting appends."""
 
 GC_THRESHOLDS = (700, 10, 100)
@@ -82,7 +82,7 @@ def run(settings: Settings, *, parent: Parent) -> NoReturn:
         ReplogError: the node could not start.
     """
     waiting_max = settings.waiting_appends_max * (1 + len(settings.secondaries))
-    allow_open_files(settings.followers_max + waiting_max + FILES_BESIDE)
+    allow_open_files(settings.followers_max + waiting_max + EXTRA_OPEN_FILES)
     write_in_background(
         lambda lines: _log.warning(
             "%s dropped here because the output was not being read", count(lines, "line")
@@ -109,7 +109,7 @@ def run(settings: Settings, *, parent: Parent) -> NoReturn:
         _log.warning("%s", warning)
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         if parent.until_stdin_ends:
-            Thread(target=_heed_parent, args=(runner.get_loop(),), daemon=True).start()
+            Thread(target=_watch_parent, args=(runner.get_loop(),), daemon=True).start()
         has_failed = runner.run(_serve(settings, parent))
         # Skip the shutdown of the loop and the interpreter. Both wait for threads, which may be
         # stuck in a DNS lookup or on a hung disk. The log is already closed.
@@ -159,7 +159,7 @@ async def _serve(settings: Settings, parent: Parent) -> bool:
     handing_over = asyncio.create_task(end_when_told())
     watching = asyncio.create_task(_watch(changed, access, certificate))
     for task in (ending, handing_over, watching):
-        task.add_done_callback(_tell_defect)
+        task.add_done_callback(_log_task_error)
     try:
         app = create_app(
             node,
@@ -237,10 +237,10 @@ async def _start(settings: Settings, access: Access) -> Node:
         raise with_way_out(error, settings) from error
 
 
-def _tell_defect(task: asyncio.Task[None]) -> None:
+def _log_task_error(task: asyncio.Task[None]) -> None:
     """Log a background task's exception, because the process exits before asyncio would."""
-    if not task.cancelled() and (defect := task.exception()) is not None:
-        _log.error("internal error", exc_info=defect)
+    if not task.cancelled() and (error := task.exception()) is not None:
+        _log.error("internal error", exc_info=error)
 
 
 async def _stop_when_fatal(fatal: asyncio.Event, stop: asyncio.Event) -> None:
@@ -248,7 +248,7 @@ async def _stop_when_fatal(fatal: asyncio.Event, stop: asyncio.Event) -> None:
     stop.set()
 
 
-def _heed_parent(loop: asyncio.AbstractEventLoop) -> None:
+def _watch_parent(loop: asyncio.AbstractEventLoop) -> None:
     """Stop the node when stdin ends, because the parent closed it or died.
 
     Until then, each line on stdin lists the peers that the lesson has partitioned this node from.
@@ -300,15 +300,16 @@ def with_way_out(error: StorageError, settings: Settings) -> StorageError:
     directory = settings.data_dir
     if isinstance(error, DirectoryLockedError) or not _holds_segments(directory):
         return error
-    fault = _fault_of_identity(directory)
+    fault = _state_file_problem(directory)
     if not fault:
         return error
     return StorageError(
-        f"{directory} holds segments of a log, but its {STATE_NAME} {fault}. {_way_out(settings)}"
+        f"{directory} holds segments of a log, but its {STATE_NAME} {fault}. "
+        f"{_recovery_advice(settings)}"
     )
 
 
-def _fault_of_identity(directory: str) -> str:
+def _state_file_problem(directory: str) -> str:
     """Return what is wrong with node.json; "" if it has a log id or a newer format."""
     try:
         state = load_node_state(PosixFilesystem(), os.path.join(directory, STATE_NAME))
@@ -329,7 +330,7 @@ def _holds_segments(directory: str) -> bool:
         return False
 
 
-def _way_out(settings: Settings) -> str:
+def _recovery_advice(settings: Settings) -> str:
     """Return recovery advice. A master must not start a new log while others have the old one."""
     if settings.role == "secondary":
         return (

@@ -248,7 +248,7 @@ RESTART_AFTER_S = (5.0, 10.0, 20.0)
 """The delays before restarting a crashed node, long enough to watch a failover. A node that crashes
 again within its delay gets the next one, and after the last it must be restarted by hand."""
 WITHOUT_MASTER = "until then, appends are rejected after a few seconds and reads continue"
-FAILOVER_TAKES = 3
+FAILOVER_NODES_MIN = 3
 """The minimum number of nodes for failover. With two, losing either one stops appends."""
 STOP_WITHIN_S = 0.85
 """A node allows 0.4 s for streams, 0.2 s for links and 0.2 s for its disk, and the cluster should
@@ -394,7 +394,7 @@ class Supervisor:
                 await working
             await self._end_all()
         print(f"stopped · data is in {self._data_dir}")
-        self._say_running()
+        self._report_running()
         return ExitCode.OK
 
     async def _start_and_watch(self) -> int:
@@ -427,10 +427,10 @@ class Supervisor:
             for task in (*ends, *teaching):
                 task.cancel()
         note("replog: all nodes that this command started have exited")
-        self._say_running()
+        self._report_running()
         return ExitCode.ENVIRONMENT
 
-    def _say_running(self) -> None:
+    def _report_running(self) -> None:
         """List the nodes that were restarted by hand, because this command does not stop them."""
         running = running_locks(self._nodes)
         if running:
@@ -524,7 +524,7 @@ class Supervisor:
             began = time.monotonic()
             status = await self._processes[node.name].wait()
             if node.name not in self._missing:
-                self._missing[node.name] = asyncio.create_task(self._say_return(node))
+                self._missing[node.name] = asyncio.create_task(self._report_return(node))
             if deaths and time.monotonic() - began > RESTART_AFTER_S[deaths - 1]:
                 deaths = 0
             if node.name in self._returns:
@@ -534,7 +534,7 @@ class Supervisor:
                 await self._pause(node, status, RESTART_AFTER_S[deaths])
                 deaths += 1
             else:
-                self._say_end(node, status)
+                self._report_exit(node, status)
                 return
             try:
                 self._listeners |= listen([node], self._command(port="PORT"))
@@ -549,10 +549,10 @@ class Supervisor:
         left = len(self._nodes) - len(self._missing)
         takes_appends = 2 * left > len(self._nodes) if self._has_failover else node.role != "master"
         then = "" if takes_appends else f"; {WITHOUT_MASTER}"
-        note(f"{_death(node, status)}, and is started again in {seconds:.0f} s{then}")
+        note(f"{_describe_exit(node, status)}, and is started again in {seconds:.0f} s{then}")
         await asyncio.sleep(seconds)
 
-    async def _say_return(self, node: PlannedNode) -> None:
+    async def _report_return(self, node: PlannedNode) -> None:
         """Report when a stopped node is back and caught up, however it was restarted."""
         has_all = False
         while not has_all:
@@ -581,7 +581,7 @@ class Supervisor:
         while True:
             roles = await self._roles()
             is_enabled = self._has_failover or self._failover != "off"
-            is_waiting = is_enabled and len(self._nodes) >= FAILOVER_TAKES
+            is_waiting = is_enabled and len(self._nodes) >= FAILOVER_NODES_MIN
             if is_waiting:
                 answers = [await request(node.port, "GET", "/health") for node in self._nodes]
                 is_waiting = not can_fail_over([health for _, health in answers])
@@ -594,8 +594,8 @@ class Supervisor:
                 return roles
             await asyncio.sleep(POLL_INTERVAL_S)
 
-    def _say_end(self, node: PlannedNode, status: int) -> None:
-        what = _death(node, status)
+    def _report_exit(self, node: PlannedNode, status: int) -> None:
+        what = _describe_exit(node, status)
         if self._is_ready:
             again = f"Start it again, in another terminal, with:\n    {node.command_for_people()}"
             note(f"{what}. {again}")
@@ -627,7 +627,7 @@ class Supervisor:
         rows = [(roles.get(node.name, "-"), node.url, node.data_dir) for node in nodes]
         url = nodes[0].url
         print_table(("ROLE", "URL", "DATA"), rows)
-        if not self._has_failover and len(nodes) >= FAILOVER_TAKES:
+        if not self._has_failover and len(nodes) >= FAILOVER_NODES_MIN:
             again = self._command(failover="on")
             print(f"while the master is down, appends are refused; failover:  {again}")
         page = f"{url}/console"
@@ -726,7 +726,7 @@ def parse_log_record(line: str) -> LogRecord | None:
     return LogRecord(level, fields.get("event"), text)
 
 
-def _death(node: PlannedNode, status: int) -> str:
+def _describe_exit(node: PlannedNode, status: int) -> str:
     how = f"ended with exit status {status}" if status else "was stopped"
     if status < 0:
         how = f"was ended by {_name(-status)}"
