@@ -1,7 +1,4 @@
-"""Run seeds of the simulator: `python -m tests.simulator --seed N --trace` repeats one.
-
-SHELL.
-"""
+"""Run simulator seeds. `python -m tests.simulator --seed N --trace` replays one seed."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the world does to a cluster, by name: `profile.ACTIONS` says how often.
+"""The actions that the simulator applies to a cluster, weighted by `profile.ACTIONS`.
 
 PURE.
 """
@@ -21,7 +21,7 @@ QUIET = frozenset({"append", "burst", "read", "ask again", "receipt"})
 
 
 def act(world: World) -> None:
-    """Let one thing happen, chosen by the profile's weights."""
+    """Perform one random action, chosen by the profile's weights."""
     [name] = world.random.choices(world.action_names, cum_weights=world.action_weights)
     node = world.random.choice(world.nodes)
     if name not in QUIET:
@@ -30,7 +30,7 @@ def act(world: World) -> None:
 
 
 def append(world: World, _: SimNode) -> None:
-    """Mostly without a key; sometimes several want to follow on the same entry."""
+    """Send an append, usually without a key. Sometimes several race for the same position."""
     random = world.random
     clients = world.clients
     concern, timeout = terms(random)
@@ -49,7 +49,7 @@ def append(world: World, _: SimNode) -> None:
 
 
 def expected_end(world: World) -> int:
-    """Return what a client takes for the end of the log: mostly what it could have read."""
+    """Return the last id that a client expects, which is usually one that it could have read."""
     committed = world.judge.committed_id
     return world.random.choice((committed, committed, committed, committed + 1, committed // 2))
 
@@ -62,7 +62,7 @@ def receipt(world: World, _: SimNode) -> None:
 
 
 def read(world: World, node: SimNode) -> None:
-    """Half of them take what there is, the others want it fresh."""
+    """Send a read. Half of the reads accept any state, and the others require freshness."""
     random = world.random
     if random.random() < 0.5:
         world.clients.read(node)
@@ -102,7 +102,7 @@ def pause(world: World, node: SimNode) -> None:
 
 
 def lose_power_in_sync(world: World, node: SimNode) -> None:
-    """Mostly at the master: that is where others can be ahead afterwards."""
+    """Cut the power during a sync, usually on the master, so that others may be ahead of it."""
     chosen = world.master if world.random.random() < 0.7 else node
     world.faults.lose_power_in_sync(chosen)
 
@@ -133,7 +133,7 @@ def repeat(world: World, node: SimNode) -> None:
 
 
 def isolate(world: World, node: SimNode) -> None:
-    """Nobody hears the master, and it hears nobody."""
+    """Partition the master from all other nodes in both directions."""
     world.count("isolated master")
     for other in world.secondaries:
         world.network.pause(world.master.name, other.name)

@@ -1,4 +1,4 @@
-"""Virtual time: what is due, in order, one callback at a time.
+"""A virtual clock that runs scheduled callbacks in order, one at a time.
 
 PURE.
 """
@@ -16,7 +16,7 @@ CALLBACKS_MAX = 200_000
 
 
 def seconds(value: float) -> int:
-    """Return `value` seconds in units."""
+    """Convert seconds to clock units."""
     return int(value * UNITS_PER_SECOND)
 
 
@@ -34,7 +34,7 @@ class Clock:
         heappush(self._due, (self.now + delay if delay > 0 else self.now, self._set, callback))
 
     def run_until(self, time: int) -> None:
-        """Let everything happen that is due up to `time`, which is now then."""
+        """Run every callback that is due by `time`, then set the clock to `time`."""
         due = self._due
         while due and due[0][0] <= time:
             self.run_next()

@@ -1,4 +1,4 @@
-"""The one source of chance of a history: Python's generator, with the bounds drawn faster.
+"""The only source of randomness in a simulation.
 
 PURE.
 """
@@ -9,7 +9,7 @@ from random import Random
 
 
 class Dice(Random):
-    """Gives the same numbers as `Random` does; a history draws thousands of them."""
+    """A faster `Random` that produces the same numbers."""
 
     def randint(self, a: int, b: int) -> int:
         width = b - a + 1

@@ -1,12 +1,13 @@
-"""A disk in memory that loses exactly what a real one may lose.
+"""An in-memory disk that can lose exactly what a real disk can lose.
 
-PURE. It implements the protocols of `replog.storage.files` over two images: the page
-cache, which every call sees and which outlives a killed process, and the durable image,
-which is all that outlives a power loss. Between the two stand the calls that no sync has
-covered yet. At a power loss each of them is kept, lost or torn at any byte, in any
-combination; each created, renamed or removed name is kept or lost, unless its directory
-was synced. A failed fdatasync marks its pages clean: the next one succeeds and the data is
-gone (Rebello et al. 2020).
+PURE.
+
+It implements the protocols of `replog.storage.files` over two images. The page cache is visible to
+every call and survives a killed process. Only the durable image survives a power loss.
+
+At a power loss, each unsynced write is independently kept, lost or torn at any byte. Each created,
+renamed or removed name is kept or lost, unless its directory was synced. A failed fdatasync marks
+its pages clean, so the next one succeeds although the data is gone (Rebello et al. 2020).
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ from tests.simulator.images import (
 
 
 class NodeDied(BaseException):
-    """The process or its machine ended inside a call: no handler of the code may see it."""
+    """The process or machine died inside a call. The code under test must not catch this."""
 
 
 class SimFilesystem:
@@ -182,14 +183,14 @@ class SimFilesystem:
     # --- faults -------------------------------------------------------------------------
 
     def end_process(self) -> None:
-        """Kill -9: the open files and locks go, the page cache stays."""
+        """Simulate `kill -9`: release open files and locks, and keep the page cache."""
         self.process += 1
         self.calls_to_death = None
         for inode in inodes(self.root):
             inode.is_locked = False
 
     def lose_power(self) -> None:
-        """Leave the durable image, and of every unsynced change all, nothing or a part."""
+        """Keep the durable image, plus all, part or none of each unsynced change."""
         self.end_process()
         self.is_full = False
         self.syncs_to_fail = self.writes_to_fail = 0
@@ -206,26 +207,26 @@ class SimFilesystem:
         self.keeps_unsynced = None
 
     def write_back(self) -> None:
-        """Let the kernel write back what it likes, as it may at any time."""
+        """Write back a random part of the page cache, as the kernel may at any time."""
         for inode in inodes(self.root):
             while inode.unsynced and self._random.random() < 0.7:
                 self._make_durable(inode, inode.unsynced.pop(0))
 
     def settle(self) -> None:
-        """Let the kernel write back everything, names too, in its own good time."""
+        """Write back all unsynced changes, including directory entries."""
         for directory in directories(self.root):
             self._keep_names(directory)
         for inode in inodes(self.root):
             self._write_all(inode)
 
     def drop_clean_pages(self) -> None:
-        """Let the kernel forget clean pages: what a failed sync left clean is gone now."""
+        """Evict clean pages, which loses the data that a failed sync marked as clean."""
         for inode in inodes(self.root):
             if not inode.unsynced:
                 inode.cached = bytearray(inode.durable)
 
     def flip_bit(self, path: str, offset: int, bit: int) -> None:
-        """Rot: one bit of a file turns over, on disk and so for every later read."""
+        """Flip one bit of a file, both on disk and in the page cache."""
         inode = self.find(path)
         assert isinstance(inode, Inode), path
         for image in (inode.durable, inode.cached):
@@ -236,7 +237,7 @@ class SimFilesystem:
         self.count("bit flip")
 
     def lose_end(self, directory: str, name: str, size: int) -> None:
-        """A file is `size` bytes long from now on, and those that follow it are gone."""
+        """Truncate a file to `size` bytes and remove the files that follow it."""
         names, file = self.find(directory), self.find(f"{directory}/{name}")
         assert isinstance(names, Directory)
         assert isinstance(file, Inode)
@@ -250,7 +251,7 @@ class SimFilesystem:
         self.count("lost end of a log")
 
     def lose_file(self, directory: str, name: str) -> None:
-        """Somebody removes a file, for good."""
+        """Remove a file durably."""
         names = self.find(directory)
         assert isinstance(names, Directory)
         del names.durable[name]
@@ -258,7 +259,7 @@ class SimFilesystem:
         self.durable_changes += 1
 
     def replace(self, content: Directory) -> None:
-        """A new disk in the place of this one, empty or with what a backup held."""
+        """Replace the disk with an empty one or with the contents of a backup."""
         self.end_process()
         self.root = content
         self.durable_changes += 1
@@ -353,7 +354,7 @@ class SimFilesystem:
         return False
 
     def _settle(self, inode: Inode) -> None:
-        """Bring some of the unsynced changes to disk: whole, torn, or not at all."""
+        """Apply each unsynced change to the durable image completely, partly or not at all."""
         if not inode.unsynced:
             return
         likely_kept = self.keeps_unsynced

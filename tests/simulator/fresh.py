@@ -1,6 +1,8 @@
-"""The judge of freshness: a read shows what its client asked it to show (P4).
+"""Checks that each read is as fresh as its client requested (P4).
 
-PURE. Time is that of the simulated world: no clock of a node is believed.
+PURE.
+
+The checker uses the simulator's time and trusts no node's clock.
 """
 
 from __future__ import annotations
@@ -16,7 +18,7 @@ from tests.simulator.requests import Read
 
 @dataclass(slots=True)
 class FreshJudge:
-    """What was committed when, and whether answers are as fresh as they say.
+    """Records commit times and checks the freshness of responses against them.
 
     Attributes:
         drift: how far a node's clock may be from the world's, per mille.
@@ -31,26 +33,26 @@ class FreshJudge:
         self._ids.append(committed_id)
 
     def contest_ended(self, *, since: int, now: int) -> None:
-        """Two masters ran from `since` to `now`, and one knew nothing of the other's commits.
+        """Record that two masters ran from `since` to `now`, one unaware of the other's commits.
 
-        Who followed it was level with its master all the same, and says so afterwards: what
-        was committed meanwhile is known to be so from now on.
+        Followers of the stale master correctly report that they were caught up with it. Commits
+        from that period therefore count as made at `now`.
         """
         first = bisect_left(self._times, since)
         self._times[first:] = [now] * (len(self._times) - first)
 
     def master_restored(self, *, to_id: int, now: int) -> None:
-        """The master knew until now no more than its backup, nor did who was level with it."""
+        """Record that the master, and nodes caught up with it, knew only the backup until now."""
         first = bisect_right(self._ids, to_id)
         self._times[first:] = [now] * (len(self._times) - first)
 
     def committed_at(self, now: int, *, ticks_ago: int) -> int:
-        """Return what was committed so long ago, and a tick: a node knows no part of one."""
+        """Return what was committed that long ago, allowing one tick for clock granularity."""
         time = now - self._at_most((ticks_ago + 1) * UNITS_PER_TICK)
         return self._ids[max(bisect_right(self._times, time) - 1, 0)]
 
     def _at_most(self, units: int) -> int:
-        """Return how long what a node takes for `units` may have been."""
+        """Return the longest real duration that a node may measure as `units`."""
         return units + units * self.drift // 990
 
     def answered(

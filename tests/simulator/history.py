@@ -1,4 +1,4 @@
-"""One history: a seed's worth of appends, reads and faults, then peace, then the reckoning.
+"""One simulation run: a seed's appends, reads and faults, then recovery and final checks.
 
 PURE.
 """
@@ -26,7 +26,7 @@ RETRY = seconds(0.5)
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """What a history was: its counts, and the hash of its trace where there is one."""
+    """The event counts of a run, and the hash of its trace if it was traced."""
 
     seed: int
     steps: int
@@ -42,11 +42,11 @@ def run(
     is_capped: bool = True,
     trace: Trace | None = None,
 ) -> Outcome:
-    """Run one history; where it `is_capped`, no fault takes the last copy of anything.
+    """Run one history. If `is_capped`, no fault destroys the last copy of any entry.
 
     Raises:
-        AssertionError: a promise was broken, or the code met what it says cannot be; its
-            note is the command that repeats it.
+        AssertionError: A guarantee or an internal assertion failed. The exception's note contains
+            the command that replays the history.
     """
     try:
         world = _live(seed, steps=steps, focus=focus, is_capped=is_capped, trace=trace)
@@ -89,7 +89,7 @@ def _live(
 
 
 def _look_round(world: World) -> None:
-    """Let who is left meet once more, and read everywhere: nothing wrong is shown."""
+    """Reconnect the surviving nodes and check that none of them serves wrong data."""
     world.calm()
     for _ in range(4):
         world.run_for(seconds(2.0))
@@ -99,7 +99,7 @@ def _look_round(world: World) -> None:
 
 
 def _reckon(world: World) -> None:
-    """Stop all faults: soon everything is answered, everywhere and equal (P9)."""
+    """Stop all faults, and check that requests finish and the logs converge (P9)."""
     world.calm()
     deadline = world.clock.now + PEACE
     append: Append | None = None
@@ -116,7 +116,7 @@ def _reckon(world: World) -> None:
 
 
 def _ask_again(world: World) -> None:
-    """Some who want something stored once ask for it, whatever they were told before."""
+    """Retry some keyed appends, regardless of their earlier responses."""
     wishes = world.clients.wishes
     adopted = [wish for wish in wishes.all if wishes.is_adopted(wish)]
     asking = world.random.sample(tuple(wishes.all), min(2, len(wishes.all)))
@@ -125,7 +125,7 @@ def _ask_again(world: World) -> None:
 
 
 def _read_fresh(world: World, deadline: int) -> None:
-    """Every node can show what is committed now, and say so."""
+    """Check that every node can serve a fresh read of the committed log."""
     reads: dict[str, Read | None] = {node.name: None for node in world.nodes}
     while not all(read is not None and _is_met(read) for read in reads.values()):
         is_late = [name for name, read in reads.items() if _is_over(world, read)]
@@ -141,7 +141,7 @@ def _is_met(read: Read) -> bool:
 
 
 def _is_over(world: World, read: Read | None) -> bool:
-    """Whether somebody must ask this node anew."""
+    """Whether the request to this node has to be sent again."""
     if read is None or read.answer is not None:
         return read is None or not _is_met(read)
     return read.request not in world.clients.reads
@@ -179,7 +179,7 @@ def _is_equal(world: World) -> bool:
 
 
 def _check_end(world: World) -> None:
-    """Everything that was promised is there, in the bytes of every disk."""
+    """Check the bytes of every disk for all entries that were guaranteed to survive."""
     judge = world.judge
     world.clients.check_all_met()
     contents = set()

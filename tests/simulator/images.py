@@ -1,4 +1,4 @@
-"""Files and directories as a disk has them: what calls see, and what is durable.
+"""The cached and durable images of simulated files and directories.
 
 PURE.
 """
@@ -23,12 +23,12 @@ class Change:
 
 @dataclass(slots=True, eq=False)
 class Inode:
-    """A file. `cached` is what calls see, `durable` what a power loss leaves for sure.
+    """A file. Calls see `cached`, and `durable` is certain to survive a power loss.
 
     Attributes:
-        unsynced: the changes that lead from `durable` to `cached`, oldest first.
-        rewrites: counts the changes of durable bytes that were there already, so that who
-            follows the durable image knows when to read it from the start again.
+        unsynced: The changes that lead from `durable` to `cached`, oldest first.
+        rewrites: The number of changes to existing durable bytes. An incremental reader of the
+            durable image starts again when this changes.
     """
 
     cached: bytearray = field(default_factory=bytearray)
@@ -40,10 +40,10 @@ class Inode:
 
 @dataclass(slots=True, eq=False)
 class NameChange:
-    """One name of a directory got another meaning; `target` None took it away.
+    """A change to one directory entry. A `target` of None removes the entry.
 
-    `needs` is set where a rename took it away: the name that the file has since. A file
-    system may keep both names or the old one, but it loses no renamed file altogether.
+    If a rename removed the entry, `needs` is the file's new name. A file system may keep both names
+    or only the old one, but it never loses a renamed file altogether.
     """
 
     target: Inode | Directory | None
@@ -94,7 +94,7 @@ def apply(image: bytearray, change: Change) -> None:
 
 
 def torn(random: Random, offset: int, data: bytes) -> Sequence[Change]:
-    """Tear a write: a beginning of any length came to disk, or any set of its sectors."""
+    """Tear a write, so that only a prefix or a subset of its sectors reaches the disk."""
     if random.random() < 0.7:
         return [Change(offset, data[: random.randint(0, len(data))])]
     parts = []
@@ -108,7 +108,7 @@ def torn(random: Random, offset: int, data: bytes) -> Sequence[Change]:
 
 
 def durable_copy(directory: Directory) -> Directory:
-    """Return what a backup that is taken now holds, as files of its own."""
+    """Return an independent copy of what a backup would contain now."""
     copy = Directory()
     for name, entry in directory.durable.items():
         if isinstance(entry, Inode):

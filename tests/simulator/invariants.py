@@ -1,12 +1,13 @@
-"""The promises, checked after every step against what really happened on every disk.
+"""Checks the guarantees after every step against the actual contents of every disk.
 
-PURE. The judge sees everything: each batch ever made, each disk's durable image, each
-answer. It shares no state with the nodes and believes none of them.
+PURE.
 
-What "survives" means: what a disk held durably of the committed log stays durable on that
-disk for ever, unless the disk itself was taken away (wiped) or has rotted since. An answer
-at `w` names no nodes, so it must hold for `w` distinct disks at that moment; from then on
-the sentence before keeps it.
+The checker sees every batch, every durable image and every response. It shares no state with the
+nodes and trusts none of them.
+
+Once a part of the committed log is durable on a disk, it must stay durable there unless the disk is
+wiped or corrupted. A response for write concern `w` names no nodes, so `w` distinct disks must hold
+the append at that moment. The first rule then keeps it there.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ _last_id = attrgetter("last_id")
 
 @dataclass(slots=True)
 class Judge:
-    """Everything that happened, and the promises over it.
+    """Records everything that happens and checks the guarantees against it.
 
     Attributes:
         batches: those with entries, each behind the last of them.
@@ -67,7 +68,7 @@ class Judge:
         return self.truth[-1].last_id if self.truth else 0
 
     def is_text(self, lines: bytes | None, last_id: int) -> bool:
-        """Whether `lines` are what a read of the one log gives, up to `last_id`."""
+        """Whether `lines` equal the committed log up to `last_id`."""
         stop = self.text_ends[last_id]
         return lines is not None and len(lines) == stop and self.text.startswith(lines)
 
@@ -101,7 +102,7 @@ class Judge:
             homes.append(batch)
             if message in COMMON:
                 continue
-            # P6 has its own judge: one with a key may come again where the first was lost.
+            # P6 is checked separately, because a keyed message may reappear after it was lost.
             is_alone = len(homes) == 1 or self.keys.is_retried(message)
             if not is_alone:
                 broken("P1", f"{message!r} is in two batches")
@@ -111,7 +112,7 @@ class Judge:
         self.words.written(batch)
 
     def check_disk(self, name: str) -> None:
-        """Look at a disk's durable image: what was committed and durable is still there."""
+        """Check that a disk's durable image still has every committed batch that it once had."""
         record = self.nodes[name]
         if record.kept <= record.view.missing_id:
             record.kept = 0  # it holds nothing of that
@@ -130,7 +131,7 @@ class Judge:
             record.kept = following.last_id
 
     def cut(self, name: str) -> None:
-        """R14: what is taken off a log is in the quarantine, durably."""
+        """Check that data truncated from a log is durably stored in the quarantine (R14)."""
         record = self.nodes[name]
         before = set(record.view.ends.values())
         self.check_disk(name)
@@ -167,7 +168,7 @@ class Judge:
         return found
 
     def _not_shown_yet(self, head: bytes) -> list[FoundBatch]:
-        """Return the batches that lead from the one log to `head`, oldest first."""
+        """Return the batches between the committed log and `head`, oldest first."""
         found: list[FoundBatch] = []
         while head != GENESIS_HASH:
             batch = self.batches.get(head)
@@ -183,10 +184,10 @@ class Judge:
     # --- what is shown ------------------------------------------------------------------
 
     def master_shows(self, name: str, shown_id: int, head: bytes, now: int) -> None:
-        """The master lets readers see up to `shown_id`.
+        """Record that the master has made entries up to `shown_id` visible.
 
-        What is durable there, up to `head`, is committed (R7) and from here on the truth;
-        damage may hide a part of it for a while (R13).
+        Its durable log up to `head` is committed (R7) and becomes the reference for later checks.
+        Damage may hide a part of it for a while (R13).
         """
         record = self.nodes[name]
         head = self.entries_end.get(head, head)
@@ -248,7 +249,7 @@ class Judge:
     def read_answered(
         self, name: str, *, committed_id: int, has_master: bool, floor: int, lines: bytes | None
     ) -> None:
-        """A read goes on: `floor` is what P4 promised when it began; `lines` what it gives."""
+        """Check the `lines` of a read against `floor`, the id that P4 guaranteed at its start."""
         record = self.nodes[name]
         if committed_id > record.shown:
             broken(
@@ -265,7 +266,7 @@ class Judge:
             broken("P5", f"a read of {name} up to {committed_id} differs")
 
     def asked(self, append: Append) -> None:
-        """A client sends this, for the first time or again."""
+        """Record an append request, which may be a retry."""
         self.keys.asked(append)
         self.words.sent(append)
 
@@ -274,10 +275,10 @@ class Judge:
     def append_answered(
         self, append: Append, outcome: AppendOutcome, *, nodes: int, excused: set[str]
     ) -> None:
-        """Check an answer against the disks.
+        """Check an append's response against the disks.
 
-        `excused` are nodes whose disks changed (wiped, rotten) under a link that the
-        master could not know to be gone: their acknowledgement was true.
+        `excused` lists nodes that were wiped or corrupted before the master could know that their
+        link was gone. Their acknowledgements were true when they were sent.
         """
         if append.outcome is not None:
             broken("P3", f"request {append.request} is answered twice")
@@ -317,7 +318,7 @@ class Judge:
     def receipt_answered(
         self, receipt: Receipt, outcome: AppendOutcome, *, master: str, excused: set[str]
     ) -> None:
-        """Somebody asked on how many nodes an entry is, and was told."""
+        """Check a response that says how many nodes hold an entry."""
         if isinstance(outcome, Refused):
             record = self.nodes[master]
             self.check_disk(master)
@@ -361,7 +362,7 @@ class Judge:
         return holders
 
     def pending_answered(self, outcome: Pending, urls: dict[str, str], holders: set[str]) -> None:
-        """`urls` leads from the URLs in the answer to the nodes behind them."""
+        """Check a pending response. `urls` maps the URLs in it to nodes."""
         for url in outcome.acks:
             if urls[url] not in holders:
                 broken("P2", f"{outcome}: {url} does not hold it")
@@ -375,7 +376,7 @@ class Judge:
         append.first_id = first_id
 
     def counts(self, name: str, last_id: int) -> None:
-        """The answer just given counted `name`: P4 holds for reads there from now on."""
+        """Record that the last response counted `name`, so P4 now applies to reads on it."""
         self.nodes[name].floor = max(self.nodes[name].floor, last_id)
 
     # --- equality -----------------------------------------------------------------------

@@ -1,6 +1,8 @@
-"""The judge of keys and conditions: stored once, or not at all (P6).
+"""Checks idempotency keys and conditions: an append is stored at most once (P6).
 
-PURE. It knows every attempt of every client, and the keys in the bytes of the one log.
+PURE.
+
+The checker sees every client attempt and every key in the bytes of the committed log.
 """
 
 from __future__ import annotations
@@ -22,14 +24,14 @@ LOOKED_UP = frozenset(
 
 @dataclass(slots=True)
 class KeyJudge:
-    """What each message was asked for under, and where each key stands.
+    """Tracks the key of each requested message and the position of each key in the log.
 
     Attributes:
-        messages: those of the committed log.
-        window: entries behind the last one in which a key may stand once only.
-        attempts: every append that ever carried a message.
-        key_of: the key of each message that has one.
-        ids_of, key_at: the keys of the committed log, by either side.
+        messages: The messages of the committed log.
+        window: The number of recent entries within which a key must be unique.
+        attempts: Every append that ever carried a message.
+        key_of: The key of each message that has one.
+        ids_of, key_at: The keys of the committed log, indexed by key and by id.
     """
 
     messages: list[bytes]
@@ -43,7 +45,7 @@ class KeyJudge:
     _claims: dict[int, int] = field(default_factory=dict)
 
     def asked(self, append: Append) -> None:
-        """A client sends this, for the first time or again."""
+        """Record an append request, which may be a retry."""
         for message in append.messages:
             self.attempts.setdefault(message, []).append(append)
         for message, key in zip(append.messages, append.keys, strict=False):
@@ -51,11 +53,11 @@ class KeyJudge:
                 self.key_of[message] = key
 
     def is_retried(self, message: bytes) -> bool:
-        """Whether its client has a key, and so may ask again and again."""
+        """Whether the message has a key, which allows its client to retry."""
         return any(attempt.keys for attempt in self.attempts.get(message, ()))
 
     def may_be_stored(self, message: bytes) -> bool:
-        """Whether somebody asked for it who was not told that it is not stored."""
+        """Whether any attempt to append the message was not definitely refused."""
         return any(
             not isinstance(attempt.outcome, Refused) for attempt in self.attempts.get(message, ())
         )
@@ -63,7 +65,7 @@ class KeyJudge:
     # --- the log ------------------------------------------------------------------------
 
     def committed(self, batch: FoundBatch, *, now: int) -> None:
-        """The one log grew by this batch: each key stands in its window once."""
+        """Record a committed batch, and check that each key occurs once in its window."""
         in_batch: dict[str, list[int]] = {}
         for entry_id, key in batch.keys:
             in_batch.setdefault(key, []).append(entry_id)
@@ -108,7 +110,7 @@ class KeyJudge:
                     broken("P6", f"{append} is stored at {entry_id}, but topics end at {unmet}")
 
     def _is_run(self, key: str, first_id: int, last_id: int) -> bool:
-        """Whether somebody gave this key to these entries together."""
+        """Whether a client sent these entries together under this key."""
         messages = tuple(self.messages[first_id - 1 : last_id])
         return any(
             attempt.messages == messages and attempt.keys[0] == attempt.keys[-1] == key
@@ -127,7 +129,7 @@ class KeyJudge:
         )
 
     def ids_in_window(self, append: Append) -> Iterable[int]:
-        """Return the ids in the window where one of the append's keys stands last."""
+        """Return the id of the latest use in the window of each of the append's keys."""
         begins_at = len(self.messages) - self.window + 1
         for key in append.keys:
             ids = self.ids_of.get(key) if key is not None else None
@@ -137,7 +139,7 @@ class KeyJudge:
     # --- answers ------------------------------------------------------------------------
 
     def answered(self, append: Append, outcome: Stored | Pending) -> None:
-        """An append with keys was told its ids: there it stands, with its keys."""
+        """Check that a keyed append is stored, with its keys, at the ids in its response."""
         first_id, last_id = outcome.first_id, outcome.last_id
         append.first_id = first_id
         if append.last_id != last_id:
@@ -161,7 +163,7 @@ class KeyJudge:
             broken("P6", f"{append} was told {outcome}, which stood there before it asked")
 
     def refused(self, append: Append, outcome: Refused) -> None:
-        """An append with keys was refused: for what is in the log, or for what is not."""
+        """Check that the contents of the log justify the refusal of a keyed append."""
         if outcome.reason is RefusalReason.KEY_REUSED:
             key = self.key_at.get(outcome.id or 0)
             if key not in append.keys:
@@ -175,7 +177,7 @@ class KeyJudge:
                 broken("P6", f"{append} was told {outcome}, its keys stand at {ids}")
 
     def _stands_last(self, append: Append) -> bool:
-        """Whether the append is what its keys stand for in the window, and all of that."""
+        """Whether the append's keys refer to exactly this append within the window."""
         places: dict[str, list[int]] = {}
         for place, key in enumerate(append.keys):
             if key is not None:
@@ -193,7 +195,7 @@ class KeyJudge:
         return is_known and len(firsts) == 1 and self.holds(append, firsts.pop())
 
     def expected(self, append: Append, outcome: Stored | Pending | Refused, ends_at: int) -> None:
-        """A conditional append was answered; the log ends durably at `ends_at`."""
+        """Check the response to a conditional append. The durable log ends at `ends_at`."""
         expect = append.expect
         is_refused = isinstance(outcome, Refused)
         if append.conditions:

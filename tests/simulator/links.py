@@ -1,4 +1,4 @@
-"""What a simulated shell keeps of a link.
+"""The per-link state of a simulated node.
 
 PURE.
 """
@@ -14,11 +14,11 @@ from tests.simulator.network import End
 
 @dataclass(slots=True)
 class LinkSeen:
-    """What the shell keeps of one link.
+    """The state that a simulated node keeps for one link.
 
     Attributes:
-        acknowledged: at a master, the last id that counts on this link for now.
-        is_known: the core was told of it; a master takes no links and hears of none.
+        acknowledged: On a master, the last id that currently counts for this link.
+        is_known: Whether the core was told of the link. A master is not told of inbound links.
     """
 
     end: End

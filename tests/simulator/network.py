@@ -1,9 +1,11 @@
-"""Connections between simulated nodes: ordered, and cut, late, paused or refused at will.
+"""Simulated connections that can be cut, delayed, paused or refused.
 
-PURE. One direction of a connection keeps its order, but that signs of life and acknowledgements
-may overtake batches; two connections keep none between them, so a new link can overtake the last
-bytes of an old one. What a cut leaves on its way may still come in after the receiver has learnt of
-the end. A paused direction holds everything, silently: neither end is told.
+PURE.
+
+Each direction of a connection is ordered, except that heartbeats and acknowledgements may overtake
+batches. Separate connections are not ordered, so a new link can overtake the last bytes of an old
+one. Messages in flight may arrive after the receiver has learnt of a disconnect. A paused direction
+holds all messages and notifies neither end.
 """
 
 from __future__ import annotations
@@ -65,14 +67,14 @@ class End:
 
 
 class Network:
-    """All connections, and the weather between the nodes.
+    """All connections, and the network faults between the nodes.
 
     Attributes:
-        paused: (from, to) names between which everything is held.
-        corrupts: batches that are still to arrive with a bit turned over.
-        duplicates: messages that are still to arrive a second time.
-        latency: bounds of one message's way, in clock units.
-        counts: how often each thing happened, for the run's sometimes-assertions.
+        paused: The (from, to) pairs of names whose traffic is held.
+        corrupts: The number of batches still to be delivered with a flipped bit.
+        duplicates: The number of messages still to be delivered twice.
+        latency: The bounds of a message's delay, in clock units.
+        counts: How often each event occurred, for the coverage assertions.
     """
 
     def __init__(self, clock: Clock, random: Random) -> None:
@@ -86,7 +88,7 @@ class Network:
         self.counts: dict[str, int] = {}
 
     def dial(self, dialler: Station, target: Station, secondary: PeerIndex) -> None:
-        """Try to connect; the dialler learns what came of it, some time later."""
+        """Try to connect. The dialling node learns the result after a delay."""
         process = dialler.process
         assert process is not None
 
@@ -108,7 +110,7 @@ class Network:
         self._clock.after(self._delay(), arrive)
 
     def send(self, end: End, message: Message) -> None:
-        """Send from `end`; lost without a word where the connection is over."""
+        """Send a message from `end`. It is silently dropped if the connection has ended."""
         assert end.peer is not None
         if end.is_open:
             message = self._maybe_corrupt(message)
@@ -125,9 +127,9 @@ class Network:
         self._clock.after(self._delay(), lambda: self._tell_closed(end, reason))
 
     def cut(self, first: Station, second: Station) -> bool:
-        """Break the connections between two nodes; say whether there was one.
+        """Break the connections between two nodes, and return whether there were any.
 
-        Of what is on its way a beginning still arrives, each direction for itself.
+        In each direction, a prefix of the messages in flight still arrives.
         """
         found = False
         for end in list(self._ends):
@@ -143,7 +145,7 @@ class Network:
         return found
 
     def process_ended(self, station: Station, *, silently: bool) -> None:
-        """A process is gone: its peers are told, unless the whole machine went silent."""
+        """Notify the peers of a dead process, unless its whole machine went down."""
         for end in list(self._ends):
             assert end.peer is not None
             if end.station is station:
@@ -153,7 +155,7 @@ class Network:
                     self._break(end.peer, "connection reset")
 
     def open_ends(self, station: Station) -> list[End]:
-        """Return the live ends at `station`: opened there, and no close was told to it."""
+        """Return the ends that `station` has opened and still believes to be open."""
         return [
             end
             for end in self._ends
@@ -164,7 +166,7 @@ class Network:
         self.paused.add((source, target))
 
     def resume(self) -> None:
-        """Let everything through again that was held, in its order."""
+        """Deliver all paused messages in order."""
         self.paused.clear()
         for end in list(self._ends):
             for _ in range(len(end.on_its_way)):
@@ -209,7 +211,7 @@ class Network:
         self._clock.after(arrival - self._clock.now, lambda: self._arrive(target))
 
     def _arrive(self, target: End) -> None:
-        """Let the oldest message in, unless its way is paused; late ones are passed on too."""
+        """Deliver the oldest message, even a late one, unless its direction is paused."""
         assert target.peer is not None
         if not target.on_its_way or self._is_paused(target.peer.station, target.station):
             return
@@ -230,7 +232,7 @@ class Network:
         target.station.message_came(target, message)
 
     def _break(self, end: End, reason: str) -> None:
-        """The connection is over for `end`, which learns of it some time later."""
+        """Break the connection at `end`, which is notified after a delay."""
 
         def learn() -> None:
             if end.link is None:
@@ -258,9 +260,9 @@ class Network:
         return self._random.randint(*self.latency)
 
     def _maybe_repeat(self, end: End, message: Message) -> None:
-        """Let it come once more, behind some of what follows it on the connection.
+        """Sometimes deliver a message again, after some later messages on its connection.
 
-        No transport of ours does that; a receiver must bear it all the same (R5).
+        The real transports never do this, but a receiver must tolerate it (R5).
         """
         if not self.duplicates or isinstance(message, Heartbeat):
             return
@@ -275,7 +277,7 @@ class Network:
         self._clock.after(self._random.choice((0, 1, 5)) * self._delay(), again)
 
     def _maybe_corrupt(self, message: Message) -> Message:
-        """Turn a bit of a batch over, as TCP's checksum lets through once in a while."""
+        """Sometimes flip a bit in a batch, like an error that the TCP checksum misses."""
         if not self.corrupts or not isinstance(message, Batches) or not message.payload:
             return message
         self.corrupts -= 1

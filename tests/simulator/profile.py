@@ -1,7 +1,9 @@
-"""What kind of history a seed gives: how fast things are, and what goes wrong how often.
+"""The speeds and fault rates that a seed selects for its history.
 
-PURE. Each history leaves some faults out and stresses others: with all of them at their
-usual rate every history would look the same (swarm testing, Groce et al. 2012).
+PURE.
+
+Each history omits some faults and stresses others. With every fault at its usual rate, all
+histories would look alike (swarm testing, Groce et al. 2012).
 """
 
 from __future__ import annotations
@@ -80,18 +82,18 @@ PEACE_TICK = (500, 3000)
 
 @dataclass(frozen=True, slots=True)
 class Profile:
-    """Drawn once for each seed.
+    """The parameters of one history, drawn once for each seed.
 
     Attributes:
-        actions: weights of what the world does.
-        gap: bounds of the time between two actions, in clock units.
-        latency, write, sync, event, read: bounds of how long those take.
-        tick: bounds between two ticks of a core.
-        restart: bounds of how long a node stays down when nobody cares.
-        key_window: entries behind the last one whose keys a master knows (P6).
-        window: bytes that a node gives for one `Fetch`, and no more: a long log has many.
-        drift: how much faster or slower than the world a node's clock may be, per mille.
-        is_capped: no fault takes the last copy of anything, so that all promises hold.
+        actions: The weight of each action.
+        gap: The bounds of the time between two actions, in clock units.
+        latency, write, sync, event, read: The bounds of each operation's duration.
+        tick: The bounds of the time between two ticks of a core.
+        restart: The bounds of how long a node stays down by default.
+        key_window: The number of recent entries whose keys a master remembers (P6).
+        window: The maximum number of bytes that a node returns for one `Fetch`.
+        drift: How far a node's clock rate may differ from the simulator's, per mille.
+        is_capped: Whether faults spare the last copy, so that all guarantees hold.
     """
 
     secondaries: int
@@ -166,7 +168,7 @@ def draw(
 
 
 def quiet(*, secondaries: int) -> Profile:
-    """Return a profile for a story: everything is quick, and nothing happens by itself."""
+    """Return a profile for scripted scenarios, with short delays and no random actions."""
     return replace(
         draw(Random(0), steps=0),
         secondaries=secondaries,

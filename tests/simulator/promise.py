@@ -1,4 +1,4 @@
-"""Saying that a promise was broken.
+"""Reporting of violated guarantees.
 
 PURE.
 """
@@ -9,9 +9,9 @@ from typing import NoReturn
 
 
 class Violation(AssertionError):
-    """A promise was broken."""
+    """A guarantee was violated."""
 
 
 def broken(name: str, text: str) -> NoReturn:
-    """Raise: `text` says what was promised and what was found."""
+    """Raise `Violation`. `text` states what was expected and what was found."""
     raise Violation(f"{name}: {text}")

@@ -1,4 +1,4 @@
-"""A reader of format 1 that shares no code with the log: what the bytes themselves prove.
+"""An independent reader of storage format 1 that shares no code with the log.
 
 PURE.
 """
@@ -28,7 +28,7 @@ _ENTRY = re.compile(rb'^\{"id":(\d+),"message":("[^\n]*")\}$', re.MULTILINE)
 
 @dataclass(frozen=True, slots=True)
 class FoundBatch:
-    """A batch whose bytes give its hash and follow on the batch before it."""
+    """A batch whose hash is correct and chains to the previous batch."""
 
     first_id: int
     last_id: int
@@ -43,15 +43,12 @@ class FoundBatch:
 
 @lru_cache(1024)
 def scan(data: bytes, *, prev: bytes, last_id: int) -> tuple[FoundBatch, ...]:
-    """Return what `scan_once` does.
-
-    Every node holds the same bytes: one look at them is remembered for all of them.
-    """
+    """Return the result of `scan_once`, cached because all nodes hold the same bytes."""
     return scan_once(data, prev=prev, last_id=last_id)
 
 
 def scan_once(data: bytes, *, prev: bytes, last_id: int) -> tuple[FoundBatch, ...]:
-    """Return the good batches from the beginning on, up to the first bad place or the end."""
+    """Return the valid batches from the start of the data up to the first invalid one."""
     found: list[FoundBatch] = []
     start = 0
     for match in _TRAILER.finditer(data):
@@ -85,7 +82,7 @@ def last_batch(data: bytes, heads: Mapping[int, Collection[bytes]]) -> FoundBatc
 
 
 def _keys(trailer: bytes) -> tuple[tuple[int, str], ...]:
-    """Return the ids that have an idempotency key, with that."""
+    """Return the idempotency key of each entry that has one."""
     if b',"keys":{' not in trailer:
         return ()
     keys = json.loads(trailer)["batch"]["keys"]
@@ -93,7 +90,7 @@ def _keys(trailer: bytes) -> tuple[tuple[int, str], ...]:
 
 
 def _topics(trailer: bytes) -> tuple[tuple[int, str], ...]:
-    """Return the ids that have a topic, with that."""
+    """Return the topic of each entry that has one."""
     if b',"topics":{' not in trailer:
         return ()
     topics = json.loads(trailer)["batch"]["topics"]
@@ -110,7 +107,7 @@ class _FileSeen:
 
 @dataclass(slots=True)
 class DurableView:
-    """What one disk would still prove to hold after a power loss now, read as little as can be.
+    """An incrementally updated view of the batches that would survive a power loss now.
 
     Attributes:
         ends: last id to hash of each good batch with entries, from the first file on, without a
@@ -134,7 +131,7 @@ class DurableView:
         return last is None or len(last.inode.cached) >= last.stop
 
     def refresh(self) -> list[FoundBatch]:
-        """Follow the disk; return the batches that were not seen in it before."""
+        """Update the view from the disk, and return the newly found batches."""
         if self._durable_changes == self.disk.durable_changes:
             return []
         files = self.disk.durable_files(self.directory)

@@ -1,4 +1,4 @@
-"""What the judge keeps of one node.
+"""The checker's per-node state.
 
 PURE.
 """
@@ -13,14 +13,14 @@ from tests.simulator.reader import DurableView
 
 @dataclass(slots=True)
 class NodeRecord:
-    """What the judge keeps of one node.
+    """The state that the checker keeps for one node.
 
     Attributes:
-        kept: the last committed id that this disk once held durably and must hold still.
-        floor: a read here with a live master must show at least this (P4).
-        shown: what readers may see in the present process.
-        shown_before: what they saw before a kill -9, which must be shown again.
-        is_rotten: its disk rotted, and has not been seen whole since.
+        kept: The last committed id that this disk held durably and must still hold.
+        floor: The lowest id that a read here must reach while a master is live (P4).
+        shown: The last id that is visible in the current process.
+        shown_before: The last visible id before a `kill -9`, which must become visible again.
+        is_rotten: Whether the disk was corrupted and has not been seen intact since.
     """
 
     name: str

@@ -1,4 +1,4 @@
-"""What clients of the simulated log ask for, and what they were told.
+"""The requests of simulated clients and their responses.
 
 PURE.
 """
@@ -45,7 +45,7 @@ class Append:
 
 @dataclass(slots=True)
 class Receipt:
-    """A question for the copies of a stored entry (P2)."""
+    """A request for the number of copies of a stored entry (P2)."""
 
     request: int
     id: int
@@ -80,7 +80,7 @@ class Read:
 
 @dataclass(slots=True)
 class Wish:
-    """Something that a client wants stored once: it asks as often as it needs to (P6)."""
+    """A keyed append that its client retries until it is stored exactly once (P6)."""
 
     messages: tuple[bytes, ...]
     keys: tuple[str | None, ...]

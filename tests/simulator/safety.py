@@ -1,8 +1,10 @@
-"""The judge of histories in which the last copy may go: nothing wrong is ever shown.
+"""Checks that no wrong data is served, even in histories that destroy the last copy.
 
-PURE. What is lost beyond the promises cannot be kept. What holds with every disk rotten or
-lying is that a node shows, and gives to readers, nothing but whole batches that some master
-made, in a chain from the beginning of a log, each byte as it was made (P5, P7).
+PURE.
+
+Such histories can lose entries. Even if every disk is corrupt or lies about syncs, a node must
+serve only complete, unmodified batches that a master wrote, chained from the start of a log (P5,
+P7).
 """
 
 from __future__ import annotations
@@ -20,7 +22,7 @@ from tests.simulator.requests import Append, Read, Receipt
 
 
 class _AnyKeys(KeyJudge):
-    """Knows who asked for what; a key may stand anywhere."""
+    """A key checker that records requests but allows a key at any position."""
 
     def answered(self, append: Append, outcome: Stored | Pending) -> None: ...
     def refused(self, append: Append, outcome: Refused) -> None: ...
@@ -37,7 +39,7 @@ class _AnyAge(FreshJudge):
 
 @dataclass(slots=True)
 class SafetyJudge(Judge):
-    """Believes no node, and asks for no copy.
+    """A checker that verifies visible data but does not require any copy to survive.
 
     Attributes:
         heads: the head of what each node shows.
@@ -71,9 +73,10 @@ class SafetyJudge(Judge):
             self._register(batch)
 
     def process_ended(self, name: str, *, lost_power: bool) -> None:
-        """Learn of a batch that its master wrote whole, and did not live to tell of.
+        """Record a batch that a master wrote completely but died before reporting.
 
-        No disk that lies need ever have it durably, where the other judge looks.
+        On a lying disk the batch may never reach the durable image, which the base checker
+        inspects.
         """
         Judge.process_ended(self, name, lost_power=lost_power)
         heads: defaultdict[int, list[bytes]] = defaultdict(list, {0: [GENESIS_HASH]})
@@ -94,7 +97,7 @@ class SafetyJudge(Judge):
         self._shows_genuine(name, committed_id, head)
 
     def _shows_genuine(self, name: str, shown_id: int, head: bytes) -> None:
-        """Unknown heads are no batch that anybody made; half batches are no prefix."""
+        """Check that a node shows only complete batches that some master wrote."""
         ends = {batch.last_id for batch in self.chain(head, 0)}
         if shown_id and shown_id not in ends:
             broken("P5", f"{name} shows {shown_id}, its log has no batch that ends there")

@@ -1,6 +1,8 @@
-"""The reading threads of a simulated node: what other nodes ask of its log.
+"""The reader threads of a simulated node, which serve other nodes' requests for its log.
 
-PURE. It follows `replog.node.executor`.
+PURE.
+
+This module mirrors `replog.node.executor`.
 """
 
 from __future__ import annotations
@@ -90,7 +92,7 @@ class SimReader:
             self.read(effect)
 
     def read(self, effect: ReadEffect) -> None:
-        """Do what a reading thread does; damage that it meets is news for the core."""
+        """Perform a read as a reader thread would, and report any damage to the core."""
         try:
             match effect:
                 case FindHeads():
@@ -134,7 +136,7 @@ class SimReader:
                 self._node.close_link(effect.link, f"the log cannot be read: {error}")
 
     def _looked_up(self, effect: FindHeads, present: tuple[bool, ...]) -> None:
-        """Tell it a moment later: the log may be another one by then."""
+        """Deliver a lookup's result after a delay, during which the log may change."""
         self.tell_damage()
         self._node.deliver(HeadsFound(effect.link, effect.heads, present))
 
@@ -148,7 +150,7 @@ class SimReader:
         self._node.deliver(KeysConfirmed(effect.request, found, is_same, effect.number))
 
     def tell_damage(self) -> None:
-        """Tell the core of damage that any read has found since it was told last (R13)."""
+        """Report newly found damage to the core (R13)."""
         missing = self._log.missing
         if missing != self._told_missing:
             self._told_missing = missing

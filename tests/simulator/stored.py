@@ -1,6 +1,8 @@
-"""Nodes whose masters are elected, over real logs on simulated disks.
+"""Nodes with elected masters that use real logs on simulated disks.
 
-PURE. It follows `replog.node`; the cluster around them, its clients and its promises are those of
+PURE.
+
+The nodes mirror `replog.node`. The cluster, its clients and its checks come from
 `tests.core.harness.raft_world`.
 """
 
@@ -36,7 +38,7 @@ WINDOW = 1000
 
 
 class StoredDisk:
-    """A data directory, read by nobody's code but the tests' own.
+    """A data directory that is inspected with the tests' independent reader.
 
     Attributes:
         lost_end: it lost something, and nobody has opened it since.
@@ -52,7 +54,7 @@ class StoredDisk:
 
     @property
     def log(self) -> list[Batch]:
-        """What a process sees."""
+        """The log as a running process sees it."""
         files = self.files.cached_files(SEGMENTS)
         return [batch for batch, _, _ in _batches((name, file.cached) for name, file in files)]
 
@@ -71,7 +73,7 @@ class StoredDisk:
         return [entry for batch in self.log for entry in batch.entries()]
 
     def holds(self, id_: int, text: bytes) -> bool:
-        """Whether the entry is here for good."""
+        """Whether the entry is durable on this disk."""
         entries = (entry for batch, _, _ in self.durable for entry in batch.entries())
         return any((id_, text) == entry[:2] for entry in entries)
 
@@ -360,7 +362,7 @@ class StoredNode(Node):
         self.disk.files.replace(Directory())
 
     def lose_end(self, batches: int) -> bool:
-        """Cut a file in a batch that the durable mark speaks of: of later ones nobody knows."""
+        """Truncate a file below the durable mark, because a loss above it is undetectable."""
         if (place := self._marked(batches)) is None:
             return False
         self.disk.files.lose_end(SEGMENTS, place[0], place[1] + 1)
@@ -368,7 +370,7 @@ class StoredNode(Node):
         return True
 
     def rot(self, batches: int) -> bool:
-        """Let a bit turn over in a batch that others follow, counted from the end as above."""
+        """Flip a bit in one of the last batches, but not in the very last one."""
         if (place := self._marked(batches + 1)) is None:
             return False
         self.disk.files.flip_bit(f"{SEGMENTS}/{place[0]}", place[1] + 20, 0)
@@ -384,12 +386,12 @@ class StoredNode(Node):
 
 
 def _quoted(messages: tuple[bytes, ...]) -> tuple[bytes, ...]:
-    """Return what clients of the small world send as a log stores it: as JSON."""
+    """Encode a test client's message as JSON, which is how a log stores it."""
     return tuple(b'"%b"' % message for message in messages)
 
 
 class StoredWorld(World):
-    """A cluster of such nodes."""
+    """A cluster of `StoredNode` instances."""
 
     def new_node(self, name: str, *, named: tuple[str, ...]) -> Node:
         return StoredNode(name, named=named, dice=self.random)
@@ -400,12 +402,12 @@ class StoredWorld(World):
         super()._tick(node)
 
     def black_out(self) -> None:
-        """Let the power go everywhere; what ends are lost then is told as a story."""
+        """Cut the power on all nodes, with a scripted loss of log tails."""
         for name in self.members():
             self.stop(name, power=True)
 
     def rot(self, name: str, batches: int) -> bool:
-        """Let a batch in the middle of a log rot while its node is down."""
+        """Corrupt a batch in the middle of a log while its node is down."""
         is_rotten = self.nodes[name].rot(batches)
         if is_rotten:
             self._forget(name)

@@ -1,7 +1,7 @@
-"""What is lost beyond the promises is said, never spread: stories without a judge.
+"""Scripted scenarios in which a loss exceeds the guarantees and must be reported.
 
-With the only copy gone no promise can be kept. What a node must still do is refuse: it
-takes no append that would bury what another node holds, and cuts nothing away there.
+When the only copy is gone, a node must refuse appends that would conflict with another node's
+entries, and must not truncate those entries.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ SEEDS = range(4)
 
 
 class Blind(Judge):
-    """Sees nothing: from here on promises are broken on purpose."""
+    """A checker that checks nothing, for scenarios that break the guarantees on purpose."""
 
     def check_disk(self, name: str) -> None: ...
     def batch_made(
@@ -102,7 +102,7 @@ def link_states(world: World) -> set[LinkState]:
 
 
 def all_diverge(world: World) -> bool:
-    """Whether every link shows it; one is tried again now and then, and is in doubt meanwhile."""
+    """Whether every link is diverged. A link's state is briefly unknown during each retry."""
     for _ in range(20):
         if link_states(world) == {LinkState.DIVERGED}:
             return True
@@ -110,7 +110,7 @@ def all_diverge(world: World) -> bool:
     return False
 
 
-def test_after_an_accepted_loss_who_holds_more_is_called_diverged_and_keeps_it(
+def test_secondary_ahead_of_an_accepted_loss_is_diverged_and_keeps_its_entries(
     world: World,
 ) -> None:
     end(world, world.nodes)
@@ -130,10 +130,10 @@ def test_after_an_accepted_loss_who_holds_more_is_called_diverged_and_keeps_it(
 
 
 @pytest.mark.parametrize("is_rotten", [False, True], ids=["whole", "rotten"])
-def test_what_was_shown_is_not_cut_after_the_note_of_it_was_lost(
+def test_visible_entries_are_not_truncated_after_the_stored_commit_id_is_lost(
     world: World, is_rotten: bool
 ) -> None:
-    """What a secondary knows to be committed stands in its trailers too (R3)."""
+    """A secondary can also recover its commit id from the batch trailers (R3)."""
     end(world, world.nodes)
     name, inode = world.master.disk.cached_files(SEGMENTS)[-1]
     world.master.disk.lose_end(SEGMENTS, name, len(inode.cached) // 2)
@@ -179,8 +179,8 @@ def test_a_wiped_master_that_began_a_log_alone_stops_when_it_meets_the_old_one(
     assert held_by_secondaries(world) == held
 
 
-def test_damage_that_a_repair_brings_to_light_stops_the_master_too(world: World) -> None:
-    """A tail behind a gap is judged when the gap is closed; what only looks torn is cut (R8)."""
+def test_master_stops_when_a_repair_reveals_more_damage(world: World) -> None:
+    """The tail after a gap is checked once the gap is repaired, and may look torn (R8)."""
     end(world, world.secondaries)
     master = world.master
     marks = bytes(dict(master.disk.cached_files("/data"))["marks"].cached)

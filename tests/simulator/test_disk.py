@@ -1,4 +1,4 @@
-"""The simulated disk: equal to the real one without faults, and as treacherous with them."""
+"""The simulated disk behaves like a real one, both with and without faults."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def test_a_write_beyond_the_end_and_a_longer_truncation_leave_zero_bytes(
     file.close()
 
 
-def test_creating_refuses_a_name_that_is_taken_and_opening_one_that_is_not(
+def test_create_fails_for_an_existing_name_and_open_fails_for_a_missing_one(
     disk: tuple[Filesystem, str],
 ) -> None:
     filesystem, root = disk
@@ -97,7 +97,7 @@ def test_names_are_listed_renamed_over_others_and_removed(disk: tuple[Filesystem
         filesystem.list(f"{root}/nowhere")
 
 
-def test_directories_are_made_with_their_parents_once_or_again(
+def test_creating_a_directory_creates_its_parents_and_is_idempotent(
     disk: tuple[Filesystem, str],
 ) -> None:
     filesystem, root = disk
@@ -110,7 +110,7 @@ def test_directories_are_made_with_their_parents_once_or_again(
     assert filesystem.list(f"{root}/x") == ["g", "y"]
 
 
-def test_a_lock_is_held_by_one_until_it_is_closed(disk: tuple[Filesystem, str]) -> None:
+def test_lock_is_exclusive_until_it_is_closed(disk: tuple[Filesystem, str]) -> None:
     filesystem, root = disk
     held = filesystem.lock(f"{root}/lock")
     with pytest.raises(DirectoryLockedError):
@@ -166,7 +166,7 @@ def test_a_synced_file_whose_directory_was_not_synced_may_be_gone() -> None:
     assert outcomes(act) == {b"ab", None}
 
 
-def test_a_rename_comes_to_disk_or_not_and_a_synced_one_for_sure() -> None:
+def test_rename_is_certain_to_survive_a_power_loss_only_after_a_sync() -> None:
     def act(disk: SimFilesystem) -> None:
         for name in ("f", "g"):
             file = disk.open(f"/d/{name}", writable=True, create=True)
@@ -197,7 +197,7 @@ def test_a_renamed_file_is_never_lost_under_both_names() -> None:
         assert disk.exists("/d/f") or disk.exists("/e/f")
 
 
-def test_a_killed_process_leaves_the_page_cache_which_a_power_loss_then_takes() -> None:
+def test_page_cache_survives_a_kill_but_not_a_power_loss() -> None:
     disk = SimFilesystem(Random(3))
     disk.make_directory("/d")
     file = disk.open("/d/f", writable=True, create=True)
@@ -224,7 +224,7 @@ def test_after_a_failed_sync_the_next_one_succeeds_and_the_data_may_be_gone() ->
     assert outcomes(act) >= {b"ab", b"a", b""}
 
 
-def test_a_full_disk_takes_a_part_of_a_write_at_most_and_overwrites_go_on() -> None:
+def test_full_disk_accepts_only_partial_writes_and_overwrites() -> None:
     disk = SimFilesystem(Random(3))
     disk.make_directory("/d")
     file = disk.open("/d/f", writable=True, create=True)
@@ -239,7 +239,7 @@ def test_a_full_disk_takes_a_part_of_a_write_at_most_and_overwrites_go_on() -> N
     file.write_at(4, b"efgh")
 
 
-def test_a_process_dies_inside_the_call_that_it_is_told_to() -> None:
+def test_process_dies_inside_the_configured_call() -> None:
     disk = SimFilesystem(Random(3))
     disk.make_directory("/d")
     file = disk.open("/d/f", writable=True, create=True)

@@ -1,4 +1,4 @@
-"""The simulated network: ordered within a connection, lawless between two."""
+"""The simulated network orders messages within a connection but not across connections."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.simulator.network import End, Network
 
 
 class Host:
-    """A station that writes down what it is told."""
+    """A network station that records what it receives."""
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -67,7 +67,7 @@ def test_messages_of_a_connection_arrive_once_and_in_order() -> None:
         assert pair.secondary.heard == [float(number) for number in range(10)]
 
 
-def test_a_cut_loses_an_end_of_what_is_on_its_way_and_tells_both() -> None:
+def test_cut_drops_a_suffix_of_the_messages_in_flight_and_notifies_both_ends() -> None:
     lost = 0
     for seed in range(20):
         pair = Pair(seed)
@@ -96,7 +96,7 @@ def test_bytes_of_a_dead_link_may_come_in_late() -> None:
     assert late > 0
 
 
-def test_a_pause_holds_everything_one_way_without_a_word() -> None:
+def test_pause_silently_holds_all_messages_in_one_direction() -> None:
     pair = Pair(1)
     pair.dial()
     pair.settle()
@@ -125,7 +125,7 @@ def test_a_dial_is_refused_by_a_node_that_is_down_and_unanswered_behind_a_pause(
     assert pair.master.told == ["refused", "no answer"]
 
 
-def test_a_closed_link_tells_both_ends_after_what_was_sent_before() -> None:
+def test_close_notifies_both_ends_after_earlier_messages_are_delivered() -> None:
     pair = Pair(1)
     pair.dial()
     pair.settle()
@@ -138,7 +138,7 @@ def test_a_closed_link_tells_both_ends_after_what_was_sent_before() -> None:
     assert pair.secondary.told == ["closed by the peer: enough"]
 
 
-def test_a_silent_end_of_a_machine_is_noticed_when_it_is_back_and_asked() -> None:
+def test_silent_machine_failure_is_detected_by_a_send_after_its_restart() -> None:
     pair = Pair(1)
     pair.dial()
     pair.settle()

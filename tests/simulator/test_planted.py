@@ -1,4 +1,4 @@
-"""The tests can see: each planted bug breaks a promise in a history, or fails its test."""
+"""Each planted bug violates a guarantee in some history or fails its named test."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ SEEN_BY_TESTS = [planted for planted in PLANTED if planted.test is not None]
 @pytest.mark.slow
 @pytest.mark.parametrize("planted", SEEN_IN_HISTORIES, ids=lambda planted: planted.name)
 def test_a_planted_bug_is_caught_and_the_code_without_it_passes(planted: Planted) -> None:
-    """The seed that is known to show it comes first: others after a change of the code."""
+    """The known seed is tried first. Other seeds are tried in case the code has changed."""
     seed = caught_by(planted, (planted.seed, *range(planted.within)))
     assert seed is not None, f"not seen in {planted.within} seeds"
     passes_clean(seed, planted.focus)

@@ -60,7 +60,7 @@ def test_the_reader_stops_before_a_flipped_bit() -> None:
         assert len(good) == sum(stop <= offset for stop in stops)
 
 
-def test_the_view_of_a_disk_follows_syncs_and_forgets_what_rots() -> None:
+def test_durable_view_follows_syncs_and_drops_corrupt_batches() -> None:
     data, head = three_batches()
     disk = SimFilesystem(Random(1))
     disk.make_directory("/s")

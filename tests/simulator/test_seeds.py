@@ -1,4 +1,4 @@
-"""Thousands of histories; each failure says the one command that repeats it."""
+"""Runs thousands of histories. Each failure prints the command that replays it."""
 
 from __future__ import annotations
 
@@ -129,13 +129,13 @@ RARE = {
 
 
 @pytest.mark.parametrize("chunk", range(FAST_CHUNKS))
-def test_the_promises_hold_in_the_first_histories(chunk: int) -> None:
+def test_guarantees_hold_in_the_first_histories(chunk: int) -> None:
     for seed in range(chunk * FAST_CHUNK, (chunk + 1) * FAST_CHUNK):
         run_mixed(seed)
 
 
 @pytest.mark.slow
-def test_the_promises_hold_in_many_histories_that_meet_every_fault() -> None:
+def test_guarantees_hold_in_many_histories_that_cover_every_fault() -> None:
     missing = {*SOMETIMES, *STATES} - RARE.keys()
     for seed in SLOW:
         if not missing and seed >= SLOW.start + SLOW_LEAST:
@@ -147,7 +147,7 @@ def test_the_promises_hold_in_many_histories_that_meet_every_fault() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("state", RARE)
-def test_the_rarest_states_are_reached_where_they_are_looked_for(state: str) -> None:
+def test_focused_histories_reach_the_rarest_states(state: str) -> None:
     assert any(run(seed, focus=RARE[state]).counts.get(state) for seed in range(400))
 
 
@@ -176,7 +176,7 @@ def test_a_seed_gives_the_same_history_in_another_process_with_other_hashes(
 def test_the_command_that_a_failing_seed_prints_repeats_its_history_exactly(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Run in this process, so that the bug that was put in is there the second time too."""
+    """The replay runs in this process so that the planted bug is still applied."""
     never_sync_segments(monkeypatch)
     trace, error = first_failure(steps=60, focus="lose power")
     [note] = error.__notes__

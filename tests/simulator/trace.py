@@ -1,4 +1,4 @@
-"""Events and effects as short lines for people.
+"""Formats events and effects as short, readable trace lines.
 
 PURE.
 """

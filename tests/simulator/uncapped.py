@@ -1,7 +1,9 @@
-"""Faults that may take the last copy: no promise of survival holds, and safety must.
+"""Faults that may destroy the last copy, under which only safety is checked.
 
-PURE. They hit any node at any time, several at once, and disks that lie: a sync that reports
-success and did nothing, a write that never reaches the disk.
+PURE.
+
+They hit any node at any time, and several can occur at once. They include lying disks, where a sync
+or a write reports success without reaching the disk.
 """
 
 from __future__ import annotations
@@ -18,7 +20,7 @@ OTHER_FILES = ("/data/marks", "/data/node.json")
 
 
 def rot(world: World, node: SimNode) -> None:
-    """Bits turn over in any file, of whatever nobody else may hold."""
+    """Flip bits in any file, even if it holds the only copy."""
     if node.process is not None:
         world.faults.kill(node)
     paths = [f"{SEGMENTS}/{name}" for name, _ in node.disk.cached_files(SEGMENTS)] * 3
@@ -33,7 +35,7 @@ def rot(world: World, node: SimNode) -> None:
 
 
 def lose_end(world: World, node: SimNode) -> None:
-    """The end of the log is gone, wherever it was known."""
+    """Remove the tail of the log and every record of its length."""
     if node.process is not None:
         world.faults.kill(node)
     files = node.disk.cached_files(SEGMENTS)
@@ -45,7 +47,7 @@ def lose_end(world: World, node: SimNode) -> None:
 
 
 def lie(world: World, node: SimNode) -> None:
-    """This disk says "synced" and does nothing, once, some times or from now on."""
+    """Make a disk ignore syncs and report success once, several times or permanently."""
     node.disk.syncs_to_lie = world.random.choice((1, 3, 1000))
     world.judge.rotted(node.name)
 

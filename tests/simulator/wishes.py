@@ -1,4 +1,4 @@
-"""What clients want stored once, however often they have to ask (P6).
+"""Keyed appends that clients retry until they are stored exactly once (P6).
 
 PURE.
 """
@@ -27,13 +27,13 @@ AT_ONCE = 4
 
 @dataclass(slots=True)
 class Wishes:
-    """The appends with keys, and who asks again for which."""
+    """The keyed appends and their retries."""
 
     clients: Clients
     all: deque[Wish] = field(default_factory=lambda: deque(maxlen=REMEMBERED))
 
     def make(self, *, entries: int, size: int, expect: int | None) -> Wish:
-        """Wish for something new: one entry, some with keys of their own, or a run."""
+        """Create a keyed append: one entry, several with a key each, or several under one key."""
         random = self.clients.world.random
         number = self.clients.next_number()
         key = f"k{number}"
@@ -50,7 +50,7 @@ class Wishes:
         return wish
 
     def ask(self, wish: Wish, *, concern: WriteConcern | None, timeout: int | None) -> None:
-        """Send it, for the first time or again."""
+        """Send a keyed append, which may be a retry."""
         self._count(wish)
         append = self.clients.send(
             wish.messages, concern=concern, timeout=timeout, keys=wish.keys, expect=wish.expect
@@ -59,7 +59,7 @@ class Wishes:
             wish.attempts.append(append)
 
     def ask_again(self) -> None:
-        """Somebody asks again: mostly who has no answer, or none that satisfies."""
+        """Retry a keyed append, usually one without a satisfactory response."""
         random = self.clients.world.random
         if not self.all:
             return
@@ -71,7 +71,7 @@ class Wishes:
         self.ask(wish, concern=concern, timeout=timeout)
 
     def ask_at_start(self) -> None:
-        """A master is there again: who was left without an answer comes at once."""
+        """Retry the unanswered appends as soon as a master is available again."""
         world = self.clients.world
         unmet = [wish for wish in self.all if is_unmet(wish)]
         for wish in unmet[-AT_ONCE:]:
@@ -90,7 +90,7 @@ class Wishes:
         )
 
     def _mistaken(self, wish: Wish) -> Wish:
-        """Use a key again for something else: another message, or only a part of it."""
+        """Misuse a key by sending it with a different message or with only part of the append."""
         clients = self.clients
         clients.world.count("key reused")
         part = clients.world.random.randint(1, len(wish.messages))
@@ -101,7 +101,7 @@ class Wishes:
         return Wish(wish.messages[:part], keys, None)
 
     def answered(self, append: Append, outcome: AppendOutcome) -> None:
-        """Count the ways in which answers are special."""
+        """Count the special cases among the responses."""
         world = self.clients.world
         if isinstance(outcome, Refused):
             world.count(f"refused: {outcome.reason}")
@@ -118,7 +118,7 @@ class Wishes:
             world.count("stored again beyond the window")
 
     def _count(self, wish: Wish) -> None:
-        """Say which kind of retry this is."""
+        """Classify a retry."""
         if not wish.attempts:
             return
         last = wish.attempts[-1]
@@ -132,7 +132,7 @@ class Wishes:
 
 
 def is_unmet(wish: Wish) -> bool:
-    """Whether its client does not know it stored at the write concern."""
+    """Whether the client still lacks confirmation that its write concern was met."""
     if not wish.attempts:
         return True
     outcome = wish.attempts[-1].outcome
@@ -140,7 +140,7 @@ def is_unmet(wish: Wish) -> bool:
 
 
 def terms(random: Random) -> tuple[WriteConcern | None, int | None]:
-    """Draw how many copies a client wants, and how long it waits for them."""
+    """Draw a random write concern and timeout."""
     timeout = random.choice((0, 1, 20, 200)) if random.random() < 0.4 else None
     return random.choice(CONCERNS), timeout
 

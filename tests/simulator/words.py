@@ -1,6 +1,8 @@
-"""What clients write: mostly what nobody else does, sometimes the same words as others.
+"""Message contents for simulated clients, mostly unique but sometimes duplicated.
 
-PURE. Equal messages are entries of their own: as many stand in the log as were asked for.
+PURE.
+
+Equal messages are separate entries, so the log must hold as many as were requested.
 """
 
 from __future__ import annotations
@@ -17,20 +19,20 @@ COMMON = frozenset({b'"tick"', b'"tock"'})
 
 
 def draw_words(random: Random, *, number: int, entries: int, size: int) -> tuple[bytes, ...]:
-    """Return messages, each bytes of its own: some of them are in everybody's mouth."""
+    """Return messages as distinct objects. Some have contents that many clients send."""
     if size <= 8 and random.random() < 0.2:
         return tuple(bytes(bytearray(random.choice(sorted(COMMON)))) for _ in range(entries))
     return new_words(number, entries=entries, size=size)
 
 
 def new_words(number: int, *, entries: int, size: int) -> tuple[bytes, ...]:
-    """Return messages that nobody ever sent, where nobody had this number."""
+    """Return messages that are unique as long as the given number is unique."""
     return tuple(f'"{number}-{place}{"x" * size}"'.encode() for place in range(entries))
 
 
 @dataclass(slots=True)
 class CommonWords:
-    """The judge of messages that many clients send (P1, P3).
+    """Checks the messages that many clients send with equal contents (P1, P3).
 
     Attributes:
         asked: how often each was to be stored without a key.
@@ -43,7 +45,7 @@ class CommonWords:
     keys_of: defaultdict[bytes, set[str]] = field(default_factory=lambda: defaultdict(set))
 
     def sent(self, append: Append) -> None:
-        """Take in what a client asks for."""
+        """Record an append request."""
         for place, message in enumerate(append.messages):
             if message not in COMMON:
                 continue
@@ -53,13 +55,13 @@ class CommonWords:
                 self.asked[message] += 1
 
     def refused(self, append: Append) -> None:
-        """None of it is to be stored any more."""
+        """Record that an append was refused and must not be stored."""
         if not append.keys:
             self.asked.subtract(message for message in append.messages if message in COMMON)
             self._check()
 
     def written(self, batch: FoundBatch) -> None:
-        """A batch was made that nobody made before."""
+        """Record a newly written batch."""
         keys = dict(batch.keys)
         for entry_id, message in enumerate(batch.messages, batch.first_id):
             if message not in COMMON:

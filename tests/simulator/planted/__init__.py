@@ -1,4 +1,4 @@
-"""Bugs put into the core, the log and the shell on purpose: can the tests see them?
+"""Deliberate bugs in the core, the log and the shell, which the tests must detect.
 
 PURE.
 """

@@ -1,4 +1,4 @@
-"""Planted bugs: what there are, or tests that run with one of them.
+"""List the planted bugs, or run tests with one of them applied.
 
 SHELL. `python -m tests.simulator.planted` lists them with what catches each;
 `python -m tests.simulator.planted "NAME OF THE BUG" TEST ...` runs tests.

@@ -1,4 +1,4 @@
-"""What a planted bug is.
+"""The definition of a planted bug.
 
 PURE.
 """
@@ -15,16 +15,15 @@ Patch = Callable[[pytest.MonkeyPatch], None]
 
 @dataclass(frozen=True, slots=True)
 class Planted:
-    """A patch of one or two functions, as somebody might get them wrong.
+    """A patch that introduces a plausible mistake into one or two functions.
 
     Attributes:
-        rule: what it breaks: a rule of the design's section 4, or a heading of section 3.
-        within: so many seeds at the most until a promise is broken.
-        focus: an action of the world that is taken more often: where a bug needs one rare
-            chain of faults, the other seeds would only cost time.
-        seed: one that is known to show it; another one may, after a change of the code.
-        test: where no history shows it, the unit test of its rule that does.
-        hidden: why no history shows it, where that is known.
+        rule: The design rule or guarantee that the bug breaks.
+        within: The maximum number of seeds needed to detect the bug.
+        focus: An action to perform more often, for bugs that need a rare sequence of faults.
+        seed: A seed known to detect the bug. It may stop doing so when the code changes.
+        test: The unit test that detects the bug, if no history does.
+        hidden: The reason that no history detects the bug, if known.
     """
 
     name: str

@@ -31,9 +31,9 @@ def caught_by(planted: Planted, seeds: Iterable[int]) -> int | None:
 
 
 def _breaks(planted: Planted, seed: int) -> bool:
-    """Whether a promise, or an assertion of the code itself, is broken in this history.
+    """Whether this history violates a guarantee or an assertion in the code.
 
-    A crash over bytes that nobody checked is no promise broken: the next seed may show one.
+    A crash on unvalidated bytes does not count, because a later seed may find a real violation.
     """
     try:
         if planted.focus is None:
@@ -49,7 +49,7 @@ def _breaks(planted: Planted, seed: int) -> bool:
 
 @cache
 def passes_clean(seed: int, focus: str | None) -> None:
-    """Run a history without a bug, once for all of which it shows one.
+    """Run a history without any bug, once for all the bugs that it detects.
 
     Raises:
         AssertionError: it breaks a promise.
@@ -61,7 +61,7 @@ def passes_clean(seed: int, focus: str | None) -> None:
 
 
 class Planting:
-    """A plugin of pytest: each test runs with the bug in it that it is to show.
+    """A pytest plugin that runs each test with the bug that it should detect.
 
     Attributes:
         bugs: by the test.
@@ -119,7 +119,7 @@ def _seen_by_tests(names: Sequence[str]) -> set[str]:
 
 
 def _say_nothing() -> None:
-    """What fails is what is wanted; `python -m tests.simulator.planted` shows how."""
+    """Suppress the expected failure report. `python -m tests.simulator.planted` shows it."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 

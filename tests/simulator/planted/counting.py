@@ -1,4 +1,4 @@
-"""Bugs in who is counted, and what clients are told (R10, P2, P8).
+"""Bugs in counting copies and in responses to clients (R10, P2, P8).
 
 PURE.
 """
@@ -25,7 +25,7 @@ from tests.simulator.planted.bug import Planted
 
 
 def count_lost_links(patch: pytest.MonkeyPatch) -> None:
-    """The acknowledgement of a link that is gone goes on counting."""
+    """Acknowledgements from a closed link still count."""
     forget = Peer.link_closed
 
     def remember(self: Peer) -> None:
@@ -37,7 +37,7 @@ def count_lost_links(patch: pytest.MonkeyPatch) -> None:
 
 
 def receipt_without_waiting(patch: pytest.MonkeyPatch) -> None:
-    """Who asks for copies is told of those that there are, not when there are enough."""
+    """A receipt request is answered at once instead of waiting for enough copies."""
     awaited = AppendPipeline.acks_awaited
 
     def hasty(self: AppendPipeline, event: AcksAwaited, out: list[Effect]) -> None:
@@ -48,7 +48,7 @@ def receipt_without_waiting(patch: pytest.MonkeyPatch) -> None:
 
 
 def count_what_was_sent(patch: pytest.MonkeyPatch) -> None:
-    """What is on its way counts as what is there."""
+    """Entries in flight count as stored."""
 
     def hopeful(self: Peer) -> EntryId:
         return EntryId(0) if self.match_head is None else self.sent.last_id
@@ -78,7 +78,7 @@ def count_the_master_twice(patch: pytest.MonkeyPatch) -> None:
 
 
 def count_who_lacks_it(patch: pytest.MonkeyPatch) -> None:
-    """A node whose oldest segments are missing counts for what stood in them."""
+    """A node counts as a copy of entries whose segments it has lost."""
     patch.setattr(Replicator, "lack", lambda self, last_id: 0)
 
 
@@ -92,7 +92,7 @@ def count_without_prefix(patch: pytest.MonkeyPatch) -> None:
 
 
 def count_without_the_master(patch: pytest.MonkeyPatch) -> None:
-    """Secondaries that hold an entry are copies enough, though the master's own is damaged."""
+    """Copies on secondaries satisfy the write concern although the master's copy is damaged."""
     counted = Replicator.counted
 
     def without(self: Replicator) -> list[EntryId]:
@@ -103,7 +103,7 @@ def count_without_the_master(patch: pytest.MonkeyPatch) -> None:
 
 
 def wait_behind_others(patch: pytest.MonkeyPatch) -> None:
-    """Who waits for all nodes holds up who asked for one (P8)."""
+    """An append that waits for all nodes blocks one that needs a single copy (P8)."""
     met = AckTracker.met
 
     def in_turn(self: AckTracker, out: list[Effect]) -> None:
@@ -128,7 +128,7 @@ def name_who_does_not_hold_it(patch: pytest.MonkeyPatch) -> None:
 
 
 def call_the_unknown_refused(patch: pytest.MonkeyPatch) -> None:
-    """When the disk fails under a batch its clients are told that it is not stored."""
+    """Clients are told that a batch was not stored when a disk failure left that unknown."""
 
     def hasty(self: AppendPipeline, out: list[Effect]) -> None:
         refused = Refused(RefusalReason.DAMAGED, "the disk failed")
@@ -138,7 +138,7 @@ def call_the_unknown_refused(patch: pytest.MonkeyPatch) -> None:
 
 
 def answer_pending_at_once(patch: pytest.MonkeyPatch) -> None:
-    """Who gave a time to wait is answered before it has passed."""
+    """An append is reported as pending before its timeout has passed."""
     wait = AckTracker.wait
 
     def hasty(self: AckTracker, waiting: Append, out: list[Effect]) -> None:
@@ -151,7 +151,7 @@ def answer_pending_at_once(patch: pytest.MonkeyPatch) -> None:
 
 
 def give_ids_from_what_was_written(patch: pytest.MonkeyPatch) -> None:
-    """Answers tell the id that follows on the one that was given."""
+    """Responses report an id that is one too high."""
     met = AckTracker.pending
 
     def off_by_one(self: AckTracker, waiting: Append, out: list[Effect]) -> None:

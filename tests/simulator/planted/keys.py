@@ -1,4 +1,4 @@
-"""Bugs in exactly once: keys and conditions (P6), and in time.
+"""Bugs in idempotency keys, conditions (P6) and timestamps.
 
 PURE.
 """
@@ -36,7 +36,7 @@ def forget_the_keys_at_a_restart(patch: pytest.MonkeyPatch) -> None:
 
 
 def keep_the_window_over_an_adoption(patch: pytest.MonkeyPatch) -> None:
-    """The window is read as soon as somebody needs it, and not again after an adoption."""
+    """The key window is loaded on first use and not reloaded after an adoption."""
 
     def early(self: AppendPipeline, out: list[Effect]) -> None:
         window, last_id = self._window, self._state.durable.last_id
@@ -49,7 +49,7 @@ def keep_the_window_over_an_adoption(patch: pytest.MonkeyPatch) -> None:
 
 
 def answer_a_retry_before_it_is_durable(patch: pytest.MonkeyPatch) -> None:
-    """Who sends a key again while its batch is on its way to the disk is told its ids."""
+    """A retry is answered with its ids before the original batch is durable."""
     take_in = AppendPipeline._admit_keyed
 
     def hasty(self: AppendPipeline, append: Append, out: list[Effect]) -> None:
@@ -65,7 +65,7 @@ def answer_a_retry_before_it_is_durable(patch: pytest.MonkeyPatch) -> None:
 
 
 def believe_the_hash_of_a_key(patch: pytest.MonkeyPatch) -> None:
-    """Whose key is in the window is replayed: the log is not looked at."""
+    """A key found in the window counts as a replay without a check against the log."""
 
     def confirm(
         self: StoredKeys,
@@ -81,7 +81,7 @@ def believe_the_hash_of_a_key(patch: pytest.MonkeyPatch) -> None:
 
 
 def take_every_retry_for_a_mistake(patch: pytest.MonkeyPatch) -> None:
-    """Whose key is stored is told that it stands for something else."""
+    """Every retry of a stored key is rejected as a conflicting use of the key."""
     confirm = StoredKeys.confirm
 
     def strict(
@@ -99,7 +99,7 @@ def take_every_retry_for_a_mistake(patch: pytest.MonkeyPatch) -> None:
 
 
 def expect_what_is_not_durable(patch: pytest.MonkeyPatch) -> None:
-    """A condition is held against the end of the batch that is being written."""
+    """A condition is checked against the end of a batch that is not yet durable."""
     requested = AppendPipeline.requested
 
     def one(self: AppendPipeline, event: AppendRequested, out: list[Effect]) -> None:
@@ -155,7 +155,7 @@ def check_no_condition(patch: pytest.MonkeyPatch) -> None:
 
 
 def store_what_was_abandoned(patch: pytest.MonkeyPatch) -> None:
-    """Keys of a client that hung up before its batch stay taken for ever."""
+    """The keys of an append that was abandoned before it was written stay reserved forever."""
 
     def forgetful(self: AppendPipeline, request: RequestId, out: list[Effect]) -> None:
         self._batches.abandon(request)
@@ -164,7 +164,7 @@ def store_what_was_abandoned(patch: pytest.MonkeyPatch) -> None:
 
 
 def let_time_go_back(patch: pytest.MonkeyPatch) -> None:
-    """A batch has the time of a clock that was put back."""
+    """Batch timestamps go backwards when the clock is set back."""
     patch.setattr(log, "parse_time", lambda time: 0)
 
 

@@ -1,4 +1,4 @@
-"""Bugs of links: hello, proof, stream, health, delay (R1-R6, R11, R12).
+"""Bugs in a link's handshake, verification, streaming, health and delay (R1-R6, R11, R12).
 
 PURE.
 """
@@ -41,7 +41,7 @@ def skip_the_chain_check(patch: pytest.MonkeyPatch) -> None:
 
 
 def believe_an_old_report(patch: pytest.MonkeyPatch) -> None:
-    """A report that comes again behind a later one of its link is taken for news."""
+    """A duplicate of an old report is treated as newer than the report that followed it."""
     reported = Replicator.reported
 
     def gullible(self: Replicator, peer: Peer, report: LogReport, out: list[Effect]) -> None:
@@ -52,7 +52,7 @@ def believe_an_old_report(patch: pytest.MonkeyPatch) -> None:
 
 
 def report_while_a_write_runs(patch: pytest.MonkeyPatch) -> None:
-    """A secondary tells its head before a running write is finished (R2)."""
+    """A secondary reports its head while a write is still in progress (R2)."""
     report = Handshake.maybe_report
 
     def hasty(self: Handshake, out: list[Effect]) -> None:
@@ -64,7 +64,7 @@ def report_while_a_write_runs(patch: pytest.MonkeyPatch) -> None:
 
 
 def keep_the_queue_of_an_earlier_link(patch: pytest.MonkeyPatch) -> None:
-    """What an earlier link brought and is not stored yet stays in the queue (R2)."""
+    """Unwritten batches from an earlier link stay in the queue (R2)."""
 
     def forgetful(self: ReceiveBuffer, head: Head) -> None:
         self.retry_at = None
@@ -74,12 +74,12 @@ def keep_the_queue_of_an_earlier_link(patch: pytest.MonkeyPatch) -> None:
 
 
 def keep_an_earlier_link(patch: pytest.MonkeyPatch) -> None:
-    """A newer link does not end the earlier one: the words of both count (R2)."""
+    """A new link does not close the earlier one, so messages from both count (R2)."""
     patch.setattr(Handshake, "is_open", lambda self, link: True)
 
 
 def rejoin_one_batch_too_far(patch: pytest.MonkeyPatch) -> None:
-    """The search takes the first batch that differs for the last one that is common (R3)."""
+    """The search treats the first differing batch as the last common one (R3)."""
     learn = MatchSearch.learn
 
     def off_by_one(self: MatchSearch, heads: tuple[Head, ...], present: tuple[bool, ...]) -> bool:
@@ -92,7 +92,7 @@ def rejoin_one_batch_too_far(patch: pytest.MonkeyPatch) -> None:
 
 
 def rejoin_one_entry_late(patch: pytest.MonkeyPatch) -> None:
-    """The stream goes on behind the id that follows the secondary's last one (R3)."""
+    """The stream skips the first entry that the secondary lacks (R3)."""
     start = Peer.start_stream
 
     def off_by_one(self: Peer, after: Head, *, committed: EntryId, now: Tick) -> None:
@@ -103,7 +103,7 @@ def rejoin_one_entry_late(patch: pytest.MonkeyPatch) -> None:
 
 
 def believe_the_length(patch: pytest.MonkeyPatch) -> None:
-    """A secondary as long as the master is taken for equal: its head's hash is not asked."""
+    """Logs of equal length are assumed to be equal without comparing their head hashes."""
     reported = Replicator.reported
 
     def trusting(self: Replicator, peer: Peer, report: LogReport, out: list[Effect]) -> None:
@@ -119,7 +119,7 @@ def believe_the_length(patch: pytest.MonkeyPatch) -> None:
 
 
 def cut_what_was_committed(patch: pytest.MonkeyPatch) -> None:
-    """Whoever holds something else cuts it off, committed or not (R3)."""
+    """A diverged secondary truncates its log even if the entries are committed (R3)."""
     cut, part = Handshake.cut, Replicator._resolve_mismatch
 
     def obedient(self: Handshake, link: LinkId, to: Head, out: list[Effect]) -> None:
@@ -136,7 +136,7 @@ def cut_what_was_committed(patch: pytest.MonkeyPatch) -> None:
 
 
 def store_what_does_not_follow(patch: pytest.MonkeyPatch) -> None:
-    """A batch that does not follow on what came before is taken in all the same (R5)."""
+    """A batch is accepted although it does not follow the previous one (R5)."""
     batches_came = Follower._handle_batches
 
     def careless(self: Follower, link: LinkId, batches: Batches, out: list[Effect]) -> None:
@@ -158,7 +158,7 @@ def acknowledge_any_hash(patch: pytest.MonkeyPatch) -> None:
 
 
 def link_a_node_twice(patch: pytest.MonkeyPatch) -> None:
-    """Two links to one node are taken for two nodes (R2)."""
+    """Two links to one node count as two nodes (R2)."""
     greeted = Replicator.greeted
 
     def trusting(self: Replicator, peer: Peer, hello: Hello, out: list[Effect]) -> bool:
@@ -175,12 +175,12 @@ def link_a_node_twice(patch: pytest.MonkeyPatch) -> None:
 
 
 def never_call_a_link_dead(patch: pytest.MonkeyPatch) -> None:
-    """Silence is no sign: a link is down only when TCP says so (R11)."""
+    """A silent link never times out, and is down only when TCP reports it (R11)."""
     patch.setattr(Peer, "is_silent", lambda self, now: False)
 
 
 def wait_for_a_first_word(patch: pytest.MonkeyPatch) -> None:
-    """Who took the connection is waited for until it speaks: its host may be gone (R11)."""
+    """The master waits forever for the first message on a new connection (R11)."""
     is_silent = Peer.is_silent
 
     def patient(self: Peer, now: Tick) -> bool:
@@ -204,7 +204,7 @@ def overtake_what_is_held(patch: pytest.MonkeyPatch) -> None:
 
 
 def drop_what_a_full_disk_refused(patch: pytest.MonkeyPatch) -> None:
-    """What a full disk refused is forgotten, and what follows on it waits (R5)."""
+    """A batch that a full disk refused is dropped, which blocks the later ones (R5)."""
 
     def forgetful(self: ReceiveBuffer, now: Tick, *, is_same_stream: bool) -> None:
         self.storing = ()

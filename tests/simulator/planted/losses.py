@@ -1,6 +1,8 @@
-"""Bugs in what a master does about entries that it lost, or gave again (R8, R13).
+"""Bugs in how a master handles lost entries and reused ids (R8, R13).
 
-PURE. Histories keep to what operators are told to do; these are for those who do not.
+PURE.
+
+The histories follow the documented procedures. These bugs appear when an operator does not.
 """
 
 from __future__ import annotations
@@ -15,12 +17,12 @@ from tests.simulator.planted.bug import Planted
 
 
 def overlook_ids_given_twice(patch: pytest.MonkeyPatch) -> None:
-    """A master refuses who knows other entries under its ids to be committed, and goes on."""
+    """A master rejects a node with other committed entries at the same ids, and continues."""
     patch.setattr(single_voter, "describe_divergence", lambda *given: "")
 
 
 def forget_what_an_operator_decided(patch: pytest.MonkeyPatch) -> None:
-    """A loss is accepted for one run."""
+    """An accepted loss is forgotten at the next restart."""
 
     def settled(self: SingleVoterLeader, parted_at: Position) -> bool:
         return self._accepts_loss and not self.has_served
@@ -29,12 +31,12 @@ def forget_what_an_operator_decided(patch: pytest.MonkeyPatch) -> None:
 
 
 def begin_beside_a_repair(patch: pytest.MonkeyPatch) -> None:
-    """A master does not wait for what stands behind damage that is being repaired."""
+    """A master does not wait for the entries that follow damage under repair."""
     patch.setattr(single_voter, "last_id_to_keep", lambda *given, **more: EntryId(0))
 
 
 def take_more_for_something_else(patch: pytest.MonkeyPatch) -> None:
-    """A repair that brings more than the range is taken for another history."""
+    """A repair that returns more than the requested range is treated as a diverged log."""
     real = repair._size_through
 
     def exact(payload: bytes, hash: bytes) -> int | None:

@@ -1,4 +1,4 @@
-"""Bugs in what is shown, and when (R7, R13, P4).
+"""Bugs in which entries are visible, and when (R7, R13, P4).
 
 PURE.
 """
@@ -28,9 +28,9 @@ from tests.simulator.planted.bug import Planted
 
 
 def apply_news_beyond_what_is_proven(patch: pytest.MonkeyPatch) -> None:
-    """A master tells commit news to whoever greets it; secondaries show all that they hold.
+    """A master sends commit updates to unverified nodes, which then show all that they hold.
 
-    The first half alone is allowed: the rule is the secondary's.
+    The master's part alone is harmless, because the secondary enforces the rule.
     """
     welcome, advance = Replicator.welcome, Follower._advance
 
@@ -50,13 +50,13 @@ def apply_news_beyond_what_is_proven(patch: pytest.MonkeyPatch) -> None:
 
 
 def show_what_was_not_noted(patch: pytest.MonkeyPatch) -> None:
-    """What the disk refused to note as committed is shown all the same, until the node ends."""
+    """Entries become visible although storing the commit id failed."""
     always = property(lambda self: True, lambda self, value: None)
     patch.setattr(EffectExecutor, "_may_show", always, raising=False)
 
 
 def leave_what_was_cut_shown(patch: pytest.MonkeyPatch) -> None:
-    """What was shown and is cut from a damaged end counts as shown before it is here again."""
+    """Entries truncated from a damaged tail count as visible before they are restored."""
     handle_truncated = Handshake.handle_truncated
 
     def forgetful(self: Handshake, head: Head, out: list[Effect]) -> None:
@@ -68,7 +68,7 @@ def leave_what_was_cut_shown(patch: pytest.MonkeyPatch) -> None:
 
 
 def show_a_part_of_a_batch(patch: pytest.MonkeyPatch) -> None:
-    """A secondary starts by showing up to its commit note, wherever that is in a batch."""
+    """A restarted secondary shows entries up to its stored commit id, even within a batch."""
 
     def careless(log: Log) -> EntryId:
         return EntryId(min(log.known_committed, log.durable.last_id))
@@ -77,7 +77,7 @@ def show_a_part_of_a_batch(patch: pytest.MonkeyPatch) -> None:
 
 
 def ignore_min_id(patch: pytest.MonkeyPatch) -> None:
-    """A secondary shows what it has, whatever the client has seen elsewhere."""
+    """A secondary ignores the minimum id that a read requires."""
     requested = FollowerReads.requested
 
     def hasty(self: FollowerReads, event: ReadRequested, out: list[Effect]) -> None:
@@ -87,7 +87,7 @@ def ignore_min_id(patch: pytest.MonkeyPatch) -> None:
 
 
 def read_without_asking_the_master(patch: pytest.MonkeyPatch) -> None:
-    """A linearizable read on a secondary shows what that knows to be committed."""
+    """A secondary serves a linearizable read from its own commit id."""
     requested = FollowerReads.requested
 
     def lazy(self: FollowerReads, event: ReadRequested, out: list[Effect]) -> None:
@@ -97,7 +97,7 @@ def read_without_asking_the_master(patch: pytest.MonkeyPatch) -> None:
 
 
 def ignore_max_lag(patch: pytest.MonkeyPatch) -> None:
-    """A secondary shows what it has, however long ago it was level."""
+    """A secondary serves a read regardless of how long ago it was caught up."""
     requested = FollowerReads.requested
 
     def lazy(self: FollowerReads, event: ReadRequested, out: list[Effect]) -> None:
@@ -107,7 +107,7 @@ def ignore_max_lag(patch: pytest.MonkeyPatch) -> None:
 
 
 def count_lag_from_when_the_word_came(patch: pytest.MonkeyPatch) -> None:
-    """What the master says is taken for true when it arrives, not when it was said."""
+    """Lag is measured from when the master's message arrived instead of when it was sent."""
     heard = FollowerReads.heard
 
     def late(self: FollowerReads, committed_id: EntryId, *, at: Tick) -> None:
@@ -137,7 +137,7 @@ def show_before_fsync(patch: pytest.MonkeyPatch) -> None:
 
 
 def read_without_waiting(patch: pytest.MonkeyPatch) -> None:
-    """A plain read on a secondary does not wait for the news of what was acknowledged."""
+    """A plain read on a secondary does not wait for the commit of acknowledged entries."""
     requested = FollowerReads.requested
 
     def hasty(self: FollowerReads, event: ReadRequested, out: list[Effect]) -> None:
@@ -150,7 +150,7 @@ def read_without_waiting(patch: pytest.MonkeyPatch) -> None:
 
 
 def forget_to_tell_what_is_committed(patch: pytest.MonkeyPatch) -> None:
-    """Commit news travels with batches only: after the last one nobody hears of it."""
+    """Commit updates are sent only with batches, so the last commit is never announced."""
     patch.setattr(Replicator, "_send_commit_update", lambda *given: None)
 
     def silent(self: Replicator, peer: Peer, *, is_authoritative: bool) -> Heartbeat:
@@ -165,7 +165,7 @@ def show_damage(patch: pytest.MonkeyPatch) -> None:
 
 
 def believe_the_written_hash(patch: pytest.MonkeyPatch) -> None:
-    """The hash of a batch is taken from its trailer: rot and bits turned on the way pass."""
+    """The hash in a batch's trailer is not verified, so corruption goes undetected."""
 
     def trusting(prev: bytes, payload: bytes, start: int, stop: int) -> bytes:
         try:
