@@ -1,1 +1,1 @@
-"""The harnesses that show the promises P1-P10, and the program that runs them in full."""
+"""Fault-injection harnesses for the guarantees P1-P10, and the program that runs them."""

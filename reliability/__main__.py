@@ -1,7 +1,4 @@
-"""`python -m reliability`: run the harnesses in full, from where the last run ended.
-
-SHELL.
-"""
+"""`python -m reliability` runs the harnesses in full, resuming the previous run."""
 
 from __future__ import annotations
 
@@ -102,7 +99,7 @@ def is_named(harness: Harness, names: Sequence[str]) -> bool:
 def prove(
     harness: Harness, journal: Journal, options: argparse.Namespace, end: float | None
 ) -> int:
-    """Run the cases of one harness that are left; return how many broke a promise."""
+    """Run the remaining cases of one harness and return the number that failed."""
     lacks = lacking(harness.needs)
     if lacks is not None:
         print(f"{harness.name}: skipped, {lacks}", file=sys.stderr)
@@ -122,7 +119,7 @@ def prove(
 
 
 def repeat(chosen: Sequence[Harness], case: int, directory: Path | None) -> int:
-    """Run one case; keep nothing."""
+    """Run one case without recording its result."""
     [harness] = chosen
     result = run_case(harness.name, case, directory)
     print(result.violation or f"{harness.name} {case} held: {result.counts}")

@@ -1,8 +1,7 @@
-"""What hostile clients do to one node: a program over bare sockets.
+"""A program that acts as misbehaving clients of one test node, over raw sockets.
 
-NETWORK. Run as `python -m reliability.attacks KIND PORT COUNT SEED`. It runs until its
-input ends.
-The first line that it prints says that every connection stands; its connections end with it.
+Run it as `python -m reliability.attacks KIND PORT COUNT SEED`. It prints one line once all
+connections are open, and keeps them until its standard input closes.
 """
 
 from __future__ import annotations
@@ -56,13 +55,13 @@ def _once(*data: bytes) -> Bytes:
 
 
 def _bomb() -> bytes:
-    """10 MiB of zeros many times over: some KB that would become 100 MiB."""
+    """Return a small compressed body that expands to 100 MiB of zeros."""
     body = gzip.compress(b"\0" * (10 << 20)) * 10
     return POST + b"Content-Encoding: gzip\r\nContent-Length: %d\r\n\r\n" % len(body) + body
 
 
 def _smuggled(random: Random) -> bytes:
-    """One request whose end two readers may see in two places, and another behind it."""
+    """Return a request with an ambiguous length, followed by a second request."""
     inner = b'{"message":"smuggled"}'
     hidden = POST + b"Content-Length: %d\r\n\r\n%b" % (len(inner), inner)
     chunked = b"0\r\n\r\n" + hidden
@@ -84,7 +83,7 @@ def _smuggled(random: Random) -> bytes:
 
 
 def _stranger(random: Random) -> Bytes:
-    """A link, and what no node says on it."""
+    """Open a replication link and send invalid messages on it."""
     frames = (
         b"",
         b"\0\0",
@@ -130,7 +129,7 @@ def scripts(kind: str, random: Random) -> Bytes:
 
 
 class Client:
-    """One connection, from which nothing is ever read."""
+    """One connection that never reads its responses."""
 
     def __init__(self, port: int, script: Bytes) -> None:
         self.socket = socket.socket()
@@ -142,7 +141,7 @@ class Client:
         self._left = b""
 
     def send(self) -> bool:
-        """Send what it takes now; return whether it has more to send."""
+        """Send as much as the socket accepts, and return whether more remains."""
         try:
             if not self._left:
                 self._left = next(self._script)

@@ -1,7 +1,9 @@
-"""What is sent to `POST /logs` to break reading: 2,000 requests, most of them wrong.
+"""A corpus of 2,000 mostly invalid requests to `POST /logs`.
 
-PURE. RFC 8259's traps, and those of the ways around JSON: types, charsets, codings, queries, keys.
-Those with a problem of their own stand in `tests.http.bad_appends`.
+PURE.
+
+It covers the pitfalls of RFC 8259, content types, charsets, encodings, queries and keys. Requests
+with a specific problem type are in `tests.http.bad_appends`.
 """
 
 from __future__ import annotations
@@ -25,11 +27,11 @@ Headers = tuple[tuple[bytes, bytes], ...]
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """One append.
+    """One append request.
 
     Attributes:
-        stores: the messages that it must store, none where it must be refused; None leaves that
-            to `reliability.strict`, or to the node where that does not know either.
+        stores: The messages that it must store, or empty if it must be refused. With None,
+            `reliability.strict` decides, or the node if that cannot tell either.
     """
 
     body: bytes
@@ -93,12 +95,12 @@ _TWO_LINES = b'{"message":"one"}\n{"message":"two"}\n'
 
 
 def all_requests() -> list[Request]:
-    """Return every request of the corpus; those that are large come last."""
+    """Return every request of the corpus, with the large ones last."""
     return sorted((request for group in _groups() for request in group), key=is_large)
 
 
 def some_requests(per_group: int) -> list[Request]:
-    """Return about so many of each kind of request, or all that there are of it."""
+    """Return a sample of about the given size from each kind of request."""
     some = [group[:: max(1, len(group) // per_group)][:per_group] for group in _groups()]
     return sorted((request for group in some for request in group), key=is_large)
 
@@ -112,12 +114,12 @@ def _groups() -> list[list[Request]]:
 
 
 def is_large(request: Request) -> bool:
-    """Whether it comes last: every read behind it may have to bring it."""
+    """Whether the request is sent last because it would slow down every later read."""
     return len(request.body) > LARGE_BYTES
 
 
 def mutated(random: Random) -> Request:
-    """Return one whose body is that of another with bytes changed, taken out or put in."""
+    """Return a request whose body has random bytes changed, removed or inserted."""
     source = random.choice((_WHOLE, _ARRAY, _TWO_LINES, b'{"message":"\\u0000\xe2\x80\xa8 x"}'))
     body = bytearray(source)
     for _ in range(random.randint(1, 4)):
@@ -172,7 +174,7 @@ def _bytes() -> Iterator[Request]:
 
 
 def _single_bytes() -> Iterator[Request]:
-    """Each byte, in a string, before an object and behind it."""
+    """Yield every byte value inside a string, before an object and after it."""
     for byte in range(256):
         yield Request(b'{"message":"a%cb"}' % byte)
     for byte in (*range(33), 0x7F, 0x85, 0xA0, 0xFF):
@@ -181,7 +183,7 @@ def _single_bytes() -> Iterator[Request]:
 
 
 def _truncations() -> Iterator[Request]:
-    """Each beginning of a body, whole as HTTP: none is a body itself."""
+    """Yield every proper prefix of a body as a complete HTTP request."""
     for size in range(len(_WHOLE)):
         yield Request(_WHOLE[:size], ())
     for size in range(len(_ARRAY)):
@@ -209,7 +211,7 @@ def _encodings() -> Iterator[Request]:
         (b"gzip", text.encode()),
     ):
         yield Request(packed, (), headers=(JSON, (b"Content-Encoding", coding)))
-        yield Request(packed)  # and without a word of it
+        yield Request(packed)  # compressed, but not declared as such
 
 
 def _spaces() -> Iterator[Request]:
@@ -372,6 +374,6 @@ def _large() -> Iterator[Request]:
     yield Request(b"\\" * (1 << 20), (), headers=(JSON,))
     yield Request(b" " * (1 << 20), (), headers=(JSON,))
     yield Request(b"\n" * (1 << 20), (), headers=(LINES,))
-    # From here on they are stored, and every read behind them brings them.
+    # The remaining requests are stored, so every later read returns them.
     yield Request(b'{"message":"%b"}' % (b"\\u0000" * (1 << 20)), ("\0" * (1 << 20),))
     yield Request(b"\x00" * (1 << 20), ("\0" * (1 << 20),), headers=(TEXT,))

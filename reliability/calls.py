@@ -1,4 +1,6 @@
-"""System calls, as strace writes them down.
+"""A parser for system calls in strace output.
+
+PURE.
 
 PURE. The format is that of `strace -T -y -s LONG --absolute-timestamps=format:unix,precision:ns`,
 with the number of the thread in front where several are traced.
@@ -61,7 +63,7 @@ class Call:
 
     @property
     def data(self) -> str:
-        """What it wrote, each byte as one character."""
+        """The bytes that the call wrote, one character per byte."""
         found = _QUOTED.search(self.arguments)
         return "" if found is None else found[1].encode("latin-1").decode("unicode_escape")
 
@@ -84,7 +86,7 @@ class Left:
 
 @dataclass(frozen=True, slots=True)
 class Trace:
-    """What strace wrote about a process, from the moment at which it attached."""
+    """The strace output for a process, from the moment that strace attached."""
 
     calls: tuple[Call, ...]
     left: Left | None
@@ -123,7 +125,7 @@ def parse_trace(lines: Iterable[str]) -> Trace:
 
 
 def _call(name: str, arguments: str, result: str) -> Call:
-    """Return a call, its place in the trace left open."""
+    """Parse one call, leaving its position in the trace unset."""
     took = _TOOK.fullmatch(result)
     result = result if took is None else took[1]
     returned = _RESULT.fullmatch(result)
@@ -146,7 +148,7 @@ def _call(name: str, arguments: str, result: str) -> Call:
 
 
 def merged(traces: Sequence[Trace]) -> tuple[Call, ...]:
-    """Return the calls of threads that were each traced alone, as if each took no time."""
+    """Merge the calls of separately traced threads, treating each call as instantaneous."""
     calls = sorted((call for trace in traces for call in trace.calls), key=lambda call: call.at_s)
     return tuple(
         replace(call, began=at, ended=None if call.ended is None else at)

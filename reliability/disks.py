@@ -1,7 +1,4 @@
-"""What a node's disk holds, read without a line of the product's own code.
-
-DISK. The simulator's reader is the one that shares nothing with the log.
-"""
+"""Reads a node's disk with the simulator's reader, which shares no code with the log."""
 
 from __future__ import annotations
 
@@ -14,7 +11,7 @@ from tests.simulator.reader import GENESIS_HASH, scan_once
 
 @dataclass(frozen=True, slots=True)
 class Held:
-    """The entries of the whole batches that prove each other, from id 1 on.
+    """The entries of the complete, correctly chained batches from id 1 onwards.
 
     Attributes:
         messages: in order; the first has id 1.
@@ -26,7 +23,7 @@ class Held:
 
 
 def held_on_disk(data: Path) -> Held:
-    """Return what the segment files of a data directory prove; no process may use it."""
+    """Return the verified contents of a data directory that no process is using."""
     prev, last_id, messages = GENESIS_HASH, 0, list[str]()
     for path in sorted((data / "segments").glob("*.ndjson")):
         content, stop = path.read_bytes(), 0

@@ -1,7 +1,4 @@
-"""Ends a run: every node comes right, stops, and what its disk holds joins the history.
-
-NETWORK, and DISK when the nodes have ended.
-"""
+"""Ends a run: waits for the nodes to converge, stops them and records their disks."""
 
 from __future__ import annotations
 
@@ -31,19 +28,20 @@ def settle_and_judge(
     is_killed: bool = False,
     failed: Collection[str] = (),
 ) -> Counts:
-    """Return what a run met whose faults are all over, once nothing in it broke a promise.
+    """Check a run after its faults have ended, and return its event counts.
 
-    Every node runs, or was started and will, and no client appends any more. Then every node
-    shows one log, takes an append at "all" and is read from the start; all end, and their files
-    are read. The recording is closed.
+    Every node must be running or starting, and no client may still append. The nodes must converge,
+    accept an append at "all" and serve the log from the start. They are then stopped, their files
+    are read and the recording is closed.
 
     Args:
-        within_s: seconds in which the nodes are to come right.
-        is_killed: the nodes end by SIGKILL instead of SIGTERM.
-        failed: nodes whose disks were made to fail: only they may have answered 500.
+        within_s: The time that the nodes have to converge.
+        is_killed: Whether to stop the nodes with SIGKILL instead of SIGTERM.
+        failed: The nodes whose disks were made to fail. Only they may have answered 500.
 
     Raises:
-        AssertionError: a promise was broken, a client met a 500, or the nodes did not come right.
+        AssertionError: A guarantee was violated, a client received a 500, or the nodes did not
+            converge.
     """
     assert_no_defects(recording, [cluster.url(node) for node in failed])
     recording.fault("healed", within_s=within_s)
@@ -58,7 +56,7 @@ def settle_and_judge(
 
 
 def settle(cluster: Cluster, recording: Recording, *, within_s: float = WITHIN_S) -> None:
-    """Return when every node showed one log, and all of them again with one entry more."""
+    """Wait until all nodes show the same log, then append one entry and wait again."""
     client = RecordingClient(recording, 0, timeout_s=within_s)
     wait_equal(cluster, within_s=within_s)
     message = f"all came right at {recording.now():.6f}"
@@ -74,7 +72,7 @@ def settle(cluster: Cluster, recording: Recording, *, within_s: float = WITHIN_S
 
 
 def wait_equal(cluster: Cluster, *, within_s: float = WITHIN_S) -> None:
-    """Return when every node is well, and shows all of one log."""
+    """Wait until every node is healthy and shows the same complete log."""
 
     def is_equal() -> bool:
         each = [_whole_head(cluster, node) for node in cluster.nodes]
@@ -84,7 +82,7 @@ def wait_equal(cluster: Cluster, *, within_s: float = WITHIN_S) -> None:
 
 
 def _whole_head(cluster: Cluster, node: str) -> str | None:
-    """Return the hash of a node's log, where it is well and shows all of it."""
+    """Return the head hash of a node's log if the node is healthy and shows all of it."""
     try:
         health = json.loads(call("GET", f"{cluster.url(node)}/health", timeout_s=5).content)
     except httpx2.TransportError:
@@ -96,7 +94,7 @@ def _whole_head(cluster: Cluster, node: str) -> str | None:
 def note_disks(
     cluster: Cluster, recording: Recording, snapshot: str, *, is_torn: bool = False
 ) -> None:
-    """Write down what the disk of every node holds; none of them runs.
+    """Record the contents of every node's disk. No node may be running.
 
     Args:
         is_torn: the last thing that a node wrote may be there in part.
@@ -110,10 +108,10 @@ def note_disks(
 
 
 def look_at_disks(cluster: ProcessCluster, recording: Recording, snapshot: str) -> None:
-    """Write down what the disks hold in the middle of a run; all nodes are stopped meanwhile.
+    """Record the contents of all disks in the middle of a run, with the nodes suspended.
 
-    What was answered at `w` is on `w` of them now. In the end all nodes are equal, and nobody
-    sees any more who had what.
+    An append acknowledged at `w` must be on `w` disks now. This cannot be checked at the end, when
+    all nodes are equal.
     """
     nodes = cluster.node.values()
     for node in nodes:

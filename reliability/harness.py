@@ -1,4 +1,4 @@
-"""What a harness is: numbered cases, each of which holds or says which promise it broke.
+"""The definition of a harness: numbered cases that pass or report a violated guarantee.
 
 PURE.
 """
@@ -16,26 +16,26 @@ Counts = Mapping[str, int]
 
 
 class Violation(AssertionError):
-    """A promise was broken; the message says which one, by what, and what repeats it."""
+    """A guarantee was violated. The message says which one, how, and how to reproduce it."""
 
 
 @dataclass(frozen=True, slots=True)
 class Harness:
-    """One way to hurt a log, and what must hold all the same.
+    """One kind of fault, and the guarantee that must hold under it.
 
     Attributes:
-        name: lower-case words with hyphens, as typed: `python -m reliability power-cuts`.
-        row: the place in the table of docs/internals/testing.md; rows may have several harnesses.
-        promise: what is shown, in a few words.
-        how: what is done, in a sentence.
-        unit: what is counted, in the plural: "cuts", "histories".
-        cases: how many cases a full run has, numbered from 0.
-        per_case: how many of `unit` one case is.
-        run: runs one case in an empty directory of its own, which is removed if it holds. The
-            number decides everything that can be decided. Raises: AssertionError (Violation).
-        sample: cases that `make test-long` runs.
-        needs: without these no case can run.
-        is_parallel: cases need some core, time nothing, and may run side by side.
+        name: The hyphenated name, as in `python -m reliability power-cuts`.
+        row: The row in the table of docs/internals/testing.md. Harnesses may share a row.
+        promise: The guarantee that is tested, in a few words.
+        how: The method, in one sentence.
+        unit: What is counted, in the plural, such as "cuts" or "histories".
+        cases: The number of cases in a full run. They are numbered from 0.
+        per_case: The number of `unit` in one case.
+        run: Runs one case in an empty directory, which is removed if the case passes. The case
+            number seeds every choice. A failure raises AssertionError (Violation).
+        sample: The cases that `make test-long` runs.
+        needs: The prerequisites of every case.
+        is_parallel: Whether cases measure no times and may run concurrently.
     """
 
     name: str

@@ -1,7 +1,7 @@
-"""Honest clients beside an attack: a program, so that nothing but the node holds them up.
+"""Well-behaved clients that run during an attack, in their own process to isolate timing.
 
-NETWORK. Run as `python -m reliability.honest PORT`; it appends until its input ends. The first line
-that it prints says that it began; the second is JSON: `Appended`.
+Run it as `python -m reliability.honest PORT`. It appends until its standard input closes. It prints
+one line when it starts, and an `Appended` as JSON when it ends.
 """
 
 from __future__ import annotations
@@ -24,12 +24,12 @@ REST_S = 0.02
 
 @dataclass
 class Appended:
-    """What came of appends.
+    """The results of the appends.
 
     Attributes:
-        took_s: how long each took, of clients that keep their connections.
-        new_took_s: how long each took with its connection, of newcomers.
-        failed: what was answered in place of 200.
+        took_s: The latencies of clients that reuse their connections.
+        new_took_s: The latencies of clients that reconnect, including the connection time.
+        failed: The responses other than 200.
     """
 
     took_s: list[float] = field(default_factory=list)
@@ -40,7 +40,7 @@ class Appended:
         return json.dumps(asdict(self))
 
     def take(self, told: bytes) -> None:
-        """Take what another process told."""
+        """Load the results that another process reported."""
         values = json.loads(told)
         self.took_s.extend(map(float, values["took_s"]))
         self.new_took_s.extend(map(float, values["new_took_s"]))

@@ -1,7 +1,7 @@
-"""What has been proved here so far: one line a case, so that the next run goes on behind it.
+"""Stores one result line per case, so that the next run can resume.
 
-DISK. `results/NAME.jsonl` belongs to a harness, and not to the repository: what lasts is the table
-of docs/internals/testing.md. A case that was run again has a line more, and the last one counts.
+Each harness has a file `results/NAME.jsonl`, which is not committed. The lasting record is the
+table in docs/internals/testing.md. If a case was run more than once, its last line counts.
 """
 
 from __future__ import annotations
@@ -57,11 +57,11 @@ class Journal:
 
     @property
     def held(self) -> frozenset[int]:
-        """The cases that held when they were run last."""
+        """The cases that passed in their latest run."""
         return frozenset(result.case for result in self.results.values() if result.held)
 
     def counts(self) -> Counts:
-        """Return what the cases met, added up."""
+        """Return the summed event counts of all cases."""
         total: Counter[str] = Counter()
         for result in self.results.values():
             total.update(result.counts)

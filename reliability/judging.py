@@ -1,7 +1,4 @@
-"""Judges what a run recorded.
-
-DISK.
-"""
+"""Checks the recorded history of a run."""
 
 from __future__ import annotations
 
@@ -18,14 +15,14 @@ SHOWN = 5
 
 
 def assert_no_defects(recording: Recording, failed: Collection[str] = ()) -> None:
-    """Return where no client met a 500, which a history calls "unknown" and holds against nobody.
+    """Assert that no client received a 500, which the history checker treats as "unknown".
 
     Args:
-        failed: URLs of nodes whose disks were made to fail. In its last moments such a node may
-            have to say that it does not know what became of an append, or what it may show.
+        failed: The URLs of nodes whose disks were made to fail. Just before it exits, such a node
+            may answer 500 because it does not know the outcome of a request.
 
     Raises:
-        Violation: a node answered of a defect.
+        Violation: A node's response indicates a defect.
     """
     found = [defect.text for defect in recording.defects if defect.node not in failed]
     if found:
@@ -34,11 +31,11 @@ def assert_no_defects(recording: Recording, failed: Collection[str] = ()) -> Non
 
 
 def assert_holds(path: Path) -> Counts:
-    """Return what was judged of a history in which every promise was kept.
+    """Check a history and return its counts.
 
     Raises:
-        Violation: one was broken; all kinds are named.
-        HistoryError: the file is no history.
+        Violation: A guarantee was violated. The message names every kind of violation.
+        HistoryError: The file is not a valid history.
     """
     with path.open("rb") as file:
         verdict = judge(file)

@@ -1,7 +1,9 @@
-"""The order in which a trace must have done things, so that a loss of power takes nothing back.
+"""Checks that the system calls in a trace are ordered safely against a power loss.
 
-PURE. `kill -9` leaves the page cache, so no killed process shows that a sync was forgotten or
-came too late: the trace does.
+PURE.
+
+`kill -9` keeps the page cache, so killing a process cannot reveal a missing or late sync. A trace
+can.
 """
 
 from __future__ import annotations
@@ -68,7 +70,7 @@ class _Disk:
     # --- what must hold when a call begins ----------------------------------------------------
 
     def objections(self, call: Call, told: Told | None) -> Iterator[str]:
-        """Yield what should have been done before this call."""
+        """Yield the steps that should have happened before this call."""
         if told is not None:
             yield from self._to_telling(call, told)
         if call.name in _SYNCS and call.descriptor in self.failed:
@@ -119,7 +121,7 @@ class _Disk:
             self.syncs[call.began] = (list(self.changes.get(call.path, ())), names)
 
     def end(self, call: Call) -> None:
-        """Take in what a call that returned has done."""
+        """Apply the effect of a completed call."""
         if call.name in _SYNCS:
             self._end_sync(call)
         elif call.name == "close":
@@ -204,7 +206,7 @@ def broken_orders(
 
 
 def _moments(calls: Iterable[Call]) -> Iterator[tuple[Call, bool]]:
-    """Yield the begin (False) and the end (True) of each call, in order of time."""
+    """Yield the start (False) and the end (True) of each call, in time order."""
     moments = [(call.began, False, call) for call in calls]
     moments += [(call.ended, True, call) for call in calls if call.ended is not None]
     for _, is_end, call in sorted(moments, key=lambda moment: moment[:2]):

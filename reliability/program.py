@@ -1,7 +1,4 @@
-"""What the programs have in common that a harness runs beside itself.
-
-SHELL.
-"""
+"""Shared code for the helper programs that a harness starts."""
 
 from __future__ import annotations
 
@@ -10,7 +7,7 @@ import threading
 
 
 def when_input_ends() -> threading.Event:
-    """Return what is set once the harness closes this program's input, or ends."""
+    """Return an event that is set when the harness closes this program's input or exits."""
     ended = threading.Event()
 
     def wait() -> None:

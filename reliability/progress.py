@@ -1,7 +1,4 @@
-"""One line that says how far a harness is, and how long it will take.
-
-SHELL.
-"""
+"""A progress line with the estimated time remaining for a harness."""
 
 from __future__ import annotations
 
@@ -15,7 +12,7 @@ SAYS_EVERY_S = 10.0
 
 
 class Progress:
-    """Told of each result; rewrites its line on a terminal, says one now and then elsewhere."""
+    """Rewrites one line per result on a terminal, and prints occasional lines elsewhere."""
 
     def __init__(self, harness: Harness, *, total: int) -> None:
         self._harness = harness

@@ -1,6 +1,6 @@
-"""Clients that append and read at a cluster and write down what they asked and were told.
+"""Clients that append to and read from a cluster, and record requests and responses.
 
-NETWORK. What they write is a history for `replog check`: see `replog.history.records`.
+The output is a history for `replog check`. See `replog.history.records`.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ Nobody here asks a node to pass something on, so none may answer that another on
 
 @dataclass(frozen=True, slots=True)
 class Defect:
-    """An answer that a node gives only over a defect of the program, or as its disk fails."""
+    """A response that indicates a bug or a failing disk."""
 
     node: str
     text: str
@@ -73,7 +73,7 @@ class Recording:
                 self._count(f"{type(line).__name__.lower()} {line.outcome}")
 
     def count(self, what: str) -> None:
-        """Count what no line of a history tells."""
+        """Count an event that has no line in the history."""
         with self._lock:
             self._count(what)
 
@@ -81,14 +81,14 @@ class Recording:
         self.counts[what] = self.counts.get(what, 0) + 1
 
     def heard(self, node: str, asked: Append | Read, status: int, data: bytes) -> None:
-        """Note an answer of `node` where it speaks of a defect."""
+        """Record a response from `node` if it indicates a defect."""
         if status >= DEFECT and status not in REFUSALS:
             what = f"{type(asked).__name__.lower()} of client {asked.client}"
             text = f"{node} answered {status} to the {what} at {asked.invoked:.6f}: {data[:500]!r}"
             self.defects.append(Defect(node, text))
 
     def fault(self, what: str, node: str | None = None, *, within_s: float | None = None) -> None:
-        """Note that something was just done to `node`, or to all nodes."""
+        """Record a fault that was just applied to `node`, or to all nodes."""
         self.write(Fault(self.now(), what, node, within_s))
 
     def disk(self, snapshot: str, node: str, messages: Sequence[str]) -> None:
@@ -263,7 +263,7 @@ def answered(
 
 
 def brief(line: Append) -> str:
-    """Return an append for people, who need not see all of long messages."""
+    """Format an append for display, shortening long messages."""
     messages = [message[:40] for message in line.messages]
     return str(msgspec.structs.replace(line, messages=messages))
 
@@ -337,7 +337,7 @@ class Clients:
             error.add_note(f"and a client had met {self.error!r}")
 
     def stop(self) -> None:
-        """Begin nothing more, and wait until what is under way has ended or timed out."""
+        """Start no new operations, and wait until the running ones finish or time out."""
         self._stopping.set()
         for thread in self._threads:
             thread.join()

@@ -1,4 +1,4 @@
-"""The figures of docs/internals/testing.md, from what has been proved so far.
+"""Generates the results table of docs/internals/testing.md from the recorded cases.
 
 PURE.
 """
@@ -36,7 +36,7 @@ def document(text: str, journals: Mapping[Harness, Journal]) -> str:
 
 
 def met(harnesses: Sequence[tuple[Harness, Journal]]) -> str:
-    """Return a line for each harness: what its cases met, added up."""
+    """Return one line per harness with the summed event counts of its cases."""
     lines = []
     for harness, journal in harnesses:
         counts = sorted(journal.counts().items())

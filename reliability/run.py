@@ -1,7 +1,4 @@
-"""Runs the cases of one harness that have not held yet, and keeps what came of each.
-
-SHELL.
-"""
+"""Runs the cases of a harness that have not yet passed, and records their results."""
 
 from __future__ import annotations
 
@@ -26,10 +23,10 @@ TOLD_LAST = 500
 def run_cases(
     harness: Harness, cases: Iterable[int], *, jobs: int, directory: Path | None
 ) -> Iterator[Result]:
-    """Yield the result of each of `cases` as it comes.
+    """Yield the result of each of `cases` as it finishes.
 
-    A process of its own runs them, or `jobs` of them where cases may run side by side. The
-    directory of a case that broke a promise stays, below `directory`, and is named.
+    The cases run in one separate process, or in `jobs` processes if they may run in parallel. The
+    directory of a failed case is kept under `directory` and named in the result.
     """
     workers = jobs if harness.is_parallel else 1
     context = multiprocessing.get_context("spawn")
@@ -51,12 +48,12 @@ def run_cases(
 
 
 def _leave_ctrl_c() -> None:
-    """Ctrl-C ends the run; the case that is under way ends by itself, and is cleaned up."""
+    """Let the current case finish and clean up when Ctrl-C ends the run."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
 
 
 def run_case(name: str, case: int, parent: Path | None) -> Result:
-    """Run one case in a new directory. Whatever it dies of is its finding."""
+    """Run one case in a new directory. Any exception counts as a failure of the case."""
     harness = HARNESS_BY_NAME[name]
     directory = Path(tempfile.mkdtemp(prefix=f"replog-{name}-{case}-", dir=parent))
     violation = None
@@ -71,7 +68,7 @@ def run_case(name: str, case: int, parent: Path | None) -> Result:
 
 
 def _told(trace: str) -> str:
-    """Return the ends of a traceback, in which an input of 64 KiB may stand."""
+    """Return the start and end of a traceback, which may contain a 64 KiB input."""
     left_out = len(trace) - TOLD_FIRST - TOLD_LAST
     if left_out <= 0:
         return trace
@@ -79,5 +76,5 @@ def _told(trace: str) -> str:
 
 
 def cases_left(harness: Harness, journal: Journal) -> list[int]:
-    """Return the cases of a full run that have not held yet."""
+    """Return the cases of a full run that have not yet passed."""
     return [case for case in range(harness.cases) if case not in journal.held]

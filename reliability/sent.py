@@ -1,7 +1,4 @@
-"""Appends that are sent without waiting for their answers, as clients that hang up do.
-
-NETWORK.
-"""
+"""Appends that are sent without waiting for the response, so that they can be abandoned."""
 
 from __future__ import annotations
 
@@ -71,5 +68,5 @@ class Sent:
         return self._line
 
     def close(self) -> None:
-        """Close the connection, and write nothing: a run ends here."""
+        """Close the connection at the end of a run, without recording anything."""
         self._connection.close()

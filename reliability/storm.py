@@ -1,7 +1,4 @@
-"""What can be done to the processes of a cluster, each written down and counted as it is done.
-
-NETWORK.
-"""
+"""Process faults for a cluster, each recorded and counted as it is applied."""
 
 from __future__ import annotations
 
@@ -54,7 +51,7 @@ class Storm:
         return [node for node in self.running() if node not in self.paused]
 
     def kill(self, nodes: Sequence[str]) -> None:
-        """Kill some nodes at one moment; all of them, and their disks are looked at as well."""
+        """Kill several nodes at once. If all nodes are killed, also record their disks."""
         for node in nodes:
             self.cluster.node[node].send(signal.SIGKILL)
         for node in nodes:
@@ -80,10 +77,10 @@ class Storm:
         self.recording.fault("start", self.cluster.url(node))
 
     def stop(self, node: str) -> None:
-        """End a node in order, also one that still starts.
+        """Stop a node cleanly, even if it is still starting.
 
         Raises:
-            AssertionError: it did not end so, or told of a defect.
+            AssertionError: The node did not exit cleanly, or it reported a defect.
         """
         self._wait_for_handler(node)
         self.cluster.stop(node)
@@ -95,17 +92,17 @@ class Storm:
         self.recording.fault("stop", self.cluster.url(node))
 
     def restart_twice(self, node: str) -> None:
-        """End a node in order and start it, and do so again while it starts."""
+        """Restart a node cleanly, then restart it again while it is starting."""
         self.stop(node)
         self.start(node)
-        time.sleep(self.random.uniform(0, START_S))  # the moment is to be any
+        time.sleep(self.random.uniform(0, START_S))  # randomise the timing
         self.stop(node)
         self.start(node)
 
     def pause(self, node: str, *, for_s: float) -> None:
-        """Let a node hang: it keeps its connections, and takes and says nothing.
+        """Suspend a node, which keeps its connections open but stops responding.
 
-        It goes on at the first `resume_due` after `for_s` seconds.
+        The first call of `resume_due` after `for_s` seconds resumes it.
         """
         self.cluster.node[node].send(signal.SIGSTOP)
         self.paused[node] = time.monotonic()
@@ -113,7 +110,7 @@ class Storm:
         self.recording.fault("pause", self.cluster.url(node))
 
     def resume_due(self) -> None:
-        """Let those go on that hung as long as they were to."""
+        """Resume the nodes whose pause has expired."""
         for node in list(self.paused):
             if self._resume_at[node] <= time.monotonic():
                 self.resume(node)
@@ -146,7 +143,7 @@ class Storm:
             wait_live(self.cluster, node)
 
     def _wait_for_handler(self, node: str) -> None:
-        """Return when SIGTERM meets the program: the interpreter ends by it before that."""
+        """Wait until the node handles SIGTERM, which would otherwise kill the interpreter."""
         status = Path(f"/proc/{self.cluster.node[node].pid}/status")
         if status.exists():
             wait_until(

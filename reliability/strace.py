@@ -1,7 +1,4 @@
-"""A running process under strace, which traces it and answers some of its calls itself.
-
-SHELL.
-"""
+"""Attaches strace to a running process, to trace its calls and inject faults."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""Strict JSON by the standard library: what a body must store, whether an answer is valid.
+"""A strict JSON parser that checks requests and responses without using product code.
 
-PURE. Nothing of the product is used.
+PURE.
 """
 
 from __future__ import annotations
@@ -13,11 +13,11 @@ _FIELDS: Final = frozenset({"message", "key"})
 
 
 class NotStrict(ValueError):
-    """It is no JSON of RFC 8259, or not everyone reads the same in it."""
+    """The input is not RFC 8259 JSON, or parsers may disagree on its meaning."""
 
 
 def parse(data: bytes) -> object:
-    """Return the value that `data` is, in UTF-8, without a mark, a name twice or a lone surrogate.
+    """Parse UTF-8 JSON that has no byte order mark, duplicate names or lone surrogates.
 
     Raises:
         NotStrict: with the reason.
@@ -42,10 +42,10 @@ class _Twice(dict[str, object]):
 
 
 def messages_in(body: bytes) -> tuple[str, ...] | None:
-    """Return what a body of type JSON must store by itself, nothing where it must be refused.
+    """Return the messages that a JSON body must store, or none if it must be refused.
 
-    None where it says more than messages and keys, or a message is no string: that is for whoever
-    made it to know.
+    Return None if the body has fields other than messages and keys, or a message is not a string.
+    The author of the request must then supply the expectation.
     """
     try:
         value = _parse(
@@ -70,7 +70,7 @@ def messages_in(body: bytes) -> tuple[str, ...] | None:
 
 
 def messages_in_lines(body: bytes) -> tuple[str, ...] | None:
-    """Return as `messages_in` what a body of lines must store: an object in each line."""
+    """Like `messages_in`, but for a body with one JSON object per line."""
     lines = body.rstrip(b" \t\r\n").split(b"\n")
     each = [messages_in(line) if line.lstrip().startswith(b"{") else () for line in lines]
     if () in each:

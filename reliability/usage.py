@@ -1,7 +1,4 @@
-"""What a process uses over time, read from Linux's /proc, and whether that grows.
-
-SHELL.
-"""
+"""Samples a process's resource usage from Linux's /proc, and checks it for growth."""
 
 from __future__ import annotations
 
@@ -53,7 +50,7 @@ class Usage(msgspec.Struct, frozen=True):
 
 
 def _opened(descriptors: Path) -> list[str]:
-    """Return what each descriptor is of; one that was closed meanwhile is left out."""
+    """Return the target of each descriptor, omitting any that were closed meanwhile."""
     found = []
     for name in os.listdir(descriptors):
         with suppress(FileNotFoundError):

@@ -1,4 +1,4 @@
-"""The decoders of what clients send: bodies, queries, headers, and whole heads.
+"""Fuzz targets for client input: bodies, queries, headers and request heads.
 
 PURE.
 """
@@ -36,7 +36,7 @@ JSON_TOKENS: Final = (
 
 
 def decode_json(data: bytes) -> bool:
-    """One message or an array of them: what the standard library reads in the same body."""
+    """Check that a JSON body decodes to the same messages as with the standard library."""
     return _decode(data, BodyKind.JSON, messages_in(data))
 
 
@@ -72,7 +72,7 @@ def _decode(data: bytes, kind: BodyKind, stores: tuple[str, ...] | None) -> bool
 
 
 def decode_query(data: bytes) -> bool:
-    """A query of any call: a problem, or what it says."""
+    """Check that a query string is either parsed or rejected with a problem."""
     is_good = False
     for parse in (parse_read, partial(parse_entry, EntryId(1)), partial(parse_options, {})):
         try:
@@ -91,7 +91,7 @@ _NAMES = (
 
 
 def decode_headers(data: bytes) -> bool:
-    """Values of headers, one a line, each for the header whose number it begins with."""
+    """Decode one header value per line. Each line starts with the number of its header."""
     lines = [line for line in data.split(b"\n") if line]
     headers = [(_NAMES[line[0] % len(_NAMES)], line[1:]) for line in lines]
     is_good = True
@@ -109,7 +109,7 @@ def decode_headers(data: bytes) -> bool:
 
 
 class _Parsed:
-    """What another HTTP parser finds in bytes that should be one whole request."""
+    """What an independent HTTP parser finds in the bytes of one complete request."""
 
     def __init__(self, data: bytes) -> None:
         self.body = b""
@@ -127,7 +127,7 @@ _IN_CHUNKS: Final = b"POST / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n"
 
 
 def decode_chunks(data: bytes) -> bool:
-    """A body that ends where another parser sees its end, and is the same to both."""
+    """Check that a chunked body has the same end and contents as in another parser."""
     chunks, body, stop = ChunkedDecoder(), b"", 0
     while not chunks.has_ended:
         start = stop
@@ -142,7 +142,7 @@ def decode_chunks(data: bytes) -> bool:
     try:
         parsed = _Parsed(_IN_CHUNKS + data[:stop])
     except httptools.HttpParserError:
-        return True  # who refuses it sees no other request in it
+        return True  # a rejected request cannot smuggle another one
     if (parsed.ended, parsed.body) != (1, body):
         raise Wrong(f"{data[:stop]!r} is taken for {body!r}, and is {parsed.body!r}")
     return True

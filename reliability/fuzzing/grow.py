@@ -1,7 +1,7 @@
-"""Grow the corpus of each decoder by what reaches new code: `make fuzz`.
+"""Extend each decoder's corpus with inputs that reach new code (`make fuzz`).
 
-SHELL. A line a decoder says what was tried and what is kept now; an input that broke a decoder
-is shown, and is kept in the corpus, whose replay fails until the decoder is mended.
+The program prints one line per decoder with the inputs tried and kept. An input that breaks a
+decoder is printed and added to the corpus, whose replay then fails until the decoder is fixed.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _DONE = re.compile(r"^#(\d+)\s+DONE\s+cov: (\d+)", re.MULTILINE)
 
 @dataclass(frozen=True)
 class Grown:
-    """What came of one decoder: inputs tried, edges reached, and what broke it, if anything."""
+    """The result for one decoder: inputs tried, edges reached and any failing inputs."""
 
     tried: int
     edges: int
@@ -35,7 +35,7 @@ class Grown:
 
 
 def grow(target: Target, seconds: int, directory: Path) -> Grown:
-    """Try inputs for so long, and put into the corpus what reached new code."""
+    """Fuzz for the given time, and add inputs that reach new code to the corpus."""
     found = directory / "found"
     found.mkdir()
     for number, data in enumerate((*target.seeds, *kept(target))):
@@ -56,7 +56,7 @@ def grow(target: Target, seconds: int, directory: Path) -> Grown:
 
 
 def keep(target: Target, reached: set[bytes], broken: list[bytes]) -> None:
-    """Put the short ones of `reached`, and all of `broken`, into the corpus in place of what is."""
+    """Replace the corpus with the short inputs of `reached` and all of `broken`."""
     small = {data for data in reached - set(target.seeds) if len(data) <= KEPT_BYTES_MAX}
     ordered = sorted({*small, *broken}, key=lambda data: (len(data), data))
     CORPUS.mkdir(exist_ok=True)

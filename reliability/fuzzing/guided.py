@@ -1,9 +1,8 @@
-"""One decoder under libFuzzer: an input that reaches code which none had reached is kept.
+"""Runs one decoder under libFuzzer, which keeps the inputs that reach new code.
 
-SHELL. A program of its own, for libFuzzer ends its process:
-`python -m reliability.fuzzing.guided TARGET [option of libFuzzer ...] DIRECTORY`;
-see `grow`. It needs
-what requirements/fuzzing.txt names.
+This is a separate program because libFuzzer exits its process. `grow` runs it as `python -m
+reliability.fuzzing.guided TARGET [LIBFUZZER OPTION ...] DIRECTORY`. It needs the packages in
+requirements/fuzzing.txt.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""One file of a disk that has no other, for decoders that read files.
+"""An in-memory file system with a single file, for decoders that read files.
 
 PURE.
 """
@@ -11,7 +11,7 @@ from replog.storage.files import File, Filesystem
 
 
 class _Bytes:
-    """What a decoder may ask of an open file."""
+    """The file operations that a decoder uses."""
 
     def __init__(self, data: bytes) -> None:
         self._data = data
@@ -24,7 +24,7 @@ class _Bytes:
 
 
 class _Disk:
-    """What a decoder may ask of a filesystem: that one file, whatever its path."""
+    """A file system that returns the same file for every path."""
 
     def __init__(self, data: bytes) -> None:
         self._data = data

@@ -1,6 +1,8 @@
-"""Inputs like good ones: bytes flipped, cut, spliced, repeated, numbers and tokens exchanged.
+"""Mutates valid inputs by flipping, cutting, splicing, repeating and replacing their parts.
 
-PURE. What is drawn depends on the given source of randomness alone.
+PURE.
+
+The result depends only on the given random generator.
 """
 
 from __future__ import annotations
@@ -84,7 +86,7 @@ def _repeat(random: Random, data: bytearray, _: Sequence[bytes], __: Sequence[by
 
 
 def _splice(random: Random, data: bytearray, corpus: Sequence[bytes], _: Sequence[bytes]) -> None:
-    """Go on as another input does."""
+    """Replace the end of the input with the end of another one."""
     other = random.choice(corpus)
     at, start = random.randrange(len(data) + 1), random.randrange(len(other) + 1)
     data[at:] = other[start:]
@@ -106,7 +108,7 @@ def _bloat(random: Random, data: bytearray, size: int) -> None:
 
 
 def _nest(random: Random, data: bytearray, _: Sequence[bytes], __: Sequence[bytes]) -> None:
-    """Nest a value deeper than a parser may go, or nearly so: one of somebody's own, or another."""
+    """Nest a value close to or beyond a parser's depth limit."""
     if random.randrange(NESTED_EVERY):
         return
     at = data.find(random.choice((b"{", b",", b":")), random.randrange(len(data) + 1)) + 1

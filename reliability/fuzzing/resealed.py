@@ -1,7 +1,9 @@
-"""Segments whose bytes were changed, with hashes that are right again.
+"""Recomputes the hashes of mutated segments.
 
-PURE. Nearly every change breaks a hash, and a decoder looks no further then; behind a right hash
-stands what only a writer with a defect, or one who means harm, makes.
+PURE.
+
+Nearly every mutation breaks a hash, and a decoder stops there. Correct hashes let the fuzzer reach
+the checks that only a faulty or malicious writer would trigger.
 """
 
 from __future__ import annotations
@@ -14,7 +16,7 @@ _END: Final = re.compile(rb'"prev":"([0-9a-f]{64})","hash":"([0-9a-f]{64})"\}\}\
 
 
 def resealed(data: bytes, prev: bytes = bytes(32)) -> bytes:
-    """Return `data` with each trailer's `prev` and `hash` as they must be behind `prev`."""
+    """Return `data` with each trailer's `prev` and `hash` recomputed to chain from `prev`."""
     made: list[bytes] = []
     start = 0
     for end in _END.finditer(data):

@@ -1,4 +1,4 @@
-"""The decoders of what stands on disks and travels on links.
+"""Fuzz targets for stored files and replication messages.
 
 PURE.
 """
@@ -96,9 +96,9 @@ TOKENS = (
 
 
 def decode_frame(data: bytes) -> bool:
-    """A frame is a message or a `WireError`; what is decoded is encoded and decoded alike.
+    """Check that a frame raises `WireError` or decodes to a message that round-trips.
 
-    Half of the frames have a check that is right again.
+    Half of the frames get a corrected checksum.
     """
     frame = data if data in FRAMES or len(data) % 2 else _checked(data)
     try:
@@ -112,7 +112,7 @@ def decode_frame(data: bytes) -> bool:
 
 
 def _checked(data: bytes) -> bytes:
-    """Return a first frame of a link whose line has the check that it must have."""
+    """Return a link's first frame with a corrected checksum."""
     line, newline, payload = data.partition(b"\n")
     line = re.sub(rb" [0-9a-f]{8}\Z", b"", line)
     return b"%b %08x%b%b" % (line, crc32(line), newline, payload)
@@ -151,7 +151,7 @@ FRAMES = tuple(Codec().encode(message) for message in _messages())
 
 
 def decode_batches(data: bytes) -> bool:
-    """Bytes of a link are good batches, `BadBatch` or `FormatError`; half of them are resealed."""
+    """Check for valid batches, `BadBatch` or `FormatError`. Half the inputs are resealed."""
     return _decode_batches(data if data in GOOD or len(data) % 2 else resealed(data))
 
 
@@ -186,7 +186,7 @@ def _check_entry(line: bytes, next_id: int) -> int:
 
 
 def decode_segment(data: bytes) -> bool:
-    """Whatever a segment's file holds, it is read to its end, and what is good in it is found."""
+    """Check that any segment file is read to its end and that its valid parts are found."""
     return _decode_segment(data if data in GOOD or len(data) % 2 else resealed(data))
 
 
@@ -217,7 +217,7 @@ def _decode_segment(data: bytes) -> bool:
 
 
 def decode_trailer(data: bytes) -> bool:
-    """The quick way to read a trailer and the thorough one say the same."""
+    """Check that the fast and the thorough trailer parsers agree."""
     line = data if data.endswith(b"\n") else data + b"\n"
     try:
         trailer = parse_trailer(line)
@@ -260,7 +260,7 @@ def decode_marks(data: bytes) -> bool:
 
 
 def decode_node_state(data: bytes) -> bool:
-    """What is taken is, byte for byte, what would be written."""
+    """Check that accepted node state encodes back to exactly the same bytes."""
     try:
         state = load_node_state(disk_of(data), "node.json")
     except StorageError:  # FormatError is one

@@ -1,4 +1,4 @@
-"""What a decoder is to whoever tries it: bytes in, and nothing but its documented errors out.
+"""The definition of a fuzz target, which may raise only its documented errors.
 
 PURE.
 """
@@ -34,4 +34,4 @@ class Target:
 
 
 class Wrong(AssertionError):
-    """What was decoded contradicts the bytes, or another decoder of the same bytes."""
+    """The decoded value contradicts the input or another decoder."""

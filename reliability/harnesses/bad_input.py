@@ -1,7 +1,4 @@
-"""Row 11: whatever is sent to a log, every node can be read afterwards, and reads the same.
-
-SHELL.
-"""
+"""Row 11: after any request, every node is still readable and returns the same log."""
 
 from __future__ import annotations
 
@@ -44,7 +41,7 @@ class _Log:
         self.counts: Counter[str] = Counter()
 
     def send(self, node: str, request: Request) -> Answer:
-        """Return the answer to `request`, which must come whole and be no 5xx."""
+        """Return the response to `request`, which must be complete and not a 5xx."""
         lines = [b"POST /logs%b HTTP/1.1" % request.query.encode(), b"Host: x"]
         lines += [b"%b: %b" % header for header in request.headers]
         lines += [b"Content-Length: %d" % len(request.body), b"", b""]
@@ -57,7 +54,9 @@ class _Log:
         return answer
 
     def stored_by(self, answer: Answer) -> list[str]:
-        """Return what an answer says was stored: it, or what the master shows of a batch."""
+        """Return the messages that a response reports as stored, reading a batch from the
+        master.
+        """
         value = parse(answer.body)
         assert isinstance(value, dict), answer
         if "log" in value:
@@ -67,7 +66,7 @@ class _Log:
         return [entry["message"] for entry in entries[-value["count"] :]]
 
     def check(self, what: str) -> None:
-        """Return once all nodes show the same, which is strict JSON, and what was stored."""
+        """Wait until all nodes return the stored messages as identical, strict JSON."""
         shown = self._read(MASTER, what)
         if shown != self._shown:
             self._check_entries(shown, what)
@@ -125,7 +124,7 @@ class _Log:
 
 
 def run(case: int, directory: Path) -> Counts:
-    """Send the corpus in an order of the case's own, and requests that it makes up."""
+    """Send the corpus in an order that the case selects, plus generated requests."""
     random = Random(f"bad input {case}")
     if case == 0:
         requests = some_requests(SAMPLE_PER_GROUP)

@@ -1,6 +1,6 @@
-"""Row 14: wall clocks decide nothing, whatever they say on each node.
+"""Row 14: correctness does not depend on any node's wall clock.
 
-NETWORK. Each node runs under libfaketime with a clock of its own, which is set while it runs.
+Each node runs under libfaketime with its own clock, which is changed while the node runs.
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ Act = Callable[[Scene], None]
 
 
 def jumps(scene: Scene) -> None:
-    """Each clock jumps, by itself, up to an hour ahead and back."""
+    """Make each clock jump independently by up to an hour in either direction."""
     scene.clocks[MASTER].set(HOUR_S)
     _append(scene)
 
@@ -81,14 +81,14 @@ def jumps(scene: Scene) -> None:
 
 
 def _append(scene: Scene) -> None:
-    """Let a batch be made by the clock that was set."""
+    """Append a batch, so that it is stamped by the changed clock."""
     client = RecordingClient(scene.recording, 82, timeout_s=LONG_S)
     client.append([f"what time is it at {scene.recording.now()}?"], w=1)
     client.close()
 
 
 def jumps_while_appends_wait(scene: Scene) -> None:
-    """A wait that is long does not end early, one that is short ends, and keys are known."""
+    """Check that clock jumps affect neither timeouts nor idempotency keys."""
     client = RecordingClient(scene.recording, 80, timeout_s=LONG_S)
     first = client.append(["once"], w=2, key="once")
     scene.set_all(lambda: -HOUR_S)
@@ -133,7 +133,7 @@ class WaitingClient:
 
 
 def drift(scene: Scene) -> None:
-    """Each clock runs at a pace of its own, some a hundred times too fast."""
+    """Run each clock at a different rate, some a hundred times too fast."""
     for clock in scene.clocks.values():
         ahead_s = scene.random.uniform(-HOUR_S, HOUR_S)
         clock.set(ahead_s, rate=scene.random.choice([0.01, 0.5, 0.99, 1.01, 2.0, 100.0]))
@@ -141,7 +141,7 @@ def drift(scene: Scene) -> None:
 
 
 def far_future(scene: Scene) -> None:
-    """The master lived a century ahead for a while; its trailers stay there."""
+    """Set the master's clock a century ahead for a while. Its trailers keep that time."""
     scene.clocks[MASTER].set(100 * YEAR_S)
     _append(scene)
     scene.hold(lambda: None)
@@ -149,7 +149,7 @@ def far_future(scene: Scene) -> None:
 
 
 def behind_after_a_restart(scene: Scene) -> None:
-    """Each node comes back with a clock that stands an hour before it went; or in 1970."""
+    """Restart each node with its clock set back by an hour or to 1970."""
     for node in (MASTER, S1, S2):
         behind_s = scene.random.choice([HOUR_S, time.time() - 10.0])
         scene.cluster.stop(node)
@@ -161,12 +161,12 @@ def behind_after_a_restart(scene: Scene) -> None:
 
 
 def paces(scene: Scene) -> None:
-    """The monotonic clocks differ, within what health allows for (see `set_clocks`)."""
+    """Vary the monotonic clock rates within the tolerance of the health checks."""
     scene.hold(lambda: None)
 
 
 def wild_paces(scene: Scene) -> None:
-    """They differ by far more. Health says so; what was promised holds all the same."""
+    """Vary the clock rates far more. Health may suffer, but the guarantees must hold."""
     scene.hold(lambda: None)
     for node in (S2, S1, MASTER):
         scene.cluster.stop(node)
@@ -197,7 +197,7 @@ BRIEF: tuple[Act, ...] = (jumps,)
 
 
 def set_clocks(case: int, directory: Path) -> Counts:
-    """Change the clocks of three nodes under load, and judge what came of it."""
+    """Change the clocks of three nodes under load, and check the history."""
     random = Random(f"clocks {case}")
     is_brief = case >= CASES
     act = BRIEF[case - CASES] if is_brief else ACTS[case % len(ACTS)]
@@ -267,7 +267,7 @@ def _changes(cluster: ProcessCluster) -> Counter[str]:
 
 
 def _no_age_is_an_hour(cluster: ProcessCluster) -> None:
-    """What nodes say of how long ago something was is told by no wall clock."""
+    """Check that the ages that nodes report do not come from a wall clock."""
     for one in _told(cluster):
         silent_s = one["last_contact_s"]
         if not isinstance(silent_s, float) or not 0 <= silent_s < FAR_S:
@@ -280,7 +280,7 @@ def _no_age_is_an_hour(cluster: ProcessCluster) -> None:
 
 
 def _longest_between_trailers_s(cluster: ProcessCluster) -> float:
-    """Return the time between two that follow each other, at most; none goes back."""
+    """Return the largest time gap between consecutive trailers, which must be in order."""
     times = [
         datetime.fromisoformat(found.decode())
         for path in cluster.master.segment_files()
@@ -293,7 +293,7 @@ def _longest_between_trailers_s(cluster: ProcessCluster) -> float:
 
 
 class Stalls:
-    """For how long this process was not run, at most: as long may a node not have been."""
+    """Measures this process's longest scheduling stall, which a node may also have had."""
 
     def __init__(self) -> None:
         self._ended = threading.Event()

@@ -1,7 +1,4 @@
-"""Row 9: containers are paused, killed, restarted, also in turn, and cut off, under load.
-
-NETWORK.
-"""
+"""Row 9: containers are paused, killed, restarted and disconnected under load."""
 
 from __future__ import annotations
 
@@ -26,7 +23,7 @@ FAULTS = 8
 
 
 def run_storm(case: int, directory: Path) -> Counts:
-    """Do `FAULTS` things to the containers of compose.yaml, and judge as for processes."""
+    """Apply `FAULTS` faults to the containers of compose.yaml, and check the history."""
     random = Random(f"compose-storms {case}")
     counts: Counter[str] = Counter()
     with ComposeCluster(directory, image=_image()) as cluster:
@@ -52,7 +49,7 @@ def run_storm(case: int, directory: Path) -> Counts:
 
 @cache
 def _image() -> str:
-    """Return the image of this process's cases; it is taken away when the process ends."""
+    """Return the image that the cases share. It is removed when this process exits."""
     stack = ExitStack()
     atexit.register(stack.close)
     return stack.enter_context(built_image(Path(mkdtemp())))
@@ -69,7 +66,7 @@ def _pause(cluster: ComposeCluster, recording: Recording, nodes: list[str], last
     for node in nodes:
         docker("pause", cluster.container(node))
         recording.fault("pause", cluster.url(node))
-    time.sleep(lasts_s)  # how long it lasts is what is tried, here and below
+    time.sleep(lasts_s)  # the fault's duration is a test parameter, here and below
     for node in nodes:
         docker("unpause", cluster.container(node))
         recording.fault("resume", cluster.url(node))
@@ -110,7 +107,7 @@ def _restart(
 def _restart_in_turn(
     cluster: ComposeCluster, recording: Recording, nodes: list[str], lasts_s: float
 ) -> None:
-    """Do as a rolling restart does: the next one only once the last one serves."""
+    """Restart the nodes one at a time, waiting for each to serve before the next."""
     for node in nodes:
         _restart(cluster, recording, [node], lasts_s)
         wait_live(cluster, node)
@@ -127,7 +124,7 @@ HARNESSES = (
         cases=25,
         per_case=FAULTS,
         run=run_storm,
-        sample=(),  # containers are dear, and `kill-storms` has the same clients and judge
+        sample=(),  # containers are slow, and `kill-storms` uses the same clients and checker
         needs=(DOCKER,),
     ),
 )

@@ -1,7 +1,4 @@
-"""Row 15: whatever bytes come, a decoder returns or refuses, in bounded memory, and agrees.
-
-PURE, but for the corpus that it replays.
-"""
+"""Row 15: decoders accept or reject any input consistently and in bounded memory."""
 
 from __future__ import annotations
 
@@ -35,7 +32,7 @@ FREE_BYTES = 512 * 1024
 
 
 def kept(target: Target) -> tuple[bytes, ...]:
-    """Return the inputs that were worth keeping: one a line, in base64."""
+    """Return the saved corpus, which has one base64 input per line."""
     path = CORPUS / f"{target.name}.b64"
     if not path.exists():
         return ()
@@ -43,7 +40,7 @@ def kept(target: Target) -> tuple[bytes, ...]:
 
 
 def try_one(target: Target, data: bytes, *, measured: bool) -> bool:
-    """Return whether `data` was good; raises Violation for whatever else came of it."""
+    """Return whether `data` was valid. Raise Violation unless it was cleanly rejected."""
     try:
         if measured:
             return _measured(target, data)

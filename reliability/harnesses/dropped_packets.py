@@ -1,7 +1,7 @@
-"""Row 8: partitions made by kernels, which drop packets between network namespaces.
+"""Row 8: partitions in which the kernel drops packets between network namespaces.
 
-NETWORK. Fewer and slower than those of `partitions`, and the measure of its proxy: here no byte
-is acknowledged that was not passed, and TCP sends again, backs off and gives up by itself.
+These cases are fewer and slower than those of `partitions`, and they validate its proxy. Here TCP
+acknowledges only delivered bytes, and retransmits, backs off and times out by itself.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ PARTED = {"one alone": S1, "deaf": S1, "mute": S1, "split": S2}
 
 
 def drop_packets(case: int, directory: Path) -> Counts:
-    """Drop the packets between some hosts under load, and judge what came of it."""
+    """Drop the packets between some hosts under load, and check the history."""
     random = Random(f"dropped packets {case}")
     is_brief = case >= CASES
     name, act = ACTS[1 if is_brief else case % len(ACTS)]
@@ -72,7 +72,7 @@ def drop_packets(case: int, directory: Path) -> Counts:
 
 
 def _is_noticed(cluster: ProcessCluster, node: str, *, until_s: float) -> None:
-    """No packet says that the link is gone: its silence does (R11)."""
+    """Whether the dead link was detected, which only a timeout can do (R11)."""
     began = time.monotonic()
     for word, after_s in (("SUSPECTED", 2.0), ("UNHEALTHY", 5.0)):
         while health_of(cluster)[node] not in {word, "UNHEALTHY"}:

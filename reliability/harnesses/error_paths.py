@@ -1,8 +1,8 @@
-"""Row 16: every branch of core, storage and transport runs under its own tests.
+"""Row 16: every branch of core, storage and transport is covered by its own tests.
 
-SHELL. A case is a package: `tests/core` alone has to take every branch of `replog.core`, and so
-on, however much of it other tests pass through. What cannot run says so in the source, with
-`# pragma: no cover` and its reason; see [tool.coverage] in pyproject.toml for what needs none.
+Each case is one package. For example, `tests/core` alone must cover every branch of `replog.core`.
+Unreachable code is marked with `# pragma: no cover` and a reason. See [tool.coverage] in
+pyproject.toml for the general exclusions.
 """
 
 from __future__ import annotations
@@ -22,34 +22,36 @@ TIMEOUT_S = 3600.0
 
 
 class Totals(msgspec.Struct):
-    """What `coverage json` says of all files together."""
+    """The totals in a `coverage json` report."""
 
     num_statements: int
     num_branches: int
 
 
 class Measured(msgspec.Struct):
-    """What it says of one file. A branch is the lines from which and to which it goes."""
+    """The coverage of one file. A branch is a pair of source and target lines."""
 
     missing_lines: list[int]
     missing_branches: list[tuple[int, int]]
 
 
 class Report(msgspec.Struct):
-    """What it says."""
+    """A `coverage json` report."""
 
     totals: Totals
     files: Mapping[str, Measured]
 
 
 def run_package(case: int, directory: Path) -> Counts:
-    """Run a package's own tests, and find every line and branch of it taken."""
+    """Run a package's own tests, and check that they cover every line and branch."""
     package = PACKAGES[case]
     return take_all(Path("src/replog", package), Path("tests", package), directory)
 
 
 def take_all(source: Path, tests: Path, directory: Path) -> Counts:
-    """Return how much `tests` ran of `source`, which is all of it. Paths are below the root.
+    """Check that `tests` fully cover `source`, and return the counts.
+
+    Both paths are relative to the repository root.
 
     Raises:
         Violation: tests failed, or lines or branches are missing, which are named.
@@ -62,7 +64,7 @@ def take_all(source: Path, tests: Path, directory: Path) -> Counts:
 
 
 def counts_of(written: bytes, *, by: Path) -> Counts:
-    """Return how much a report of coverage.py measured, all of it taken. Raises: Violation."""
+    """Return the counts of a coverage.py report, which must show full coverage."""
     report = msgspec.json.decode(written, type=Report)
     missing = [
         f"{name}: " + ", ".join(_places(file))

@@ -1,7 +1,7 @@
-"""Row 8: where a majority is well, appends go on: in faults that random runs leave out.
+"""Row 8: appends continue while a majority is healthy, under faults that random runs omit.
 
-NETWORK, and DISK. The nodes elect their master. Each case is one fault of one kind, under a client
-that appends one entry after the other, and knows what was answered.
+The nodes elect their master. Each case injects one fault while a client appends entries one at a
+time and records the responses.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ TRAVELS_S = 16
 
 
 class Appender:
-    """Appends one entry after the other, and notes which were acknowledged, and when the last."""
+    """Appends entries one at a time, and records the acknowledgements and the latest's time."""
 
     def __init__(self, cluster: ProcessCluster) -> None:
         self.acknowledged: list[str] = []
@@ -62,7 +62,7 @@ class Appender:
         self._client.close()
 
     def goes_on(self, what: str) -> float:
-        """Return how long it takes until so many more are answered that one was sent since."""
+        """Return the time until an append that was sent after this call is acknowledged."""
         began, count = time.monotonic(), len(self.acknowledged)
         wait_until(lambda: len(self.acknowledged) > count + ENTRIES, f"appends go on: {what}")
         took_s = self.last_at - began
@@ -73,7 +73,7 @@ class Appender:
 
 @contextmanager
 def appending(cluster: ProcessCluster) -> Iterator[Appender]:
-    """Lend a client, and judge what the nodes hold once no fault is left."""
+    """Yield a running client, and check the nodes' logs after the faults have ended."""
     with Appender(cluster) as appender:
         yield appender
     wait_equal(cluster)
@@ -82,7 +82,7 @@ def appending(cluster: ProcessCluster) -> Iterator[Appender]:
     told = [message for message in held if message.startswith("entry ")]
     if told != appender.acknowledged:
         raise Violation(f"acknowledged: {len(appender.acknowledged)} entries, held: {len(told)}")
-    for node in cluster.nodes:  # in order they would hand over, and each log go on a little
+    for node in cluster.nodes:  # a clean stop would transfer leadership and extend the logs
         cluster.kill(node)
     verify(cluster)
 
@@ -105,7 +105,7 @@ def _master_of(cluster: ProcessCluster) -> str:
 
 
 def outage_of_a_minute(cluster: ProcessCluster, stack: ExitStack) -> Counts:
-    """No packet between the nodes for a minute; the master dies as the network is back."""
+    """Drop all packets between nodes for a minute, then kill the master as they resume."""
     hosts = stack.enter_context(Hosts(cluster))
     stack.callback(cluster.close)
     cluster.start_all().wait_voting()
@@ -123,7 +123,7 @@ def outage_of_a_minute(cluster: ProcessCluster, stack: ExitStack) -> Counts:
 
 
 def thin_line(cluster: ProcessCluster, stack: ExitStack, *, rate: float) -> Counts:
-    """A long batch travels, and an emptied node is filled again, without an election."""
+    """Check that a large batch and a full catch-up over a slow link cause no election."""
     network = stack.enter_context(Network())
     line = {name: network.proxy(node.port) for name, node in cluster.node.items()}
     named = [word for name in (S1, S2) for word in ("--secondary", line[name].url)]
@@ -161,7 +161,7 @@ def _epoch_said(cluster: ProcessCluster) -> int:
 
 
 def hanging_disk(cluster: ProcessCluster, _: ExitStack) -> Counts:
-    """No sync of the master's disk returns any more."""
+    """Make every sync on the master's disk hang."""
     disk = SlowDisk(cluster.master, cluster.master.data.parent / "slow")
     cluster.start_all().wait_voting()
     with appending(cluster) as appender:
@@ -173,7 +173,7 @@ def hanging_disk(cluster: ProcessCluster, _: ExitStack) -> Counts:
 
 
 def full_disk(cluster: ProcessCluster, stack: ExitStack) -> Counts:
-    """The master's disk has no room; those of the others do."""
+    """Fill the master's disk but not the others."""
     disk = stack.enter_context(small_disk(cluster.master.data, size="8m"))
     stack.callback(cluster.close)
     cluster.start_all().wait_voting()
@@ -186,7 +186,7 @@ def full_disk(cluster: ProcessCluster, stack: ExitStack) -> Counts:
 
 
 def voters_that_never_meet(cluster: ProcessCluster, stack: ExitStack) -> Counts:
-    """Two secondaries reach the master, and not each other: first from the start, then later."""
+    """Partition the two secondaries from each other, first at startup and then later."""
     hosts = stack.enter_context(Hosts(cluster))
     stack.callback(cluster.close)
     hosts.part(S1, S2)

@@ -1,8 +1,8 @@
-"""Row 13: a disk that runs full refuses, serves, beats, and takes appends again by itself.
+"""Row 13: a node with a full disk refuses appends, keeps serving and recovers by itself.
 
-NETWORK, and DISK. A case is three times that the disks of one node, or of all, run full: by
-appends or by other files, by bytes or by names; the second time right after the first, the
-third time with an end and a start of the nodes in the middle of it.
+Each case fills the disks of one node or of all nodes three times, with appends or other files,
+exhausting bytes or inodes. The second time directly follows the first, and the third includes a
+restart of the nodes.
 """
 
 from __future__ import annotations
@@ -33,11 +33,11 @@ NAMES = 200
 
 
 def run_full(case: int, directory: Path) -> Counts:
-    """Let disks run full three times, and judge everything that was answered meanwhile."""
+    """Fill the disks three times, and check every response given meanwhile."""
     places, way = PLACES[case % 3], WAYS[case // 3 % 3]
     random = Random(case)
     with cluster_on_small_disks(directory, places) as (cluster, disks):
-        # Bytes end in the middle of a segment, names where the next one is to be made.
+        # Bytes run out in the middle of a segment, and inodes when the next one is created.
         patches = ("small_segments",) if way == "names" or case // 9 % 2 else ()
         for node in cluster.node.values():
             patch(node, *patches)
@@ -55,7 +55,7 @@ def run_full(case: int, directory: Path) -> Counts:
 def cluster_on_small_disks(
     directory: Path, places: tuple[str, ...]
 ) -> Iterator[tuple[ProcessCluster, Mapping[str, SmallDisk]]]:
-    """Give a cluster that does not run yet, and the disks of `places`."""
+    """Yield a cluster that is not yet started, and the disks of `places`."""
     with ExitStack() as stack:
         disks = {
             place: stack.enter_context(small_disk(directory / place, size=SIZE, files=NAMES))
@@ -67,7 +67,7 @@ def cluster_on_small_disks(
 def begin_on_a_full_disk(
     cluster: ProcessCluster, disks: Mapping[str, SmallDisk], node: str
 ) -> None:
-    """A node without a log cannot begin one where there is no room, and says so."""
+    """Check that a new node on a full disk reports that it cannot create a log."""
     disks[node].fill(leave=0)
     cluster.start(node)
     status = cluster.node[node].wait_ended()
@@ -78,7 +78,7 @@ def begin_on_a_full_disk(
 
 
 class FullDisks:
-    """A cluster some of whose disks run full, a client that probes it, and what it met."""
+    """A cluster with disks that fill up, a client that probes it, and the event counts."""
 
     def __init__(
         self,
@@ -99,7 +99,7 @@ class FullDisks:
         self._is_master_full = MASTER in disks
 
     def run_full(self, way: str, random: Random, *, restarts: bool) -> None:
-        """Fill the disks under load, look at what still goes, and free them."""
+        """Fill the disks under load, check what still works, and free the space."""
         self._times += 1
         pids = {node.name: node.pid for node in self.cluster.node.values()}
         clients = Clients(
@@ -129,9 +129,9 @@ class FullDisks:
         self.counts[f"full by {way}"] += 1
 
     def _fill(self, way: str, random: Random) -> None:
-        """Leave the master more room: where nothing is appended, nobody else runs full.
+        """Fill the disks, leaving the master the most space so that the others fill up first.
 
-        It comes last, or appends take its room before the others have less.
+        The master's disk is filled last, or appends would use its space too early.
         """
         for place, disk in sorted(self.disks.items(), key=lambda item: item[0] == MASTER):
             is_last = place == MASTER
@@ -160,7 +160,7 @@ class FullDisks:
         )
 
     def _look(self) -> None:
-        """What does not need the full disks goes on."""
+        """Check that operations that do not need the full disks still work."""
         for node in self.cluster.nodes:
             read = self.client.read(self.cluster.url(node))
             if read.outcome != "ok":
@@ -176,7 +176,7 @@ class FullDisks:
             self.counts["answered beside a full disk"] += 1
 
     def _is_refused(self) -> bool:
-        """Append a page and more; say whether it was refused, for the right reason."""
+        """Append more than a page, and return whether it was refused for the right reason."""
         self.client.append([self._probe() + 8_000 * "x"], w=1, timeout=0)
         assert self.client.told is not None, self.cluster.explain()
         status, body, headers = self.client.told
@@ -191,7 +191,7 @@ class FullDisks:
         return True
 
     def _restart(self) -> None:
-        """End nodes whose disk is full, and start them on it: they serve what they hold."""
+        """Restart the nodes whose disks are full, and check that they serve their logs."""
         for place in self.disks:
             self.cluster.stop(place)
         for place in self.disks:
@@ -212,7 +212,7 @@ class FullDisks:
             )
 
     def _await_resumed(self) -> None:
-        """Every node takes appends again, without being asked to."""
+        """Wait until every node accepts appends again without intervention."""
         wait_until(
             lambda: self.client.append([self._probe()], w=3, timeout=30).outcome == "ok",
             "appends are taken again",

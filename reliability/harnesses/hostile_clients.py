@@ -1,7 +1,4 @@
-"""Row 12: clients that mean harm get little memory and little time, and harm nobody else.
-
-SHELL.
-"""
+"""Row 12: hostile clients use little memory and time, and do not affect other clients."""
 
 from __future__ import annotations
 
@@ -102,7 +99,7 @@ TIMED: Final = (*4 * ATTACKS, *4 * LATER_ATTACKS)
 
 
 def _attack_of(case: int) -> tuple[Attack, int]:
-    """Return the attack of a case, and with how many connections."""
+    """Return a case's attack and its number of connections."""
     if case in SAMPLE:
         attack = SMALL[case]
         return attack, attack.small
@@ -115,10 +112,10 @@ def _attack_of(case: int) -> tuple[Attack, int]:
 
 @contextmanager
 def _program(*command: str, is_elsewhere: bool = False) -> Iterator[subprocess.Popen[bytes]]:
-    """Run a module until its input ends; the first line that it prints is left to be read.
+    """Run a module until its input closes. The caller reads its first line of output.
 
     Args:
-        is_elsewhere: it stands for another machine's, and gets a processor where nobody wants it.
+        is_elsewhere: Whether it represents another machine and so runs at idle priority.
     """
     with subprocess.Popen(
         [sys.executable, "-m", *command],
@@ -139,7 +136,7 @@ def _program(*command: str, is_elsewhere: bool = False) -> Iterator[subprocess.P
 
 @contextmanager
 def honest_clients(port: int) -> Iterator[Appended]:
-    """Append at `port` meanwhile; what came of it is known at the end."""
+    """Run well-behaved clients against `port`. Their results are available on exit."""
     appended = Appended()
     with _program("reliability.honest", str(port)) as process:
         assert process.stdout is not None
@@ -151,7 +148,7 @@ def honest_clients(port: int) -> Iterator[Appended]:
 
 @contextmanager
 def attacking(attack: Attack, port: int, count: int, seed: int) -> Iterator[None]:
-    """Attack the node at `port`; every connection stands once this is entered."""
+    """Attack the node at `port`. All connections are open when the context is entered."""
     command = ("reliability.attacks", attack.kind, str(port), str(count), str(seed))
     with _program(*command, is_elsewhere=True) as process:
         assert process.stdout is not None
@@ -169,7 +166,7 @@ def p99_s(took_s: list[float]) -> float:
 
 
 class Watched:
-    """A cluster of which it is known how it was before an attack."""
+    """A cluster with baseline measurements from before an attack."""
 
     def __init__(self, cluster: ProcessCluster) -> None:
         self._cluster = cluster
@@ -177,7 +174,7 @@ class Watched:
         self._files = {node: self._open_files(node) for node in cluster.nodes}
         self._said = {node: len(cluster.node[node].said()) for node in cluster.nodes}
         self._health = self.links()
-        for node in cluster.nodes:  # VmHWM begins anew
+        for node in cluster.nodes:  # reset the peak memory counter (VmHWM)
             Path(f"/proc/{cluster.node[node].pid}/clear_refs").write_text("5")
 
     def links(self) -> tuple[object, ...]:
@@ -190,11 +187,11 @@ class Watched:
         return len(os.listdir(f"/proc/{self._cluster.node[node].pid}/fd"))
 
     def is_rid(self, node: str) -> bool:
-        """Whether the node has no more connections than it had, but for those of the honest."""
+        """Whether the node has closed all new connections except those of honest clients."""
         return self._open_files(node) <= self._files[node] + CLIENTS + NEWCOMERS + 6
 
     def suspected(self) -> int:
-        """How often a node suspected another: on a machine that is busy it may, for a moment."""
+        """Count how often a node suspected another, which a busy machine can cause briefly."""
         nodes = self._cluster.nodes
         return sum(
             self._cluster.node[node].said()[self._said[node] :].count("is suspected")
@@ -202,7 +199,7 @@ class Watched:
         )
 
     def check(self, attack: Attack, what: str) -> Mapping[str, int]:
-        """Return by how much memory grew at its highest; raise Violation where that is too much."""
+        """Return the peak memory growth, and raise Violation if it exceeds the limit."""
         grown: dict[str, int] = {}
         for node in self._cluster.nodes:
             status = Path(f"/proc/{self._cluster.node[node].pid}/status").read_text()
@@ -221,10 +218,10 @@ class Watched:
 
 
 def run(case: int, directory: Path) -> Counts:
-    """Attack a cluster; where honest appends were slow, two more, and the median is judged.
+    """Attack a cluster. If honest appends were slow, run twice more and use the median.
 
-    A disk that hesitates once for 40 ms holds up the appends of all clients, and five such
-    moments are one in a hundred of them.
+    One disk stall of 40 ms delays every client's append, and five such stalls are enough to move
+    the 99th percentile.
     """
     attack, count = _attack_of(case)
     first = _attack_a_cluster(case, directory / "1")
@@ -247,10 +244,10 @@ def run(case: int, directory: Path) -> Counts:
 
 @dataclass
 class _Outcome:
-    """What came of an attack.
+    """The result of an attack.
 
     Attributes:
-        ratios: how much longer it took under the attack (p99), by what it was.
+        ratios: The p99 latency under attack relative to the baseline, by operation.
     """
 
     counts: Counts
@@ -298,7 +295,7 @@ def _ratios(attacked: Appended, calm: Appended) -> dict[str, float]:
 
 @dataclass
 class _Attacked:
-    """What came of it: when the node was rid of it, and what the honest met."""
+    """When the node closed the attacker's connections, and the honest clients' results."""
 
     rid_s: float
     honest: Appended
@@ -350,7 +347,7 @@ def _fill(cluster: ProcessCluster) -> None:
 
 
 def _check_log(cluster: ProcessCluster, what: str) -> None:
-    """The log takes appends, nothing in it came by a side door, and all nodes hold the same."""
+    """Check that the log accepts appends, has no smuggled entries and is equal on all nodes."""
     stories.wait_linked(cluster)
     shown = call("GET", f"{cluster.url(MASTER)}/logs").content
     if b"smuggled" in shown:

@@ -21,10 +21,10 @@ QUORUM = ("--quorum", "majority")
 
 
 def run_storm(case: int, directory: Path) -> Counts:
-    """Kill `KILLS` times, one node or several at once, with pauses and stops in between.
+    """Kill one or several nodes `KILLS` times, with pauses and clean stops in between.
 
-    In every fourth case a node hangs for longer than it takes to be UNHEALTHY, in every other
-    fourth for longer than SUSPECTED; a third of the cases has a required quorum.
+    In a quarter of the cases a node hangs long enough to become UNHEALTHY, and in another quarter
+    long enough to become SUSPECTED. A third of the cases require a quorum.
     """
     random = Random(f"kill-storms {case}")
     options = QUORUM if case % 3 == 2 else ()
@@ -61,7 +61,7 @@ def _rage(storm: Storm, clients: Clients, *, pause_s: float | None) -> None:
                 storm.start(node)
         if random.random() < 0.7:
             _wait_for_answers(storm, clients, random.randrange(1, 40))
-        time.sleep(random.uniform(0, 0.3))  # the moment is to be any
+        time.sleep(random.uniform(0, 0.3))  # randomise the timing
         storm.resume_due()
         if storm.up() and random.random() < 0.4:
             storm.pause(random.choice(storm.up()), for_s=random.uniform(0.02, 0.6))
@@ -80,7 +80,7 @@ def _rage(storm: Storm, clients: Clients, *, pause_s: float | None) -> None:
 
 
 def _revived(storm: Storm) -> list[str]:
-    """Start what is down, and return it."""
+    """Start the nodes that are down, and return them."""
     nodes = sorted(storm.down)
     for node in nodes:
         storm.start(node)

@@ -1,6 +1,6 @@
-"""Row 8: whatever the network does, nothing is lost; and all is well soon after it stops.
+"""Row 8: network faults lose no data, and the cluster recovers soon after they end.
 
-NETWORK. Every connection between nodes, and between clients and nodes, passes a proxy.
+Every connection between nodes, and between clients and nodes, goes through a proxy.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ ALONE_S = 5.0 + NOTICED_LATE_S
 
 
 class Networked(ProcessCluster):
-    """Three nodes; `links` lead from the master to each secondary, `doors` to each node."""
+    """Three nodes. `links` proxy the master to each secondary, and `doors` proxy clients."""
 
     def __init__(self, directory: Path, network: Network, *, quorum: bool) -> None:
         super().__init__(directory)
@@ -49,14 +49,14 @@ class Networked(ProcessCluster):
 
 
 def health_of(cluster: ProcessCluster) -> dict[str, str]:
-    """Return what the master says of each secondary, past any door."""
+    """Return the master's view of each secondary's health, bypassing the proxies."""
     each = json.loads(call("GET", f"{cluster.master.url}/health").content)["secondaries"]
     return {name: one["health"] for name, one in zip((S1, S2), each, strict=True)}
 
 
 @dataclass(frozen=True, slots=True)
 class Scene:
-    """One case: what is there, and what was drawn for it."""
+    """The cluster and the random choices of one case."""
 
     cluster: Networked
     recording: Recording
@@ -81,7 +81,7 @@ Act = Callable[[Scene], None]
 
 
 def master_alone(scene: Scene) -> None:
-    """No secondary is reached; clients still are. With a quorum the master refuses."""
+    """Partition the master from all secondaries. If a quorum is required, it must refuse."""
     for link in scene.links:
         link.hold()
     if scene.has_quorum:
@@ -92,7 +92,7 @@ def master_alone(scene: Scene) -> None:
 
 
 def _refuses_before_it_stores(scene: Scene) -> None:
-    """The judge finds a refused entry that was stored; here that it is refused, and why."""
+    """Check that an append is refused for the right reason. The checker verifies the rest."""
     client = RecordingClient(scene.recording, 93, timeout_s=LONG_S)
     numbers = count()
 
@@ -109,7 +109,7 @@ def _refuses_before_it_stores(scene: Scene) -> None:
 
 
 def _read_answers(scene: Scene, node: str, *, is_alone: bool) -> None:
-    """A secondary that clients reach answers, whoever else it reaches (P4, R7)."""
+    """Check that a secondary answers reads even when it is partitioned (P4, R7)."""
     client = RecordingClient(scene.recording, 90, timeout_s=LONG_S)
     read = client.read(scene.cluster.url(node))
     client.close()
@@ -133,7 +133,7 @@ def one_alone(scene: Scene) -> None:
 
 
 def split(scene: Scene) -> None:
-    """One secondary is on the one side, all the rest on the other; clients are on the larger."""
+    """Partition one secondary from the other nodes and the clients."""
     node = scene.random.choice([S1, S2])
     scene.cluster.links[node].hold()
     scene.cluster.doors[node].hold()
@@ -141,21 +141,21 @@ def split(scene: Scene) -> None:
 
 
 def deaf(scene: Scene) -> None:
-    """What the master sends does not arrive; what it is sent does."""
+    """Block traffic from the master, but not traffic to it."""
     for link in scene.some_links():
         link.hold(back=False)
     scene.hold()
 
 
 def mute(scene: Scene) -> None:
-    """What the master sends arrives; what it is sent does not."""
+    """Block traffic to the master, but not traffic from it."""
     for link in scene.some_links():
         link.hold(onward=False)
     scene.hold()
 
 
 def black_hole(scene: Scene) -> None:
-    """Bytes vanish without a reset; only silence tells (R11). Who asks for less goes on."""
+    """Drop bytes without a reset (R11). Appends with a lower write concern must continue."""
     node = scene.random.choice([S1, S2])
     if scene.is_brief:
         scene.cluster.links[node].lose()
@@ -182,7 +182,7 @@ def black_hole(scene: Scene) -> None:
 
 
 def unanswered_dials(scene: Scene) -> None:
-    """Connections are reset, and new ones hear nothing."""
+    """Reset the connections, and leave new ones unanswered."""
     for link in scene.some_links():
         link.lose()
         link.cut()
@@ -190,7 +190,7 @@ def unanswered_dials(scene: Scene) -> None:
 
 
 def flapping(scene: Scene) -> None:
-    """It passes, and it does not, and it does."""
+    """Alternate between blocking and passing traffic."""
     proxies = scene.some_links()
     acts: list[Callable[[Proxy], None]] = [Proxy.hold, Proxy.cut, Proxy.refuse]
     _again_and_again(
@@ -206,7 +206,7 @@ def resets(scene: Scene) -> None:
 
 
 def corruption(scene: Scene) -> None:
-    """One bit after another is turned over, in frames, hellos and handshakes, either way."""
+    """Flip single bits in frames, hellos and handshakes, in both directions."""
 
     def corrupt() -> None:
         link = scene.random.choice(scene.links)
@@ -224,7 +224,7 @@ def corruption(scene: Scene) -> None:
 
 
 def half_open(scene: Scene) -> None:
-    """A secondary is killed, and comes back, and nobody tells its master."""
+    """Kill and restart a secondary while the master's connection to it stays open."""
     node = scene.random.choice([S1, S2])
 
     def keep_quiet(proxy: Proxy) -> None:
@@ -285,7 +285,7 @@ BRIEF: tuple[Act, ...] = (corruption, split)
 
 
 def cut_off(case: int, directory: Path) -> Counts:
-    """Hurt the network of three nodes under load, heal it, and judge the history."""
+    """Inject a network fault into three nodes under load, heal it, and check the history."""
     random = Random(f"partitions {case}")
     is_brief = case >= CASES
     act = BRIEF[case - CASES] if is_brief else ACTS[case % len(ACTS)]
@@ -318,7 +318,7 @@ def cut_off(case: int, directory: Path) -> Counts:
 
 
 def _heal(scene: Scene, name: str) -> float:
-    """End the fault; return how many seconds it took until all was well again."""
+    """End the fault, and return the number of seconds until the cluster recovered."""
     for proxy in (*scene.links, *scene.cluster.doors.values()):
         proxy.pass_all()
     took_s = wait_well(scene.cluster, scene.recording)

@@ -1,6 +1,8 @@
-"""Row 2: bugs put into core, log and links on purpose, and how soon a history shows each.
+"""Row 2: how quickly the simulator detects each planted bug.
 
-PURE. A case is one bug.
+PURE.
+
+Each case is one bug in the core, the log or the links.
 """
 
 from __future__ import annotations
@@ -17,7 +19,7 @@ PLAIN = 10_000
 
 
 def plant(case: int, directory: Path) -> Counts:
-    """Plant the bug of this number and look how many histories it takes to see it."""
+    """Apply the bug with this number, and count the histories needed to detect it."""
     del directory
     planted = PLANTED[case]
     if planted.test is not None:

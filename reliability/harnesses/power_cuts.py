@@ -1,6 +1,6 @@
-"""Row 3: what was acknowledged survives a real loss of power, on any of the nodes or on all.
+"""Row 3: acknowledged entries survive a real power loss on any or all of the nodes.
 
-NETWORK, and DISK. A case is five cuts of one cluster; its history goes on across them.
+Each case cuts the power of one cluster five times and records one continuous history.
 """
 
 from __future__ import annotations
@@ -35,13 +35,14 @@ CUTS_OF_ALL = 2
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """One cut.
+    """One power cut.
 
     Attributes:
-        what: what loses its memory.
-        after: so many appends are answered first.
-        later_s: and then so much time passes.
-        is_left_to_notice: nobody is killed: the nodes find out by the next append, and end.
+        what: What loses its volatile memory.
+        after: The number of appends that are answered before the cut.
+        later_s: The additional delay before the cut.
+        is_left_to_notice: Whether the nodes, instead of being killed, must detect the failure at
+            the next append and exit.
     """
 
     victims: tuple[str, ...]
@@ -56,7 +57,7 @@ class Plan:
 
 
 def plans(random: Random) -> list[Plan]:
-    """Return the cuts of a case: two of them of all nodes."""
+    """Return the power cuts of a case, two of which affect all nodes."""
     victims: list[tuple[str, ...]] = [NODES] * CUTS_OF_ALL
     victims += [random.choice(SOME) for _ in range(CUTS - CUTS_OF_ALL)]
     random.shuffle(victims)
@@ -74,7 +75,7 @@ def plans(random: Random) -> list[Plan]:
 
 
 def run_cuts(case: int, directory: Path) -> Counts:
-    """Cut the power five times; nothing that was acknowledged is lost, or ever differs."""
+    """Cut the power five times, and check that no acknowledged entry is lost or changed."""
     with cluster_with_power(case, directory) as powered:
         for number, plan in enumerate(plans(Random(case))):
             powered.cut(number, plan)
@@ -83,7 +84,7 @@ def run_cuts(case: int, directory: Path) -> Counts:
 
 
 def run_cuts_without_fsync(case: int, directory: Path) -> Counts:
-    """Do the same to nodes that sync nothing: the judge must see it within the five cuts."""
+    """Cut the power of nodes that never sync. The checker must detect a loss in five cuts."""
     with cluster_with_power(case, directory, "no_sync") as powered:
         for number, plan in enumerate(plans(Random(case))):
             try:
@@ -140,7 +141,7 @@ class PoweredCluster:
             else:
                 self._lose_power(plan, random)
             if plan.is_of_all:
-                clients.stop()  # all that was answered is written down now
+                clients.stop()  # every response has now been recorded
             for node in plan.victims:
                 self._disks[node].restore()
             for node in plan.victims:
@@ -161,7 +162,7 @@ class PoweredCluster:
         assert_holds(self.recording.path)
 
     def _lose_power(self, plan: Plan, random: Random) -> None:
-        """Stop the processes where they are, cut, and kill: nobody tells of what comes after."""
+        """Suspend the processes, cut the power and kill them, so that they send nothing more."""
         for node in plan.victims:
             if random.random() < 0.5:
                 self._disks[node].write_back(random)
@@ -172,7 +173,7 @@ class PoweredCluster:
             self.cluster.kill(node)
 
     def _lose_disks(self, plan: Plan, random: Random) -> None:
-        """Cut while nobody appends, and then append: the nodes find out, and end."""
+        """Cut the power while idle, then append so that the nodes detect it and exit."""
         self.failed.update(plan.victims)
         said = {node: len(self.cluster.node[node].said()) for node in plan.victims}
         self._cut(plan)
@@ -189,7 +190,7 @@ class PoweredCluster:
             self.recording.fault("lost-power", self.cluster.url(node))
 
     def _await_last_words(self, node: str, *, before: int) -> None:
-        """Return when a node ended by itself, and said in one line what the disk did."""
+        """Wait until a node exits by itself and reports the disk failure in one line."""
         status = self.cluster.node[node].wait_ended()
         words = self.cluster.node[node].said()[before:]
         last = [line for line in words.splitlines() if "the node is exiting: " in line]
@@ -199,7 +200,7 @@ class PoweredCluster:
 
 @contextmanager
 def cluster_with_power(case: int, directory: Path, *patches: str) -> Iterator[PoweredCluster]:
-    """Start a cluster; every other one ends its segments early, every fourth is on no tmpfs."""
+    """Start a cluster. Half of the cases use small segments, and a quarter avoid tmpfs."""
     patches += ("small_segments",) if case % 2 else ()
     with (
         power_disks(directory, NODES, in_memory=case % 4 < 3) as disks,

@@ -37,11 +37,11 @@ STATUSES = {200, 202, 503}
 
 
 def run_retries(case: int, directory: Path) -> Counts:
-    """Append under keys until each is answered "ok", and some again; then look for stuck waiters.
+    """Retry keyed appends until each succeeds, then check for leaked waiters.
 
     Raises:
-        AssertionError: as in `settle_and_judge`; or an answer did not come, or one key got two
-            ids, or the master keeps a place for somebody who hung up.
+        AssertionError: As in `settle_and_judge`, or a response never came, one key got two ids, or
+            the master kept a waiter slot for a disconnected client.
     """
     random = Random(f"retries {case}")
     with ProcessCluster(directory, master_options=LIMITS) as cluster:
@@ -85,7 +85,7 @@ def _rage(storm: Storm, clients: Clients) -> None:
         for node in sorted(storm.down):
             if node == MASTER or random.random() < 0.5:
                 storm.start(node)
-        time.sleep(random.uniform(0.05, 1.2))  # the moment is to be any
+        time.sleep(random.uniform(0.05, 1.2))  # randomise the timing
 
 
 # --- clients ------------------------------------------------------------------------------------
@@ -94,9 +94,9 @@ def _rage(storm: Storm, clients: Clients) -> None:
 def append_until_ok(
     case: int, client: RecordingClient, random: Random, stopping: threading.Event
 ) -> None:
-    """Append one thing after the other; repeat each under its key, at any w, until it is "ok".
+    """Append sequentially, retrying each append under its key at any `w` until it is "ok".
 
-    What was begun is ended, also when `stopping` is set.
+    An append in progress is finished even if `stopping` is set.
     """
     made = 0
     while not stopping.is_set():
@@ -128,7 +128,7 @@ def append_until_ok(
 def _attempt(
     client: RecordingClient, random: Random, key: str, messages: list[str]
 ) -> list[Append]:
-    """Try once, or twice at the same time: wait, be told that it is pending, or give up."""
+    """Send one attempt or two concurrent ones. Each waits, times out or disconnects."""
     recording = client.recording
     w = random.choice((1, 2, 3))
     kind = random.choice(("wait", "wait", "wait", "timeout", "give up", "two"))
@@ -149,11 +149,11 @@ def _attempt(
 
 
 def look_for_stuck_waiters(storm: Storm, *, within_s: float = DEADLINE_S) -> None:
-    """Raise Violation unless just as many appends may wait as nobody ever waited before.
+    """Raise Violation unless the master still has its full capacity for waiting appends.
 
-    All nodes are well, and no client is there. With one secondary delayed for ever, appends at
-    "all" fill every place; one more is refused. Those who hang up free theirs in `within_s`,
-    those who stay are answered when the delay ends.
+    All nodes must be healthy and idle. With one secondary delayed indefinitely, appends at "all"
+    fill every slot and the next one is refused. Clients that disconnect must free their slots
+    within `within_s`. The others must be answered when the delay ends.
     """
     cluster, recording = storm.cluster, storm.recording
     for status in range(100, 600):
@@ -183,7 +183,7 @@ def _check_places(storm: Storm, stack: ExitStack, within_s: float) -> None:
     sent = sent[: PLACES // 2]
     tries = iter(range(10_000))
 
-    def is_there_room() -> Append:  # places are counted for each number of nodes
+    def is_there_room() -> Append:  # each write concern has its own slots
         message = f"is there room? {next(tries)}"
         return client.append([message], w=len(cluster.nodes), timeout=0)
 
@@ -202,10 +202,10 @@ def _check_places(storm: Storm, stack: ExitStack, within_s: float) -> None:
 
 
 def _fill(storm: Storm, stack: ExitStack, places: int, name: str, *, within_s: float) -> list[Sent]:
-    """Send appends that wait, and return when they do.
+    """Send appends that will block, and return once they are waiting.
 
-    One that is refused is sent again until `within_s` are over: where one place is free, those
-    of others who hung up may not be yet.
+    A refused append is retried for up to `within_s`, because the slots of disconnected clients are
+    not all freed at once.
     """
     cluster = storm.cluster
     end = time.monotonic() + within_s

@@ -1,7 +1,4 @@
-"""Row 9: each node in turn is stopped in order and started again, under load.
-
-NETWORK.
-"""
+"""Row 9: each node in turn is stopped cleanly and restarted under load."""
 
 from __future__ import annotations
 
@@ -25,12 +22,12 @@ from tests.support.waiting import wait_until
 
 
 def run_restart(case: int, directory: Path) -> Counts:
-    """Restart every node once, in any order: three ends with status 0.
+    """Restart every node once, in random order. Each must exit with status 0.
 
-    In every other case the next node is stopped only when the last one has caught up; else as
-    soon as that one serves. In a third of the cases the master is stopped while a secondary is
-    down and an append waits for it: the answer says that it is pending. In a quarter of them each
-    other node is stopped again while it starts. Users of the package's client see nothing of it.
+    In half of the cases the next node is stopped once the previous one has caught up, and otherwise
+    as soon as it serves. In a third, the master is stopped while an append waits for a secondary
+    that is down, and the response must be "pending". In a quarter, each other node is stopped again
+    during startup. Users of the package's client must see no errors.
     """
     random = Random(f"rolling-restarts {case}")
     with ProcessCluster(directory) as cluster:
@@ -72,7 +69,7 @@ def _wait_for_answers(cluster: Cluster, clients: Clients) -> None:
 
 
 def _is_linked(cluster: Cluster) -> bool:
-    """Return whether every secondary has proved its log to the master, and takes its stream."""
+    """Return whether every secondary has verified its log and is receiving the stream."""
     health = json.loads(call("GET", f"{cluster.url(MASTER)}/health").content)
     return all(one["link"] == "streaming" for one in health["secondaries"])
 
@@ -132,9 +129,9 @@ def use_the_package(client: RecordingClient, random: Random, stopping: threading
 
 
 def _check_cut_off(cluster: ProcessCluster, recording: Recording) -> None:
-    """Raise Violation where a node that stopped in order took an append and did not answer it.
+    """Raise Violation if a cleanly stopped node accepted an append without answering it.
 
-    A connection that is closed between two requests may meet the next one: it was not read.
+    A request that races with the close of an idle connection was never read, and does not count.
     """
     stored = set(held_on_disk(cluster.master.data).messages)
     for line in recording.cut_off:

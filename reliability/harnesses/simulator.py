@@ -1,8 +1,9 @@
-"""Row 1: the promises in every history that the simulators make up.
+"""Row 1: the guarantees hold in every history that the simulators generate.
 
-PURE. A case is 1,000 seeds: of `tests.simulator`, where in every fourth the last copy may go as
-well and safety alone is judged, or of `tests.core.harness.raft_world`, where nodes elect
-their masters.
+PURE.
+
+Each case runs 1,000 seeds of one simulator. In `tests.simulator`, every fourth seed may destroy the
+last copy and checks only safety. In `tests.core.harness.raft_world`, the nodes elect their masters.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ SEEDS = 1000
 
 
 def run_seeds(case: int, directory: Path) -> Counts:
-    """Run the seeds of a case; what they met is counted."""
+    """Run the seeds of a case, and count the events that they covered."""
     del directory
     counts: Counter[str] = Counter()
     for seed in range(case * SEEDS, (case + 1) * SEEDS):
@@ -28,9 +29,9 @@ def run_seeds(case: int, directory: Path) -> Counts:
 
 
 def run_elections(case: int, directory: Path) -> Counts:
-    """Run the seeds of a case; every fiftieth keeps its logs with the real storage.
+    """Run the seeds of a case. Every fiftieth seed uses the real storage code.
 
-    Of the others a third trims the log, and a third has writers who expect the same of a topic.
+    Of the others, a third trim the log and a third have writers that race on a topic condition.
     """
     del directory
     for seed in range(case * SEEDS, (case + 1) * SEEDS):

@@ -1,6 +1,6 @@
-"""Row 13: a disk that takes seconds to sync holds up those who count it, and nobody else.
+"""Row 13: a slow sync delays only the appends that need that disk.
 
-NETWORK. What is judged is what was answered while a sync was under way, never a time.
+The checks look at which requests were answered during a sync, never at durations.
 """
 
 from __future__ import annotations
@@ -26,12 +26,12 @@ STARVED_S = 0.5
 
 
 def run_slow_secondary(case: int, directory: Path) -> Counts:
-    """Every fdatasync of one secondary takes 2 s; `w=2` is answered inside of each."""
+    """Slow each fdatasync of one secondary to 2 s. `w=2` must be answered during each."""
     return _run(case, directory, slow=S1, seconds=2.0, part=1.0)
 
 
 def run_slow_master(case: int, directory: Path) -> Counts:
-    """One fdatasync of the master in a hundred takes 5 s; reads and heartbeats go on inside."""
+    """Slow 1% of the master's fdatasyncs to 5 s. Reads and heartbeats must continue."""
     return _run(case, directory, slow=MASTER, seconds=5.0, part=0.01)
 
 
@@ -59,7 +59,7 @@ def _run(case: int, directory: Path, *, slow: str, seconds: float, part: float) 
 def _look_into_a_sync(
     cluster: ProcessCluster, disk: SlowDisk, probe: RecordingClient, name: str, *, slow: str
 ) -> None:
-    """Ask what must not wait for a sync, and see that it was still under way afterwards."""
+    """Send requests that must not wait for a sync, and check that it is still running."""
 
     def answered_inside() -> bool:
         wait_until(lambda: disk.is_inside, "a sync takes long", deadline_s=120.0)
@@ -83,7 +83,7 @@ def append(probe: RecordingClient, message: str, *, w: int) -> None:
 
 @contextmanager
 def health_watched(cluster: Cluster, counts: Counter[str]) -> Iterator[None]:
-    """Assert at the end that nobody was ever unwell, as the master and secondaries tell it."""
+    """Assert on exit that no node ever reported another as unhealthy."""
     stopping = threading.Event()
     unwell: list[str] = []
 

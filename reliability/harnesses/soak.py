@@ -1,7 +1,4 @@
-"""Row 17: hours at half load with a fault each minute; memory, descriptors and threads stay flat.
-
-NETWORK.
-"""
+"""Row 17: memory, descriptors and threads stay flat over hours of half load and faults."""
 
 from __future__ import annotations
 
@@ -36,7 +33,7 @@ OPTIONS = ("--key-window", "1000")
 
 @dataclass(frozen=True, slots=True)
 class Soaked:
-    """What came of a run: `samples` are of the node that was never ended, `spared`."""
+    """The result of a soak run. `samples` come from `spared`, the node never stopped."""
 
     counts: Counts
     spared: str
@@ -44,7 +41,7 @@ class Soaked:
 
 
 def run_soak(case: int, directory: Path) -> Counts:
-    """Soak for `MINUTES`, and judge as well that the spared node uses no more in the end."""
+    """Soak for `MINUTES`, and check that the spared node's resource usage did not grow."""
     soaked = soak(
         case,
         directory,
@@ -64,10 +61,10 @@ def run_soak(case: int, directory: Path) -> Counts:
 def soak(
     case: int, directory: Path, *, seconds: float, fault_every_s: float, warm_bytes: int = 0
 ) -> Soaked:
-    """Load a cluster for so long; one node, another one in each case, runs from end to end.
+    """Load a cluster for the given time. One node, chosen by the case, is never stopped.
 
     Args:
-        warm_bytes: the time begins when the log is so long; until then no client rests.
+        warm_bytes: The log size at which timing starts. Clients run at full load until then.
     """
     random = Random(f"soak {case}")
     with ProcessCluster(directory, master_options=OPTIONS) as cluster:
@@ -97,7 +94,7 @@ def soak(
 
 
 def _hurt(storm: Storm, spared: str) -> None:
-    """Do one thing to one node, or to both that are not spared, and end it again."""
+    """Apply one fault to one or both of the unspared nodes, then end it."""
     random, cluster = storm.random, storm.cluster
     others = [node for node in cluster.nodes if node != spared]
     node = random.choice(others)
@@ -114,7 +111,7 @@ def _hurt(storm: Storm, spared: str) -> None:
         storm.stop(node)
     else:
         storm.kill(others if kind == "kill both" else [node])
-    time.sleep(lasts_s)  # how long it lasts is what is tried
+    time.sleep(lasts_s)  # the fault's duration is a test parameter
     storm.heal()
     if kind == "delay":
         storm.delay(node, 0)

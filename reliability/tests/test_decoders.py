@@ -1,4 +1,4 @@
-"""The harness of decoders sees what it is there to see, and its corpus is as it was left."""
+"""The decoder harness detects the faults that it targets, and its corpus is intact."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def test_memory_far_beyond_the_input_is_a_finding() -> None:
 
 
 @pytest.mark.parametrize("segment", [SEGMENT, UNUSUAL, MUST])
-def test_hashes_are_put_right_and_right_ones_left(segment: bytes) -> None:
+def test_resealing_corrects_wrong_hashes_and_keeps_correct_ones(segment: bytes) -> None:
     assert resealed(segment) == segment
     changed = segment.replace(b"1,", b"2,", 1)
     assert resealed(changed) != changed
@@ -56,7 +56,7 @@ def test_inputs_are_drawn_from_the_seed_alone_and_within_the_limit(one: Target) 
     assert len(set(drawn[0])) > 100
 
 
-def test_what_reached_new_code_is_kept_where_it_is_short_and_what_broke_a_decoder_anyway(
+def test_corpus_keeps_short_new_inputs_and_all_failing_inputs(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for module in (decoders, grow):
@@ -68,14 +68,14 @@ def test_what_reached_new_code_is_kept_where_it_is_short_and_what_broke_a_decode
 
 
 @pytest.mark.parametrize("harness", decoders.HARNESSES, ids=lambda harness: harness.name)
-def test_what_is_kept_and_some_neighbours_are_taken_or_refused(
+def test_corpus_inputs_and_their_mutations_are_accepted_or_rejected_cleanly(
     harness: Harness, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(decoders, "RUNS", 100)
     assert harness.run(0, tmp_path)["good"]
 
 
-def test_what_is_kept_belongs_to_a_decoder_and_is_small() -> None:
+def test_each_corpus_belongs_to_a_decoder_and_is_small() -> None:
     for path in CORPUS.glob("*.b64"):
         assert path.stem in {one.name for one in TARGETS}
         assert path.stat().st_size < 64 * 1024, f"{path.name}: minimise it"

@@ -1,7 +1,4 @@
-"""A run ends when all nodes came right, and what their disks hold is judged then.
-
-SHELL.
-"""
+"""A run ends once the nodes converge, and their disks are then checked."""
 
 from __future__ import annotations
 
@@ -31,7 +28,7 @@ class LosesTheLastLine(ProcessCluster):
             path.write_bytes(b"".join(path.read_bytes().splitlines(keepends=True)[:-1]))
 
 
-def test_all_disks_are_judged_once_all_nodes_came_right(tmp_path: Path) -> None:
+def test_all_disks_are_checked_after_the_nodes_converge(tmp_path: Path) -> None:
     with ProcessCluster(tmp_path) as cluster:
         cluster.start_all()
         with Recording(tmp_path / "run.jsonl", cluster.urls) as recording:
@@ -50,7 +47,7 @@ def test_all_disks_are_judged_once_all_nodes_came_right(tmp_path: Path) -> None:
         assert [line.what for line in lines if isinstance(line, Fault)] == ["healed"]
 
 
-def test_a_disk_that_does_not_verify_breaks_a_promise(tmp_path: Path) -> None:
+def test_disk_that_fails_verification_is_a_violation(tmp_path: Path) -> None:
     with LosesTheLastLine(tmp_path) as cluster:
         cluster.start_all()
         with (
@@ -60,7 +57,7 @@ def test_a_disk_that_does_not_verify_breaks_a_promise(tmp_path: Path) -> None:
             settle_and_judge(cluster, recording)
 
 
-def test_a_500_breaks_a_promise_but_of_nodes_whose_disks_were_made_to_fail(tmp_path: Path) -> None:
+def test_status_500_is_a_violation_unless_the_disk_was_made_to_fail(tmp_path: Path) -> None:
     with ProcessCluster(tmp_path) as cluster:
         for node in (MASTER, S1):
             patch(cluster.node[node], "first_request_is_a_defect")

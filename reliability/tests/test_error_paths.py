@@ -1,7 +1,4 @@
-"""A branch that no test takes is named, and so is a test that fails.
-
-SHELL.
-"""
+"""The coverage harness reports uncovered branches and failing tests."""
 
 from __future__ import annotations
 
@@ -32,7 +29,7 @@ def test_half():
 """
 
 
-def test_what_no_test_takes_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_uncovered_code_is_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
     (tmp_path / "source").mkdir()
     (tmp_path / "source" / "halves.py").write_text(SOURCE)
@@ -42,7 +39,7 @@ def test_what_no_test_takes_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyP
         take_all(tmp_path / "source", tests, tmp_path)
 
 
-def test_what_is_taken_is_counted() -> None:
+def test_covered_code_is_counted() -> None:
     totals = {"num_statements": 6, "num_branches": 4, "percent_covered": 100}
     report = {"totals": totals, "files": {"a": {"missing_lines": [], "missing_branches": []}}}
     counts = counts_of(json.dumps(report).encode(), by=Path("tests"))
@@ -56,6 +53,6 @@ def test_a_branch_is_named_by_its_lines() -> None:
         counts_of(json.dumps(report).encode(), by=Path("tests"))
 
 
-def test_tests_that_fail_break_a_promise() -> None:
+def test_failing_tests_are_a_violation() -> None:
     with pytest.raises(Violation, match="assert 2 == 3"):
         run_python("-c", "print('assert 2 == 3'); raise SystemExit(1)")

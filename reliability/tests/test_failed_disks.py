@@ -1,7 +1,4 @@
-"""What row 4 looks for in a node whose disk failed is seen where it is.
-
-PURE, and SHELL where a disk really fails.
-"""
+"""The checks of row 4 detect wrong behaviour after a disk failure."""
 
 from __future__ import annotations
 
@@ -101,11 +98,11 @@ def test_a_trace_that_shows_nothing_is_refused(trace: Trace, says: str) -> None:
     ],
     ids=["again", "again and again", "another descriptor", "another file", "names"],
 )
-def test_after_a_failed_sync_each_one_is_seen(again: Call) -> None:
+def test_every_sync_after_a_failed_sync_is_reported(again: Call) -> None:
     assert syncs_after(failure(FAILED), [FAILED, again], "/d") == [again]
 
 
-def test_what_had_begun_and_what_is_no_sync_may_follow_a_failed_sync() -> None:
+def test_running_syncs_and_other_calls_are_allowed_after_a_failed_sync() -> None:
     calls = [
         one(3, "fdatasync", SEGMENT),
         one(11, "fsync", "/d/segments"),
@@ -123,7 +120,7 @@ def test_after_a_failed_write_a_sync_of_that_file_is_seen() -> None:
     assert syncs_after(failure(written), [written, other, same], "/d") == [same]
 
 
-def test_what_was_written_even_in_part_and_then_refused_is_seen() -> None:
+def test_refusal_of_a_partly_written_message_is_reported() -> None:
     data = (
         r'"{\"id\":1,\"message\":\"a = \\\"\303\244\\\"\"}\n{\"id\":2,\"message\":\"b\"}\n", 44, 0'
     )
@@ -138,7 +135,7 @@ def test_what_was_written_even_in_part_and_then_refused_is_seen() -> None:
     assert refused_though_written(['a = "ä"'], calls, "/d") == ['a = "ä"']
 
 
-def test_room_that_the_kernel_took_meanwhile_is_not_missed(
+def test_filling_a_disk_allows_for_space_used_by_write_back(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     need(LOOP_MOUNTS)

@@ -1,7 +1,4 @@
-"""A recorded history is judged, and what was broken in it is named.
-
-DISK.
-"""
+"""Checking a recorded history reports its violations."""
 
 from __future__ import annotations
 
@@ -16,7 +13,7 @@ from replog.history.records import Append
 from tests.history.made import Made
 
 
-def test_what_was_judged_is_counted(tmp_path: Path) -> None:
+def test_checked_operations_are_counted(tmp_path: Path) -> None:
     made = Made()
     made.append("a", id=1)
     made.read("a")
@@ -27,7 +24,7 @@ def test_what_was_judged_is_counted(tmp_path: Path) -> None:
     assert assert_holds(path) == counts
 
 
-def test_what_was_broken_is_named_by_line_and_not_without_end(tmp_path: Path) -> None:
+def test_violations_are_reported_by_line_up_to_a_limit(tmp_path: Path) -> None:
     made = Made()
     for place in range(1, 10):
         made.append(f"{place}", id=place, w=1)
@@ -49,7 +46,7 @@ def test_what_was_broken_is_named_by_line_and_not_without_end(tmp_path: Path) ->
     ("status", "is_defect"),
     [(400, False), (500, True), (501, False), (502, True), (503, False), (507, False)],
 )
-def test_what_is_no_documented_refusal_is_a_defect(
+def test_undocumented_error_response_is_a_defect(
     status: int, is_defect: bool, tmp_path: Path
 ) -> None:
     with Recording(tmp_path / "run.jsonl", ["http://m:8000"]) as recording:

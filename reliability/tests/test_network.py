@@ -1,7 +1,4 @@
-"""The network that tests hurt does what it says: what passes, what does not, what is changed.
-
-NETWORK.
-"""
+"""The fault-injecting proxy passes, blocks and corrupts traffic as configured."""
 
 from __future__ import annotations
 
@@ -90,7 +87,7 @@ def is_silent(connection: socket.socket) -> bool:
         connection.settimeout(30)
 
 
-def test_what_is_not_hurt_passes_at_any_size_and_an_end_is_told(
+def test_healthy_proxy_passes_data_of_any_size_and_forwards_a_close(
     network: Network, echo: int
 ) -> None:
     with closing(connect(network.proxy(echo))) as connection:
@@ -104,9 +101,7 @@ def test_what_is_not_hurt_passes_at_any_size_and_an_end_is_told(
 
 
 @pytest.mark.parametrize("way", ["onward", "back", "both"])
-def test_what_a_partition_holds_back_comes_when_it_is_healed(
-    network: Network, echo: int, way: str
-) -> None:
+def test_partition_delivers_held_data_when_it_heals(network: Network, echo: int, way: str) -> None:
     proxy = network.proxy(echo)
     with closing(connect(proxy)) as connection:
         assert says(connection, b"before") == b"before"
@@ -155,7 +150,9 @@ def test_a_forgetful_network_loses_what_stands_and_lets_new_connections_pass(
 
 
 @pytest.mark.parametrize("hurt", [Proxy.cut, Proxy.refuse], ids=["cut", "refuse"])
-def test_a_reset_is_one(network: Network, echo: int, hurt: Callable[[Proxy], None]) -> None:
+def test_reset_reaches_the_peer_as_a_connection_reset(
+    network: Network, echo: int, hurt: Callable[[Proxy], None]
+) -> None:
     proxy = network.proxy(echo)
     with closing(connect(proxy)) as connection:
         assert says(connection, b"before") == b"before"
@@ -167,7 +164,7 @@ def test_a_reset_is_one(network: Network, echo: int, hurt: Callable[[Proxy], Non
         assert says(connection, b"after") == b"after"
 
 
-def test_one_bit_is_turned_over_where_it_was_asked_for(network: Network, echo: int) -> None:
+def test_corruption_flips_one_bit_at_the_requested_position(network: Network, echo: int) -> None:
     proxy = network.proxy(echo)
 
     def corrupt(proxy: Proxy) -> None:
@@ -180,7 +177,7 @@ def test_one_bit_is_turned_over_where_it_was_asked_for(network: Network, echo: i
     assert (proxy.onward.corrupted, proxy.back.corrupted) == (0, 1)
 
 
-def test_an_end_can_be_kept_from_the_other_one(network: Network, echo: int) -> None:
+def test_close_can_be_hidden_from_the_peer(network: Network, echo: int) -> None:
     proxy = network.proxy(echo)
 
     def keep(proxy: Proxy) -> None:
@@ -216,7 +213,9 @@ def test_a_delay_is_latency_and_a_slow_line_is_slow(network: Network, echo: int)
         assert time.monotonic() - began >= 0.15
 
 
-def test_what_nobody_takes_is_not_kept_without_end(network: Network, echo: int) -> None:
+def test_proxy_buffers_a_bounded_amount_for_a_peer_that_does_not_read(
+    network: Network, echo: int
+) -> None:
     proxy = network.proxy(echo)
     proxy.hold()
     with closing(connect(proxy)) as connection:
@@ -227,7 +226,7 @@ def test_what_nobody_takes_is_not_kept_without_end(network: Network, echo: int) 
         assert proxy.passages[-1].onward.held < 8 << 20
 
 
-def test_an_end_that_was_told_nothing_is_closed_with_the_network() -> None:
+def test_half_open_connection_is_closed_with_the_network() -> None:
     with socket.create_server(("127.0.0.1", 0)) as server, Network() as network:
         proxy = network.proxy(server.getsockname()[1])
         with closing(connect(proxy)) as connection:
@@ -244,7 +243,7 @@ def test_an_end_that_was_told_nothing_is_closed_with_the_network() -> None:
     assert open_ends(network) == 0
 
 
-def test_what_both_ends_have_ended_is_closed_before_the_network(network: Network) -> None:
+def test_connection_is_released_once_both_ends_close(network: Network) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         proxy = network.proxy(server.getsockname()[1])
         with closing(connect(proxy)) as connection:

@@ -1,7 +1,4 @@
-"""What the harnesses look for is seen where it is: bugs are planted.
-
-SHELL.
-"""
+"""The harnesses detect planted bugs."""
 
 from __future__ import annotations
 
@@ -41,7 +38,7 @@ def test_a_node_that_syncs_again_after_a_disk_failed_is_caught(tmp_path: Path) -
         full_loop.run_case(0, tmp_path, "syncs_again")
 
 
-def test_a_bad_end_that_is_cut_though_it_counted_is_seen(
+def test_truncation_of_an_acknowledged_corrupt_tail_is_detected(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setattr(recovery, "may_have_counted", lambda tail, after: False)
@@ -49,7 +46,7 @@ def test_a_bad_end_that_is_cut_though_it_counted_is_seen(
         bits.flip_bits((LAST_OF_MASTER + 1) * bits.CASES_EACH - 1, tmp_path)
 
 
-def test_a_lost_end_that_is_not_missed_is_seen(
+def test_unnoticed_loss_of_a_tail_is_detected(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     """The commit note and the mark are what says how far the log went."""
@@ -70,7 +67,7 @@ def test_bytes_that_are_served_unverified_are_seen(
         bits.flip_bits(SEALED * bits.CASES_EACH + 7, tmp_path)
 
 
-def test_a_master_that_denies_what_its_rotten_trailer_says_is_seen(
+def test_master_that_trusts_its_corrupt_trailer_is_detected(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     """Where batch ends are not proven again, a secondary cuts off good entries."""
@@ -97,7 +94,7 @@ def test_appends_that_wait_longer_while_a_secondary_catches_up_are_seen() -> Non
         judged(longer, same)
 
 
-def test_a_place_that_somebody_who_hung_up_keeps_is_found(tmp_path: Path) -> None:
+def test_waiter_slot_leaked_by_a_disconnected_client_is_detected(tmp_path: Path) -> None:
     with ProcessCluster(tmp_path, master_options=LIMITS) as cluster:
         patch(cluster.master, "keeps_places")
         cluster.start_all()

@@ -1,6 +1,6 @@
-"""A power cut here loses what was not synced, keeps what was, and a drive may lose its cache.
+"""A simulated power cut keeps synced data, loses the rest, and may drop the drive cache.
 
-DISK. The mechanism that the harness rests on, without a node.
+These tests cover the harness's mechanism without running a node.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ def disk(tmp_path: Path) -> Iterator[PowerDisk]:
 
 
 @pytest.mark.parametrize("what", ["host", "drive"])
-def test_what_was_synced_stays_and_all_else_is_gone(disk: PowerDisk, what: Cut) -> None:
+def test_power_cut_keeps_only_synced_data(disk: PowerDisk, what: Cut) -> None:
     kept, lost = disk.directory / "kept", disk.directory / "lost"
     with kept.open("wb", buffering=0) as file:
         file.write(b"kept")
@@ -43,7 +43,7 @@ def test_what_was_synced_stays_and_all_else_is_gone(disk: PowerDisk, what: Cut) 
 
 
 @pytest.mark.parametrize(("what", "left"), [("host", b"newer"), ("drive", b"older")])
-def test_what_the_drive_was_given_without_a_flush_is_lost_with_its_cache_alone(
+def test_unflushed_data_is_lost_only_when_the_drive_loses_its_cache(
     disk: PowerDisk, what: Cut, left: bytes
 ) -> None:
     path = disk.directory / "overwritten"

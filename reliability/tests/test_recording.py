@@ -1,7 +1,4 @@
-"""What clients write down is what happened, whatever becomes of the node that they asked.
-
-SHELL.
-"""
+"""Recording clients record the true outcome, whatever happens to the node."""
 
 from __future__ import annotations
 
@@ -71,7 +68,9 @@ def test_clients_go_on_past_a_kill(tmp_path: Path) -> None:
         assert {(Append, "ok"), (Read, "ok"), (Append, "unknown")} <= kinds
 
 
-def test_who_waits_is_answered_when_w_is_met_and_who_hung_up_is_not(tmp_path: Path) -> None:
+def test_waiting_client_is_answered_when_w_is_met_but_a_disconnected_one_is_not(
+    tmp_path: Path,
+) -> None:
     with ProcessCluster(tmp_path) as cluster:
         cluster.start_all()
         with Recording(tmp_path / "run.jsonl", cluster.urls) as recording:

@@ -1,7 +1,4 @@
-"""The program that proves: it goes on where it ended, and keeps what was broken.
-
-SHELL.
-"""
+"""The runner resumes where it stopped and keeps the files of failed cases."""
 
 from __future__ import annotations
 
@@ -50,9 +47,7 @@ def journal(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Journal:
     return journal
 
 
-def test_a_case_that_broke_a_promise_is_kept_with_its_files_and_run_again(
-    journal: Journal, tmp_path: Path
-) -> None:
+def test_failed_case_keeps_its_files_and_is_run_again(journal: Journal, tmp_path: Path) -> None:
     again = Journal(FAKE, tmp_path / "results")
     assert again.results == journal.results
     assert again.held == {0, 2}
@@ -64,7 +59,7 @@ def test_a_case_that_broke_a_promise_is_kept_with_its_files_and_run_again(
     assert not list(tmp_path.glob("replog-fake-2-*")), "a case that held leaves nothing"
 
 
-def test_of_a_long_input_that_broke_a_promise_its_ends_are_kept(
+def test_long_failure_message_keeps_its_start_and_end(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def broken(_: int, at: Path) -> dict[str, int]:
@@ -78,7 +73,7 @@ def test_of_a_long_input_that_broke_a_promise_its_ends_are_kept(
     assert len(violation) < 3000
 
 
-def test_what_held_counts_until_it_is_forgotten(journal: Journal, tmp_path: Path) -> None:
+def test_passed_cases_count_until_the_results_are_cleared(journal: Journal, tmp_path: Path) -> None:
     journal.forget()
     assert cases_left(FAKE, journal) == [0, 1, 2, 3]
     assert Journal(FAKE, tmp_path / "results").results == {}

@@ -1,7 +1,4 @@
-"""A soak judges what its nodes use, and does to them what it says.
-
-SHELL.
-"""
+"""The soak harness injects its faults and checks the nodes' resource usage."""
 
 from __future__ import annotations
 
@@ -41,7 +38,7 @@ def test_some_seconds_of_a_soak_hold(tmp_path: Path) -> None:
         (Usage(1000, 0, 0), None),
     ],
 )
-def test_what_grows_all_the_time_is_told_from_noise(leak: Usage, found: str | None) -> None:
+def test_steady_growth_is_distinguished_from_noise(leak: Usage, found: str | None) -> None:
     samples = [
         Usage(
             100 * MIB + number % 5 * MIB + number * leak.resident_bytes,

@@ -25,12 +25,12 @@ from reliability.strict import NotStrict, messages_in, messages_in_lines, parse
         b"[" * 100_000,
     ],
 )
-def test_what_not_everyone_reads_alike_is_not_strict(data: bytes) -> None:
+def test_strict_parser_rejects_ambiguous_json(data: bytes) -> None:
     with pytest.raises(NotStrict):
         parse(data)
 
 
-def test_what_is_strict_is_read() -> None:
+def test_strict_parser_accepts_strict_json() -> None:
     assert parse('{"a":[1e999,"\\ud83d\\ude00\u2028\x85"]}'.encode()) == {
         "a": [float("inf"), "😀\u2028\x85"]
     }
@@ -53,7 +53,7 @@ def test_what_is_strict_is_read() -> None:
         (b'{"message":"x"', ()),
     ],
 )
-def test_what_a_body_must_store_is_known_where_it_says_no_more_than_messages(
+def test_expected_messages_are_derived_from_a_plain_json_body(
     body: bytes, messages: tuple[str, ...] | None
 ) -> None:
     assert messages_in(body) == messages
@@ -69,7 +69,9 @@ def test_what_a_body_must_store_is_known_where_it_says_no_more_than_messages(
         (b"", ()),
     ],
 )
-def test_what_lines_must_store(body: bytes, messages: tuple[str, ...] | None) -> None:
+def test_expected_messages_are_derived_from_a_body_of_lines(
+    body: bytes, messages: tuple[str, ...] | None
+) -> None:
     assert messages_in_lines(body) == messages
 
 

@@ -1,7 +1,4 @@
-"""A trace is read as strace writes it, and an order that a loss of power punishes is seen.
-
-PURE, and SHELL where a real program is traced.
-"""
+"""Strace output is parsed correctly, and call orders that risk data loss are detected."""
 
 from __future__ import annotations
 
@@ -30,7 +27,7 @@ TRACE = r"""
 """  # noqa: E501 - as it comes
 
 
-def test_calls_are_read_with_what_matters_of_them() -> None:
+def test_parser_extracts_the_relevant_fields_of_calls() -> None:
     trace = parse_trace(TRACE.splitlines()[1:])
     made, written, told, failed, last = trace.calls
     path = "/d/segments/00000000000000000001.ndjson"
@@ -115,7 +112,7 @@ def without(steps: Steps, at: int) -> Steps:
     return [*steps[:at], *steps[at + 1 :]]
 
 
-def test_the_right_order_is_found_right() -> None:
+def test_safe_call_order_is_accepted() -> None:
     assert orders(APPEND, last_id=2) == []
     assert orders(ROLL, last_id=3) == []
     assert orders(EPOCH, epoch=3) == []
@@ -134,7 +131,7 @@ def test_the_right_order_is_found_right() -> None:
     ],
     ids=["append", "roll", "epoch", "cut"],
 )
-def test_each_sync_that_is_missing_is_missed(
+def test_each_missing_sync_is_detected(
     steps: Steps, last_id: int, epoch: int, is_all: bool
 ) -> None:
     told_before = len(ROLL) if is_all else 0  # what a cut takes away need not have been synced
@@ -159,7 +156,7 @@ def test_a_sync_that_began_before_the_write_had_returned_covers_nothing() -> Non
     del synced, names
 
 
-def test_what_was_told_without_having_been_written_is_seen() -> None:
+def test_acknowledgement_without_a_write_is_detected() -> None:
     assert "entry 3, which was not written" in orders(APPEND, last_id=3)[0]
     assert "epoch 4, which was not stored" in orders(EPOCH, epoch=4)[0]
 

@@ -1,7 +1,4 @@
-"""Row 7: a secondary that comes back holds the master's log again, byte for byte.
-
-NETWORK, and DISK while nodes do not run.
-"""
+"""Row 7: a returning secondary recovers a byte-identical copy of the master's log."""
 
 from __future__ import annotations
 
@@ -41,7 +38,7 @@ HOLES_MAX: Final = 10
 
 
 def rejoin(case: int, directory: Path) -> Counts:
-    """Play one story; then all nodes hold one log, and nothing that was answered is lost."""
+    """Run one scenario, and check that the logs converge with no acknowledged entry lost."""
     name = list(STORIES)[case % len(STORIES)]
     return _play(case, directory, {name: STORIES[name]}, is_grown=name == "hole")
 
@@ -71,10 +68,10 @@ def _play(
 
 
 def _come_by_holes(cluster: ProcessCluster, recording: Recording) -> None:
-    """Read every node until a read comes whole.
+    """Read from every node until a read completes.
 
-    A node that has not read a segment yet knows of no hole in it, and is well: the read that
-    comes by the hole breaks off there (R13), and is repeated when that is mended.
+    A node does not know of a hole in a segment until it reads that segment. The read that reaches
+    the hole is aborted (R13), and is retried after the repair.
     """
     with closing(RecordingClient(recording, 0)) as client:
         for node in cluster.nodes:

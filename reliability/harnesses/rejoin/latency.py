@@ -1,10 +1,8 @@
-"""What appends wait while a secondary catches up, beside what they wait just after.
+"""Compares append latency during a secondary's catch-up with the latency just afterwards.
 
-The secondaries of a log are machines of their own; here they share one. So the one that catches
-up has a core of its own, and the other nodes and their clients the rest: what it does there is
-not what appends wait for. Where all share all cores is measured as well, and told.
-
-NETWORK, and DISK while nodes do not run.
+In production each secondary has its own machine. To approximate that, the recovering secondary gets
+its own CPU core, and the other nodes and the clients share the rest. The latency with all cores
+shared is also measured and reported.
 """
 
 from __future__ import annotations
@@ -48,7 +46,7 @@ class Paced:
         self._threads = [threading.Thread(target=self._run, args=(took,)) for took in self._took]
 
     def during(self, what: Callable[[], None]) -> list[float]:
-        """Return the seconds that each append took while `what` ran, in order of length."""
+        """Return the sorted latencies, in seconds, of the appends made while `what` ran."""
         for thread in self._threads:
             thread.start()
         try:
@@ -107,7 +105,7 @@ def compare(case: int, directory: Path) -> Counts:
 
 
 def _measure(cluster: ProcessCluster, pairs: Pairs, *, own_core: int | None) -> None:
-    """Add a pair: while S2 catches up from nothing, and as long a time without it."""
+    """Measure one window while S2 catches up from empty, and an equally long one afterwards."""
     cluster.stop(S2)
     cluster.empty(S2)
     end = last_id(cluster, MASTER)
@@ -138,7 +136,8 @@ def _measure(cluster: ProcessCluster, pairs: Pairs, *, own_core: int | None) -> 
 def _start_secondary(cluster: ProcessCluster, own_core: int | None) -> None:
     own = os.sched_getaffinity(0)
     if own_core is not None:
-        os.sched_setaffinity(0, [own_core])  # a process begins where the thread is that starts it
+        # a new process inherits the affinity of the thread that starts it
+        os.sched_setaffinity(0, [own_core])
     try:
         cluster.start(S2)
     finally:
@@ -147,7 +146,7 @@ def _start_secondary(cluster: ProcessCluster, own_core: int | None) -> None:
 
 
 def _keep_on(cores: Sequence[int], pid: int) -> None:
-    """Let a process run on some cores only; the threads that it starts from now on, too."""
+    """Pin a process and its future threads to the given cores."""
     for thread in os.listdir(f"/proc/{pid}/task"):
         with suppress(ProcessLookupError):
             os.sched_setaffinity(int(thread), cores)

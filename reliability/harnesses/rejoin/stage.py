@@ -1,7 +1,4 @@
-"""A cluster whose second secondary goes away and comes back, and the history of it.
-
-NETWORK, and DISK while nodes do not run.
-"""
+"""A cluster whose second secondary leaves and returns, with a recorded history."""
 
 from __future__ import annotations
 
@@ -30,10 +27,10 @@ FILLING: Final = 900 * "x"
 
 
 class Stage:
-    """One case: what is done to its nodes is written down as it is done.
+    """One case, which records each fault as it is applied.
 
     Attributes:
-        counts: what was met.
+        counts: How often each event occurred.
     """
 
     def __init__(self, cluster: ProcessCluster, recording: Recording, case: int) -> None:
@@ -88,13 +85,13 @@ class Stage:
             )
 
     def accept_loss(self) -> None:
-        """Start the master as an operator does who goes on with its log."""
+        """Start the master as an operator would to accept a loss and continue."""
         self.cluster.master.start("--accept-loss")
         self.recording.fault("start", self.cluster.url(MASTER))
         wait_until(lambda: is_ready(self.cluster, MASTER), "the master is ready")
 
     def wait_level(self, *, within_s: float = 60.0) -> None:
-        """Return when S2 has proven its log and shows what the master shows now."""
+        """Wait until S2 has verified its log and caught up with the master."""
         wait_live(self.cluster, MASTER)
         wanted = last_id(self.cluster, MASTER)
         wait_until(
@@ -157,10 +154,10 @@ class Stage:
         self.counts["disks wiped"] += 1
 
     def grow_tail(self, node: str, *, batches: int, is_committed: bool) -> bytes:
-        """Put batches behind the log of a stopped secondary, as its master may have sent them.
+        """Add batches to a stopped secondary's log as if its master had sent them.
 
-        They are what power took from the master before its sync: no client was answered.
-        Returns their bytes.
+        They represent batches that the master lost in a power cut before its sync, so no client was
+        answered. Return their bytes.
         """
         before = self.content(node)
         filesystem, directory = PosixFilesystem(), str(self.data(node))
@@ -187,7 +184,7 @@ class Stage:
         return self.content(node)[len(before) :]
 
     def unanswered(self, messages: list[str]) -> None:
-        """Note an append that no answer came to."""
+        """Record an append that received no response."""
         self.recording.write(Append(98, self.recording.now(), "unknown", messages, 1))
 
     def close(self) -> None:

@@ -1,7 +1,4 @@
-"""How a secondary goes away and comes back: each of the ways in which that can go wrong.
-
-NETWORK, and DISK while nodes do not run. After each the nodes come right by themselves.
-"""
+"""Scenarios in which a secondary leaves and rejoins. The nodes must recover after each."""
 
 from __future__ import annotations
 
@@ -28,7 +25,7 @@ BEHIND = 20_000
 
 
 def away(entries: int) -> Story:
-    """Return the story of a secondary that misses so many entries, and comes back under load."""
+    """Return a scenario in which a secondary misses some entries and rejoins under load."""
 
     def story(stage: Stage) -> None:
         stage.append(3, w=3)
@@ -43,7 +40,7 @@ def away(entries: int) -> Story:
 
 
 def far_behind(entries: int) -> Story:
-    """Return the story of a secondary that misses a great many entries, or all that there are."""
+    """Return a scenario in which a secondary misses very many entries, or all of them."""
 
     def story(stage: Stage) -> None:
         stage.append(3, w=3)
@@ -60,7 +57,7 @@ def far_behind(entries: int) -> Story:
 
 
 def tail_is_cut(stage: Stage) -> None:
-    """What was never acknowledged, and is not in the master's log, goes to the quarantine."""
+    """Unacknowledged entries that the master lacks are truncated and quarantined."""
     _stop_all(stage)
     tail = stage.grow_tail(S2, batches=stage.random.randint(1, 4), is_committed=False)
     stage.start_and_wait(S1, MASTER)
@@ -73,7 +70,7 @@ def tail_is_cut(stage: Stage) -> None:
 
 
 def tail_is_adopted(stage: Stage) -> None:
-    """Before its first batch a master takes over what a secondary holds beyond it (R8)."""
+    """Before its first batch, a master adopts the extra entries of a secondary (R8)."""
     _stop_all(stage)
     tail = stage.grow_tail(S2, batches=stage.random.randint(1, 4), is_committed=True)
     stage.start_and_wait(S2, S1)
@@ -85,9 +82,9 @@ def tail_is_adopted(stage: Stage) -> None:
 
 
 def tail_has_diverged(stage: Stage) -> None:
-    """What its holder knows to be committed is never cut: the link says diverged (R3).
+    """Entries known to be committed are never truncated, and the link is diverged (R3).
 
-    Its master gave those ids again, and takes no append before an operator has decided (R8).
+    The master has reused their ids, so it accepts no appends until an operator decides (R8).
     """
     _stop_all(stage)
     tail = stage.grow_tail(S2, batches=stage.random.randint(1, 4), is_committed=True)
@@ -114,7 +111,7 @@ def tail_has_diverged(stage: Stage) -> None:
 
 
 def stale_backup(stage: Stage) -> None:
-    """A secondary's directory from before comes back, and does not count for what it lacks."""
+    """A secondary restored from an old backup does not count for the entries that it lacks."""
     stage.append(stage.random.randint(1, 200), w=3)
     is_live = stage.random.random() < 0.5
     if not is_live:
@@ -138,7 +135,7 @@ def stale_backup(stage: Stage) -> None:
 
 
 def hole(stage: Stage) -> None:
-    """A part of the middle is gone: a file of several, or a stretch of zeros over batches."""
+    """The middle of the log loses a whole file, or some batches are overwritten with zeros."""
     stage.stop(S2)
     files = stage.cluster.node[S2].segment_files()
     victim = stage.random.choice(files[1:-1])
@@ -160,7 +157,7 @@ def hole(stage: Stage) -> None:
 
 
 def killed_while_catching_up(victim: str) -> Story:
-    """Return the story of a node that is killed, over and over, while S2 catches up."""
+    """Return a scenario in which a node is killed repeatedly while S2 catches up."""
 
     def story(stage: Stage) -> None:
         (stage.stop if stage.random.random() < 0.5 else stage.kill)(S2)
@@ -175,7 +172,7 @@ def killed_while_catching_up(victim: str) -> Story:
                 "S2 answers",
                 explain=stage.cluster.explain,
             )
-            time.sleep(stage.random.uniform(0, 0.5))  # the moment is to be any
+            time.sleep(stage.random.uniform(0, 0.5))  # randomise the timing
             stage.kill(victim)
             stage.counts["killed in the middle"] += _is_behind(stage, end)
             stage.start(victim)

@@ -1,4 +1,4 @@
-"""Row 6: rot is found, never served, never spread, repaired.
+"""Row 6: corruption is detected and repaired, and is never served or replicated.
 
 PURE.
 """

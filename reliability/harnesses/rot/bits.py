@@ -1,6 +1,6 @@
-"""Row 6: one bit turned over in each byte of a segment, and a segment cut off at each byte.
+"""Row 6: flips a bit in each byte of a segment, and truncates the segment at each byte.
 
-DISK. The storage of one node, opened and read as a node does it, and repaired from another's.
+One node's storage is opened and read as a node would, then repaired from another's.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ OPENED_AGAIN_EVERY: Final = 16
 
 @dataclass(frozen=True, slots=True)
 class Setting:
-    """Whose segment is spoiled, and which one."""
+    """The node and the segment to corrupt."""
 
     role: Role
     is_last: bool
@@ -41,13 +41,13 @@ SETTINGS: Final = tuple(Setting(role, is_last) for is_last in (False, True) for 
 
 
 def setting_of(case: int) -> tuple[Setting, range]:
-    """Return what a case is about, and the bytes of the segment that it spoils."""
+    """Return a case's setting and the segment bytes that it corrupts."""
     start = case % CASES_EACH * PER_CASE
     return SETTINGS[case // CASES_EACH], range(start, start + PER_CASE)
 
 
 def flip_bits(case: int, directory: Path) -> Counts:
-    """Turn one bit of each byte over, one at a time: named, not served, repaired."""
+    """Flip a bit in each byte in turn. Each must be reported, never served, and repaired."""
     del directory
     setting, offsets = setting_of(case)
     random = Random(f"flip {case}")
@@ -94,7 +94,7 @@ def _flip(setting: Setting, offset: int, bit: int) -> str:
 
 
 def cut_off(case: int, directory: Path) -> Counts:
-    """Cut the segment off at each byte, one at a time: named, not served, repaired."""
+    """Truncate at each byte in turn. Each loss must be reported, never served, and repaired."""
     del directory
     setting, stops = setting_of(case)
     counts: Counter[str] = Counter()
@@ -134,9 +134,9 @@ def _cut_off(setting: Setting, stop: int) -> str:
 
 
 def _was_unproved(was: Written, setting: Setting, before: Head) -> bool:
-    """Say whether a secondary cuts what follows on `before`: it never told anybody of it.
+    """Whether a secondary may truncate after `before`, because it never acknowledged that.
 
-    What looks complete may have been acknowledged by a master.
+    On a master, a batch that looks complete may have been acknowledged.
     """
     return setting.is_last and setting.role is Role.SECONDARY and _is_beyond(was, before)
 
@@ -170,7 +170,7 @@ def good_log(*, is_last: bool) -> Log:
 
 
 def _catch_up(log: Log, *, is_last: bool) -> None:
-    """Take what is missing at the end, as a link brings it."""
+    """Append the missing tail as replication would deliver it."""
     batches = stream(good_log(is_last=is_last), log.head)
     if batches:
         log.append_batches(batches)

@@ -1,6 +1,6 @@
-"""Row 6: rot in some of three running nodes, while they stand still and while they run.
+"""Row 6: corruption on some of three nodes, while they are stopped or running.
 
-SHELL. The nodes are real ones in one process, on real files, linked over loopback.
+The nodes are real. They run in one process, use real files and connect over loopback.
 """
 
 from __future__ import annotations
@@ -30,10 +30,10 @@ NAMES: Final = ("master", "s1", "s2")
 
 
 def spoil_cluster(case: int, directory: Path) -> Counts:
-    """Rot on one node, on two or three in other places, or the same on all of them.
+    """Corrupt one node, several nodes at different offsets, or all nodes at the same offset.
 
-    In every other case it comes while the nodes run, after they have read all of their logs;
-    in one of eight nobody looks again but a secondary that comes back and is sent the rot.
+    In half of the cases this happens while the nodes run, after they have read their logs. In one
+    case of eight, the corrupt data is next read when it is sent to a returning secondary.
     """
     random = Random(f"rot-clusters {case}")
     story = _Story(random, Nodes(directory), directory, is_running=case % 2 == 1)
@@ -71,7 +71,7 @@ class _Story:
     # --- two ends of a story ------------------------------------------------------------
 
     async def mended(self) -> None:
-        """Some nodes rot, each in places of its own: the others mend them."""
+        """Corrupt some nodes at different offsets, and check that the others repair them."""
         rotten = self._random.sample(NAMES, self._random.choice((1, 1, 2, 3)))
         paths = self._random.sample(self._original.segments, len(rotten))
         async with self._nodes:
@@ -90,10 +90,10 @@ class _Story:
         self.counts["mended from another node"] += len(rotten)
 
     async def sent(self) -> None:
-        """A master's log rots under it; then a secondary comes that lacks just that.
+        """Corrupt a running master's log, then start a secondary that needs that part.
 
-        It is new, or it holds the log up to the end of the rotten batch: what it holds is good,
-        and is not to be cut because the master's trailer rotted.
+        The secondary is either new or holds the log up to the end of the corrupt batch. Its data is
+        valid and must not be truncated because of the master's corrupt trailer.
         """
         path = self._random.choice(self._original.segments[:-1])
         is_empty = self._random.random() < 0.5
@@ -130,7 +130,7 @@ class _Story:
         self.counts["an empty disk" if is_empty else "a log up to the rot"] += 1
 
     async def hopeless(self) -> None:
-        """The same bytes rot on all nodes: they say where, until one gets them back."""
+        """Corrupt the same bytes on all nodes, which must report it until one is restored."""
         path = self._random.choice(self._original.segments)
         spared = "s1"
         async with self._nodes:
@@ -183,7 +183,7 @@ class _Story:
             await self._nodes.running["master"].ready()
 
     async def _read_all(self) -> None:
-        """Read every node: what comes is what was written, or the read breaks off."""
+        """Check that a read of each node returns the written data or is aborted."""
         right = self._original.lines(self._original.head.last_id)
         for name, node in list(self._nodes.running.items()):
             try:

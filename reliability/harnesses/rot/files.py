@@ -1,6 +1,6 @@
-"""Row 6: whole files lost, emptied, swapped or stale, and rot in those beside the segments.
+"""Row 6: lost, emptied, swapped or stale files, and corruption in the metadata files.
 
-DISK. The storage of one node, as in `bits`. There is no index file: it is made in memory.
+Like `bits`, this tests one node's storage. The index is built in memory and has no file.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ PARTS: Final = ("segments", "node.json", "beside", *range(MARKS_CASES))
 
 
 def spoil_files(case: int, directory: Path) -> Counts:
-    """Spoil what one part of `PARTS` says, one thing at a time."""
+    """Apply the corruptions of one part of `PARTS`, one at a time."""
     del directory
     role, part = ROLES[case % 2], PARTS[case // 2]
     counts: Counter[str] = Counter()
@@ -68,7 +68,7 @@ def _about(what: str, role: Role) -> Iterator[None]:
 
 
 def _segments(was: Written) -> Iterator[tuple[str, Files, str, int]]:
-    """Yield what is done, the files, and where the first byte is that is not good any more."""
+    """Yield a description, the resulting files and the position of the first bad byte."""
     files, paths = was.original.files, was.original.segments
     for path in paths:
         name = path.rpartition("/")[2]
@@ -119,7 +119,7 @@ def _node_json(was: Written) -> Iterator[tuple[str, tuple[str, bytes | None]]]:
 
 
 def _is_refused(role: Role, files: Files) -> None:
-    """A node whose epoch or name may be another one must not start, and says why."""
+    """Check that a node with an uncertain epoch or identity refuses to start and says why."""
     disk = disk_with(files)
     try:
         opened(disk, role)
@@ -142,7 +142,7 @@ def _marks(was: Written, chunk: int, random: Random) -> Iterator[tuple[str, File
 
 
 def _beside(was: Written) -> Iterator[tuple[str, Files]]:
-    """Yield files that say nothing of the log, spoiled or strange."""
+    """Yield corrupt or unexpected files that hold no log data."""
     files = was.original.files
     yield "marks lost", changed(files, MARKS, None)
     yield "lock lost", changed(files, LOCK, None)
@@ -157,7 +157,7 @@ def _beside(was: Written) -> Iterator[tuple[str, Files]]:
 
 
 def _costs_nothing(role: Role, files: Files) -> None:
-    """The log is there to its end, nothing is cut, and the node goes on, again and again."""
+    """Check that the log is complete and untruncated, and that the node keeps working."""
     was = written(role, is_last=True)
     disk: SimFilesystem = disk_with(files)
     for _ in range(2):

@@ -1,7 +1,4 @@
-"""Reads a log in every way in which bytes leave a node, and compares them with what was written.
-
-DISK.
-"""
+"""Reads a log through every read path, and compares the result with what was written."""
 
 from __future__ import annotations
 
@@ -21,10 +18,10 @@ _WINDOW_BYTES: Final = 16 * 1024
 
 
 def serve(log: Log, original: Original) -> None:
-    """Read all that the log shows, as entries, as batches and as pages, until nothing is new.
+    """Read the visible log as entries, batches and pages, until nothing new is found.
 
     Raises:
-        Violation: a byte came that was not written, or an entry below the head did not come.
+        Violation: A read returned wrong bytes or omitted an entry below the head.
     """
     while True:
         head = log.head
@@ -84,7 +81,7 @@ def _page(log: Log, original: Original, head: Head) -> None:
 def expect_damage(
     log: Log, *, before: Head, segment: str, offset: int, last: EntryId | None
 ) -> Damage:
-    """Return the first damage of a log, which must be just this one, and hide what follows."""
+    """Return the log's first damage, which must be the expected one and hide what follows."""
     found = log.damage[0] if log.damage else None
     if found is None:
         raise Violation(f"R13: the rot behind {before} was not found; the log ends at {log.head}")
@@ -100,7 +97,7 @@ def expect_damage(
 
 
 def repair(log: Log, source: Log) -> int:
-    """Repair all damage from what the log of another node gives; return how many ranges."""
+    """Repair all damage from another node's log, and return the number of ranges."""
     ranges = 0
     while log.damage:
         damage, after, payload = log.damage[0], log.damage[0].before, b""
@@ -120,7 +117,7 @@ def repair(log: Log, source: Log) -> int:
 
 
 def expect_whole(disk: SimFilesystem, log: Log, original: Original) -> None:
-    """See that the segment files are what was written, byte for byte."""
+    """Check that the segment files are byte-identical to what was written."""
     right: Mapping[str, bytes] = {path: original.files[path] for path in original.segments}
     if files_of(disk) != right:
         raise Violation("R13: the files are not those that were written, once repaired")

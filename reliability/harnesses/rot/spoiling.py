@@ -1,4 +1,4 @@
-"""Ways in which one segment file goes bad.
+"""Ways to corrupt one segment file.
 
 PURE.
 """
@@ -14,7 +14,7 @@ from tests.storage.logs import Original
 
 @dataclass(frozen=True, slots=True)
 class Spoiled:
-    """What a file holds instead, and the first batch of it that is not there any more.
+    """The contents of a corrupt file, and the position of its first lost batch.
 
     Attributes:
         content: None where the file is gone.
@@ -30,7 +30,7 @@ class Spoiled:
 
 
 def spoil(original: Original, path: str, random: Random, *, only_bytes: bool) -> Spoiled:
-    """Spoil a segment in a way drawn at random; its length stays where `only_bytes`."""
+    """Corrupt a segment in a random way. With `only_bytes`, its length is unchanged."""
     right = original.files[path]
     ways = ["flipped bits", "a stretch of zeros"]
     if not only_bytes:
@@ -43,7 +43,7 @@ def spoil(original: Original, path: str, random: Random, *, only_bytes: bool) ->
 
 
 def _spoiled(original: Original, path: str, random: Random, what: str) -> tuple[bytes | None, int]:
-    """Return the content, and the first byte that is another one."""
+    """Return the corrupt contents and the offset of the first changed byte."""
     right = original.files[path]
     if what == "flipped bits":
         offsets = sorted(random.sample(range(len(right)), random.randint(1, 3)))

@@ -33,7 +33,7 @@ _LETTERS = 'abcdefghij klmnop"\\/é\u2028😀\t\x00'
 
 @dataclass(frozen=True, slots=True)
 class Written:
-    """What stands on a node's disk, and what it may have told others of it.
+    """The contents of a node's disk, and how much of it the node may have acknowledged.
 
     Attributes:
         mark: the durable mark.
@@ -46,7 +46,7 @@ class Written:
 
     @property
     def middle(self) -> str:
-        """The path of the sealed segment that has another one before and behind it."""
+        """The path of the sealed segment in the middle of the log."""
         return self.original.segments[1]
 
     @property
@@ -56,11 +56,11 @@ class Written:
 
 @cache
 def written(role: Role, *, is_last: bool) -> Written:
-    """Return what a node of this role left: three segments, the one in question of 64 KiB.
+    """Return a data directory for this role with three segments, the target one of 64 KiB.
 
-    The segments are the same bytes for every role. Where the last one is in question, the
-    node was killed: its mark is half way, its note before the last batch, which is a fifth of
-    the segment. Else it was closed: all is below the mark.
+    The segments are identical for every role. If the target is the last segment, the node was
+    killed: its durable mark is halfway through, and its commit note precedes the last batch, which
+    is a fifth of the segment. Otherwise the node closed cleanly and the mark covers everything.
     """
     middle, last = (_SMALL_BYTES, SEGMENT_BYTES) if is_last else (SEGMENT_BYTES, _SMALL_BYTES)
     return _written(role, (_SMALL_BYTES, middle, last), is_killed=is_last)
@@ -68,7 +68,7 @@ def written(role: Role, *, is_last: bool) -> Written:
 
 @cache
 def copies(role: Role, number: int) -> Written:
-    """Return what a node of a cluster left: eight segments of 16 KiB; `number` is its own."""
+    """Return the data directory of cluster node `number`, with eight segments of 16 KiB."""
     return _written(role, (16 * 1024,) * 8, is_killed=False, number=number)
 
 
@@ -130,7 +130,7 @@ def _write(
 
 @dataclass(frozen=True, slots=True)
 class _Filled:
-    """Heads of a segment: where the mark was noted, before its last batch, and behind it."""
+    """A segment's heads at the durable mark, before its last batch and after that batch."""
 
     marked: Head
     before_last: Head
@@ -138,7 +138,7 @@ class _Filled:
 
 
 def _fill(log: Log, random: Random, epoch: Epoch, size: int, filling: int) -> _Filled:
-    """Fill one segment; half way the mark is noted, and the note behind all batches but one."""
+    """Fill one segment. Store the mark halfway, and the commit note before the last batch."""
     heads = [log.head]
     written_bytes, marked = 0, None
     while written_bytes < size * 7 // 8:

@@ -1,4 +1,4 @@
-"""Rows 4 and 5: calls of the kernel that fail, and a kill at each of them."""
+"""Rows 4 and 5: failing system calls, and a kill at each system call."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Row 5's order on running nodes: no answer leaves before the disk has what it tells.
+"""Row 5 on running nodes: no response is sent before its data is durable.
 
-SHELL. A master and a secondary are traced under load, all threads; what a client is answered, and
-what a master is acknowledged, is read from what they write into their sockets.
+All threads of a master and a secondary are traced under load. Responses and acknowledgements are
+read from their socket writes.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ _ACKNOWLEDGED = re.compile(
 
 
 def told(call: Call) -> Told | None:
-    """Return what a call tells a client, or a master."""
+    """Return the response or acknowledgement that a call sends."""
     if call.name not in _SENDS or not call.path.startswith(("socket:", "TCP:")):
         return None
     found = [*_ANSWERED.findall(call.arguments), *_ACKNOWLEDGED.findall(call.arguments)]
@@ -51,7 +51,7 @@ def told(call: Call) -> Told | None:
 
 
 def _append_beyond(cluster: ProcessCluster, recording: Recording) -> int:
-    """Have the master promise what is not on as many nodes as asked for: "stored", all the same."""
+    """Make an append whose write concern is unmet, which the master still reports as stored."""
     node = cluster.node[S2]
     node.send(signal.SIGSTOP)
     recording.fault("pause", node.url)

@@ -1,6 +1,6 @@
-"""Row 5: a program is killed at one of its system calls, and what it left goes on.
+"""Row 5: a program is killed at a system call, and its data directory must stay usable.
 
-SHELL. A trace of a run to the end says which calls there are. A case is some of a story's.
+A trace of a complete run lists the calls. Each case covers some of the calls of one scenario.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ class Run:
 
 
 def run_part(case: int, directory: Path) -> Counts:
-    """Kill a story at each boundary of the case's part, and look at what each kill left."""
+    """Kill a scenario at each call in the case's range, and check the directory each time."""
     number, part = divmod(case, PARTS)
     story = STORIES[number]
     start = directory / "start"
@@ -104,7 +104,7 @@ def told(call: Call) -> Told | None:
 
 
 def check_whole(story: Story, whole: Run, directory: Path) -> None:
-    """Assert that a run to the end does what it should, in the order in which it should."""
+    """Assert that a complete run makes the expected calls in a safe order."""
     assert whole.status == 0, (story.of, whole.status, whole.said)
     assert segments_of(directory) == original(story.batches).files, story.of
     broken = broken_orders(whole.calls, told)
@@ -122,7 +122,7 @@ def check_kill(story: Story, whole: Run, at: int, killed: Run) -> None:
 
 
 def check_left(story: Story, killed: Run, directory: Path) -> None:
-    """Assert that all that was acknowledged is there, and that the log goes on from there."""
+    """Assert that every acknowledged entry is present and that the log accepts appends."""
     acknowledged = max(story.held, killed.highest("entry"))
     everything = [text for batch in range(len(original().payloads)) for text in messages_of(batch)]
     if not story.is_damaged:

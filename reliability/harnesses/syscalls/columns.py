@@ -1,8 +1,7 @@
-"""Which calls of which thread of which node are tried: all that a run makes, up to the last.
+"""The system calls to fail, by node and thread, covering every call that a run makes.
 
-SHELL. The numbers are those of runs without a fault, and some more: how often the event loop writes
-itself, and how often a mark is noted, is a matter of time. The last number of a column must not
-be reached, and its case says so.
+The counts come from fault-free runs plus a margin, because some writes depend on timing. The last
+case of each column asserts that its call number is never reached.
 """
 
 from __future__ import annotations

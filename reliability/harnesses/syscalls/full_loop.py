@@ -1,9 +1,8 @@
-"""Row 4 with a disk that really fails: ext4 on a loop device whose file finds no more room.
+"""Row 4 with a real disk failure: ext4 on a loop device whose backing file cannot grow.
 
-SHELL. The file is a sparse one on a small tmpfs. Once that is full the device cannot write, and the
-kernel answers an fdatasync with EIO, or now and then with the device's ENOSPC. What was dirty then
-is gone: the next mount shows the rest.
-Where a sync of somebody else fails first, ext4 turns read-only, and the node meets that by a write.
+The backing file is sparse and lives on a small tmpfs. Once that is full, fdatasync fails with EIO,
+or occasionally ENOSPC, and the dirty pages are lost. The next mount shows what remains. If another
+process's sync fails first, ext4 becomes read-only and the node's next write fails.
 """
 
 from __future__ import annotations
@@ -79,17 +78,17 @@ class LoopDisk:
         run("mount", "-o", self._options, self._image, self._mount)
 
     def unmount(self) -> None:
-        """Return when the filesystem is gone, and all that was not on the device with it.
+        """Unmount the file system, discarding everything that did not reach the device.
 
-        A mount namespace that is made meanwhile, as that of a container, has it for a moment too.
+        A mount namespace created meanwhile, such as a container's, can briefly keep it mounted.
         """
         run("umount", self._mount)
         wait_until(lambda: not run("losetup", "-j", self._image), "the loop device is free")
 
     def take_the_room(self, *, but: int) -> None:
-        """Let the device have `but` bytes more, and nothing beyond.
+        """Leave the device only `but` more bytes of space.
 
-        It may take some of the room itself meanwhile, when the kernel writes back: look again then.
+        Kernel write-back may use some of the space meanwhile, so the free space is checked again.
         """
         with self._ballast.open("wb") as file:
             while (size := self._room_bytes() - but) > 0:
@@ -106,7 +105,7 @@ class LoopDisk:
         return room.f_bavail * room.f_frsize
 
     def fail_somebody_else(self) -> None:
-        """Return when a sync of another file has failed, and ext4 takes no writes any more."""
+        """Make the sync of another file fail, and wait until ext4 is read-only."""
         path = self._mount / "lost+found" / "another"
         for _ in range(SYNCS_MAX):
             try:
@@ -132,7 +131,7 @@ def run(*command: str | Path) -> str:
 
 @contextmanager
 def loop_disk(memory: Path, mount: Path, *, turns_read_only: bool) -> Iterator[LoopDisk]:
-    """Give a new disk that is mounted; at the end nothing of it is left."""
+    """Yield a new mounted disk, and remove it completely afterwards."""
     for directory in (memory, mount):
         directory.mkdir()
     run("mount", "-t", "tmpfs", "-o", f"size={ROOM}", "replog-reliability", memory)
@@ -171,7 +170,7 @@ class Plan:
 
 
 def run_case(case: int, directory: Path, *patches: str) -> Counts:
-    """Have the disk of one node fail for good, under load; the number decides how, and when.
+    """Make one node's disk fail permanently under load. The case number selects how and when.
 
     Args:
         patches: bugs of that node, for tests of what is seen here.
@@ -256,7 +255,7 @@ def _judge_end(status: int, said: Sequence[str]) -> Counts:
 
 
 def _judge_last_calls(victim: str, trace: Trace, data: str, history: Path) -> Counts:
-    """Assert that the node left soon, synced no more, and refused nothing that it had written."""
+    """Assert that the node exited soon, synced no more, and refused nothing that it wrote."""
     failure = first_failure(trace, data)
     syncs = syncs_after(failure, trace.calls, data)
     if syncs:

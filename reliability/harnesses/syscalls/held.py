@@ -1,7 +1,4 @@
-"""A node that is traced from its first call to its last, each of its two threads on its own.
-
-SHELL.
-"""
+"""A node whose two threads are traced separately from their first call to their last."""
 
 from __future__ import annotations
 

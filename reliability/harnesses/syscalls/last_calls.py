@@ -1,4 +1,4 @@
-"""What a node still does once its disk has failed: it makes nothing durable any more, and leaves.
+"""Checks that a node stops syncing and exits after its disk has failed.
 
 PURE.
 """
@@ -21,7 +21,7 @@ _MESSAGE = re.compile(r'"message":("(?:[^"\\]|\\.)*")')
 
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """The first call of a node that its disk failed.
+    """The first call of a node that failed because of its disk.
 
     Attributes:
         left_after_s: how long the process lived on after the call had returned.
@@ -36,7 +36,7 @@ class Failure:
 
 
 def first_failure(trace: Trace, directory: str) -> Failure:
-    """Return the call below `directory` that failed first, of a node that left by itself.
+    """Return the first failed call under `directory` of a node that exited by itself.
 
     Raises:
         AssertionError: none failed, or the trace does not know of the process's end.
@@ -60,11 +60,10 @@ def _returned(call: Call) -> int:
 
 
 def syncs_after(failure: Failure, calls: Sequence[Call], directory: str) -> list[Call]:
-    """Return the syncs below `directory` that ought not to have begun; none is right.
+    """Return the forbidden syncs under `directory`. A correct node makes none.
 
-    After a failed sync that is each one: on that descriptor, on another one of the same file,
-    or of another file. After a failed write it is each one of that file: the thread that syncs
-    may not have heard of it yet.
+    After a failed sync, every sync is forbidden, on any descriptor or file. After a failed write,
+    only syncs of that file are, because the syncing thread may not know of the failure yet.
     """
     failed = failure.call
     return [
@@ -78,7 +77,7 @@ def syncs_after(failure: Failure, calls: Sequence[Call], directory: str) -> list
 
 
 def written(calls: Sequence[Call], directory: str) -> Iterator[str]:
-    """Yield each message of which something was written below `directory`: it may be stored."""
+    """Yield each message that was at least partly written under `directory`."""
     for call in calls:
         if call.name == "pwrite64" and (call.result or 0) > 0 and call.path.startswith(directory):
             for found in _MESSAGE.finditer(call.data):
@@ -88,5 +87,5 @@ def written(calls: Sequence[Call], directory: str) -> Iterator[str]:
 def refused_though_written(
     refused: Collection[str], calls: Sequence[Call], directory: str
 ) -> list[str]:
-    """Return what was answered as not stored though the node had written it; none is right."""
+    """Return the written messages that were reported as not stored. There must be none."""
     return sorted(set(refused).intersection(written(calls, directory)))

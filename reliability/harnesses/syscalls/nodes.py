@@ -1,7 +1,7 @@
-"""Rows 4 and 5 on running nodes: one call of one thread fails, or is the last of the process.
+"""Rows 4 and 5 on running nodes: one call of one thread fails or kills the process.
 
-SHELL. A case is a column (where a cluster begins, which thread, which call, what comes of it) and
-a number N: the N-th such call of that thread, from its first on.
+A column selects the initial state, the thread, the system call and the fault. A case number N
+selects the N-th such call of that thread.
 """
 
 from __future__ import annotations
@@ -78,7 +78,7 @@ def run_column(column: Column, number: int, directory: Path) -> Counts:
 
 
 def _begin(script: Script, cluster: ProcessCluster, recording: Recording) -> None:
-    """Fill the disks, and start all nodes but the one that meets the fault."""
+    """Prepare the disks, and start every node except the one that gets the fault."""
     for node in cluster.node.values():
         node.program = PROGRAM
     for line in script.prepare(cluster):
@@ -108,7 +108,7 @@ def _are_whole(cluster: ProcessCluster) -> bool:
 def _run(
     column: Column, number: int, cluster: ProcessCluster, recording: Recording, directory: Path
 ) -> Counts:
-    """Run the cluster up to the end of the node that meets the fault, and judge that."""
+    """Run the cluster until the faulty node exits, and check the result."""
     victim = cluster.node[column.script.node]
     inject = f"{column.call}:{column.answer}:when={number}"
     held = HeldNode(victim, directory, thread=column.thread, inject=inject)
@@ -134,7 +134,7 @@ def _run(
 
 
 def _judge(column: Column, held: HeldNode, status: int) -> Counts:
-    """Assert that the node answered to its fault as it should."""
+    """Assert that the node reacted correctly to its fault."""
     where = f"{column.call} of {_kind(held.faulted[0].path)}"
     if column.answer == KILL:
         assert status == -signal.SIGKILL, status
@@ -157,8 +157,8 @@ def _judge(column: Column, held: HeldNode, status: int) -> Counts:
 
 
 def assert_left_soon(after_s: float) -> None:
-    """Assert, in a full run, that a node whose disk failed lived on for no longer than it may."""
-    is_full_run = "PYTEST_CURRENT_TEST" not in os.environ  # no test judges time
+    """In a full run, assert that a node exited soon enough after its disk failed."""
+    is_full_run = "PYTEST_CURRENT_TEST" not in os.environ  # tests do not assert on timing
     assert after_s <= LEAVES_WITHIN_S or not is_full_run, f"it lived on for {after_s:.3f} s"
 
 
@@ -171,7 +171,7 @@ def _kind(path: str) -> str:
 
 
 def _use(cluster: ProcessCluster, recording: Recording, script: Script) -> None:
-    """Append and read by plan, as long as the node that meets the fault is there."""
+    """Append and read as planned while the faulty node is running."""
     url, node = cluster.url(MASTER), cluster.node[script.node]
     wait_until(
         lambda: (

@@ -1,6 +1,6 @@
-"""Where a cluster begins, so that one of its nodes does to its disk what a fault is to meet.
+"""Initial cluster states that make a node perform the disk operations under test.
 
-DISK. Directories are made by the product's own storage, and what they hold is told to the history.
+The product's storage code creates the directories, and their contents are added to the history.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ def _make(
 
 
 def _told(batches: int, *, of: str = "the log", begin: int = 0, known: bool = True) -> list[Append]:
-    """Return the appends that made these batches, before the history began."""
+    """Return history records for the appends that created these initial batches."""
     return [
         Append(
             client=100,
@@ -84,9 +84,9 @@ def _nothing(cluster: ProcessCluster) -> Sequence[Append]:
 
 
 def _adopt(cluster: ProcessCluster) -> Sequence[Append]:
-    """A secondary has four batches that the master lost: they were never answered.
+    """A secondary holds four unacknowledged batches that the master lost.
 
-    A master waits for its secondaries for some seconds only, as it starts (R8).
+    A starting master waits only a few seconds for its secondaries (R8).
     """
     _make(cluster.node[MASTER], COMMON)
     _make(cluster.node[S1], COMMON + 4)

@@ -1,7 +1,7 @@
-"""Row 4's short writes: the kernel takes the first bytes of a batch, for each number of bytes.
+"""Row 4: short writes that store only the first bytes of a batch, for every length.
 
-SHELL. A limit on the size of files (RLIMIT_FSIZE), set in the running node: the write that comes
-to it is cut short there, and the next one is refused with EFBIG. strace can only claim that.
+RLIMIT_FSIZE is set on the running node. The write that reaches the limit is short, and the next one
+fails with EFBIG. strace could only fake the return value.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ def run_case(case: int, directory: Path) -> Counts:
 
 
 def _cut_short(node: Node, length: int, client: RecordingClient) -> Counts:
-    """Let the node write `length` bytes of a batch, then as many as it likes again."""
+    """Limit the node to writing `length` bytes of a batch, then lift the limit."""
     before = _segment(node)
     _limit(node, len(before) + length)
     concern = 1 if node.name == MASTER else 3

@@ -1,7 +1,7 @@
-"""`replog serve` with small segments, that waits for strace before each of its two threads begins.
+"""`replog serve` with small segments, whose two threads each wait for strace to attach.
 
-SHELL. Everything else is the product's own. What strace injects is counted by thread: whoever
-attaches to one thread alone, before its first call, knows which of its calls is the N-th.
+Everything else is the product's own code. strace counts injections per thread, so attaching to one
+thread before its first call identifies that thread's N-th call.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ class HeldWriter(DiskWorker):
 
 
 def main() -> None:
-    """Be a node: what `launch` starts."""
+    """Run a node. `launch` starts this function."""
     opening = partial(open_directory, segment_bytes_max=SMALL_BYTES)
     setattr(node, "open_directory", opening)  # noqa: B010 - a name of another module
     if HOLDS in os.environ:

@@ -1,7 +1,7 @@
-"""What a node does to its disk, as small programs that are killed in the middle and run again.
+"""A node's disk operations as small programs that can be killed and run again.
 
-SHELL. `main` runs one of them in a process of its own. Each looks at what is there and goes on
-to the same end; whatever it says on stdout it may say only once it is durable.
+`main` runs one scenario in its own process. Each scenario resumes from the current contents of the
+directory and reaches the same final state. It may print a result only once that is durable.
 """
 
 from __future__ import annotations
@@ -80,7 +80,7 @@ def append(data: DataDirectory, batch: int, *, epoch: int = 1, of: str = "the lo
 
 
 def begin_log(data: DataDirectory, *, owner: NodeId = NODE_ID) -> None:
-    """Have a log, and the first epoch, if there is none yet: as a new master does."""
+    """Create the log and the first epoch if they are missing, as a new master does."""
     if data.state.log_id is None:
         data.store(log_id=LOG_ID)
         data.log.set_log_id(LOG_ID)
@@ -214,7 +214,7 @@ def raise_epochs(data: DataDirectory, say: Say) -> None:
 
 
 def rejoin(data: DataDirectory, say: Say) -> None:
-    """Cut what the master does not have, and take what it has."""
+    """Truncate the entries that the master lacks, then store the master's entries."""
     heads = original().heads
     if data.log.head not in heads:
         data.log.cut(heads[COMMON])
@@ -223,7 +223,7 @@ def rejoin(data: DataDirectory, say: Say) -> None:
 
 
 def start_again(data: DataDirectory, say: Say) -> None:
-    """Cut all, as for a log in which nothing is common, and take what the master has."""
+    """Truncate the whole log, as if nothing were in common, then store the master's entries."""
     if data.log.head not in original().heads:
         data.log.cut(GENESIS)
     say("entry", data.log.durable.last_id)
@@ -231,7 +231,7 @@ def start_again(data: DataDirectory, say: Say) -> None:
 
 
 def adopt(data: DataDirectory, say: Say) -> None:
-    """Take over what only a secondary has, then open an epoch and append."""
+    """Adopt the entries that only a secondary has, then open an epoch and append."""
     rest = original().batches(data.log.head, COMMON + 4)
     if rest:
         data.log.append_batches(rest[:2])
@@ -248,7 +248,7 @@ def adopt(data: DataDirectory, say: Say) -> None:
 
 
 def mend(data: DataDirectory, say: Say) -> None:
-    """Put the master's bytes in the place of each damaged range."""
+    """Replace each damaged range with the master's bytes."""
     known = original()
     for _ in known.files:  # a sealed segment is verified at first use, or by the scrubber
         data.log.scrub_next()
@@ -292,7 +292,7 @@ def altogether_another(directory: Path) -> None:
 def end_amid_a_write(
     directory: Path, role: Role, *, node_id: NodeId = NODE_ID, owner: NodeId = NODE_ID
 ) -> None:
-    """Leave what a kill leaves: batches behind the mark, and half a batch behind them."""
+    """Simulate a kill that leaves batches after the durable mark, then half a batch."""
     make_log(directory, role, COMMON, node_id=node_id, owner=owner)
     marks = (directory / "marks").read_bytes()
     data = open_here(directory, role)
@@ -313,7 +313,7 @@ def ended_secondary(directory: Path) -> None:
 
 
 def ended_amid_a_roll(directory: Path) -> None:
-    """Leave a last file without a byte: its first batch was never written."""
+    """Leave an empty last segment whose first batch was never written."""
     files = original().files
     sealed = next(
         at for at in range(len(SIZES)) if at and original().payloads[at].startswith(b'{"segment"')
@@ -357,7 +357,7 @@ class Story:
     is_damaged: bool = False
 
     def tell(self, directory: Path) -> None:
-        """Open the directory, say what is there, run, and close."""
+        """Open the directory, print its state, run the scenario and close it."""
         data = open_here(directory, self.role)
         is_known = data.log.head in original().heads  # what is cut later is nothing to count on
         say_aloud("entry" if is_known else "another's", data.log.durable.last_id)
@@ -389,7 +389,7 @@ STORIES: Sequence[Story] = (
 
 
 def main() -> None:
-    """Run story NUMBER in DIRECTORY once strace is there: what `launch` starts."""
+    """Run scenario NUMBER in DIRECTORY once strace has attached. `launch` starts this."""
     number, directory = sys.argv[1:]
     original()  # known before anything is traced
     hold()
