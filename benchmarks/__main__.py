@@ -1,6 +1,6 @@
-"""`python -m benchmarks`: measure three local nodes and the judge, and print what came out.
+"""`python -m benchmarks` measures three local nodes and the history checker.
 
-SHELL. `--smoke` only proves that the program works: its figures mean nothing.
+`--smoke` only checks that the program works. Its results are meaningless.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _ONLY = f"measure these only: {', '.join(PARTS)}"
 
 @dataclass(slots=True)
 class Report:
-    """What was measured; None, or nothing, of what was not asked for."""
+    """The results. Parts that were not requested are None or empty."""
 
     machine: Machine
     appends: AppendReport | None = None

@@ -1,6 +1,6 @@
-"""Appends per second and their latency, at `w=all` with fdatasync on every node.
+"""Append throughput and latency at `w=all`, with fdatasync on every node.
 
-NETWORK. Rounds go around the numbers of clients, so that a slow moment touches all of them.
+The rounds cycle through the client counts, so that a slow period affects all of them.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ MESSAGE = 100 * "x"
 
 @dataclass(frozen=True, slots=True)
 class Appends:
-    """Figures for one number of clients."""
+    """The results for one number of clients."""
 
     clients: int
     per_second: Measured

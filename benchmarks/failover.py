@@ -1,9 +1,9 @@
-"""`python -m benchmarks.failover`: how long appends pause when the master falls, again and again.
+"""`python -m benchmarks.failover` measures how long appends pause when the master fails.
 
-SHELL. A client appends through each node, one entry after the other, each under a key of its own,
-and sends it again until it is answered. The master is killed, told to stop, halted, or cut off from
-the other nodes, while clients still reach it; the pause is the longest time between two answers at
-the other nodes. In the end every entry must be in the log exactly once.
+One client per node appends entries sequentially, each with its own key, and retries until it gets a
+response. The master is killed, stopped, suspended, or partitioned from the other nodes while
+clients can still reach it. The pause is the longest time between two responses at the other nodes.
+At the end, every entry must be in the log exactly once.
 """
 
 from __future__ import annotations
@@ -70,7 +70,7 @@ class Client(Thread):
 
 
 def master_of(cluster: ProcessCluster) -> Node | None:
-    """Return the node that takes appends; None while none does."""
+    """Return the node that accepts appends, or None."""
     for node in cluster.node.values():
         try:
             health = call("GET", f"{node.url}/health", timeout_s=2).json()
@@ -84,12 +84,12 @@ def master_of(cluster: ProcessCluster) -> Node | None:
 def fall(
     cluster: ProcessCluster, clients: list[Client], how: str, around: Mapping[str, list[Proxy]]
 ) -> float:
-    """Let the master fall, wait until all others go on, and return the longest pause."""
+    """Make the master fail, wait until the others resume, and return the longest pause."""
     wait_until(lambda: master_of(cluster) is not None, "there is a master")
     master = master_of(cluster)
     assert master is not None, "it has just answered"
     others = [client for client in clients if client.url != master.url]
-    go_on(others)  # also at the node that fell the last time
+    go_on(others)  # including the node that failed last time
     for client in others:
         client.longest_s = 0.0
     if how == PARTITION:
@@ -116,7 +116,7 @@ def fall(
 
 
 def go_on(clients: list[Client]) -> None:
-    """Return when each client has got some more answers."""
+    """Wait until each client has received a few more responses."""
     before = [client.stored for client in clients]
     wait_until(
         lambda: all(one.stored > was + 5 for one, was in zip(clients, before, strict=True)),
@@ -164,7 +164,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
 
 
 def check(cluster: ProcessCluster, clients: list[Client]) -> None:
-    """See that each answered entry is in the log, and none of them twice."""
+    """Check that each acknowledged entry is in the log exactly once."""
     wait_equal(cluster)
     entries = call("GET", f"{cluster.urls[0]}/logs", timeout_s=60).json()
     counted = Counter(entry["message"] for entry in entries)

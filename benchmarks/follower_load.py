@@ -1,6 +1,7 @@
-"""Followers in a process of their own, which note when each entry came.
+"""Subscribers that run in a separate process and record when each entry arrives.
 
-NETWORK. Bytes are searched, not parsed: a thousand followers share two cores with the nodes.
+They search the bytes instead of parsing them, because a thousand subscribers share the CPU with the
+nodes.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ _ID = re.compile(rb"^id: (\d+)\n(?!\n)", re.MULTILINE)
 
 @dataclass(frozen=True, slots=True)
 class Arrival:
-    """Entries that came together."""
+    """Entries that arrived together."""
 
     at: float
     ids: tuple[int, ...]
@@ -45,7 +46,7 @@ class _Follower(asyncio.Protocol):
         return self.arrivals[-1].ids[-1] if self.arrivals else 0
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        cast(asyncio.Transport, transport).write(REQUEST)  # uvloop's is none by its class
+        cast(asyncio.Transport, transport).write(REQUEST)  # uvloop's is not a subclass
 
     def data_received(self, data: bytes) -> None:
         at = time.monotonic()
@@ -77,7 +78,7 @@ async def _follow(port: int, count: int, pipe: Pipe) -> None:
         one.last_id < last_id for one in followers
     ):
         await asyncio.sleep(0.05)
-    await asyncio.sleep(0.2)  # what comes twice would come now
+    await asyncio.sleep(0.2)  # allow time for duplicates to arrive
     pipe.send([follower.arrivals for follower in followers])
 
 
@@ -86,7 +87,7 @@ def _run(port: int, count: int, pipe: Pipe) -> None:
 
 
 class FollowerLoad:
-    """`count` followers of the node at `port`, from the moment that the context is entered."""
+    """Runs `count` subscribers of the node at `port` while the context is open."""
 
     def __init__(self, port: int, count: int) -> None:
         context = multiprocessing.get_context("spawn")
@@ -109,6 +110,6 @@ class FollowerLoad:
         self._process.join()
 
     def collect(self, *, last_id: int) -> list[list[Arrival]]:
-        """Return what each follower got, once all have `last_id` or will never have it."""
+        """Return what each subscriber received, once all have reached `last_id` or failed."""
         self._pipe.send(last_id)
         return cast(list[list[Arrival]], self._pipe.recv())

@@ -1,6 +1,6 @@
-"""Many followers of one node: how late they are, and what they cost the master's appends.
+"""The delivery delay of many subscribers on one node, and their effect on appends.
 
-NETWORK. Rounds with followers and without go around each other, at one paced rate of appends.
+Rounds with and without subscribers alternate, at the same fixed append rate.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ CLIENTS = 4
 
 @dataclass(frozen=True, slots=True)
 class FollowingReport:
-    """Figures of `followers` at one node, at `rate` appends a second (`w=all`)."""
+    """The results for `followers` subscribers at `rate` appends per second (`w=all`)."""
 
     followers: int
     rate: float
@@ -97,7 +97,7 @@ def percentile(ranked: list[float], percent: float) -> float:
 
 @dataclass(slots=True)
 class _Delays:
-    """How late entries came, over all followers of a round."""
+    """The delivery delays of all subscribers in a round."""
 
     ranked_ms: list[float]
     wrong: int

@@ -1,7 +1,9 @@
-"""Makes a history of any length in which every promise was kept, for the judge to be timed on.
+"""Generates a valid history of any length, for timing the history checker.
 
-PURE. Operations begin at equal steps and overlap: each client has one under way. The log has them
-in the order in which they began; a secondary shows what began some steps ago.
+PURE.
+
+Operations start at regular intervals and overlap, with one in progress per client. The log holds
+them in start order, and a secondary lags by a few steps.
 """
 
 from __future__ import annotations
@@ -34,7 +36,7 @@ def made_history(operations: int, *, seed: int = 1) -> Iterator[bytes]:
 
 
 class _Making:
-    """The log so far, and how far each node shows it."""
+    """The log generated so far, and the visible end on each node."""
 
     def __init__(self, random: Random) -> None:
         self._random = random
@@ -90,7 +92,7 @@ class _Making:
         return line
 
     def _hash(self, place: int, last: int) -> str:
-        """Return SHA-256 over the entry lines up to `last`, which never falls for a node."""
+        """Return the SHA-256 of the entry lines up to `last`, which must not decrease."""
         digest, encode = self._digests[place], msgspec.json.encode
         for one in range(self._hashed[place] + 1, last + 1):
             digest.update(b'{"id":%d,"message":%b}\n' % (one, encode(self._log[one - 1])))

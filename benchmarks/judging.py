@@ -1,7 +1,4 @@
-"""Seconds that `replog check` takes over a long history, as a process of its own.
-
-SHELL.
-"""
+"""Measures how long a `replog check` process takes for a long history."""
 
 from __future__ import annotations
 
@@ -18,11 +15,11 @@ from benchmarks.report import Measured, measured, table
 
 @dataclass(frozen=True, slots=True)
 class JudgingReport:
-    """Figures of one history, the start of Python included.
+    """The results for one history, including Python's startup time.
 
     Attributes:
-        judged: what `replog check` says of it.
-        cpu_s: of a processor, however long the process had to wait for one.
+        judged: The summary from `replog check`.
+        cpu_s: The CPU time, which excludes waiting for a processor.
     """
 
     operations: int
@@ -45,7 +42,7 @@ def measure_judging(directory: Path, *, operations: int, rounds: int) -> Judging
     path = directory / "run.jsonl"
     with path.open("wb") as file:
         file.writelines(made_history(operations))
-    _check(path)  # its bytes, and those of the program, are in memory from here on
+    _check(path)  # warm the page cache
     done = [_check(path) for _ in range(rounds)]
     return JudgingReport(
         operations=operations,

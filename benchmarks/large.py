@@ -1,7 +1,7 @@
-"""A large log: reading it, restarting on it, catching up with it, and the memory that takes.
+"""Read, restart and catch-up times for a large log, and the memory that they need.
 
-DISK and NETWORK. The master's directory is filled offline, through the storage layer: that is
-faster than clients are, and the bytes are the same.
+The master's directory is filled offline through the storage layer, which is faster than using
+clients and produces the same bytes.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ _PIECE_BYTES = 1 << 20
 
 @dataclass(frozen=True, slots=True)
 class LargeReport:
-    """Figures for one log; `batch_entries` is how many entries each of its batches has."""
+    """The results for one log with `batch_entries` entries per batch."""
 
     entries: int
     batch_entries: int
@@ -115,7 +115,7 @@ def _fill_on(log: Log, messages: list[bytes], *, entries: int, offset: int) -> i
 
 
 def _get(node: Node, path: str) -> tuple[int, bytes]:
-    """Return status and body, or 0 where nobody answers yet."""
+    """Return the status and body. The status is 0 if the node is not listening yet."""
     connection = http.client.HTTPConnection("127.0.0.1", node.port, timeout=10)
     try:
         connection.request("GET", path)
@@ -146,11 +146,10 @@ def last_id(node: Node) -> int:
 
 
 def catch_up(node: Node, *, entries: int, look_every_s: float = 0.005) -> float:
-    """Start a node on an empty directory; return which part of the log it took a second.
+    """Start a node on an empty directory, and return the fraction of the log copied per second.
 
-    The clock starts with the first entries that it holds, not with the dial: how long a
-    master waits between two dials is a matter of back-off (R1). A log so short that it was
-    there at once took as long as the look before.
+    Timing starts when the first entries arrive, which excludes the master's reconnect backoff (R1).
+    If the whole log arrives between two polls, the time since the previous poll is used.
     """
     start(node, until="/livez")
     deadline = time.perf_counter() + DEADLINE_S
@@ -219,7 +218,7 @@ def measure_large(
 
 
 def memory_of_empty_nodes(cluster: ProcessCluster) -> dict[str, float]:
-    """Start the cluster on empty directories, look at its memory, end it."""
+    """Start the cluster on empty directories, measure its memory and stop it."""
     cluster.start_all()
     memory = memory_mb(cluster)
     for name in cluster.nodes:

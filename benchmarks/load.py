@@ -1,7 +1,7 @@
-"""Load: many clients with one request at a time each, and one that reads everything.
+"""Load generators: many clients with one request in flight each, and a whole-log reader.
 
-NETWORK. What a protocol looks like is an `Exchange`'s matter: every system is driven by the same
-loop, so that what the load costs is the same for all.
+An `Exchange` implements the protocol. The same loop drives every system, so the generator's
+overhead is equal for all.
 """
 
 from __future__ import annotations
@@ -22,20 +22,20 @@ class Exchange(Protocol):
     """One client's side of a protocol in which each request gets one answer."""
 
     def greeting(self) -> bytes:
-        """Return what is said once, before the first request; what it is answered is noise."""
+        """Return the bytes to send before the first request. Any reply to them is ignored."""
 
     def next_request(self) -> bytes:
         """Return the bytes of the next request."""
 
     def end_of_answer(self, received: bytes) -> int:
-        """Return where the answer ends, noise before it included; 0 while it is not whole."""
+        """Return the offset at which the response ends, or 0 if it is incomplete."""
 
     def is_good(self, answer: bytes) -> bool:
-        """Return whether a whole answer says that what was asked is done."""
+        """Return whether a complete response reports success."""
 
 
 class HttpExchange:
-    """HTTP/1.1 on a kept-alive connection; good is 200. Bodies are JSON: no line end is in them."""
+    """HTTP/1.1 on a persistent connection. Success is 200, and bodies contain no newlines."""
 
     def __init__(self, next_request: Callable[[], bytes]) -> None:
         self.next_request = next_request
@@ -49,7 +49,7 @@ class HttpExchange:
             return 0
         head = received[:head_stop].lower()
         start = head.find(_LENGTH)
-        if start < 0:  # in chunks, which a large page of a node comes in
+        if start < 0:  # a large page uses chunked encoding
             stop = received.find(_LAST_CHUNK, head_stop + 2) + len(_LAST_CHUNK)
             return stop if stop >= len(_LAST_CHUNK) else 0
         line_stop = head.find(b"\r\n", start + len(_LENGTH))
@@ -63,7 +63,7 @@ class HttpExchange:
 
 @dataclass(slots=True)
 class Round:
-    """What one round of requests came to."""
+    """The results of one round of requests."""
 
     elapsed_s: float = 0.0
     latencies_s: list[float] = field(default_factory=list)
@@ -81,10 +81,10 @@ class Round:
 
 
 class _Client(asyncio.Protocol):
-    """From `begin` on sends, waits for the whole answer, sends the next, until its end has passed.
+    """A client that sends one request at a time, from `begin` until its end time.
 
-    `ended` becomes True when there was nothing more to send, False when the connection broke;
-    `closed` is done when the connection is gone.
+    `ended` resolves to True if it finished normally, and to False if the connection broke. `closed`
+    resolves when the connection is gone.
     """
 
     def __init__(self, exchange: Exchange, result: Round) -> None:
@@ -98,7 +98,7 @@ class _Client(asyncio.Protocol):
         self.closed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast(asyncio.Transport, transport)  # uvloop's is none by its class
+        self._transport = cast(asyncio.Transport, transport)  # uvloop's is not a subclass
         greeting = self._exchange.greeting()
         if greeting:
             self._transport.write(greeting)
@@ -131,7 +131,7 @@ class _Client(asyncio.Protocol):
         assert self._transport is not None
         self._sent_at = time.perf_counter()
         if self._transport.is_closing():
-            return  # the connection broke, which has been told
+            return  # the broken connection was already reported
         if self._sent_at >= self._end:
             self.ended.set_result(True)
             self._transport.close()
@@ -169,7 +169,7 @@ async def closed_loop(
     finished = await asyncio.gather(*(client.ended for _, client in opened))
     result.elapsed_s = time.perf_counter() - start
     result.failures += finished.count(False)
-    await asyncio.gather(*(client.closed for _, client in opened))  # TLS says goodbye first
+    await asyncio.gather(*(client.closed for _, client in opened))  # wait for the TLS shutdown
     return result
 
 

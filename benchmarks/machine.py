@@ -1,7 +1,4 @@
-"""The machine that figures were taken on.
-
-DISK.
-"""
+"""Describes the machine on which the benchmarks run."""
 
 from __future__ import annotations
 
@@ -17,7 +14,7 @@ from benchmarks.report import Measured, measured, table
 
 @dataclass(frozen=True, slots=True)
 class Machine:
-    """What the figures depend on beside the program."""
+    """The properties of the machine that affect the results."""
 
     system: str
     processor: str
@@ -41,7 +38,7 @@ def look_at_machine(directory: Path) -> Machine:
 
 
 def processor() -> str:
-    """Return the processor's name as Linux tells it; elsewhere what Python knows."""
+    """Return the processor's name from Linux, or from Python on other systems."""
     path = Path("/proc/cpuinfo")
     lines = path.read_text().splitlines() if path.exists() else []
     names = [line.partition(":")[2].strip() for line in lines if line.startswith("model name")]
@@ -49,7 +46,7 @@ def processor() -> str:
 
 
 def filesystem_of(directory: Path) -> str:
-    """Return the type of the file system that `directory` is on, "" where nothing tells it."""
+    """Return the type of the file system that holds `directory`, or "" if unknown."""
     mounts = Path("/proc/self/mounts")
     if not mounts.exists():
         return ""
@@ -62,11 +59,11 @@ def filesystem_of(directory: Path) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Processors:
-    """What the processors have done until now, in seconds of one processor.
+    """The CPU time used so far, in seconds of one processor.
 
     Attributes:
-        all_s: all work, of every program and of the kernel; what a hypervisor took away counts.
-        own_s: this process and those that it started and waited for.
+        all_s: The time of all programs and the kernel, including hypervisor steal time.
+        own_s: The time of this process and the children that it has waited for.
     """
 
     all_s: float
@@ -80,7 +77,7 @@ class Processors:
         return cls(_all_work_s(), own_s, time.perf_counter())
 
     def others_percent_since(self, before: Self) -> float:
-        """Return how much of all processors went to others; 0 where the system does not tell."""
+        """Return the percentage of CPU capacity that other programs used, or 0 if unknown."""
         others_s = (self.all_s - before.all_s) - (self.own_s - before.own_s)
         whole_s = (self.at - before.at) * (os.cpu_count() or 1)
         return max(0.0, 100 * others_s / whole_s)

@@ -1,7 +1,4 @@
-"""The nodes that are measured: each a process of its own that imports everything itself.
-
-SHELL.
-"""
+"""Starts benchmark nodes as independent processes that do their own imports."""
 
 from __future__ import annotations
 
@@ -16,9 +13,9 @@ IMPORTS = True
 def measured_nodes(
     directory: Path, *, secondaries: int = 2, failover: bool = False
 ) -> ProcessCluster:
-    """Return a master and its secondaries, as a shell would start them; none runs yet.
+    """Return an unstarted master and secondaries that will launch as they would from a shell.
 
-    The nodes of tests are forked from a process that has imported everything: their starts take
-    a fifth of the time, and the memory that they share is counted for each of them.
+    Test nodes are forked from a preloaded process instead. They would distort the results, because
+    they start five times faster and their shared memory is counted once per node.
     """
     return ProcessCluster(directory, secondaries=secondaries, failover=failover, imports=IMPORTS)

@@ -1,6 +1,6 @@
-"""How fast a notary signs a log that is there already: `python -m benchmarks.notary`.
+"""`python -m benchmarks.notary` measures how fast a notary signs an existing log.
 
-SHELL. The notary has a processor of its own, where the machine has two.
+The notary gets its own processor if the machine has at least two.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from benchmarks.nodes import measured_nodes
 
 
 def sign(url: str, folder: Path) -> tuple[float, float]:
-    """Return how many seconds a notary takes for all entries, and its highest memory in MB."""
+    """Return the seconds that a notary needs for all entries, and its peak memory in MB."""
     command = [sys.executable, "-m", "replog", "notary", str(folder), "--url", url, "--once"]
     started = time.monotonic()
     pid = os.posix_spawn(sys.executable, command, os.environ)

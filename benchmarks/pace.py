@@ -1,7 +1,7 @@
-"""What a steady load costs three nodes: `python -m benchmarks.pace`.
+"""`python -m benchmarks.pace` measures the cost of a steady load on three nodes.
 
-SHELL. Appends come at an even pace, as from many who know nothing of each other, and not as fast as
-they are answered.
+Appends arrive at a fixed rate, as from many independent clients, instead of as fast as they are
+answered.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ REQUEST = append_request(MESSAGE)
 
 
 async def append_steadily(port: int, *, per_second: float, seconds: float) -> Round:
-    """Append so often; a client that is late goes on at once."""
+    """Append at a fixed rate. A client that falls behind continues without a pause."""
     clients = min(CLIENTS_MAX, max(4, round(per_second / 20)))
     result, start = Round(), time.perf_counter()
     exchange = HttpExchange(lambda: REQUEST)

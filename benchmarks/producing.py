@@ -16,10 +16,10 @@ from replog.client import Client, Producer
 
 @dataclass(frozen=True, slots=True)
 class ProducerReport:
-    """Figures of one size of rounds.
+    """The results for one round size.
 
     Attributes:
-        client_cpu_us: of the producing process, for each entry.
+        client_cpu_us: The producing process's CPU time per entry.
     """
 
     entries: int
@@ -41,7 +41,7 @@ class ProducerReport:
 
 @dataclass(frozen=True, slots=True)
 class Produced:
-    """One round: the processor time is this process's, which does nothing else meanwhile."""
+    """One round. The CPU time is that of this process, which is otherwise idle."""
 
     elapsed_s: float
     cpu_s: float
@@ -51,7 +51,7 @@ def measure_producer(directory: Path, *, entries: int, rounds: int, message: str
     with measured_nodes(directory) as cluster:
         cluster.start_all()
         with Client([cluster.url(node) for node in cluster.nodes]) as client:
-            client.append(message, w="all")  # the connection, and where the master is
+            client.append(message, w="all")  # connect and discover the master first
             produce(client, entries // 4, message)
             done = [produce(client, entries, message) for _ in range(rounds)]
     return ProducerReport(

@@ -1,4 +1,4 @@
-"""What was measured: medians with their spread, as tables for people or as JSON.
+"""Formats medians and their spread as tables or JSON.
 
 PURE.
 """
@@ -12,7 +12,7 @@ from statistics import median
 
 @dataclass(frozen=True, slots=True)
 class Measured:
-    """One figure over several rounds."""
+    """The median and spread of one quantity over several rounds."""
 
     median: float
     low: float
@@ -32,7 +32,7 @@ def measured(samples: Sequence[float]) -> Measured:
 
 
 def table(title: str, header: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
-    """Return a plain table: the first column to the left, figures to the right."""
+    """Return a plain table with the first column left-aligned and the others right-aligned."""
     widths = [max(len(row[column]) for row in (header, *rows)) for column in range(len(header))]
 
     def line(row: Sequence[str]) -> str:

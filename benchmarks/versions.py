@@ -1,11 +1,11 @@
-"""`python -m benchmarks.versions CHECKOUT`: this version beside another one, by turns.
+"""`python -m benchmarks.versions CHECKOUT` compares this version with another one.
 
-With `--failover` it is a cluster that elects its masters beside one that does not, at w=majority;
-with `--tokens` one that wants tokens beside an open one, with `--tls` one that speaks https.
+`--failover` compares elected masters with a fixed master, at w=majority. `--tokens` compares a
+cluster that requires tokens with an open one, and `--tls` compares HTTPS with HTTP.
 
-SHELL. Both clusters run all the time, each from its own sources, and are loaded in turn for half a
-second each: what a machine does from one minute to the next touches both alike. A ratio is the
-median over all pairs, with its quartiles.
+Both clusters keep running, each from its own sources, and are loaded alternately for half a second,
+so that machine noise affects both equally. Each ratio is the median over all pairs, with its
+quartiles.
 """
 
 from __future__ import annotations
@@ -53,11 +53,11 @@ with LocalCluster(master_options=options, secondary_options=options) as cluster:
 
 
 class Version(msgspec.Struct, frozen=True):
-    """A running cluster: what it was started from, where its master listens, its processes.
+    """A running cluster, with its sources, its master's address and its processes.
 
     Attributes:
-        token: what it wants to see.
-        ca: the file that vouches for its certificates; "" where it speaks http.
+        token: The token that it requires.
+        ca: The CA file for its certificates, or "" if it uses HTTP.
     """
 
     sources: str
@@ -81,7 +81,7 @@ class Version(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class Turn:
-    """What one version did in its turn."""
+    """The results of one version in one turn."""
 
     per_second: float
     p50_ms: float
@@ -115,7 +115,7 @@ def running(checkout: Path, *options: str) -> Iterator[Version]:
 
 @contextmanager
 def guarded() -> Iterator[Version]:
-    """Start three nodes from these sources that want tokens."""
+    """Start three nodes from these sources that require tokens."""
     with TemporaryDirectory() as directory:
         file = str(Path(directory) / "tokens")
         add_token(file, "nodes", "node")
@@ -126,7 +126,7 @@ def guarded() -> Iterator[Version]:
 
 @contextmanager
 def encrypted() -> Iterator[Version]:
-    """Start three nodes from these sources that speak https, also with each other."""
+    """Start three nodes from these sources that use HTTPS with clients and each other."""
     with TemporaryDirectory() as directory:
         authority = Authority(Path(directory))
         authority.certify("IP:127.0.0.1")
@@ -167,7 +167,7 @@ def take_turn(version: Version, *, clients: int, seconds: float) -> Turn:
 def compare(
     other: Version, this: Version, *, clients: int, pairs: int, seconds: float
 ) -> list[tuple[Turn, Turn]]:
-    """Let both take turns, the first one changing from pair to pair; return (other, this)."""
+    """Measure both versions in alternating order, and return (other, this)."""
     for version in (other, this):
         take_turn(version, clients=clients, seconds=seconds)
     done = []

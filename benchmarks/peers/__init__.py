@@ -1,1 +1,1 @@
-"""Measures this log beside what a user would pick instead: `make bench-peers`."""
+"""Compares this log with alternative systems (`make bench-peers`)."""

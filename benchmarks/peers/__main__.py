@@ -1,6 +1,6 @@
-"""`python -m benchmarks.peers`: measure this log beside its peers, each as three local nodes.
+"""`python -m benchmarks.peers` compares this log with other systems on three local nodes.
 
-SHELL. `--smoke` only proves that the program works: its figures mean nothing.
+`--smoke` only checks that the program works. Its results are meaningless.
 """
 
 from __future__ import annotations
@@ -58,16 +58,15 @@ def main(arguments: Sequence[str] | None = None) -> None:
 
 
 def _interrupt(_number: int, _frame: FrameType | None) -> None:
-    """End as at Ctrl-C: everything that was started is ended on the way out.
+    """Shut down as on Ctrl-C, which stops every process that was started.
 
-    By that very signal: what is raised here would be lost in a callback of an event loop, which
-    knows what to do at Ctrl-C.
+    This sends SIGINT because an exception raised here would be lost in an event loop callback.
     """
     signal.raise_signal(signal.SIGINT)
 
 
 def run(bench: Bench, options: Options, missing: Sequence[str]) -> Results:
-    """Measure the rows that are asked for; after each, keep and write what is asked for."""
+    """Measure the requested rows, and save the results after each one."""
     machine = look_at_machine(bench.directory)
     results = read_results(options.keep) if options.keep is not None else None
     results = results or Results(machine)

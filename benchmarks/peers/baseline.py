@@ -1,7 +1,7 @@
-"""The plain version: what comes first to mind for a replicated log. `make bench-peers` compares.
+"""A naive replicated log that `make bench-peers` uses as a baseline.
 
-NETWORK. A list in memory, a thread for each request, one `requests.post` for each secondary after
-the other; no disk, no retries, no order among secondaries. Nothing of this is in the product.
+It keeps a list in memory, uses a thread per request, and calls `requests.post` for each secondary
+in turn. It has no disk, retries or ordering. The product uses none of this code.
 """
 
 from __future__ import annotations

@@ -1,7 +1,4 @@
-"""What every row of the comparison is given: sizes, systems, folders, and where figures go.
-
-SHELL.
-"""
+"""The context that each row of the comparison receives: sizes, systems, folders and results."""
 
 from __future__ import annotations
 
@@ -52,7 +49,7 @@ class Bench:
 
     @contextmanager
     def folder(self) -> Iterator[Path]:
-        """Give a new folder, which is removed with all that is in it."""
+        """Yield a new folder, and remove it with its contents afterwards."""
         self._folders += 1
         path = self.directory / str(self._folders)
         path.mkdir()
@@ -62,20 +59,20 @@ class Bench:
             shutil.rmtree(path, ignore_errors=True)
 
     def scaled(self, entries: int) -> int:
-        """Return a size that is `entries` where the largest logs have 10 million."""
+        """Scale a size that would be `entries` if the largest logs had 10 million entries."""
         return max(1, entries * self.entries // 10_000_000)
 
 
 def say(text: str) -> None:
-    """Tell how far the run is."""
+    """Report progress."""
     print(text, file=sys.stderr, flush=True)
 
 
 def load(name: str, endpoint: Endpoint, *, clients: int, seconds: float) -> Round:
-    """Run one closed loop against a system.
+    """Run one closed-loop load against a system.
 
     Raises:
-        SystemExit: a request was not answered well: its figures would mean nothing.
+        SystemExit: A request failed, which would make the results meaningless.
     """
     result = uvloop.run(
         closed_loop(

@@ -1,7 +1,4 @@
-"""What the disk allows: writing ready bytes one after the other, with fdatasync after each.
-
-DISK.
-"""
+"""Measures the disk's limit for sequential writes with an fdatasync after each."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What was measured, of which system, over the rounds.
+"""The samples of each quantity for each system across the rounds.
 
 PURE.
 """

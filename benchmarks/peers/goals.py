@@ -1,4 +1,4 @@
-"""What this log is to reach, as ratios within one run or as figures, and whether it did.
+"""The performance goals, as absolute values or ratios within a run, and their evaluation.
 
 PURE.
 """
@@ -28,7 +28,7 @@ SAME = 1.1
 
 @dataclass(frozen=True, slots=True)
 class Reference:
-    """A figure to compare with; `text` is its name behind "×"."""
+    """A value to compare against. `text` is the name printed after "×"."""
 
     quantity: Quantity
     system: str
@@ -37,10 +37,10 @@ class Reference:
 
 @dataclass(frozen=True, slots=True)
 class Goal:
-    """A bound on a figure of ours, or on its ratio to another's.
+    """A bound on one of our results, or on its ratio to another system's.
 
     Attributes:
-        least, most: the bound, whichever it is.
+        least, most: The lower or the upper bound.
     """
 
     quantity: Quantity
@@ -55,7 +55,7 @@ class Goal:
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """What a goal came to; `value` is None where it was not measured."""
+    """The outcome of a goal. `value` is None if it was not measured."""
 
     goal: Goal
     value: float | None
@@ -81,9 +81,9 @@ class Verdict:
 
 
 def judge(goal: Goal, figures: Figures) -> Verdict:
-    """Compare the median, or the median of the ratios of rounds that were next to each other.
+    """Compare the bound with the median, or with the median ratio of adjacent rounds.
 
-    So a machine that grows slower from one round to the next touches no ratio.
+    Using adjacent rounds keeps a gradual slowdown of the machine out of the ratios.
     """
     own = figures.of(goal.quantity, ours.NAME)
     if goal.against is None:

@@ -1,7 +1,6 @@
-"""Which programs of other systems are here, and how the missing ones come from Debian's packages.
+"""Finds the programs of other systems, and installs missing ones from Debian packages.
 
-SHELL. A package's own service is not started: an own `policy-rc.d` forbids it while this installs,
-where the machine has none.
+If the machine has no `policy-rc.d`, a temporary one keeps the packages' services from starting.
 """
 
 from __future__ import annotations
@@ -31,27 +30,27 @@ def find(program: str) -> str | None:
 
 
 def path_of(program: str) -> str:
-    """Return the path of a program that is here."""
+    """Return the path of an installed program."""
     path = find(program)
     assert path is not None, program
     return path
 
 
 def said_version(program: str, flag: str = "--version") -> str:
-    """Return what a program answers when it is asked for its version."""
+    """Return a program's version output."""
     command = [path_of(program), flag]
     done = subprocess.run(command, capture_output=True, text=True, check=True)
     return (done.stdout + done.stderr).strip()
 
 
 def command_line(programs: Sequence[str]) -> str:
-    """Return the line that installs what brings `programs`, for people."""
+    """Return the command that a user can run to install `programs`."""
     packages = " ".join(PACKAGES[program] for program in programs)
     return f"apt-get install --no-install-recommends {packages}"
 
 
 def install_missing(programs: Sequence[str]) -> list[str]:
-    """Install what is missing of `programs`, as root on Debian; return what is missing then."""
+    """Install the missing `programs` as root on Debian, and return those still missing."""
     missing = [program for program in programs if find(program) is None]
     if not missing or os.geteuid() != 0 or shutil.which("apt-get") is None:
         return missing
@@ -68,7 +67,7 @@ def install_missing(programs: Sequence[str]) -> list[str]:
 
 @contextmanager
 def _services_not_started() -> Iterator[None]:
-    if POLICY.exists():  # the machine's own, which says what is to be started there
+    if POLICY.exists():  # respect the machine's own policy
         yield
         return
     POLICY.write_text("#!/bin/sh\nexit 101\n")

@@ -35,7 +35,7 @@ class LogSize:
 
 @dataclass(slots=True)
 class Logs:
-    """Logs by size, each in the data directory of a master that does not run."""
+    """Logs by size, each in the data directory of a stopped master."""
 
     directory: Path
     _made: dict[LogSize, Path] = field(default_factory=dict)

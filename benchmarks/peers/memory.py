@@ -1,7 +1,4 @@
-"""The most memory that a process held at any time.
-
-DISK. Linux tells it; elsewhere what it holds now stands in.
-"""
+"""A process's peak memory on Linux, or its current memory on other systems."""
 
 from __future__ import annotations
 

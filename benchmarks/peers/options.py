@@ -1,7 +1,4 @@
-"""What `python -m benchmarks.peers` takes.
-
-SHELL.
-"""
+"""The command-line options of `python -m benchmarks.peers`."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Asynchronous publishing to JetStream: many messages under way on one connection.
+"""Asynchronous publishing to JetStream, with many messages in flight on one connection.
 
-NETWORK. This is what a client library does inside, without what the library costs: requests are
-ready-made, acknowledgements are counted and not parsed.
+This does what a client library does, without its overhead. Requests are prebuilt, and
+acknowledgements are counted instead of parsed.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ _ANSWER = b"MSG "
 
 
 class _Publisher(asyncio.Protocol):
-    """Keeps `WINDOW` messages under way until `end`, then waits for the last acknowledgement."""
+    """Keeps `WINDOW` messages in flight until `end`, then waits for the last one."""
 
     def __init__(self, *, seconds: float) -> None:
         inbox = f"_INBOX.{uuid.uuid4().hex}"
@@ -35,7 +35,7 @@ class _Publisher(asyncio.Protocol):
         self.ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast(asyncio.Transport, transport)  # uvloop's is none by its class
+        self._transport = cast(asyncio.Transport, transport)  # uvloop's is not a subclass
         self._transport.write(self._greeting)
         self._publish(WINDOW)
 
@@ -45,7 +45,7 @@ class _Publisher(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         if self.ended.done():
-            return  # it was refused, which has been told
+            return  # the refusal was already reported
         received = self._rest + data
         stop = received.rfind(b"}\r\n") + 3
         if stop == 2:
@@ -70,7 +70,7 @@ class _Publisher(asyncio.Protocol):
 
 
 async def publish_for(port: int, *, seconds: float) -> float:
-    """Publish for `seconds`; return how many were acknowledged a second."""
+    """Publish for `seconds`, and return the acknowledged messages per second."""
     loop = asyncio.get_running_loop()
     start = time.perf_counter()
     transport, publisher = await loop.create_connection(

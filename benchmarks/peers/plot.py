@@ -1,4 +1,4 @@
-"""Draws bars as SVG, to be read on a light page and on a dark one.
+"""Draws SVG bar charts that are legible on light and dark backgrounds.
 
 PURE.
 """

@@ -1,7 +1,4 @@
-"""The processes of other systems: started here, and ended by their own id.
-
-SHELL.
-"""
+"""Starts the processes of other systems, and stops them by process id."""
 
 from __future__ import annotations
 
@@ -18,7 +15,7 @@ END_WITHIN_S = 5.0
 
 
 class Processes:
-    """Processes that live as long as the context; what they say goes to files in `directory`."""
+    """Processes that run while the context is open and log to files in `directory`."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
@@ -63,13 +60,11 @@ class Processes:
             )
 
     def wait_until(self, condition: Callable[[], bool], what: str) -> None:
-        """Return when `condition` holds.
-
-        A condition that finds nobody listening yet may raise OSError.
+        """Wait until `condition` holds. It may raise OSError while nothing is listening yet.
 
         Raises:
-            SystemExit: it did not come to hold in time, or one of the processes ended; with what
-                all of them said last.
+            SystemExit: The wait timed out or a process exited. The message includes the last output
+                of every process.
         """
         end = time.monotonic() + START_WITHIN_S
         while True:

@@ -1,4 +1,4 @@
-"""The results as a part of docs/reference/benchmarks.md: figures, goals, systems.
+"""Formats the results, goals and systems for docs/reference/benchmarks.md.
 
 PURE.
 """
@@ -41,13 +41,13 @@ def goals_text(results: Results) -> str:
 
 
 def figures_text(row: str, results: Results) -> str:
-    """Return what one row came to as a plain table."""
+    """Return the results of one row as a plain table."""
     figures = results.figures().of_row(row)
     return table(ROW_BY_NAME[row].title, ["", *figures.systems()], _figure_rows(figures))
 
 
 def document(text: str, results: Results) -> str:
-    """Return `text` with its figures made anew: what stands between `BEGIN` and `END`."""
+    """Return `text` with the section between `BEGIN` and `END` regenerated."""
     before, _, rest = text.partition(BEGIN)
     _, _, after = rest.partition(END)
     lines = [
@@ -128,7 +128,7 @@ def _row(row: Row, results: Results) -> list[str]:
 
 
 def _goals_of(quantity: Quantity, results: Results) -> str:
-    """Return the goals of one figure, each with the ratio that it came to."""
+    """Return the goals for one quantity, each with its measured ratio."""
     figures = results.figures()
     texts = []
     for goal in all_goals():

@@ -1,7 +1,4 @@
-"""The results of a run: kept in a file, so that rows can be measured at different times.
-
-DISK.
-"""
+"""Stores the results in a file, so that rows can be measured at different times."""
 
 from __future__ import annotations
 
@@ -55,7 +52,7 @@ class Results:
     sampled: list[Sampled] = field(default_factory=list)
 
     def add(self, run: RowRun, figures: Figures) -> None:
-        """Take a row's figures in place of those of an earlier run."""
+        """Add a row's results, replacing those of an earlier run."""
         self.runs = [one for one in self.runs if one.row != run.row] + [run]
         self.sampled = [one for one in self.sampled if one.quantity.row != run.row]
         self.sampled += [
@@ -65,7 +62,7 @@ class Results:
         ]
 
     def see(self, versions: Sequence[Version], missing: Sequence[str]) -> None:
-        """Take what systems there are now, beside those of rows that were measured before."""
+        """Add the currently available systems to those of earlier runs."""
         names = {one.portrait.name for one in versions}
         kept = [one for one in self.versions if one.portrait.name not in names]
         self.versions = [*versions, *kept]

@@ -1,4 +1,4 @@
-"""Goals are judged over the rounds, and what was measured is drawn and kept."""
+"""Goals are evaluated across rounds, and the results are plotted and stored."""
 
 from xml.etree import ElementTree as ET
 
@@ -28,7 +28,7 @@ def figures():
     return figures
 
 
-def test_a_machine_that_grows_slower_touches_no_ratio():
+def test_gradual_slowdown_of_the_machine_does_not_affect_ratios():
     figures = Figures()
     figures.add(SPEED, ours.NAME, 900.0, 600.0, 30.0)
     figures.add(SPEED, etcd.NAME, 300.0, 200.0, 10.0)
@@ -55,7 +55,7 @@ def test_every_row_has_a_goal_and_every_goal_a_row():
     assert list(dict.fromkeys(goal.quantity.row for goal in all_goals())) == list(ROW_BY_NAME)
 
 
-def test_a_row_measured_again_takes_the_place_of_the_earlier_one(figures, tmp_path):
+def test_remeasured_row_replaces_the_earlier_result(figures, tmp_path):
     run = RowRun("appends", 3, 2.5, 0.1)
     results = Results(MACHINE)
     results.add(run, figures)
@@ -83,13 +83,13 @@ def test_the_document_shows_what_was_measured_and_names_what_is_missing(figures)
 
 
 @pytest.mark.parametrize(("others_percent", "warns"), [(2.0, False), (40.0, True)])
-def test_the_document_warns_where_others_took_the_processors(figures, others_percent, *, warns):
+def test_document_warns_when_other_programs_used_the_cpu(figures, others_percent, *, warns):
     results = Results(MACHINE)
     results.add(RowRun("appends", 3, 2.5, others_percent), figures)
     assert ("Not on an idle machine" in document("", results)) is warns
 
 
-def test_the_line_that_installs_names_packages():
+def test_install_command_names_the_packages():
     line = command_line(["etcd", "nginx"])
     assert line == "apt-get install --no-install-recommends etcd-server nginx-light"
 

@@ -1,4 +1,4 @@
-"""Where an answer ends, and whether it is a good one, in each protocol of the comparison."""
+"""Each protocol in the comparison finds the end of a response and detects success."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ CASES = {
 
 
 @pytest.mark.parametrize("case", CASES.values(), ids=CASES.keys())
-def test_an_answer_ends_where_it_is_whole_however_it_is_cut(case):
+def test_end_of_a_response_is_found_however_it_is_split(case):
     exchange = case.exchange()
     for stop in range(len(case.answer)):
         assert exchange.end_of_answer(case.answer[:stop]) == 0, case.answer[:stop]
@@ -68,7 +68,7 @@ def test_an_answer_ends_where_it_is_whole_however_it_is_cut(case):
 
 
 @pytest.mark.parametrize("case", CASES.values(), ids=CASES.keys())
-def test_only_what_says_that_it_is_done_is_good(case):
+def test_only_a_success_response_counts_as_good(case):
     assert case.exchange().is_good(case.answer) is case.is_good
 
 

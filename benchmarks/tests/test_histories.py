@@ -1,4 +1,4 @@
-"""What is measured: an honest history, and nodes that are started as a shell starts them."""
+"""The generated history is valid, and benchmark nodes start as independent processes."""
 
 from collections import Counter
 
@@ -12,14 +12,14 @@ from tests.house.source import ROOT
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_every_promise_is_kept_in_it(seed):
+def test_generated_history_violates_no_guarantee(seed):
     verdict = judge(made_history(2_000, seed=seed))
     assert verdict.findings == ()
     counts = {name: verdict.counts[name] for name in ("appends", "reads", "disks")}
     assert counts == {"appends": 1_600, "reads": 400, "disks": 3}
 
 
-def test_it_has_every_outcome_and_reads_by_hash():
+def test_generated_history_has_every_outcome_and_reads_by_hash():
     history = read_history(made_history(2_000))
     assert {append.outcome for append in history.appends} == {"ok", "pending", "refused", "unknown"}
     assert {append.w for append in history.appends} == {1, 2, 3}
@@ -34,7 +34,7 @@ def test_measured_nodes_import_everything_themselves(tmp_path):
     assert [node.imports for node in cluster.node.values()] == [True, True]
 
 
-def test_no_benchmark_makes_its_nodes_otherwise():
+def test_every_benchmark_starts_its_nodes_with_measured_nodes():
     makers = {
         path.relative_to(ROOT).as_posix()
         for path in (ROOT / "benchmarks").rglob("*.py")

@@ -1,7 +1,4 @@
-"""Each program of `benchmarks` runs through: its figures are for people, not for tests.
-
-SHELL.
-"""
+"""Each benchmark program runs to completion. The tests do not assert on performance."""
 
 from __future__ import annotations
 
@@ -64,7 +61,7 @@ def test_the_benchmark_of_nodes_runs_through_and_reports_every_figure(
         assert all(megabytes > 0 for megabytes in memory.values())
 
 
-def test_the_benchmark_of_the_judge_does_so_too(
+def test_history_checker_benchmark_runs_and_reports_its_results(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     judging = measured(tmp_path, capsys, "judging")["judging"]

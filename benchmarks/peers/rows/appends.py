@@ -1,7 +1,7 @@
-"""Single appends: each client sends one message and waits until it is acknowledged.
+"""Single appends, where each client sends one message and waits for its acknowledgement.
 
-NETWORK. Each round starts each system anew on empty folders, one after the other: none runs
-beside another, and none has a longer log than another.
+Each round restarts each system in turn on empty folders, so no two systems run at once and all
+start with an empty log.
 """
 
 from __future__ import annotations

@@ -1,7 +1,4 @@
-"""Many entries at once: batched appends and the `Producer`, beside asynchronous publishing.
-
-NETWORK.
-"""
+"""Batched appends and the `Producer`, compared with asynchronous publishing."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""An empty secondary that takes over a log, beside a plain copy of the same files.
+"""The catch-up of an empty secondary, compared with a plain copy of the same files.
 
-DISK and NETWORK. The copy hashes what it copies and syncs each file: no less is safe.
+The copy hashes the data and syncs each file, which is the minimum for a safe copy.
 """
 
 from __future__ import annotations

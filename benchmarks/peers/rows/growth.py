@@ -1,7 +1,7 @@
-"""Appends to a long log, beside the same to a short one.
+"""Appends to a long log, compared with appends to a short one.
 
-NETWORK. Both clusters run all the time, and are measured in turn, the other one first each time.
-Single rounds differ by a tenth, and the goal by a twentieth: hence more of them.
+Both clusters keep running and are measured in alternating order. This row uses more rounds, because
+single rounds vary by 10% and the goal allows only 5%.
 """
 
 from __future__ import annotations

@@ -1,7 +1,4 @@
-"""The whole log in one `GET /logs`, beside nginx with a file of the same bytes.
-
-NETWORK.
-"""
+"""Reading the whole log with one `GET /logs`, compared with nginx serving the same bytes."""
 
 from __future__ import annotations
 
@@ -70,7 +67,7 @@ def measure(bench: Bench) -> None:
 
 
 def _add_peak(bench: Bench, quantity: Quantity, node: Node) -> None:
-    """Read as often as in the rounds, and note what memory that took at its highest."""
+    """Repeat the reads of the rounds, and record the peak memory."""
     forget_highest(node.pid)
     for _ in range(bench.rounds):
         read_all(HOST, node.port)

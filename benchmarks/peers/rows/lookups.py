@@ -52,6 +52,6 @@ def _get(path: str) -> bytes:
 
 
 def _in_turn(port: int, requests: list[bytes]) -> Endpoint:
-    """Let all clients together go around `requests`."""
+    """Make the clients share one cycle through `requests`."""
     turn = itertools.cycle(requests)
     return Endpoint(port, lambda: HttpExchange(turn.__next__))

@@ -1,4 +1,4 @@
-"""What the comparison needs to know of one of its rows.
+"""The definition of one row of the comparison.
 
 PURE.
 """

@@ -1,6 +1,6 @@
-"""Starting a node on a large log: how long until it is ready, and what memory it holds then.
+"""The startup time and memory of a node with a large log.
 
-DISK and NETWORK. The clock runs from the start of the process, imports included.
+Timing begins when the process starts, so it includes imports.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ def _log(entries: int, batch_entries: int) -> str:
 
 
 def measure(bench: Bench) -> None:
-    """Start on the small and the large log by turns: what changes on the machine meets both."""
+    """Alternate between the small and the large log, so that machine noise affects both."""
     for batch_entries in bench.batch_entries:
         with ExitStack() as stack:
             nodes = [_node(bench, stack, entries, batch_entries) for entries in SIZES]

@@ -1,7 +1,4 @@
-"""Appends at w=majority with one secondary stopped, beside the same with all three up.
-
-NETWORK.
-"""
+"""Appends at w=majority with one secondary stopped, compared with all three nodes up."""
 
 from __future__ import annotations
 
@@ -40,7 +37,7 @@ def measure(bench: Bench) -> None:
 
 
 def _wait_level(cluster: ProcessCluster) -> None:
-    """Return when every node has everything: an append at w=all is answered then."""
+    """Wait until every node has caught up, which an append at w=all confirms."""
     answer = call("POST", f"{cluster.master.url}/logs?w=all", body='{"message":"level"}')
     if answer.status_code != 200:
         raise SystemExit(f"the secondary did not come back: {answer.text}")

@@ -1,6 +1,6 @@
-"""How long it takes from the sending of an append until a secondary's open stream shows it.
+"""The delay from sending an append until it appears in a secondary's open stream.
 
-NETWORK. The stream is read by a process of its own, by the same clock.
+A separate process reads the stream and uses the same clock.
 """
 
 from __future__ import annotations

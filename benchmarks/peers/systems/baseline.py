@@ -1,7 +1,4 @@
-"""The plain version of this system (`benchmarks.peers.baseline`), as three uvicorn processes.
-
-SHELL.
-"""
+"""The naive baseline (`benchmarks.peers.baseline`), run as three uvicorn processes."""
 
 from __future__ import annotations
 

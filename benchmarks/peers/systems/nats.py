@@ -63,7 +63,7 @@ class _Cluster(msgspec.Struct):
 
 
 class _Created(msgspec.Struct):
-    """The answer to the making of a stream; without `cluster` it was refused."""
+    """The response to creating a stream. `cluster` is absent if the request was refused."""
 
     cluster: _Cluster | None = None
 
@@ -129,7 +129,7 @@ def _create_stream(port: int) -> str:
 
 
 def _ask(port: int, subject: str, body: str) -> bytes:
-    """Publish a request, return the payload of its answer; "{}" where nobody answers."""
+    """Publish a request and return the reply's payload, or "{}" if there is no responder."""
     exchange = PublishExchange()
     inbox = exchange.greeting().split(b" ")[-2].decode()
     request = f"PUB {subject} {inbox} {len(body)}\r\n{body}\r\n".encode()

@@ -1,7 +1,4 @@
-"""nginx, which serves one file: the limit for reads.
-
-SHELL.
-"""
+"""nginx serving a single file, as an upper bound for read speed."""
 
 from __future__ import annotations
 
@@ -36,7 +33,7 @@ def version() -> str:
 
 @contextmanager
 def serving(directory: Path, url: str) -> Iterator[int]:
-    """Serve what `url` answers now as `SERVED`; give the port."""
+    """Serve the current response of `url` as `SERVED`, and yield the port."""
     (port,) = free_ports(1)
     with Processes(directory) as processes:
         with urllib.request.urlopen(url) as answer, (directory / SERVED[1:]).open("wb") as file:  # noqa: S310

@@ -1,4 +1,4 @@
-"""What the comparison needs to know of a system.
+"""The interface of a system in the comparison.
 
 PURE.
 """
@@ -34,14 +34,14 @@ class Endpoint:
 
 @dataclass(frozen=True, slots=True)
 class Portrait:
-    """A system as the report names it.
+    """The description of a system in the report.
 
     Attributes:
-        program: without which it cannot be started; None: it comes with this repository.
-        settings: how its nodes were started, and how its clients append.
-        promise: what it does and does not promise when it acknowledges; "": it takes no appends.
-        source: where its makers say so.
-        is_synced: whether all the copies that an acknowledgement counts are promised to be on disk.
+        program: The required executable, or None if it is part of this repository.
+        settings: How its nodes are started and how its clients append.
+        promise: What an acknowledgement guarantees, or "" if the system takes no appends.
+        source: Where its documentation states that guarantee.
+        is_synced: Whether every copy that an acknowledgement counts is guaranteed to be on disk.
     """
 
     name: str
