@@ -324,7 +324,7 @@ def test_values_are_case_insensitive_and_accept_units():
 
 
 def test_kubernetes_service_variables_are_ignored(tmp_path):
-    """One that is named `replog`, as everybody names it."""
+    """Kubernetes sets these variables for a service named `replog`."""
     service = {
         "REPLOG_PORT": "tcp://10.96.0.10:8000",
         "REPLOG_PORT_8000_TCP": "tcp://10.96.0.10:8000",

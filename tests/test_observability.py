@@ -1,4 +1,4 @@
-"""Log lines: one a record, plain or JSON, coloured only where a person looks."""
+"""Log output: one line per record, plain or JSON, coloured only on a terminal."""
 
 import io
 import json

@@ -1,4 +1,4 @@
-"""The tokens file: what its lines give, how it changes under a node, and `replog token`."""
+"""The tokens file: its rights, reloading, and `replog token`."""
 
 import hashlib
 import stat

@@ -1,4 +1,4 @@
-"""Servers that show a log as a node does, as far as `replog doctor` asks: tags, pages, health."""
+"""Fake nodes that serve what `replog doctor` requests: tags, pages and health."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ from tests.support.small_server import SmallServer
 
 @dataclass
 class ShownLog:
-    """A log whose batches have bytes of their own beside their messages.
+    """A log whose batches can differ even when their messages are equal.
 
     Attributes:
-        batches: each one its messages, and what tells it from a batch with the same ones.
+        batches: The messages of each batch, and a string that distinguishes the batch.
     """
 
     batches: Sequence[tuple[Sequence[str], str]]

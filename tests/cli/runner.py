@@ -1,6 +1,6 @@
 """Runs `replog` in this process.
 
-SHELL. Its commands are made once: for typer that is more work than most of them are.
+The typer commands are built once, because building them takes longer than most runs.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ COMMAND = get_command(app)
 
 
 def main():
-    """Be `replog` in a process that was forked from one without a terminal."""
+    """Run `replog` in a process that was forked from one without a terminal."""
     sys.stdout, sys.stderr = (os.fdopen(number, "w", closefd=False) for number in (1, 2))
     replog.__main__.main()
 

@@ -1,4 +1,4 @@
-"""A node that answers as a test says, over real HTTP; it notes what it was asked."""
+"""A scripted node that responds over real HTTP and records its requests."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ from tests.support.waiting import DEADLINE_S
 
 @dataclass(frozen=True)
 class Answer:
-    """What is answered to one request.
+    """The response to one request.
 
     Attributes:
-        size: the promised length where it is not the body's: the answer breaks off.
-        hangs: it breaks off only when the test calls `release`.
-        waits: it begins only when the test calls `release`.
-        committed: the header Log-Committed.
-        link: the header Link.
+        size: A Content-Length larger than the body, which truncates the response.
+        hangs: The response is cut off only when the test calls `release`.
+        waits: The response starts only when the test calls `release`.
+        committed: The Log-Committed header.
+        link: The Link header.
     """
 
     body: bytes
@@ -39,14 +39,17 @@ class Answer:
 
 @dataclass
 class ScriptedNode:
-    """Attributes:
-    answers: in the order of the requests.
-    asked: method and path, without the key of a batch, and body.
-    keys: of the batches, a None for each request without one.
-    cluster, consumers: the answers to `GET /cluster` and `GET /consumers`, which are not noted;
-        none is 404.
-    health: answers to `GET /health` that come out of turn, where there are any.
-    own_health: the answer to every other `GET /health`, which is not noted; none has its turn.
+    """A node that replies from a script.
+
+    Attributes:
+        answers: The responses, in request order.
+        asked: The method and path (without a batch key) and the body of each request.
+        keys: The batch key of each request, or None.
+        cluster, consumers: The responses to `GET /cluster` and `GET /consumers`, or 404 if
+            unset. These requests are not recorded.
+        health: Responses to `GET /health` that are used before any others.
+        own_health: The response to any other `GET /health`, which is not recorded. If it is
+            unset, the request takes the next of `answers`.
     """
 
     url: str
@@ -61,7 +64,7 @@ class ScriptedNode:
     _released: threading.Event = field(default_factory=threading.Event)
 
     def tells_members(self):
-        """Whether that is the next answer; else they are as in `cluster`."""
+        """Return whether the next scripted response is a member list."""
         return bool(self.answers) and b'"nodes"' in self.answers[0].body
 
     def run(self, *arguments, stdin=None):
@@ -89,7 +92,7 @@ class ScriptedNode:
 
 
 def _without_key(path):
-    """Return a path whose query has no `key` any more, and that key."""
+    """Return the path without its `key` parameter, and the key."""
     name, _, query = path.partition("?")
     parts = query.split("&") if query else []
     keys = [part.removeprefix("key=") for part in parts if part.startswith("key=")]
@@ -138,7 +141,7 @@ def scripted_node():
             self.close_connection |= size != len(answer.body)
 
         def _tell(self, body):
-            """Where there is none, as a node of an older version."""
+            """Send the response, or act like an older node if there is none."""
             self.send_response(200 if body else 404)
             self.send_header("Content-Length", str(len(body)))
             self.end_headers()
@@ -161,7 +164,7 @@ def scripted_node():
 
 
 def gone_node():
-    """Return a node that is not there: it keeps its port, so that no other one gets that."""
+    """Return an unreachable node. Its port stays bound so that no other server takes it."""
     port = socket.socket()
     port.bind(("127.0.0.1", 0))  # and does not listen: connections are refused
     node = ScriptedNode(f"http://127.0.0.1:{port.getsockname()[1]}")

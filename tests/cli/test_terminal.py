@@ -18,7 +18,7 @@ END = b"\0"
 
 
 def on_a_terminal(node, *arguments, given=Path(os.devnull), **variables):
-    """Return what a command showed that ends well, with stdout and stderr on a terminal."""
+    """Run a command that must succeed on a terminal, and return its output."""
     ours, theirs = pty.openpty()
     words = [*arguments, "--url", node.url]
     terminal = Path(os.ttyname(theirs))
@@ -74,13 +74,13 @@ def test_status_table_aligns_numbers_to_the_right(node):
 
 
 class Piped:
-    """A command whose stdin and stdout are pipes, which a test has the other ends of."""
+    """A command whose stdin and stdout are pipes held by the test."""
 
     def __init__(self, directory, node, *arguments):
         given, output, self.errors = (directory / name for name in ("given", "output", "errors"))
         for pipe in (given, output):
             os.mkfifo(pipe)
-        # Both ways, so that neither process waits for the other one to open its end.
+        # Open for reading and writing, so that neither process blocks on opening its end.
         self.stdin, self.stdout = (
             os.fdopen(os.open(pipe, os.O_RDWR), "r+b", buffering=0) for pipe in (given, output)
         )

@@ -1,4 +1,4 @@
-"""Both clients behind one face, so that each test tries both."""
+"""One interface for both clients, so that each test runs against both."""
 
 import asyncio
 from contextlib import closing
@@ -8,7 +8,7 @@ from replog.client import AsyncClient
 
 
 def knowing(client):
-    """Let a client know what it asks at its first append: where the log ends, and who has it."""
+    """Preset what a client learns on its first append: the last id and the master."""
     client.calls.nodes.log_at, client.calls.nodes.is_told = 0, True
     return client
 

@@ -24,7 +24,11 @@ class Desk:
 
     @contextmanager
     def client(self, *urls, retry_for=30.0, reads_at=URLS[0], is_fresh=False):
-        """Args: is_fresh: it asks its node how it is before the first append, as every client."""
+        """Return a client of the fake cluster.
+
+        Args:
+            is_fresh: The client checks the node's health before its first append, as usual.
+        """
         transport = httpx2.MockTransport(self.cluster)
         with self._make(urls or URLS, retry_for=retry_for, transport=transport) as client:
             inner = client if isinstance(client, Client) else client.client

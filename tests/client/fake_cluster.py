@@ -1,7 +1,7 @@
-"""A cluster without processes or sockets: what nodes answer, and what can go wrong on the way.
+"""An in-memory cluster with fault injection, used as the transport of a client.
 
-PURE. Used as the transport of a client. Faults come first: `break_off` loses the answer to a
-request that was performed, `refuse` its connection, `answer` puts something in its place.
+Faults take precedence over normal responses. `break_off` performs the request and loses the
+response, `refuse` refuses the connection, and `answer` substitutes a response.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ Fault = Callable[["FakeCluster", httpx2.Request], httpx2.Response]
 
 
 class Stream(httpx2.SyncByteStream, httpx2.AsyncByteStream):
-    """A body in pieces, for both kinds of clients; a None in it breaks the connection off."""
+    """A chunked body for both kinds of client. A None chunk breaks the connection."""
 
     def __init__(self, pieces, ended):
         self._pieces = pieces
@@ -61,19 +61,19 @@ def break_off(cluster, request):
 
 
 def internal_error(cluster, request):
-    """A defect that a node met after it had stored the append."""
+    """Store the append, then respond with an internal error."""
     cluster.perform(request)
     return problem("internal-error")
 
 
 def answer(response):
-    """Answer a copy: a response is read once."""
+    """Respond with a copy, because a response can be read only once."""
     status, headers, content = response.status_code, response.headers, response.content
     return lambda cluster, request: httpx2.Response(status, headers=headers, content=content)
 
 
 def stream(*pieces):
-    """Answer a stream of these pieces."""
+    """Respond with a stream of these chunks."""
 
     def respond(cluster, request):
         cluster.open_streams += 1
@@ -96,7 +96,7 @@ def line(id):
 
 @dataclass(slots=True)
 class FakeCluster:
-    """One log; the node at `master` orders it."""
+    """One log, with the node at `master` as its master."""
 
     master: str = URLS[0]
     urls: tuple[str, ...] = URLS
@@ -130,7 +130,7 @@ class FakeCluster:
     def __call__(self, request):
         self.requests.append(request)
         url = _url(request)
-        # A follower asks for the health before each stream: faults are for what comes then.
+        # A subscriber checks health before each stream. Queued faults apply to the stream.
         waiting = None if request.url.path == "/health" else self.faults.get(url)
         if waiting:
             return waiting.popleft()(self, request)
@@ -250,7 +250,7 @@ class FakeCluster:
         return json.dumps(entry).encode() + b"\n"
 
     def _list_topics(self, request):
-        """Answer two topics a page."""
+        """Respond with two topics per page."""
         prefix, after = (request.url.params.get(name, "") for name in ("prefix", "after"))
         ids = {}
         for id_, topic in self.topics.items():

@@ -1,4 +1,4 @@
-"""A made-up cluster behind one real socket, for what only real connections show."""
+"""A fake cluster behind a real socket, for behaviour that needs real connections."""
 
 import ssl
 import threading
@@ -16,10 +16,10 @@ PORT = "x-port"
 
 @contextmanager
 def served(cluster, *, certificate=None):
-    """Answer on a free port what the first node of `cluster` does; yield its URL.
+    """Serve the first node of `cluster` on a free port and yield its URL.
 
     Args:
-        certificate: it speaks TLS, with this certificate and its key.
+        certificate: A file with a certificate and its key, which enables TLS.
     """
 
     class Handler(BaseHTTPRequestHandler):

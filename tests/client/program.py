@@ -1,4 +1,4 @@
-"""Programs of users: each in a process of its own, which is spared importing the client."""
+"""Runs user programs in separate processes that have already imported the client."""
 
 import sys
 import warnings
@@ -24,6 +24,6 @@ def run(code, *arguments):
 
 
 def main():
-    """Be the program on stdin."""
-    warnings.simplefilter("ignore", DeprecationWarning)  # of a fork beside threads
+    """Run the program read from stdin."""
+    warnings.simplefilter("ignore", DeprecationWarning)  # forking while threads run
     exec(sys.stdin.read(), {"__name__": "__main__"})

@@ -1,7 +1,7 @@
-"""Single calls whose steps are performed by hand, beside a clock that is set by hand.
+"""Drives client operations step by step, with a manual clock.
 
-PURE. A coroutine that awaits what is here gives out what it wants, and goes on with what it is
-sent: `step` performs one such step.
+An operation yields the I/O that it needs and resumes with the result. `step` performs one such
+step.
 """
 
 from __future__ import annotations
@@ -26,14 +26,14 @@ class Pause:
 
 @dataclass(frozen=True)
 class Open:
-    """A stream is wanted: `Table.STREAM` where it opens."""
+    """A request to open a stream. Send `Table.STREAM` to open it."""
 
     call: Call
 
 
 @dataclass(frozen=True)
 class More:
-    """What comes next in a stream is wanted."""
+    """A request for the next chunk of a stream."""
 
 
 @coroutine
@@ -42,7 +42,7 @@ def _want(wanted):
 
 
 class Stream:
-    """Attributes: is_closed: by the call that opened it."""
+    """A fake stream. `is_closed` is set when the operation closes it."""
 
     is_closed = False
 
@@ -54,7 +54,7 @@ class Stream:
 
 
 class Table:
-    """Calls of one node or some, a clock that is set by hand, and keys that are counted."""
+    """Client operations with a manual clock and sequential keys."""
 
     def __init__(self, *urls, retry_for_s=30.0):
         self.now = 0.0

@@ -1,4 +1,4 @@
-"""An append that waits for its nodes: stored by one short request, then waited for by its id."""
+"""An append is stored by one short request, then polled by id until its write concern is met."""
 
 import json
 import sys
@@ -37,7 +37,7 @@ def lacks_it(last_id):
 
 
 def waiting(table):
-    """Return an append that is stored as entry 7, and its first question who holds it."""
+    """Return an append that is stored as entry 7, and its first acks request."""
     flow = table.calls.append("x", w="all")
     step(flow)
     return flow, sent(step(flow, PENDING))
@@ -105,7 +105,7 @@ def test_pending_append_keeps_waiting_after_its_key_expires():
 
 
 def test_acks_are_requested_only_from_the_node_that_stored_the_entry():
-    """At a successor, which another thread has found, its id may be somebody else's entry."""
+    """On a new master that another thread found, the same id may be a different entry."""
     table = Table(A, B)
     table.calls.nodes.is_master(A)
     flow, asked = waiting(table)
@@ -181,7 +181,7 @@ def test_pending_append_is_in_doubt_when_the_client_closes():
 
 
 def innermost(thread):
-    """Return in which function a thread is."""
+    """Return the name of the function that a thread is executing."""
     return sys._current_frames()[thread.ident or 0].f_code.co_name
 
 
@@ -233,7 +233,7 @@ def test_append_is_not_resent_after_its_key_may_have_expired():
 
 
 def test_first_append_fetches_the_last_id_before_sending():
-    """What goes by while its answer is waited for in vain is counted too."""
+    """Entries appended while the client waits for a lost response count towards the key window."""
     table = Table()
     table.calls.nodes.log_at = None
     flow = table.calls.append("x", timeout=60)

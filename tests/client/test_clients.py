@@ -1,4 +1,4 @@
-"""What both clients do, against a cluster that is made up."""
+"""Both clients, tested against a fake cluster."""
 
 import random
 from itertools import islice
@@ -52,7 +52,7 @@ def test_the_master_is_found_through_a_secondary_alone(desk):
 
 
 def test_a_master_is_looked_for_at_the_clients_own_urls_first(desk):
-    """Behind a proxy nodes name each other by URLs that lead nowhere from here."""
+    """Behind a proxy, the URLs that nodes report may be unreachable for the client."""
     desk.cluster.master = B
     desk.cluster.always[A] = answer(problem("not-the-master", master="http://inside"))
     with desk.client(A, B) as client:
@@ -221,7 +221,7 @@ def limits_of(cluster):
 
 @pytest.fixture
 def _small_pages(monkeypatch):
-    """Pages of a sixteenth: what decides their sizes is the same."""
+    """Scale the page size limits down to a sixteenth."""
     for name in ("PAGE_BYTES", "PAGE_BYTES_MAX"):
         monkeypatch.setattr(pagination, name, getattr(pagination, name) // 16)
     monkeypatch.setattr(pagination, "PAGE_MAX", 1_000)
@@ -240,7 +240,7 @@ def test_page_size_shrinks_for_large_entries(desk):
     with desk.client(A) as client:
         desk.cluster.messages = 110 * ["x" * 31_250]
         assert [entry.id for entry in client.read(91)] == list(range(91, 111))
-        assert limits_of(desk.cluster) == [100, 3, 1]  # the first was cut behind 512 KiB
+        assert limits_of(desk.cluster) == [100, 3, 1]  # the first page was cut off after 512 KiB
         assert [entry.id for entry in client.read(page=108)] == list(range(1, 111))
         assert limits_of(desk.cluster)[:2] == [108, 94]
 
@@ -382,7 +382,7 @@ def test_read_of_the_last_entries_raises_not_fresh_when_nodes_are_behind(desk):
         list(client.read(last=1, min_id=9, timeout=0))
 
 
-# --- one URL is enough: the client learns the others, and goes on there ---------------------------
+# --- the client discovers the other nodes from one URL --------------------------------------------
 
 
 def posts(desk):
@@ -423,7 +423,7 @@ def test_follow_fails_over_to_a_discovered_node(desk):
 
 
 def test_discovered_url_is_not_used_when_it_serves_another_log(desk):
-    """A node may call itself by an address that means another machine here."""
+    """A node's advertised address may lead to a different machine from the client."""
     desk.cluster.is_elected = True
     with desk.client(A, retry_for=0, is_fresh=True) as client:
         client.append("m1")

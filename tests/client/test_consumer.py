@@ -30,7 +30,7 @@ def world():
 
 
 def fill(world, count, *topics):
-    """Append entries, of these topics in turn."""
+    """Append entries, cycling through these topics."""
     end = len(world.truth) + count
     for number in range(count):
         topic = (topics[number % len(topics)],) if topics else ()
@@ -39,7 +39,7 @@ def fill(world, count, *topics):
 
 
 class Handler:
-    """Notes when it got which entry, and fails as long as it is told to."""
+    """Records when it received each entry, and fails as configured."""
 
     def __init__(self, world, *, takes_s=0.0, fails=lambda entry: False):
         self.world, self.takes_s, self.fails, self.calls = world, takes_s, fails, []
@@ -108,7 +108,7 @@ def test_dead_letter_list_refuses_entries_when_full():
     assert progress.snapshot().offset == FAILED_MAX
 
 
-# --- what is begun ----------------------------------------------------------------------------
+# --- entries in progress ----------------------------------------------------------------------
 
 
 def test_no_handler_starts_after_five_seconds_without_a_renewal(world):
@@ -177,7 +177,7 @@ def test_filter_selects_a_topic_or_a_prefix(world):
         assert world.handled_id == 6, "the place moves over the others, too"
 
 
-# --- places elsewhere -------------------------------------------------------------------------
+# --- offsets changed elsewhere ----------------------------------------------------------------
 
 
 def test_after_replaces_the_stored_offset(world):

@@ -1,4 +1,4 @@
-"""Tokens and passwords as people paste them: they are sent as meant, and stand in no message."""
+"""Pasted tokens and passwords are sent correctly and never appear in messages."""
 
 import base64
 

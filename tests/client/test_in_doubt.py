@@ -1,4 +1,4 @@
-"""What a client says of an append that may be stored: always its key, so that it stays one."""
+"""An append that may have been stored always reports its key, so that a retry is safe."""
 
 import asyncio
 import socket
@@ -28,7 +28,7 @@ A = URLS[0]
 
 
 def page_of_a_proxy(cluster, request):
-    """An answer that a proxy put its own in place of."""
+    """Perform the request, then replace the response with a proxy's page."""
     cluster.perform(request)
     return httpx2.Response(200, text="<html>")
 
@@ -106,7 +106,7 @@ def test_an_append_in_doubt_keeps_its_key_when_its_client_is_closed():
     with pytest.raises(InDoubtError) as caught:
         client.append("m1")
     assert caught.value.key in cluster.id_of_key
-    with pytest.raises(ClosedError):  # nothing of this one left
+    with pytest.raises(ClosedError):  # this append was never sent
         client.append("m2")
 
 

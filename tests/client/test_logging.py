@@ -12,7 +12,7 @@ from tests.client.fake_server import served
 
 
 class ToTheLog(logging.Handler):
-    """Appends each record, as a program does that keeps its log here."""
+    """A logging handler that appends each record to the log."""
 
     def __init__(self, client):
         super().__init__()
@@ -34,7 +34,7 @@ def test_client_requests_are_not_logged(make_client, caplog):
         assert [entry.id for entry in client.read()] == [1]
         next(client.follow(1))
     names = {record.name for record in caplog.records}
-    assert names <= {"asyncio"}  # it tells of each new event loop
+    assert names <= {"asyncio"}  # asyncio logs each new event loop
 
 
 def test_other_requests_of_the_http_library_are_still_logged(caplog):

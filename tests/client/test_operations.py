@@ -1,4 +1,4 @@
-"""Single flows, each step performed by hand: what leaves with which time, and how it ends."""
+"""Client operations, step by step: their requests, timeouts and results."""
 
 from collections import deque
 
@@ -59,7 +59,7 @@ def test_append_fails_over_when_its_node_hangs():
     append = sent(step(flow, Answer(B, 200, {}, b"{}")))
     assert (append.url, append.request.path) == (B, "/logs")
     assert end(flow, STORED).id == 1
-    assert sent(step(table.calls.append("y"))).request.path == "/logs"  # it is known by now
+    assert sent(step(table.calls.append("y"))).request.path == "/logs"  # the master is known now
 
 
 def test_retries_use_the_same_key_and_the_remaining_timeout():
@@ -93,7 +93,7 @@ UNDECIDED = Answer(
 
 @pytest.mark.parametrize("timeout", [None, 10])
 def test_waiting_for_a_majority_does_not_count_as_a_retry(timeout):
-    """A request waits for a second alone, and a client without retries for as long as another."""
+    """Each request waits one second. A client without retries still waits for the full time."""
     table = Table(retry_for_s=0)
     flow = table.calls.append("x", timeout=timeout)
     wanted = step(flow)
@@ -116,7 +116,7 @@ def test_an_append_that_no_majority_takes_stays_in_doubt(timeout):
 
 
 def wait_in_vain(table, flow):
-    """Perform an append for 100 s, while no majority takes it."""
+    """Run an append for 100 s while no majority accepts it."""
     wanted = step(flow)
     while table.now < 100:
         table.now += 1
@@ -217,10 +217,10 @@ def test_failure_does_not_extend_the_timeout_of_wait_for():
     assert again.request.path == "/logs/7/acks?wait=0.5"
     assert again.answer_within_s == 0.5 + SILENCE_S_MIN
     table.now = 1.75
-    last = sent(step(flow, Answer(A, 200, {}, NOT_MET)))  # a node that answers before its time
+    last = sent(step(flow, Answer(A, 200, {}, NOT_MET)))  # the node responds early
     assert last.request.path == "/logs/7/acks?wait=0.25"
     table.now = 2.5
-    with pytest.raises(UnreachableError):  # no second more from there
+    with pytest.raises(UnreachableError):  # the timeout is not extended
         step(flow, Failed(A, "broken", has_left=True))
 
 
@@ -326,7 +326,7 @@ REFUSED = Failed(A, "refused", has_left=False)
 
 
 class Following:
-    """A follower whose steps are performed by hand."""
+    """A subscriber that is driven step by step."""
 
     def __init__(self, table, *, retry_for=None):
         self.table = table
@@ -343,7 +343,7 @@ class Following:
         return self.wanted
 
     def take(self, line):
-        """Let the stream bring `line`; return how many entries come of it."""
+        """Feed `line` to the stream and return the number of entries that it yields."""
         with pytest.raises(StopIteration) as ended:
             self._next.send(line)
         self._go_on()
@@ -356,7 +356,7 @@ class Following:
         assert isinstance(self.send(self.stream), More)
 
     def break_off(self):
-        """End the stream; return the pause after it, over already."""
+        """End the stream and return the backoff, which has then elapsed."""
         seconds = self.pass_pause(b"")
         assert self.stream.is_closed
         return seconds

@@ -1,4 +1,4 @@
-"""Following a cluster that is made up: each entry once, from nodes that get what is new."""
+"""`follow` against a fake cluster yields each entry once and prefers up-to-date nodes."""
 
 import httpx2
 import pytest
@@ -19,7 +19,7 @@ def streams(desk):
 def test_follow_fails_over_and_yields_each_entry_once(desk):
     desk.cluster.fail(A, stream(b"\n", line(1), line(2)[:7], None))
     desk.cluster.fail(B, stream(line(2), line(3)), answer(problem("stopping")))
-    desk.cluster.fail(C, stream(line(3), line(4), line(5)))  # 3 again: from an earlier place
+    desk.cluster.fail(C, stream(line(3), line(4), line(5)))  # repeats entry 3
     desk.cluster.messages = messages(7)
     with desk.client() as client:
         assert follow(client, 7, 1) == entries(1, 2, 3, 4, 5, 6, 7)
@@ -101,7 +101,7 @@ def test_follow_gives_up_when_no_node_was_ever_reached(desk):
         next(client.follow(1))
 
 
-# --- nodes to which nothing new comes -----------------------------------------------------------
+# --- nodes that receive no new entries ----------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -152,7 +152,7 @@ def test_follow_leaves_an_idle_stream_for_a_node_with_more_entries(desk, status)
 @pytest.mark.parametrize(
     ("statuses", "log_ids"),
     [
-        ({}, {}),  # it is well: nobody appends
+        ({}, {}),  # a healthy but idle cluster
         (dict.fromkeys(URLS, "no-master"), {}),
         ({A: "no-master"}, {B: None, C: "two"}),
     ],
@@ -193,7 +193,7 @@ def test_entries_between_heartbeats_reset_the_idle_count(desk):
 def test_no_stream_is_opened_at_a_node_without_a_log(desk):
     desk.cluster.log_ids = {A: None, B: "two", C: "two"}
     desk.cluster.messages = messages(2)
-    desk.cluster.fail(A, stream(line(1)))  # of the log that it just got: not the others'
+    desk.cluster.fail(A, stream(line(1)))  # from a different log than the others have
     with desk.client() as client:
         assert follow(client, 2, 1) == entries(1, 2)
     assert streams(desk) == ["GET b/logs/stream?from=1"]
@@ -208,5 +208,6 @@ def test_follow_waits_for_a_node_that_has_no_log_yet(desk):
 
     desk.cluster.log_ids[A] = None
     desk.cluster.always[A] = health
-    with desk.client(A, retry_for=0.01) as client:  # it is reached: that is no failure
+    # a reachable node does not use up the retry budget
+    with desk.client(A, retry_for=0.01) as client:
         assert follow(client, 1, 1) == [Entry(1, "m1")]

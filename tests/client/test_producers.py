@@ -1,4 +1,4 @@
-"""Both producers, against a cluster that is made up."""
+"""Both producers, tested against a fake cluster."""
 
 import asyncio
 import threading

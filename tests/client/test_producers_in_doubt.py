@@ -1,4 +1,4 @@
-"""Producers that end before an answer, or that nobody closes: what is lost can be repeated."""
+"""Producers that end early or are never closed report what must be sent again."""
 
 import asyncio
 import threading
@@ -27,7 +27,7 @@ TEXTS = ["m1", "м2", 'm"3\n']
 
 
 class SlowCluster:
-    """Performs each append at once, and answers when it is let."""
+    """Performs each append immediately, but responds only when released."""
 
     def __init__(self):
         self.cluster = FakeCluster()

@@ -1,4 +1,4 @@
-"""Clients and real nodes that elect their master: what is understood, and stored in the end."""
+"""Clients against a real cluster with failover."""
 
 import asyncio
 import threading
@@ -85,7 +85,7 @@ def test_every_argument_of_a_read_is_understood(cluster, make_client):
             client.get(end + 1)
         with pytest.raises(RequestError):
             read(since="yesterday")
-        for timeout in (3601, 1e10, float("inf")):  # as long as anybody likes
+        for timeout in (3601, 1e10, float("inf")):  # very long timeouts are accepted
             end = client.append("x", timeout=timeout).id
             assert read(last=1, timeout=timeout) == [end]
 
@@ -195,7 +195,7 @@ def test_the_status_of_a_real_cluster_is_read(cluster):
 
 
 def test_entries_are_not_lost_duplicated_or_reordered_when_nodes_are_killed(cluster):
-    """Neither for those who append batches, nor for a producer that mixes topics and followers."""
+    """This covers batch appends, a producer with mixed topics, and subscribers."""
     singles = [(f"m{number}", "t" if number % 3 else None) for number in range(600)]
     of_topic = sum(topic == "t" for _, topic in singles)
     total = len(singles) + 2 * 40 * 10

@@ -1,4 +1,4 @@
-"""What is decided after an answer: by tables, with a clock that is set by hand."""
+"""Retry decisions for each kind of response, with a manual clock."""
 
 import re
 
@@ -169,7 +169,7 @@ def test_jitter_halves_a_pause_at_most_and_respects_retry_after():
 def test_retry_budget_starts_at_the_first_failure_and_allows_a_final_attempt():
     clock = Clock()
     patience = clock.patience(10.0)
-    clock.now += 1000  # an answer that took long is no failure
+    clock.now += 1000  # a slow response is not a failure
     assert patience.pause_s() == 0.05
     clock.now += 9.5
     assert patience.pause_s(at_least_s=5.0) == pytest.approx(0.5)

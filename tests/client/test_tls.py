@@ -14,7 +14,7 @@ from tests.support.certificates import Authority
 from tests.support.tools import needs
 
 CERTIFICATE = Path(__file__).with_name("self_signed.pem")
-CERTIFICATE_HASH = "0c87c6cd.0"  # `openssl x509 -hash`: how it is found in a directory
+CERTIFICATE_HASH = "0c87c6cd.0"  # its name in a CA directory, from `openssl x509 -hash`
 
 
 @pytest.fixture
@@ -24,18 +24,18 @@ def cluster():
 
 @pytest.fixture
 def stranger(cluster):
-    """The URL of a node whose certificate nobody vouches for."""
+    """The URL of a node with an untrusted certificate."""
     with served(cluster, certificate=CERTIFICATE) as url:
         yield url
 
 
 def node_that_names(master):
-    """Return a node that takes no appends, and says who does."""
+    """Return a secondary that redirects appends to the given master."""
     return FakeCluster(always={URLS[0]: answer(problem("not-the-master", master=master))})
 
 
 def authorized(cluster):
-    """Return what its requests showed."""
+    """Return the Authorization headers that the cluster received."""
     return {request.headers.get("authorization") for request in cluster.requests}
 
 
@@ -86,7 +86,7 @@ def test_client_trusts_a_ca_from_the_environment_or_an_argument(
 ):
     (tmp_path / CERTIFICATE_HASH).symlink_to(CERTIFICATE)
     ca = {"ca=file": str(CERTIFICATE), "ca=directory": str(tmp_path)}.get(named_by)
-    monkeypatch.delenv("SSL_CERT_FILE", raising=False)  # it goes first
+    monkeypatch.delenv("SSL_CERT_FILE", raising=False)  # it would take precedence
     if ca is None:
         monkeypatch.setenv(named_by, str(tmp_path if named_by == "SSL_CERT_DIR" else CERTIFICATE))
     with make_client(stranger.replace("https", "HTTPS"), retry_for=0, ca=ca) as client:

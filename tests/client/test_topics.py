@@ -1,4 +1,4 @@
-"""Topics in appends, producers, reads and followers."""
+"""Topics in appends, producers, reads and subscriptions."""
 
 import asyncio
 import json
@@ -95,7 +95,7 @@ def test_trimmed_error_for_a_topic_condition_is_not_retried_on_other_nodes(desk)
     ("last_id", "kind"), [(KEY_WINDOW - 1, PreconditionFailedError), (KEY_WINDOW, InDoubtError)]
 )
 def test_failed_topic_condition_does_not_prove_that_a_lost_append_was_not_stored(last_id, kind):
-    """Its own entry may be that end, where the log went on until the key was forgotten."""
+    """The topic's last entry may be this append, if its key has since expired."""
     flow = Table().calls.append("x", topic="t", expect=0)
     step(flow)
     step(flow, BROKEN)
@@ -119,14 +119,15 @@ def test_lost_topic_append_is_in_doubt_when_the_node_fails_again():
 
 
 def test_pending_topic_append_is_resent_unchanged_to_a_new_master():
-    """A condition on its place is not possible there: it would be about the topic."""
+    """The client cannot add a position check, because `expect` refers to the topic here."""
     flow = Table().calls.append("x", topic="t", expect=5, w="all")
     first = sent(step(flow))
     step(flow, PENDING)
     step(flow, told(is_met=False))  # by the node "a"
     step(flow, BROKEN)
-    assert sent(step(flow)).request.path == "/health"  # is that one there still?
-    assert sent(step(flow, health(9))).request.path == "/health"  # does this one know the key?
+    assert sent(step(flow)).request.path == "/health"  # checks whether the old master is back
+    # checks that the key has not expired
+    assert sent(step(flow, health(9))).request.path == "/health"
     again = sent(step(flow, health(9)))
     assert fields(again) == fields(first)
     assert end(flow, REPLAYED).is_replayed
@@ -167,7 +168,7 @@ def test_a_producer_mixes_topics_in_a_batch_and_repeats_them_as_a_whole():
     with knowing(Client(URLS[0], retry_for=0.1, transport=transport)) as client:
         producer = Producer(client, batch_entries=3, linger=60)
         with pytest.raises(ValueError, match="a topic has"):
-            producer.append("m", topic="a*")  # it fails alone
+            producer.append("m", topic="a*")  # only this append fails
         for text, topic in (("m1", "t"), ('m2","topic":"x', None), ("m3", 'ы"')):
             producer.append(text, topic=topic)
         with pytest.raises(InDoubtError) as caught:
@@ -256,7 +257,7 @@ def test_topics_are_listed_page_by_page_by_a_node_that_knows_the_last_append(two
     assert pages == ["GET b/topics", "GET b/topics?after=t", "GET b/topics?prefix=t"]
 
 
-# --- followers ----------------------------------------------------------------------------------
+# --- subscribers --------------------------------------------------------------------------------
 
 
 def test_topic_follow_resumes_after_its_last_entry_without_duplicates(desk):
@@ -297,7 +298,7 @@ def test_follow_stays_on_a_node_when_only_its_topic_is_idle(two_topics):
 
 
 def test_topic_follow_advances_past_other_entries_while_idle(two_topics):
-    """Where that is trimmed later, it could not go on from before it."""
+    """Otherwise the subscriber could not resume once those entries are trimmed."""
     two_topics.cluster.fail(URLS[0], stream(line(8), *BEATS, None))
     two_topics.cluster.fail(URLS[1], stream(line(11)))
     with two_topics.client() as client:

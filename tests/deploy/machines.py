@@ -1,6 +1,6 @@
 """Three Debian machines for a test: files, names, processes and a network of their own.
 
-SHELL. Linux, as root. Each has a /etc, /home, /opt, /usr/local and /var/lib that nobody else sees,
+Linux, as root. Each has a /etc, /home, /opt, /usr/local and /var/lib that nobody else sees,
 and ends with all that runs on it. Programs that would need the internet, or an init, have
 stand-ins: see `stand_in.py`.
 """
@@ -19,7 +19,7 @@ from tests.support.namespaces import Network
 from tests.support.waiting import DEADLINE_S
 
 STAND_INS = ("apt-get", "git", "scp", "systemctl")
-# A machine trusts nobody yet: to hash the authorities of the world takes two seconds each time.
+# The machines start without CA certificates, because hashing them takes two seconds each.
 SET_UP = """
 set -e
 read pid rest </proc/self/stat

@@ -1,6 +1,6 @@
 """What stands in for programs on the machines of `machines.py`: `stand_in.py NAME ARGUMENTS`.
 
-SHELL. apt-get: what it would install is here. git: a clone is this checkout, with what was
+apt-get: what it would install is here. git: a clone is this checkout, with what was
 installed for it. scp: copies between the machines' files. systemctl: starts what a unit says.
 """
 
@@ -61,7 +61,7 @@ def settings_of(unit: str) -> dict[str, list[str]]:
 
 
 def start(unit: str) -> None:
-    if unit.endswith(".timer"):  # it is due
+    if unit.endswith(".timer"):  # run the timer's service now
         unit = unit.replace(".timer", ".service")
     elif "." not in unit:
         unit += ".service"

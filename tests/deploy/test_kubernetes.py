@@ -1,6 +1,6 @@
-"""`deploy/kubernetes.yaml` holds only what Kubernetes knows, and its parts fit together.
+"""`deploy/kubernetes.yaml` matches the Kubernetes schemas and is internally consistent.
 
-DISK. kubernetes-validate checks the same by the same schemas, but is 108 MB for every Python.
+kubernetes-validate checks the same schemas, but adds 108 MB per Python version.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ def test_services_and_disruption_budget_select_the_stateful_set_pods() -> None:
 @pytest.mark.slow
 @pytest.mark.processes
 def test_the_pods_find_each_other_and_become_ready(tmp_path: Path) -> None:
-    """Each on a machine that has its name, as the command and the variables of the set start it."""
+    """Each pod runs on a machine with its DNS name, using the manifest's command and variables."""
     need(NAMESPACES)
     [container] = POD["spec"]["containers"]
     [*shell, script] = container["command"]

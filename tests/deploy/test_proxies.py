@@ -1,6 +1,6 @@
 """The texts for nginx and Caddy of docs/operations/deploy.md, run by Debian's nginx and Caddy.
 
-SHELL. Only addresses are replaced: by those of nodes of this test, and by a free port.
+Only addresses are replaced: by those of nodes of this test, and by a free port.
 """
 
 from __future__ import annotations
@@ -110,7 +110,8 @@ def test_proxy_passes_large_batches_and_events_and_skips_a_dead_node(
             assert follower.recv(65536).startswith(b"HTTP/1.1 200")
             append(url, '{"message":"now"}')
             told = b""
-            while b'"now"' not in told:  # in time: the stream has no end
+            # the event must arrive unbuffered, as the stream never ends
+            while b'"now"' not in told:
                 told += follower.recv(65536)
         cluster.kill(S2)
         refused = [

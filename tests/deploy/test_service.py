@@ -1,7 +1,4 @@
-"""The systemd units are valid, and a node and a notary do nothing that their units forbid.
-
-SHELL.
-"""
+"""The systemd units are valid, and a node and a notary do nothing that their units forbid."""
 
 from __future__ import annotations
 

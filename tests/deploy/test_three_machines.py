@@ -1,7 +1,4 @@
-"""docs/operations/deploy.md: its commands, in their order, on three machines of the test's own.
-
-SHELL.
-"""
+"""docs/operations/deploy.md: its commands, in their order, on three machines of the test's own."""
 
 from __future__ import annotations
 
@@ -41,7 +38,7 @@ def steps() -> Iterator[tuple[str, str]]:
         elif "on each machine" in part:
             where = ["a", "b", "c"]
         elif "one machine after the other" in part:
-            where = ["a"]  # the master; with the others it is the same once more
+            where = ["a"]  # the master; the other machines would repeat the same steps
         elif named := re.search(r"\b[Oo]n ((?:`[abc]`(?: and )?)+)", part):
             where = re.findall(r"[abc]", named[1].replace("and", ""))
 
@@ -53,7 +50,7 @@ def test_guide_sets_up_tokens_tls_backups_and_alerts_on_fresh_machines(
     with Machines(tmp_path, "a.example", "b.example", "c.example") as machines:
         for letter, script in steps():
             if "replog append" in script:
-                machines.run("a.example", IS_READY)  # a reader takes longer to come here
+                machines.run("a.example", IS_READY)  # a person would take longer to get here
             machines.run(f"{letter}.example", script.replace("15s", "1s"))
         for letter in "abc":
             files = "cd /etc/replog; cat tokens cert.pem key.pem node.toml backup.env"

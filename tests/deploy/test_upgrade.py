@@ -1,6 +1,6 @@
-"""Nodes of the last release and of this one work together, and its data is opened.
+"""The last release and this version work in one cluster, and released data opens.
 
-SHELL. docs/internals/protocol.md says what a release owes to its neighbours.
+docs/internals/protocol.md describes the compatibility between releases.
 """
 
 from __future__ import annotations
@@ -32,9 +32,9 @@ OPTIONS = ("--take-over", "--write-concern", "1")
 
 
 def last_release(directory: Path) -> Path:
-    """Return the sources of the last release before this version, as the changelog has it.
+    """Return the sources of the previous release named in the changelog.
 
-    Before there is one, these are its sources: the nodes are then restarted, not exchanged.
+    If there is none, return the current sources, so the nodes are only restarted.
     """
     released = re.findall(r"^## (\S+)$", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)
     older = [version for version in released if version != __version__]
@@ -48,9 +48,9 @@ def last_release(directory: Path) -> Path:
 
 
 class Traffic:
-    """One client that appends and one that reads, until the end of the context.
+    """One appending and one reading client that run until the context exits.
 
-    Whatever either is refused, for good or for longer than half a minute, is an error at the end.
+    A permanent refusal, or one that lasts over 30 seconds, raises an error on exit.
     """
 
     def __init__(self, cluster: ProcessCluster) -> None:
@@ -63,7 +63,7 @@ class Traffic:
     def _run(self, do) -> None:
         try:
             with Client(self._urls, retry_for=DEADLINE_S) as client:
-                while not self._is_over.wait(0.01):  # else they take the processors from the nodes
+                while not self._is_over.wait(0.01):  # leaves CPU time for the nodes
                     do(client, self.messages)
         except Exception as error:  # noqa: BLE001 - told in the test's own thread
             self._errors.append(error)
@@ -150,7 +150,7 @@ def test_rolling_upgrade_and_downgrade_keep_clients_working(tmp_path: Path) -> N
 
 @pytest.mark.parametrize("release", sorted(KEPT.iterdir()), ids=lambda path: path.name)
 def test_data_of_every_release_opens_and_accepts_appends(release: Path, tmp_path: Path) -> None:
-    """Written by a node of three, it is whole, and one node goes on with it."""
+    """The data comes from one node of three. It verifies, and a single node continues it."""
     told = json.loads((release / "entries.json").read_text())
     with ProcessCluster(tmp_path, secondaries=0, master_options=OPTIONS) as cluster:
         shutil.copytree(release / "data", cluster.master.data)

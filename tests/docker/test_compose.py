@@ -1,6 +1,6 @@
 """What only containers can show: the image, the engine, volumes, and settings from compose.yaml.
 
-SHELL. All tests share one cluster. Skipped where no engine answers; `REPLOG_REQUIRE_DOCKER=1` makes
+All tests share one cluster. Skipped where no engine answers; `REPLOG_REQUIRE_DOCKER=1` makes
 that a failure.
 """
 
@@ -75,7 +75,7 @@ def test_every_container_is_healthy_unprivileged_local_and_has_its_volume(
 
 
 def test_delays_come_from_the_environment(cluster: ComposeCluster) -> None:
-    """What a delay does is shown on processes."""
+    """The process tests cover the effect of a delay."""
     secondaries = call("GET", f"{cluster.url(MASTER)}/health").json()["secondaries"]
     assert [one["delay_s"] for one in secondaries] == [0.1, 0.2]
 
@@ -105,7 +105,7 @@ def test_a_secondary_names_the_master_under_a_url_that_clients_reach(
 
 
 def test_a_node_that_dies_is_started_again_by_the_engine(cluster: ComposeCluster) -> None:
-    """The kernel's kill, not Compose's: the restart policy answers it."""
+    """The process is killed directly, not through Compose, so the restart policy applies."""
     if os.geteuid() != 0:
         pytest.skip("needs root to kill a process of a container")
     before = stories.messages(cluster, MASTER)
@@ -122,7 +122,7 @@ def test_a_node_that_dies_is_started_again_by_the_engine(cluster: ComposeCluster
 
 
 def test_a_volume_outlives_its_container(cluster: ComposeCluster) -> None:
-    """Of the master: a secondary would get its entries again."""
+    """This uses the master, because a secondary would fetch its entries again."""
     before = stories.messages(cluster, MASTER)
     assert before
     docker("rm", "--force", cluster.container(MASTER))

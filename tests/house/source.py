@@ -1,4 +1,4 @@
-"""The project's files as the norms look at them."""
+"""Access to the project's files for the repository checks."""
 
 import ast
 import os
@@ -21,7 +21,7 @@ NOT_OURS = re.compile(
 
 @cache
 def project_files():
-    """Return what is in the repository. Git is not asked: it need not be there."""
+    """Return the files of the repository without using git, which may not be installed."""
     found = []
     for directory, names, files in os.walk(ROOT):
         names[:] = [name for name in names if not NOT_OURS.fullmatch(name)]
@@ -37,13 +37,13 @@ def modules():
 
 @cache
 def source_modules():
-    """Return the package's own modules that hold anything."""
+    """Return the package's non-empty modules."""
     inside = (path for path in modules() if path.is_relative_to(SOURCE))
     return tuple(path for path in inside if path.read_text().strip())
 
 
 def tree_of(path):
-    """Parse a module anew: a cache of all their trees costs more, in searches for garbage."""
+    """Parse a module. Caching all trees would cost more in garbage collection than it saves."""
     return ast.parse(path.read_text(), filename=str(path))
 
 

@@ -1,4 +1,4 @@
-"""The alerts fire when they should, and somebody who gets one finds what to do."""
+"""The alerts fire when they should, and each has documented instructions."""
 
 import json
 import re

@@ -1,4 +1,4 @@
-"""What can be set and typed is in the documents, and the documents name nothing else."""
+"""The documented settings, commands and options match those of the product."""
 
 import re
 
@@ -75,6 +75,6 @@ def test_user_docs_cite_no_unexplained_rule_numbers(path):
 
 @pytest.mark.parametrize("path", PAGES, ids=name_of)
 def test_shell_examples_have_no_trailing_comments(path):
-    """In zsh, macOS' shell, `#` begins none: its words would be arguments, and in `…` they run."""
+    """Interactive zsh, the macOS shell, treats a comment as arguments and runs its backticks."""
     lines = SHELL_LINE.findall(path.read_text())
     assert [line for line in lines if " # " in line] == []

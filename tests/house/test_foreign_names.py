@@ -1,4 +1,4 @@
-"""The source uses libraries by their documented names: any other may go in their next release."""
+"""The source uses only documented library names, because others may disappear in a release."""
 
 import ast
 import importlib
@@ -117,7 +117,7 @@ def _is_private(name):
 
 
 def _dotted(node, imported):
-    """Return the whole name of what was imported; None for an attribute of any other object."""
+    """Return the full dotted name of an import, or None for an attribute of another object."""
     if isinstance(node, ast.Name):
         return imported.get(node.id)
     if isinstance(node, ast.Attribute):

@@ -1,4 +1,4 @@
-"""What is installed, here and in the image: what it needs, and what is said where that lacks."""
+"""Installation requirements, locally and in the image, and the errors when one is missing."""
 
 import http.client
 import json
@@ -24,7 +24,7 @@ esac
 
 
 def set_up(tmp_path, python, **variables):
-    """Run it where `python` is all of Python that there is; return the lines it ended with."""
+    """Run the setup with `python` as the only interpreter, and return its last lines."""
     programs = tmp_path / "bin"
     programs.mkdir()
     dirname = shutil.which("dirname")
@@ -103,7 +103,7 @@ def test_every_library_has_a_lower_bound(name):
 
 
 def test_the_command_of_the_image_is_the_one_that_pip_installs():
-    """In a container it is process 1: SIGTERM is ignored until its main has said otherwise."""
+    """In a container it is process 1, which ignores SIGTERM until `main` installs a handler."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     module, _, function = project["scripts"]["replog"].partition(":")
     assert f"'from {module} import {function}'" in (ROOT / "Dockerfile").read_text()

@@ -1,7 +1,4 @@
-"""The mirror as a process, beside real nodes and real NATS servers.
-
-SHELL.
-"""
+"""The mirror as a process, beside real nodes and real NATS servers."""
 
 import signal
 
@@ -66,7 +63,7 @@ def server(tmp_path):
 
 @pytest.fixture
 def servers(tmp_path):
-    """Three that share their streams."""
+    """Three clustered NATS servers."""
     with NatsServers(tmp_path, count=3) as started:
         yield started
 

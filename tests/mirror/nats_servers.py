@@ -1,6 +1,6 @@
 """Real NATS servers on free loopback ports, and what a stream of theirs holds.
 
-SHELL. Tests own what they start: everything is ended by `close`.
+Tests own what they start: everything is ended by `close`.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ CONFIG = StreamConfig(name=STREAM, subjects=[STREAM, f"{STREAM}.>"])
 
 
 class Stored(NamedTuple):
-    """What a mirror makes of an entry."""
+    """The message that the mirror publishes for an entry."""
 
     id: int
     log_id: str
@@ -40,10 +40,12 @@ class NatsServers:
     """One server, or three that share their streams; each can be killed and started again."""
 
     def __init__(self, directory, *, count=1, certificate=None, allowed="", accounts=""):
-        """Args:
-        certificate: servers speak TLS, with this file and the `key.pem` beside it.
-        allowed: what the user may do, in place of everything.
-        accounts: in place of the one user.
+        """Configure the servers.
+
+        Args:
+            certificate: Enables TLS with this file and the `key.pem` next to it.
+            allowed: The user's permissions. The default allows everything.
+            accounts: An accounts section that replaces the single user.
         """
         self._allowed, self._accounts = allowed, accounts
         self._directory = directory
@@ -102,7 +104,7 @@ class NatsServers:
         return int((info.cluster.leader or "n0").removeprefix("n"))
 
     def wait_led(self):
-        """Return when the servers take requests for streams."""
+        """Wait until the servers accept stream requests."""
 
         def is_led():
             try:
@@ -114,7 +116,7 @@ class NatsServers:
         wait_until(is_led, "JetStream answers")
 
     def ask(self, question):
-        """Return what one question to JetStream gives."""
+        """Return the result of one JetStream request."""
 
         async def ask():
             async def ignore(error):
@@ -138,14 +140,14 @@ class NatsServers:
         self.ask(lambda stream: stream.add_stream(CONFIG.evolve(**settings)))
 
     def last_sequence(self):
-        """Return how many messages came into the stream; 0 also while nobody leads it."""
+        """Return the stream's last sequence number, or 0 while it has no leader."""
         try:
             return self.ask(lambda stream: stream.stream_info(STREAM)).state.last_seq
         except (nats.errors.Error, APIError, OSError):
             return 0
 
     def wait_for(self, count, explain=str):
-        """Return when the stream has so many messages."""
+        """Wait until the stream has this many messages."""
         wait_until(
             lambda: self.last_sequence() >= count,
             f"the stream has {count} messages",

@@ -1,7 +1,4 @@
-"""Each entry is one message of the stream, in order, whoever is killed meanwhile.
-
-SHELL.
-"""
+"""Each entry becomes exactly one stream message, in order, whichever process is killed."""
 
 import json
 import signal
@@ -55,7 +52,7 @@ def entries_of(url):
 
 
 def is_whole(servers, url, mirror):
-    """Wait until the stream has as much as the node shows; assert that it is the same."""
+    """Wait until the stream catches up with the node, and assert that they match."""
     entries = entries_of(url)
     servers.wait_for(len(entries), mirror.said)
     stored = servers.stored()

@@ -1,7 +1,4 @@
-"""What the mirror does not do, and what it says then.
-
-SHELL.
-"""
+"""The conditions under which the mirror stops or waits, and its error messages."""
 
 import json
 import signal
@@ -70,7 +67,7 @@ def test_mirror_requires_accept_late_sync_without_a_monitor(cluster, server, mir
 def test_mirror_checks_the_sync_setting_on_the_monitoring_port(
     cluster, server, mirror, *, version, settings, storage, said
 ):
-    """The answers are those of newer servers: those of distributions cannot sync each message."""
+    """The responses imitate newer servers, because packaged ones cannot sync each message."""
     server.add(storage=storage)
     told = {"server_name": "n0", "version": version, "jetstream": {"config": settings}}
 
@@ -169,7 +166,7 @@ def test_full_account_is_reported_as_a_full_stream(cluster, tmp_path):
 
 
 def test_oversized_message_stops_the_mirror(own, server, mirror):
-    """The log takes messages of 1 MiB, and NATS as much with headers."""
+    """The log allows 1 MiB per message, but the 1 MiB limit of NATS includes headers."""
     mirror.url = own.url(MASTER)
     append(own, "one", 2000 * "x")
     server.add(max_msg_size=1000)
@@ -187,7 +184,7 @@ def test_oversized_message_stops_the_mirror(own, server, mirror):
 
 @needs("openssl")
 def test_hung_server_is_reported_over_tls(tmp_path, own, monkeypatch):
-    """It takes more than a connection holds, and nothing at the connection's end."""
+    """The mirror sends more than the socket buffers hold while the server reads nothing."""
     authority = Authority(tmp_path / "certificates")
     authority.certify("IP:127.0.0.1")
     monkeypatch.setenv("SSL_CERT_FILE", str(authority.file))
@@ -208,7 +205,7 @@ def test_hung_server_is_reported_over_tls(tmp_path, own, monkeypatch):
 
 @needs("openssl")
 def test_mirror_warns_about_unlisted_servers_over_tls(tmp_path, cluster, monkeypatch):
-    """They are told as addresses, and certificates are for names."""
+    """NATS announces other servers by IP address, but certificates are issued for names."""
     authority = Authority(tmp_path / "certificates")
     authority.certify("IP:127.0.0.1")
     monkeypatch.setenv("SSL_CERT_FILE", str(authority.file))

@@ -1,7 +1,4 @@
-"""Which subject a topic has.
-
-PURE.
-"""
+"""The mapping between topics and NATS subjects."""
 
 import pytest
 from hypothesis import given

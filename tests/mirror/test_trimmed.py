@@ -1,7 +1,4 @@
-"""A log of many files, and one that has lost its oldest.
-
-SHELL.
-"""
+"""A log of many files, and one that has lost its oldest."""
 
 import pytest
 

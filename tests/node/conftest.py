@@ -1,4 +1,4 @@
-"""Tests that are coroutines: each runs on an event loop of its own, and ends what it was given."""
+"""Runs each async test on its own event loop and closes its fixtures afterwards."""
 
 import asyncio
 import inspect

@@ -1,4 +1,4 @@
-"""What nobody can mend is given up only when the operator says so (R8, R13)."""
+"""Unrepairable damage is discarded only when the operator accepts the loss (R8, R13)."""
 
 import pytest
 
@@ -78,11 +78,11 @@ def test_accept_loss_leaves_an_intact_log_unchanged(tmp_path):
     assert segment.read_bytes() == before
 
 
-# --- what was not heard is remembered ---------------------------------------------------
+# --- an unsettled loss survives restarts ------------------------------------------------
 
 
 def damaged_then_mended(path, entry=b"three"):
-    """Lose an entry of a log, start on it, and put it back, as a repair would."""
+    """Corrupt an entry, open the log, then restore the entry as a repair would."""
     whole = write_three_batches(path)
     (segment,) = (path / "segments").iterdir()
     segment.write_bytes(whole.replace(entry, entry.upper()))
@@ -105,7 +105,7 @@ def test_unsettled_loss_persists_after_the_log_verifies_again(tmp_path):
 
 
 def test_damage_before_intact_entries_leaves_no_unsettled_loss(tmp_path):
-    """The chain says what it was, and what followed is here: nobody else need be heard."""
+    """The hash chain identifies the entry and the tail is intact, so no peer must be asked."""
     damaged_then_mended(tmp_path, b"two")
     directory = opened(tmp_path)
     assert not directory.state.is_loss_unsettled
@@ -152,7 +152,7 @@ def test_lost_marks_leave_the_end_of_the_log_unsettled(tmp_path, *, is_cut):
 
 
 def test_lost_marks_stay_unsettled_after_a_failed_start(tmp_path):
-    """It made new ones, and had no space to say what that means."""
+    """The failed start created new marks but had no space to record the loss."""
     damaged_then_mended(tmp_path)
     settled = opened(tmp_path)
     settled.store(is_loss_unsettled=False)

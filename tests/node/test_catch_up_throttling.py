@@ -1,4 +1,4 @@
-"""A secondary that catches up makes way for appends (P8)."""
+"""Catch-up replication is throttled in favour of appends (P8)."""
 
 import asyncio
 
@@ -15,7 +15,7 @@ LONG = "x" * 700_000
 
 @pytest.fixture
 def rests_s(monkeypatch):
-    """What each long frame rested for before each of its parts."""
+    """The pause before each part of each long frame, in seconds."""
     noted = []
     send = Connection.send
 

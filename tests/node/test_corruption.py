@@ -1,4 +1,4 @@
-"""Bytes that rot under a node that runs, after it has verified them (R3, R5, R13)."""
+"""Corruption of already verified data under a running node (R3, R5, R13)."""
 
 import asyncio
 import logging
@@ -43,7 +43,7 @@ async def three(nodes):
 
 
 async def all_equal(*nodes):
-    """Return when nothing is damaged and all logs are the same."""
+    """Wait until no node has damage and all logs are identical."""
 
     def are_equal():
         sound = all(not node.node.health().damage and not node.node.readiness() for node in nodes)
@@ -58,7 +58,7 @@ async def appended(master, *texts):
 
 
 async def test_corrupt_trailer_on_the_master_does_not_truncate_a_secondary(nodes):
-    """The master must not say that it lacks a batch because its own trailer rotted (R3)."""
+    """The master must not report a batch as missing because its own trailer is corrupt (R3)."""
     master, s1, s2 = await three(nodes)
     await appended(master, "one", "two")
     await nodes.stop("s2")
@@ -74,14 +74,15 @@ async def test_corrupt_trailer_on_the_master_does_not_truncate_a_secondary(nodes
 
 
 def test_master_verifies_and_repairs_a_batch_that_a_secondary_rejects(tmp_path, caplog):
-    """Without a word the master would send the rot until the scrubber comes by (R5, R13)."""
+    """Otherwise the master would resend the corrupt batch until the next scrub (R5, R13)."""
 
     async def story():
         async with Nodes(tmp_path) as nodes:
             master, s1, s2 = await three(nodes)
             await appended(master, "one")
             await nodes.stop("s2")
-            # So long that its end is known: what leads there is sent as it was verified before.
+            # This batch is long enough for its end to be indexed, so it is sent without being
+            # verified again.
             await master.stored("two", "and a half" + "x" * 70_000, w=2)
             await master.stored("three", w=2)
             await nodes.stop("master")
@@ -139,7 +140,7 @@ async def test_damage_found_by_a_receipt_is_reported_and_repaired(nodes):
 
 @pytest.mark.parametrize("who", ["master", "s1"])
 async def test_damage_is_repaired_after_the_reader_that_found_it_disconnects(nodes, who):
-    """A reading thread goes on for a client that is gone, and nobody hears what it met."""
+    """A reader thread finds the damage after its client has gone, so no caller sees the error."""
     master, s1, s2 = await three(nodes)
     await appended(master, "one", "two", "three")
     node = nodes.running[who]
@@ -150,7 +151,7 @@ async def test_damage_is_repaired_after_the_reader_that_found_it_disconnects(nod
 
 
 async def test_head_lookup_in_a_damaged_range_reports_the_damage_first(nodes):
-    """Another node would give up the last good copy for that (R3)."""
+    """Without the damage report, another node would truncate the last good copy (R3)."""
     master = await nodes.master()
     heads = []
     for text in ("one", "two", "three"):
@@ -169,7 +170,7 @@ async def test_head_lookup_in_a_damaged_range_reports_the_damage_first(nodes):
 
 
 async def test_fetch_splits_large_batches_into_separate_frames(nodes):
-    """Also of a long log of short batches."""
+    """Frames must stay small enough for a slow network."""
     await nodes.secondary("s1")
     master = await nodes.master("s1")
     for number in range(5):
@@ -182,7 +183,7 @@ async def test_fetch_splits_large_batches_into_separate_frames(nodes):
 
 
 async def test_fetch_includes_empty_batches(nodes):
-    """Where one of them rots, there is no other id to ask for."""
+    """An empty batch has no id of its own, but it must still be repairable."""
     s1 = await nodes.secondary("s1")
     master = await nodes.master("s1")
     await master.stored("one", w="all")

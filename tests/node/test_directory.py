@@ -1,4 +1,4 @@
-"""Whose a data directory is: one process, one role, one log (R8, R9)."""
+"""A data directory belongs to one process, one role and one log (R8, R9)."""
 
 import errno
 import logging
@@ -34,7 +34,7 @@ async def test_second_node_cannot_open_a_locked_directory(nodes, tmp_path):
 
 
 async def test_master_warns_when_started_with_fewer_secondaries(nodes, caplog):
-    """A service that is written anew without its secondaries would go on, on one disk."""
+    """A rewritten service file that omits the secondaries would silently leave a single copy."""
 
     async def warnings(nodes, *secondaries):
         caplog.clear()
@@ -52,7 +52,7 @@ async def test_master_warns_when_started_with_fewer_secondaries(nodes, caplog):
     [said] = await warnings(nodes, "s1")
     assert f"on 3 nodes ({', '.join([urls[0], urls[2], urls[1]])})" in said
     assert "and is on 2 from now on" in said
-    assert await warnings(nodes, "s1") == []  # it was the last one that was noted
+    assert await warnings(nodes, "s1") == []  # the previous start recorded this list
     [said] = await warnings(nodes)
     assert f"on 2 nodes ({urls[0]}, {urls[1]}) and is on 1 from now on" in said
 
@@ -74,7 +74,7 @@ async def test_secondary_directory_needs_take_over_to_start_as_master(nodes):
 
 
 def test_directory_keeps_the_secondary_role_until_take_over_completes(tmp_path):
-    """What it holds beyond what it knew to be committed may not be, across restarts too."""
+    """Entries after the known commit point may be uncommitted, even across restarts."""
     disk, path = PosixFilesystem(), str(tmp_path)
     open_directory(disk, path, role=Role.SECONDARY, take_over=False).close()
     for take_over in (True, True, False):
@@ -93,7 +93,7 @@ def test_directory_keeps_the_secondary_role_until_take_over_completes(tmp_path):
 def test_node_remembers_the_latest_membership_unless_it_was_uncommitted(
     tmp_path, *, lost_end, known
 ):
-    """Its log may lose that list with its end, or be cut back to an older one."""
+    """The log can lose the membership with its tail, or be truncated to an older one."""
     disk, path = PosixFilesystem(), str(tmp_path)
     directory = open_directory(disk, path, role=Role.SECONDARY, take_over=False)
     directory.store(log_id=LogId("log"))
@@ -116,7 +116,7 @@ def test_node_remembers_the_latest_membership_unless_it_was_uncommitted(
 
 
 def test_epoch_whose_sync_failed_is_made_durable_by_the_next_start():
-    """What a start reads may be in the page cache alone, and must not be forgotten again."""
+    """The state read at startup may exist only in the page cache, so it must be synced."""
     disk = SimFilesystem(Random(0))
     directory = open_directory(disk, "data", role=Role.SECONDARY, take_over=False)
     store_file = disk.rename

@@ -1,4 +1,4 @@
-"""What changes the disk: who writes, and what happens where there is no space (Failing)."""
+"""The disk worker: which thread writes, and what happens when the disk is full."""
 
 import asyncio
 import errno
@@ -41,13 +41,13 @@ QUICK_FOR_S = "replog.node.disk_worker.QUICK_FOR_S"
 
 @pytest.fixture(autouse=True)
 def _this_disk_is_quick(monkeypatch):
-    """However busy the machine is."""
+    """Treat the disk as fast, however busy the machine is."""
     monkeypatch.setattr(QUICK_SYNC_S, float("inf"))
     monkeypatch.setattr(QUICK_FOR_S, float("inf"))
 
 
 class Bench:
-    """A writer on a log of three batches, and what it told."""
+    """A writer on a log of three batches, with the events that it emitted."""
 
     def __init__(self, path):
         self.disk = FaultyFilesystem()
@@ -116,7 +116,7 @@ async def test_large_or_queued_append_is_written_by_the_thread(bench):
 
 
 async def test_single_append_or_first_after_idle_is_written_by_the_thread(tmp_path, monkeypatch):
-    """The disk may hang by now: then the event loop must not be the first to ask it."""
+    """The disk may have started to hang, so the event loop must not be the first to use it."""
     monkeypatch.setattr(QUICK_FOR_S, 0.0)
     async with Bench(tmp_path) as bench:
         for job in (persist(4), Persist(EntryId(6), (b'"alone"',), Epoch(1), EntryId(5))):
@@ -128,7 +128,7 @@ async def test_single_append_or_first_after_idle_is_written_by_the_thread(tmp_pa
 
 
 async def test_batch_of_many_short_entries_is_written_by_the_thread(bench):
-    """An entry of one byte costs what a longer one does: 0.4 ms for a thousand of them."""
+    """The cost of a write depends on the number of entries as well as on their size."""
     messages = (b'""',) * 10_000
     bench.writer.submit(Persist(EntryId(4), messages, Epoch(1), EntryId(3)))
     assert bench.events == []
@@ -157,7 +157,7 @@ async def test_inline_write_on_a_full_disk_is_refused_and_rolled_back(bench):
     bench.disk.is_full = False
     bench.events.clear()
     bench.writer.submit(persist(4))
-    assert bench.events == []  # the thread tries whether the disk is well
+    assert bench.events == []  # the thread checks whether the disk has recovered
     await until(lambda: kinds(bench.events) == [Written, Persisted], "there is space")
     assert bench.directory.log.head.last_id == before.last_id + 2
 
@@ -197,7 +197,7 @@ async def test_truncation_to_a_damaged_batch_is_refused_without_stopping_the_nod
 
 
 async def test_truncation_is_refused_while_the_segment_cannot_be_opened(bench):
-    """Nothing was changed: the core reports its log, and is told anew what is to go."""
+    """Nothing changed, so the core reports its log and receives the truncation again."""
     bench.disk.opens_none = True
     bench.writer.submit(TruncateLog(bench.heads[0]))
     await until(lambda: kinds(bench.events) == [StoreDelayed, TruncateRefused], "it is refused")
@@ -215,7 +215,7 @@ async def test_truncation_is_refused_while_the_segment_cannot_be_opened(bench):
     ],
 )
 async def test_node_state_write_is_retried_until_it_succeeds(bench, job):
-    """Whatever it refused it for, but for a sync that failed."""
+    """Any error other than a failed sync is retried."""
     bench.disk.refuses, bench.disk.refusal = ("node.json",), errno.EMFILE
     before = bench.directory.state
     bench.writer.submit(job)
@@ -226,7 +226,7 @@ async def test_node_state_write_is_retried_until_it_succeeds(bench, job):
 
 
 async def test_range_that_verifies_again_counts_as_repaired(bench):
-    """It was read again for the repair of another one: the core must not ask for it for ever."""
+    """Another repair re-read this range. The core must stop requesting it."""
     before, after = bench.heads[:2]
     damage = Damage(before, after.last_id, "1.ndjson", 9, "EIO", after.last_id)
     bench.writer.submit(Repair(damage, ()))
@@ -235,7 +235,7 @@ async def test_range_that_verifies_again_counts_as_repaired(bench):
 
 
 async def test_repair_fails_when_the_range_is_still_damaged(bench, tmp_path, monkeypatch):
-    """What was put there cannot be read either: the core would forget the damage."""
+    """Reporting success would make the core forget damage that is still there."""
     log = bench.directory.log
     [path] = (tmp_path / "segments").iterdir()
     path.write_bytes(path.read_bytes().replace(b'"2"', b'"3"'))
@@ -298,7 +298,7 @@ async def test_membership_change_is_reported_before_its_job_completes(bench):
 
 
 async def test_truncated_membership_is_forgotten(bench):
-    """Nobody had committed it: the node may vote, should it lose the end of its log next."""
+    """It was never committed, so it must not keep the node from voting after a lost tail."""
     bench.directory.store(is_loss_unsettled=False)
     for number in (1, 2):
         members = Members(number, ())

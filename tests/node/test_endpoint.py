@@ -1,6 +1,6 @@
-"""Straight at a secondary's endpoint: what is not good is never stored or acknowledged (R5).
+"""A secondary's endpoint never stores or acknowledges invalid data (R5).
 
-Who opens a link and is no node is given little room and time (P10).
+A peer that has not completed the handshake gets little memory and time (P10).
 """
 
 import asyncio
@@ -35,7 +35,7 @@ SECOND = batch(FIRST.head, "three")
 
 @asynccontextmanager
 async def streaming(secondary):
-    """A master that goes on where the secondary's log ends."""
+    """Connect a master that streams from the end of the secondary's log."""
     async with await FakeMaster.connect(secondary.settings.advertise_url) as master:
         await master.welcome()
         await master.stream()
@@ -202,7 +202,7 @@ def is_refused(master):
     return "refused" in master.link_states()
 
 
-# --- strangers ----------------------------------------------------------------------------
+# --- unidentified peers -------------------------------------------------------------------
 
 REQUEST = (
     b"GET /replication HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: replog-link/1\r\n\r\n"
@@ -210,7 +210,7 @@ REQUEST = (
 
 
 async def link_and_say(port, said):
-    """Return once the node has dropped the connection, whatever it sent before."""
+    """Send bytes and wait until the node drops the connection, ignoring its output."""
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     writer.write(REQUEST)
     head = await reader.readuntil(b"\r\n\r\n")
@@ -226,7 +226,7 @@ async def link_and_say(port, said):
 
 
 async def test_peer_is_dropped_for_an_oversized_or_stalled_handshake(nodes, monkeypatch):
-    """Also one that does not close its end. Behind a welcome frames may be long."""
+    """The peer keeps its end open. Large frames are allowed only after the welcome."""
     secondary = await nodes.secondary("s1")
     async with streaming(secondary) as master:
         large = batch(GENESIS, "x" * (4 * GREETING_FRAME_BYTES_MAX))
@@ -239,7 +239,7 @@ async def test_peer_is_dropped_for_an_oversized_or_stalled_handshake(nodes, monk
 
 
 async def test_peer_is_dropped_when_it_sends_requests_without_reading_responses(nodes):
-    """Strangers may ask a secondary for its log, and not for all that it has."""
+    """A non-member may fetch from a secondary, but must not exhaust its memory."""
     await nodes.secondary("s1")
     master = await nodes.master("s1")
     for number in range(3):
@@ -252,7 +252,7 @@ async def test_peer_is_dropped_when_it_sends_requests_without_reading_responses(
 
 
 async def ask_on(stranger, question):
-    """Ask until the link ends: small answers fill the buffers of both kernels first."""
+    """Send requests until the link closes. Small responses fill both socket buffers first."""
     async with asyncio.timeout(DEADLINE_S):
         while True:
             await stranger.send(question)

@@ -1,4 +1,4 @@
-"""The life of an entry at DEBUG, and the time and order that a core is fed with."""
+"""The DEBUG trace of an entry, and the order and timing of the events that the core receives."""
 
 import asyncio
 import logging
@@ -78,7 +78,7 @@ failures = []
 
 
 class EchoCore:
-    """Notes what it is fed with; answers every event but ticks with one line."""
+    """Records its input and responds to every event except ticks with one log line."""
 
     now = 0
 

@@ -1,4 +1,4 @@
-"""Masters that come back, copies of them, quorums and restores (R8, R9, R11)."""
+"""Returning and copied masters, quorums and restores (R8, R9, R11)."""
 
 import asyncio
 import shutil
@@ -67,7 +67,7 @@ async def test_old_master_is_superseded_even_after_restarting_alone(nodes, start
     await filled(nodes, "s1", entries=1)
     for name in ("master", "s1"):
         await nodes.stop(name)
-    for _ in range(starts_alone):  # each opens an epoch that nobody hears of
+    for _ in range(starts_alone):  # each start opens an epoch that no other node sees
         await (await nodes.master("s1")).ready()
         await nodes.stop("master")
     heir = await nodes.master(name="s1", take_over=True)
@@ -82,7 +82,7 @@ async def test_old_master_is_superseded_even_after_restarting_alone(nodes, start
 
 
 async def test_leftover_take_over_flag_has_no_further_effect(nodes, caplog):
-    """It is in the unit of a node that took over once, and had a successor since."""
+    """The flag remains in the unit file of a node that took over once and was later replaced."""
     await filled(nodes, "s1", "s2", entries=1)
     for name in ("master", "s1"):
         await nodes.stop(name)
@@ -246,7 +246,7 @@ def shows_one(node):
 
 
 async def test_forced_restore_uses_the_named_node_when_histories_diverge(nodes, tmp_path):
-    """Ids were given twice, and the newer entries under them are not the right ones."""
+    """Ids were assigned twice, and the newer entries are the wrong ones."""
     for name in ("s1", "s2"):
         await nodes.secondary(name)
     members = ("http://127.0.0.1:1", nodes.url("s1"), nodes.url("s2"))
@@ -266,11 +266,11 @@ async def test_forced_restore_uses_the_named_node_when_histories_diverge(nodes, 
     assert "of s1" in segment.read_text()
 
 
-# --- a lost disk, and a secondary that is not whole -------------------------------------
+# --- a lost disk and a damaged secondary ------------------------------------------------
 
 
 def rot(directory, message):
-    """Change one byte of an entry on a disk whose node does not run."""
+    """Change one byte of an entry in the directory of a stopped node."""
     for path in (directory / "segments").iterdir():
         if path.suffix == ".ndjson":
             text = f'"message":"{message}"'.encode()
@@ -278,7 +278,7 @@ def rot(directory, message):
 
 
 async def back_from_a_backup(nodes, rotten):
-    """Lose entries 4 to 8 at the master, and one of the log at its only secondary."""
+    """Lose entries 4 to 8 on the master, and corrupt one entry on its only secondary."""
     master = await filled(nodes, "s1", entries=3)
     await nodes.stop("master")
     backup = master.directory.with_name("backup")

@@ -1,4 +1,4 @@
-"""Disks without space: refused honestly, said once, and gone on with by itself (Failing)."""
+"""A full disk refuses appends, is logged once, and recovers automatically."""
 
 import asyncio
 import errno
@@ -77,7 +77,7 @@ async def test_secondary_retries_storing_an_epoch_while_its_disk_is_full(nodes):
 async def test_master_refuses_appends_until_it_can_store_its_epoch(
     nodes,
 ):
-    """Until it has an epoch it stores nothing: nobody waits for that, whatever the timeout."""
+    """A master without an epoch cannot store anything, so appends fail without waiting."""
     disk = FaultyFilesystem()
     master = await nodes.master(filesystem=disk)
     await master.stored("one")

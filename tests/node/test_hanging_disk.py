@@ -1,4 +1,4 @@
-"""A disk that hangs, as a network filesystem does whose server is away."""
+"""A hung disk, such as a network filesystem whose server is down."""
 
 import asyncio
 import resource
@@ -23,7 +23,7 @@ def _soon(monkeypatch):
 
 
 async def says_so(node):
-    """Return when health and readiness name the disk."""
+    """Wait until health and readiness report the hung disk."""
     await until(lambda: node.node.health().status == "disk-hangs", "the disk is named")
     [reason] = node.node.readiness()
     assert reason.startswith("the disk has not responded for ")

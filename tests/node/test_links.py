@@ -1,4 +1,4 @@
-"""Long frames are verified in turns, so that a node that catches up stays there for others."""
+"""Long frames are verified in slices, so a node stays responsive while it catches up."""
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
@@ -20,7 +20,7 @@ HALF = "x" * (TURN_BYTES // 2)
 
 
 class _Thread(ThreadPoolExecutor):
-    """A thread that counts what it was given."""
+    """A thread that counts its jobs."""
 
     jobs = 0
 
@@ -35,7 +35,7 @@ def _frame(*texts):
 
 
 async def _verify(batches):
-    """Return in how many turns the loop did other things meanwhile, and the jobs of the thread."""
+    """Return the number of event loop iterations and of thread jobs during verification."""
     turns = 0
     is_done = False
 

@@ -1,6 +1,6 @@
 """Masters that lost their disk or have a rival, and secondaries of another log (R2, R3, R8, R9).
 
-What is refused must also be said, and nothing is cut.
+Each refusal must be reported, and no log may be truncated.
 """
 
 import asyncio
@@ -15,7 +15,7 @@ SECONDARIES = ("s1", "s2")
 
 
 async def started(nodes):
-    """Start the secondaries, and then the master, on whatever they hold."""
+    """Start the secondaries and then the master on their existing directories."""
     for name in SECONDARIES:
         await nodes.secondary(name)
     return await nodes.master(*SECONDARIES)
@@ -34,9 +34,9 @@ async def fill(master, first, last):
 
 
 async def all_know_what_is_committed(nodes):
-    """Return when every node shows all that it holds, and has noted it for its next start (P4).
+    """Wait until every node has committed its whole log and recorded that on disk (P4).
 
-    One that is stopped before it hears of that shows less, until it has a master again (R7).
+    A node that stops earlier shows fewer entries until it has a master again (R7).
     """
     for node in nodes.running.values():
         point = await node.node.read_point()
@@ -50,7 +50,7 @@ async def stop_all(nodes):
 
 
 def lines(count, *more):
-    """Return what is read where there are `count` entries of `fill`, and `more`."""
+    """Return the expected read output for `count` numbered entries followed by `more`."""
     texts = [*(f"entry {number}" for number in range(1, count + 1)), *more]
     return b"".join(
         f'{{"id":{number},"message":"{text}"}}\n'.encode() for number, text in enumerate(texts, 1)
@@ -58,7 +58,7 @@ def lines(count, *more):
 
 
 async def refused(master):
-    """Return why the master takes no appends, as soon as it takes none."""
+    """Wait until the master refuses appends, and return the refusal."""
     for _ in range(1000):
         outcome = await master.append("must not be stored", w=1, timeout_s=0)
         if isinstance(outcome, Refused):
@@ -69,12 +69,12 @@ async def refused(master):
 
 
 async def assert_all_equal(nodes, expected):
-    """Return when every node shows `expected`, from byte-identical segments."""
+    """Wait until every node shows `expected` and has byte-identical segments."""
     running = list(nodes.running.values())
     last_id = expected.count(b"\n")
 
     def all_hold_and_show_it():
-        """A log is durable on its own thread a moment before the loop hears of it."""
+        """The writer thread syncs a batch slightly before the event loop learns of it."""
         points = [node.node.read_point_now() for node in running]
         return all(
             point is not None
@@ -111,7 +111,7 @@ async def test_emptied_master_refuses_appends_when_secondaries_return_with_anoth
 
 
 def lose_the_newest_of_the_log(master, older):
-    """Put an older log in the place of the master's; node.json is what it was."""
+    """Replace the master's log with an older one, keeping node.json."""
     newest = (master.directory / "node.json").read_bytes()
     shutil.rmtree(master.directory)
     shutil.copytree(older, master.directory)
@@ -119,9 +119,9 @@ def lose_the_newest_of_the_log(master, older):
 
 
 async def lacking_the_end(nodes, older):
-    """Return a master, stopped like all others, whose log ends at 5 where theirs end at 10.
+    """Return a stopped master whose log ends at 5 while its stopped secondaries end at 10.
 
-    `older` is left with the whole directory of that time.
+    `older` receives a copy of the master's directory at entry 5.
     """
     master = await filled(nodes, 5)
     await nodes.stop("master")
@@ -133,7 +133,7 @@ async def lacking_the_end(nodes, older):
 
 
 async def test_a_master_adopts_what_only_a_secondary_holds(nodes, tmp_path):
-    """It comes back without the end of its log; one secondary is there and gives it."""
+    """The master restarts without its tail and fetches it from a secondary."""
     await lacking_the_end(nodes, tmp_path / "older")
     await nodes.secondary("s1")
     master = await nodes.master(*SECONDARIES)
@@ -144,8 +144,10 @@ async def test_a_master_adopts_what_only_a_secondary_holds(nodes, tmp_path):
 
 @pytest.mark.parametrize("has_appended", [False, True])
 async def test_a_master_from_an_old_backup_loses_nothing(nodes, tmp_path, caplog, has_appended):
-    """It reigns before its secondaries come. Its epochs were used since: it stands above them,
-    unless it made something anew (R8)."""
+    """The master leads before its secondaries return, in an epoch that was already used.
+
+    It moves to a higher epoch unless it has appended new entries (R8).
+    """
     backup = tmp_path / "backup"
     master = await lacking_the_end(nodes, backup)
     shutil.copy(backup / "node.json", master.directory)
@@ -175,7 +177,7 @@ async def test_a_master_from_an_old_backup_loses_nothing(nodes, tmp_path, caplog
         assert (await master.stored("next")).first_id == 11
 
 
-# --- R2, R3: who is who ---------------------------------------------------------------------
+# --- R2, R3: node identity ------------------------------------------------------------------
 
 
 async def test_a_copied_data_directory_never_counts_as_a_second_node(nodes, caplog):
@@ -199,8 +201,11 @@ async def test_a_copied_data_directory_never_counts_as_a_second_node(nodes, capl
 async def test_secondary_of_another_log_is_refused_and_left_unchanged(
     nodes, tmp_path, caplog, has_made_its_log
 ):
-    """It stops appends where the master has made its own log in this run: it may have lost one,
-    and the other may be that (R9). A log that the master had before goes on without it."""
+    """Appends stop only if the master created its log in this run (R9).
+
+    That master may have lost the log that the secondary has. An existing log continues without
+    the secondary.
+    """
     (tmp_path / "other").mkdir()
     async with Nodes(tmp_path / "other") as others:
         foreign = await others.secondary("s1")

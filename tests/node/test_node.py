@@ -1,4 +1,4 @@
-"""A master and its secondaries, whole, in one process: what a client sees of them."""
+"""A master and its secondaries in one process, as a client sees them."""
 
 import asyncio
 import threading
@@ -32,7 +32,7 @@ def done(first, last, *, acks, nodes):
 
 
 async def same_files(*nodes):
-    """Return when the segments of all nodes are byte-identical."""
+    """Wait until the segments of all nodes are byte-identical."""
     await until(
         lambda: all(node.segments() == nodes[0].segments() for node in nodes), "equal segments"
     )
@@ -255,7 +255,7 @@ NAMES = ("s1", "s2", "s3", "s4")
 
 
 async def test_waiting_appends_use_no_task_or_thread_per_secondary(nodes):
-    """Two of the four are linked and hold everything back, two are never there."""
+    """Two of the four secondaries are linked but delayed, and two never start."""
     for name in NAMES[:2]:
         await nodes.secondary(name, delay=600)
     master = await nodes.master(*NAMES)
@@ -265,7 +265,7 @@ async def test_waiting_appends_use_no_task_or_thread_per_secondary(nodes):
     tasks, threads = len(asyncio.all_tasks()), threading.active_count()
     waiting = [asyncio.ensure_future(master.append(f"waits {n}", w=3)) for n in range(WAITING)]
     await until(lambda: master.node.health().last_id == 2 * WAITING, "all are stored")
-    # Dials come and go; one task for each who waits and each node would be 1,600 more.
+    # Connection attempts add a few tasks. One task per append and node would add 1,600.
     assert len(asyncio.all_tasks()) < tasks + len(waiting) + WAITING / 2
     assert threading.active_count() < threads + 16
     await nodes.stop("master")

@@ -1,4 +1,4 @@
-"""Requests that wait for the core, as a unit: what is asked at once leaves nothing behind."""
+"""Unit tests for the requests that wait for the core."""
 
 import asyncio
 from itertools import count
@@ -55,16 +55,16 @@ async def test_a_node_that_failed_has_no_read_point():
         await core.clients.read_point(ANY)
 
 
-# --- appends from their arrival to the core and back ------------------------------------
+# --- appends from arrival to outcome ----------------------------------------------------
 
 STORED = Stored(EntryId(1), EntryId(1), 3, 3)
 
 
 class Heard:
-    """Stands for the stepper; `appends` are the requests of each event with appends.
+    """Replaces the stepper. `appends` lists the requests of each append event.
 
     Attributes:
-        measured: how many appends were measured as one.
+        measured: The number of appends in each measurement.
     """
 
     def __init__(self):
@@ -90,7 +90,7 @@ class Heard:
 
 
 def _run(story):
-    """Runs the story under a clock that moves 0.1 ms a look, however busy the machine is."""
+    """Run the scenario with a clock that advances 0.1 ms per reading, regardless of load."""
 
     async def run():
         looks = count()
@@ -146,7 +146,7 @@ def test_single_client_is_submitted_without_a_batching_delay():
         request = _begin(clients)
         await asyncio.sleep(0)
         assert heard.appends == [[request]]
-        second = _begin(clients)  # while the first one waits: it is not alone
+        second = _begin(clients)  # the first is still pending, so there are two clients
         await asyncio.sleep(0)
         assert heard.appends == [[request]]
         await _handed_over(heard, 2)
@@ -158,7 +158,7 @@ def test_single_client_is_submitted_without_a_batching_delay():
         for each in pair:
             clients.answer_append(each, STORED)
         await asyncio.sleep(0)
-        _begin(clients)  # alone, but there were two the last time: others may follow
+        _begin(clients)  # the last batch had two appends, so more may follow
         await asyncio.sleep(0)
         assert heard.appends[2:] == [pair]
         await _handed_over(heard, 4)

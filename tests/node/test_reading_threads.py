@@ -1,4 +1,4 @@
-"""What is read on the event loop, and what in a thread: by bytes, and by what is verified (P8)."""
+"""Size and verification state decide whether a read runs on the loop or in a thread (P8)."""
 
 import threading
 

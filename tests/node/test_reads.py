@@ -20,7 +20,7 @@ FIRST = EntryId(1)
 
 @dataclass
 class Clock:
-    """A clock that a test sets, and which each look at moves on."""
+    """A manual clock that advances on every reading."""
 
     now: float = 100.0
     step: float = 0.0

@@ -1,4 +1,4 @@
-"""A log that is trimmed: every node deletes the same files, and nobody misses them."""
+"""Trimming deletes the same files on every node without reporting them as lost."""
 
 import time
 
@@ -175,7 +175,7 @@ async def test_retention_waits_until_all_nodes_have_the_same_limits(nodes, clock
     assert master.node.health().trim_paused is None
 
 
-# --- files that somebody removed --------------------------------------------------------
+# --- manually deleted files -------------------------------------------------------------
 
 
 @pytest.mark.slow

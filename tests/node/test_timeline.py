@@ -1,7 +1,4 @@
-"""Events and seconds of a node, from what it says of itself at each look.
-
-PURE. The clocks are the test's own.
-"""
+"""A node's events and per-second metrics, derived from health samples and a fake clock."""
 
 from dataclasses import replace
 
@@ -182,7 +179,7 @@ TICK = Tick(50)
 
 
 def times_told(looks):
-    """Return what is told of `TICK` at some moments, each a tick and a time of day."""
+    """Return the timestamp reported for `TICK` at each (tick, wall-clock time) pair."""
     wall = iter([wall_ms for _, wall_ms in looks])
     times = TickClock(lambda: next(wall))
     return [times.of(TICK, now=Tick(now)) for now, _ in looks]

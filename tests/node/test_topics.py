@@ -1,4 +1,4 @@
-"""The index of topics in a whole node: who waits for it, and who does not."""
+"""The topic index in a running node, and which requests wait for it."""
 
 import asyncio
 import threading
@@ -27,7 +27,7 @@ async def append(node, topic, *, expect=None, timeout_s=None):
 
 @pytest.fixture
 def hang(monkeypatch):
-    """Let whoever asks the index hang until the returned event is set."""
+    """Block every index query until the returned event is set."""
 
     def start():
         goes_on, advance = threading.Event(), TopicIndex.advance
@@ -98,7 +98,7 @@ async def test_idle_node_builds_its_topic_index_in_the_background(nodes):
     await master.stored("without a topic")
     await append(master, "a")
     await nodes.stop("s")
-    secondary = await nodes.secondary("s")  # its log has topics now, as a start finds out
+    secondary = await nodes.secondary("s")  # the start finds that the log now has topics
     await until((secondary.directory / NAME).exists, "it makes its index")
     await until(lambda: secondary.node.feed.shown_id == 2, "it shows all")
     assert await secondary.node.topics.names("", after="", count=9) == [Topic("a", 1, EntryId(2))]

@@ -1,7 +1,4 @@
-"""Notaries, and Go's own library for transparency logs, which judges what they sign.
-
-SHELL.
-"""
+"""Notary fixtures, and Go's transparency log library as an independent verifier."""
 
 import os
 import subprocess
@@ -24,7 +21,7 @@ class Go:
         subprocess.run(command, env={**os.environ, **settings}, check=True, timeout=300)
 
     def accepts(self, key, paths):
-        """Return what it says where it accepts all of the files; else fail."""
+        """Return the verifier's output, or fail if it rejects any file."""
         words = [str(self._program), key, *map(str, paths)]
         done = subprocess.run(words, capture_output=True, text=True, check=False, timeout=300)
         assert done.stdout == f"accepted {len(paths)}\n", done.stdout + done.stderr

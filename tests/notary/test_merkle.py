@@ -1,4 +1,4 @@
-"""The tree of a notary: its hashes, proofs and files, judged by Go's own library."""
+"""The notary's Merkle tree: hashes, proofs and tiles, checked with Go's library."""
 
 from base64 import b64encode
 from hashlib import sha256

@@ -1,7 +1,4 @@
-"""Notaries beside real nodes: what they sign, what they find, and how they recover.
-
-SHELL.
-"""
+"""Notaries beside real nodes: what they sign, what they find, and how they recover."""
 
 import asyncio
 import json
@@ -196,7 +193,7 @@ def test_export_verifies_and_a_changed_entry_is_named(cluster, notary, tmp_path)
 
 
 def run_alone(folder, key):
-    """Run the program of an extract with nothing of ours, as an auditor does."""
+    """Run the verifier in an export without replog installed, as an auditor does."""
     words = [sys.executable, "-I", "-S", "verify.py", key, "."]
     return subprocess.run(words, cwd=folder, capture_output=True, text=True, check=False)
 

@@ -1,7 +1,4 @@
-"""docs/guides/audit-log.md: its first ten commands, run in their order on one machine.
-
-SHELL.
-"""
+"""docs/guides/audit-log.md: its first ten commands, run in their order on one machine."""
 
 import re
 import shlex
@@ -22,7 +19,7 @@ SHOWN = re.findall(r"^    (\{.*|OK: .*|entry .*)$", SECTION, re.MULTILINE)
 
 @pytest.fixture
 def shell(tmp_path):
-    """Run a line of the page; what goes on for ever runs behind the others."""
+    """Run a command from the page. Long-running commands run in the background."""
     [port] = free_ports(1)
     url, running, values = f"http://127.0.0.1:{port}", [], {"KEY": ""}
     settings = clean_environment({"REPLOG_URL": url, "REPLOG_PORT": str(port)})

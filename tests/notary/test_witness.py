@@ -1,7 +1,4 @@
-"""Witnesses (c2sp.org/tlog-witness): their signatures are added, and what they refuse counts.
-
-NETWORK.
-"""
+"""Witness cosignatures (c2sp.org/tlog-witness), and the handling of their refusals."""
 
 import threading
 from base64 import b64decode
@@ -41,7 +38,7 @@ def root_of_growth(old, size, proof, old_root):
 
 
 class Witness:
-    """Signs what continues the tree that it knows."""
+    """Signs a checkpoint if it extends the tree that the witness knows."""
 
     def __init__(self, name="witness.example"):
         self._signer, self._time = Signer(bytes(range(32)), name), 1_766_000_000

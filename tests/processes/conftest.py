@@ -1,7 +1,4 @@
-"""What several tests of real processes begin with.
-
-SHELL.
-"""
+"""Fixtures for tests with real processes."""
 
 from __future__ import annotations
 

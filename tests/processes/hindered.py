@@ -1,6 +1,6 @@
-"""`replog` with a read that hangs, or a Ctrl-C at one moment of its start: `HINDERED` says which.
+"""`replog` with a hanging read or a Ctrl-C during startup, as selected by `HINDERED`.
 
-SHELL. Started by `tests.support.launching` in place of `replog`.
+`tests.support.launching` starts it in place of `replog`.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ def signalled() -> None:
 
 
 class Dropped:
-    """What Python raises where something is dropped is lost."""
+    """Python discards exceptions that are raised in a finalizer."""
 
     def __del__(self) -> None:
         signalled()
@@ -39,7 +39,7 @@ def never_returns(*_: object) -> None:
     time.sleep(600)
 
 
-if PLACE == "the event loop begins":  # what is raised within it leaves it in pieces
+if PLACE == "the event loop begins":  # an exception here leaves the loop half initialized
     signal.set_wakeup_fd = before(signalled, signal.set_wakeup_fd)
 
 from replog.__main__ import main  # noqa: E402

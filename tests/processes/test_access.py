@@ -1,7 +1,4 @@
-"""Who may do what on real nodes that share a file of tokens.
-
-SHELL.
-"""
+"""Who may do what on real nodes that share a file of tokens."""
 
 from __future__ import annotations
 
@@ -73,7 +70,7 @@ PAUSE_S = 0.01
 
 
 class Guarded:
-    """Two nodes that want tokens, and one token for each role."""
+    """Two nodes that require tokens, and one token for each role."""
 
     def __init__(self, directory: Path) -> None:
         self.file = directory / "tokens"
@@ -100,7 +97,7 @@ def status_of(
     url: str, asked: str, authorization: str | None, headers: Mapping[str, str] = JSON
 ) -> int:
     method, path = asked.split()
-    body = b"{}" if method in {"POST", "PUT", "DELETE"} else None  # names nothing to be done
+    body = b"{}" if method in {"POST", "PUT", "DELETE"} else None  # requests no change
     shown = {} if authorization is None else {"Authorization": authorization}
     connection = HTTPConnection(url.removeprefix("http://"), timeout=30)
     try:
@@ -231,7 +228,7 @@ def test_backup_requires_a_read_token(guarded: Guarded, tmp_path: Path) -> None:
 
 @contextmanager
 def appending(*urls: str, token: str, **how: str) -> Iterator[Callable[[], None]]:
-    """Append one entry after the other on a thread; the call that is given waits for more."""
+    """Append continuously on a thread. The yielded function waits for more appends."""
     stop, appended = threading.Event(), list[int]()
 
     def append() -> None:
@@ -254,7 +251,7 @@ def appending(*urls: str, token: str, **how: str) -> Iterator[Callable[[], None]
 
 
 def test_tokens_are_rotated_without_interrupting_appends(guarded: Guarded) -> None:
-    """The nodes' own as well: a new one below the old, then above it, then alone."""
+    """The node token is rotated too: add the new one last, move it first, remove the old."""
     url, follows = guarded.cluster.urls
     old = add_token(str(guarded.file), "old", "read")
     guarded.reload()
@@ -277,7 +274,7 @@ def test_tokens_are_rotated_without_interrupting_appends(guarded: Guarded) -> No
 
 @pytest.mark.slow
 def test_tokens_are_enabled_node_by_node_without_interrupting_appends(tmp_path: Path) -> None:
-    """Clients have theirs first; the line `open` stays until all nodes have the file."""
+    """Clients get their tokens first. The `open` line stays until all nodes have the file."""
     file = tmp_path / "tokens"
     add_token(str(file), "nodes", "node")
     token = add_token(str(file), "me", "append")

@@ -1,6 +1,6 @@
 """A real Prometheus sees each alert fire and clear, and the dashboard has something to show.
 
-SHELL. The rules are those of deploy/alerts.yaml, with seconds in place of their minutes and hours.
+The rules are those of deploy/alerts.yaml, with seconds in place of their minutes and hours.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ RANGE = "5s"
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.xdist_group("alerts"),  # one Prometheus sees them all
+    pytest.mark.xdist_group("alerts"),  # all cases share one Prometheus
     needs("prometheus", "openssl"),
 ]
 
@@ -92,7 +92,11 @@ class Prometheus:
         return bool(self._ask("query", query=query)["result"])
 
     def fires(self, alert: str, of: str | None) -> bool:
-        """Args: of: the label `instance`, or `peer`; None where the alert is of the cluster."""
+        """Return whether an alert is firing.
+
+        Args:
+            of: The `instance` or `peer` label, or None for a cluster-wide alert.
+        """
         return any(
             labels["alertname"] == alert and of in {labels.get("instance"), labels.get("peer")}
             for one in self._ask("alerts")["alerts"]
@@ -101,7 +105,7 @@ class Prometheus:
 
 
 class Stage:
-    """Three nodes that want tokens, and a fourth one alone that speaks https."""
+    """Three nodes that require tokens, and a standalone node that uses HTTPS."""
 
     def __init__(self, directory: Path, disk: SmallDisk) -> None:
         self.disk = disk
@@ -170,7 +174,7 @@ def prometheus(stage: Stage, tmp_path_factory: pytest.TempPathFactory) -> Iterat
         yield prometheus
 
 
-# --- what goes wrong, and is put right behind `yield` ---------------------------------------------
+# --- faults, each undone after its `yield` --------------------------------------------------------
 
 Trouble = Callable[[Stage], Iterator[tuple[str, str | None]]]
 """Yields each alert, and whose it is."""
@@ -254,7 +258,7 @@ def test_an_alert_fires_and_clears(stage: Stage, prometheus: Prometheus, trouble
             wait_until(fires, f"{one} fires", explain=stage.cluster.explain)
     finally:
         for _ in story:
-            pass  # the rest of it puts things right
+            pass  # exhausting the generator undoes the fault
     wait_live(stage.cluster, MASTER)
     wait_until(
         lambda: not any(prometheus.fires(*one) for one in fired),

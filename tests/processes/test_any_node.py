@@ -1,4 +1,4 @@
-"""Three real nodes that elect their master, each of them asked alone, under `kill -9`."""
+"""Appends through each single URL of a failover cluster under `kill -9`."""
 
 from __future__ import annotations
 
@@ -108,7 +108,7 @@ def test_appends_through_any_single_url_survive_failover_and_are_stored_once(
             "lost or doubled"
         )
         assert all(answered[entry.message] == entry.id for entry in entries)
-        last = master_of(cluster)  # the others would elect one, which adds a batch
+        last = master_of(cluster)  # stop it last, or an election would add a batch
         for node in sorted(cluster.nodes, key=last.__eq__):
             cluster.stop(node)
         verify(cluster)

@@ -1,7 +1,4 @@
-"""Retries under their keys, and receipts, on real nodes (P2, P6).
-
-SHELL.
-"""
+"""Retries under their keys, and receipts, on real nodes (P2, P6)."""
 
 from __future__ import annotations
 
@@ -90,7 +87,7 @@ def test_retried_batches_are_stored_once_and_atomically_under_kill_9(
         for key, first in firsts.items():
             expected = [f"{key} {place}" for place in range(100)]
             assert messages[first - 1 : first + 99] == expected
-        # One that could not connect has sent nothing that could be stored.
+        # A request that failed to connect cannot have been stored.
         assert not all(isinstance(error, httpx2.ConnectError) for error in lost), "no answer lost"
 
 

@@ -1,7 +1,4 @@
-"""Backups under load, all nodes lost, and the log back up to an entry (R9).
-
-SHELL.
-"""
+"""Backups under load, and a restore to an entry after all nodes are lost (R9)."""
 
 from __future__ import annotations
 
@@ -86,7 +83,7 @@ def test_backup_restores_to_an_entry_after_all_nodes_are_lost(
 
 
 def is_refused(cluster: ProcessCluster, node: str) -> bool:
-    """Whether the master has ended the link to a node on purpose."""
+    """Return whether the master has deliberately closed the link to a node."""
     health = call("GET", f"{cluster.url(MASTER)}/health").json()
-    seen = {one["url"]: one["problem"] for one in health["secondaries"]}  # none before it reigns
+    seen = {one["url"]: one["problem"] for one in health["secondaries"]}  # empty until it leads
     return seen.get(cluster.url(node)) is not None

@@ -1,6 +1,6 @@
-"""What must stay bounded: memory with large entries, slow readers and clients that hang up (P10).
+"""Memory stays bounded with large entries, slow readers and disconnecting clients (P10).
 
-NETWORK. The bounds are stated; what is compared is resident memory before and after.
+The tests compare resident memory before and after.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ BODY = 16 << 20
 def test_the_largest_messages_and_batches_reach_every_node_and_memory_stays_bounded(
     cluster: ProcessCluster,
 ) -> None:
-    """The second batch is as much longer in the log as can be: keys, and nothing else."""
+    """The second batch consists almost entirely of keys, which maximizes its storage overhead."""
     told = {}
     for message in ("é" * (LARGEST // 2), '"\n\0\u2028😀\\', "\0" * LARGEST):
         told[stories.append(cluster, message, w="all")] = message
@@ -74,7 +74,7 @@ def test_the_largest_messages_and_batches_reach_every_node_and_memory_stays_boun
 
 @pytest.mark.slow
 def test_stalled_readers_use_bounded_memory_and_block_nobody(tmp_path: Path) -> None:
-    """Each of them is owed far more than what the kernel holds for it."""
+    """Each reader requests far more data than the socket buffers hold."""
     readers = 40
     with ProcessCluster(tmp_path, secondaries=0) as cluster, ExitStack() as stack:
         url = cluster.start_all().url(MASTER)
@@ -91,7 +91,7 @@ def test_stalled_readers_use_bounded_memory_and_block_nobody(tmp_path: Path) -> 
                 reader.sendall(f"GET {target} HTTP/1.1\r\nhost: x\r\n\r\n".encode())
                 assert reader.recv(12) == b"HTTP/1.1 200"
             stories.append(cluster, f"beside {target}", w="all")
-            for _ in range(5):  # meanwhile it could read ahead
+            for _ in range(5):  # gives the node time to read ahead
                 call("GET", f"{url}/logs")
                 grown = cluster.master.memory_bytes() - before
                 assert grown < 80 << 20, f"{grown / 1e6:.0f} MB for readers of 16 MB each"
@@ -99,7 +99,7 @@ def test_stalled_readers_use_bounded_memory_and_block_nobody(tmp_path: Path) -> 
 
 
 def test_disconnected_waiting_clients_release_their_resources(tmp_path: Path) -> None:
-    """They fill the limit of waiting appends, beyond which nothing is stored."""
+    """The clients reach the limit of waiting appends, above which appends are refused."""
     count = 200
     limit = ["--waiting-appends-max", str(count)]
     with ProcessCluster(tmp_path, master_options=limit) as cluster, ExitStack() as stack:

@@ -1,7 +1,4 @@
-"""`GET /cluster` of three real nodes: the same from each of them, whatever happens to one.
-
-NETWORK.
-"""
+"""`GET /cluster` of three real nodes: the same from each of them, whatever happens to one."""
 
 from __future__ import annotations
 
@@ -28,7 +25,7 @@ def look(cluster: ProcessCluster, node: str, query: str = "") -> dict[str, list[
 
 
 def row(cluster: ProcessCluster, node: str, asked: str = MASTER) -> Row:
-    """Return what is told of `node`."""
+    """Return the row for `node`."""
     place = cluster.nodes.index(node)
     return look(cluster, asked)["nodes"][place]
 
@@ -39,7 +36,7 @@ def events(cluster: ProcessCluster, node: str, asked: str = MASTER) -> list[obje
 
 
 def lasting(cluster: ProcessCluster, asked: str) -> object:
-    """Return what must be the same from every node."""
+    """Return the fields that every node must report identically."""
     told = look(cluster, asked, "?last=3&cut=4&after_t=999999999999")
     assert [one["self"] for one in told["nodes"]] == [node == asked for node in cluster.nodes]
     nodes = [{name: one[name] for name in one.keys() - PASSING} for one in told["nodes"]]
@@ -87,7 +84,7 @@ def test_every_node_reports_slow_secondaries_and_killed_nodes_alike(
 
 
 def _kill_and_start(cluster: ProcessCluster) -> None:
-    """A killed node is away wherever that is asked."""
+    """Check that every node reports a killed node as down."""
     last_id = stories.last_id(cluster, MASTER)
     cluster.kill(S2)
     wait_until(lambda: "link-lost" in events(cluster, S2), "its end is told")
@@ -109,7 +106,7 @@ def _kill_and_start(cluster: ProcessCluster) -> None:
 
 
 def _append_and_delay_through(cluster: ProcessCluster, node: str) -> None:
-    """As a page does, which knows one node alone."""
+    """Append and set a delay through one node, as the console does."""
     entry_id = stories.last_id(cluster, MASTER) + 1
 
     def ask(method: str, target: str, body: str | None = None) -> httpx2.Response:
@@ -132,7 +129,7 @@ def _append_and_delay_through(cluster: ProcessCluster, node: str) -> None:
 
 
 def test_nodes_find_each_other_when_advertised_urls_are_unreachable(tmp_path: Path) -> None:
-    """A URL for clients means nothing here, as that of a container means nothing in others."""
+    """The advertised URL is unreachable here, as it can be between containers."""
     for_clients, unused = (f"http://127.0.0.1:{port}" for port in free_ports(2))
     with ProcessCluster(tmp_path, secondaries=1) as cluster:
         cluster.master.options += ("--advertise-url", for_clients, "--peer-url", cluster.master.url)

@@ -1,7 +1,4 @@
-"""The client commands against real nodes: what a person types.
-
-NETWORK.
-"""
+"""The client commands against real nodes: what a person types."""
 
 from __future__ import annotations
 
@@ -32,7 +29,7 @@ from tests.support.waiting import DEADLINE_S, wait_until
 
 
 class Command:
-    """`replog WORDS` under way, forked from what has all imported, whose output goes to files."""
+    """A running `replog WORDS`, forked from the launcher, that writes its output to files."""
 
     def __init__(self, directory: Path, *words: str, given: Path = Path(os.devnull)) -> None:
         self._output, self._errors = (
@@ -86,7 +83,7 @@ def test_commands_agree_about_the_log_and_refusals_suggest_a_fix(
         [cluster.url(S1), "secondary", "healthy", "1", "4", "4", "0"],
         [cluster.url(S2), "secondary", "healthy", "1", "4", "4", "0"],
     ]
-    # Commit news reaches the secondaries a moment after their acknowledgement left.
+    # The commit update reaches the secondaries shortly after they acknowledge.
     wait_until(lambda: rows() == expected, "the table is whole", explain=lambda: str(rows()))
     checked = invoke("verify", *(node.data for node in cluster.node.values()))
     assert [line.split("\t")[0::4] for line in checked.stdout.splitlines()] == [
@@ -112,7 +109,7 @@ def test_commands_agree_about_the_log_and_refusals_suggest_a_fix(
 
 
 def _measure(cluster: ProcessCluster, *, last_id: int) -> None:
-    """Bench that fails says why, and one that measures says on what."""
+    """Check that bench explains a failure and describes the setup that it measured."""
     url = cluster.url(MASTER)
     refused = invoke("bench", "tail", "-w", "9", "--url", url)
     assert refused.exit_code == 2
@@ -149,14 +146,14 @@ def wait_shown(cluster: ProcessCluster, last_id: int) -> None:
 
 
 def looked_up(said: str) -> str:
-    """Return what the command that ends `said` prints."""
+    """Run the command suggested at the end of `said` and return its output."""
     command = shlex.split(said.splitlines()[-1])
     assert command[:2] == ["replog", "get"]
     return invoke(*command[1:]).stdout
 
 
 def without_waiting(said: str) -> str:
-    """Return `said` without what is said of a wait, which a slow machine makes a long one."""
+    """Return `said` without the waiting notices that a slow machine causes."""
     return "".join(
         line for line in said.splitlines(keepends=True) if not line.startswith("… waiting: ")
     )
@@ -295,7 +292,7 @@ def sheet_of(cluster: ProcessCluster) -> list[str]:
 
 def run_lines(lines: list[str], directory: Path) -> None:
     for line in lines:
-        # A stream has no end of its own: two seconds of it, and curl's status for that.
+        # A stream never ends, so run it for two seconds and expect curl's timeout status.
         is_stream = "/logs/stream" in line
         command = line.replace("curl ", f"curl -sS --fail --max-time {2 if is_stream else 30} ", 1)
         done = subprocess.run(

@@ -1,7 +1,4 @@
-"""`replog consume` beside `kill -9`, of itself and of the master.
-
-SHELL.
-"""
+"""`replog consume` when the consumer or the master is killed with `kill -9`."""
 
 from __future__ import annotations
 

@@ -1,7 +1,4 @@
-"""Nodes with a certificate: clients and links are encrypted, and trust whom they are told to.
-
-SHELL.
-"""
+"""TLS for clients and replication links, and which certificates they trust."""
 
 from __future__ import annotations
 
@@ -32,7 +29,7 @@ def authority(tmp_path: Path) -> Authority:
 
 
 def certificate_of(node: Node) -> str | None:
-    """Return what the node shows now, None before it listens."""
+    """Return the node's current certificate, or None before it listens."""
     try:
         return ssl.get_server_certificate((HOST, node.port))
     except ConnectionRefusedError:
@@ -40,7 +37,7 @@ def certificate_of(node: Node) -> str | None:
 
 
 def take_again(node: Node) -> None:
-    """Let a node read its certificate anew, and wait until it shows another one."""
+    """Make a node reload its certificate, and wait until it presents the new one."""
     before = certificate_of(node)
     node.send(signal.SIGHUP)
     wait_until(lambda: certificate_of(node) != before, "the new one is shown", explain=node.said)
@@ -95,7 +92,7 @@ def test_clients_verify_the_certificate_and_rotation_keeps_streams_open(
 def test_failover_cluster_reconnects_after_enabling_tls(
     authority: Authority, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Their log has the list of them, with URLs that nobody answers any more."""
+    """The membership in the log still has the old plain HTTP URLs."""
     monkeypatch.setenv("SSL_CERT_FILE", str(authority.file))
     with ProcessCluster(tmp_path, failover=True) as cluster:
         cluster.start_all().wait_voting()

@@ -1,7 +1,4 @@
-"""examples/ as a person runs them, beside crashes of the master and their own.
-
-SHELL.
-"""
+"""Runs the programs in examples/ while they and the master crash."""
 
 from __future__ import annotations
 
@@ -65,7 +62,7 @@ def test_concurrent_clerks_ship_or_cancel_each_order_once_across_a_failover(
     mails = tmp_path / "mails"
 
     def clerk(*events: str, of: list[str] = ORDERS) -> list[str]:
-        """Have these events happen to orders; return what the program said of each."""
+        """Apply these events to the orders and return the program's output for each."""
         said = tmp_path / "-".join(events)
         for order in of:
             for event in events:

@@ -1,6 +1,6 @@
-"""A disk that fails under a running node: fdatasync answers EIO, or there is no space.
+"""Disk faults under a running node: EIO from fdatasync, and a full disk.
 
-DISK and SHELL. The faults are real: strace makes the kernel's answer, a small tmpfs is full.
+The faults are real: strace injects the error, and a small tmpfs fills up.
 """
 
 from __future__ import annotations
@@ -76,7 +76,7 @@ def test_node_exits_without_acknowledging_when_fdatasync_fails(
         try:
             answer = stories.try_append(cluster, "on a failing disk", w=1)
         except httpx2.TransportError:
-            pass  # the connection broke off: unknown, and so it is
+            pass  # the connection broke, so the outcome is unknown
         else:
             assert answer.status_code == 500, answer.text
             problem = answer.json()
@@ -94,7 +94,7 @@ def test_node_exits_without_acknowledging_when_fdatasync_fails(
 
 
 def wait_said_in_order(cluster: ProcessCluster, node: str, first: str, last: str) -> None:
-    """Return when the node's last word of the two is `last`, and it said `first` before."""
+    """Wait until the node has logged `first` and, more recently, `last`."""
 
     def is_said() -> bool:
         said = cluster.node[node].said()
@@ -142,7 +142,7 @@ def test_full_disk_refuses_appends_and_recovers_automatically(tmp_path: Path) ->
 
 
 def _hold_up_who_counts_it(cluster: ProcessCluster, disk: SmallDisk) -> dict[int, str]:
-    """The disk of S1 runs full, and appends that count others go on."""
+    """Fill the disk of S1 and check that appends which do not need S1 continue."""
     told = write_much(cluster, "others").messages
     assert len(told) == 320
     shown = stories.messages(cluster, S1)
@@ -180,7 +180,7 @@ def test_slow_sync_blocks_only_appends_that_need_that_node(
 
 @contextmanager
 def held(cluster: ProcessCluster, disk: SlowDisk, message: str, *, w: int) -> Iterator[None]:
-    """Hold a sync for as long as the block takes, and heartbeats; `message` waits for it."""
+    """Block a sync during the `with` block while heartbeats continue. `message` waits for it."""
     disk.hold()
     with stories.WaitingAppend(cluster, message, w=w) as waiting:
         wait_until(lambda: disk.is_inside, "it is inside a sync", explain=cluster.explain)

@@ -1,7 +1,4 @@
-"""Following real nodes, through restarts and through a master's death.
-
-SHELL.
-"""
+"""Following real nodes, through restarts and through a master's death."""
 
 from __future__ import annotations
 

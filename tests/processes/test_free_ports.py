@@ -1,7 +1,4 @@
-"""The ports that clusters of several programs take side by side.
-
-SHELL.
-"""
+"""Port allocation for clusters that run in concurrent processes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Reads as fresh as they ask, on real nodes: an id, the master's word, a lag."""
+"""Read freshness on real nodes: minimum id, master confirmation and maximum lag."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProcessCluster]
 
 @pytest.fixture
 def cluster(shared: ProcessCluster) -> Iterator[ProcessCluster]:
-    """Both nodes have the same when a test begins."""
+    """Both nodes have the same entries when a test begins."""
     stories.append(shared, "first", w="all")
     yield shared
     stories.set_delay(shared, S1, 0)

@@ -1,7 +1,4 @@
-"""`GET /health` and `/readyz` of real nodes: every member against what is so on the disks.
-
-NETWORK.
-"""
+"""Checks every field of `GET /health` and `/readyz` against the data on disk."""
 
 from __future__ import annotations
 
@@ -34,7 +31,7 @@ def health(cluster: ProcessCluster, node: str = MASTER) -> dict:
 def test_health_fields_are_accurate_for_both_roles_lag_and_lost_quorum(
     tmp_path: Path,
 ) -> None:
-    """S1 is there, S2 never was."""
+    """S1 is running and S2 never started."""
     with ProcessCluster(tmp_path, master_options=["--quorum", "majority"]) as cluster:
         for node in (S1, MASTER):
             cluster.start(node)

@@ -1,6 +1,6 @@
 """docs/reference/http.md: every curl line is run in its order, and answered as the document shows.
 
-SHELL. On a cluster of processes; a second's silence of a node makes the 202 that is shown.
+On a cluster of processes; a second's silence of a node makes the 202 that is shown.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ OTHER_SPELLINGS = {"write_concern", "writeConcern"}
 
 @dataclass
 class Shown:
-    """A command of the document, and what stands below it."""
+    """A command from the document, with the output shown below it."""
 
     command: str
     below: list[str] = field(default_factory=list)
@@ -53,7 +53,7 @@ class Shown:
 
     @property
     def body(self) -> str:
-        """The answer that is shown, or what the comment behind the command says of it."""
+        """The documented response, or the comment after the command that describes it."""
         head = [*self.headers, *(line for line in self.below if line.startswith("HTTP/1.1 "))]
         said = re.search(r" # (\{.*\})", self.command)
         return "\n".join(line for line in self.below if line not in head) or (
@@ -66,7 +66,7 @@ class Shown:
 
     @property
     def awaited(self) -> str | None:
-        """The message that comes after the request, where it waits for one."""
+        """The message to append after the request starts, if the request waits for one."""
         if not self.is_endless and "wait=" not in self.command.partition("/logs?")[2]:
             return None
         told = re.search(r'"message":"([^"]*)"', self.body)
@@ -86,9 +86,9 @@ class Got:
 
 
 def shown() -> Iterator[Shown]:
-    """Yield the commands in order, with the answers below them.
+    """Yield the commands in order, with their documented responses.
 
-    An answer behind words belongs to the command above them where it begins with its status.
+    A response after prose belongs to the preceding command if it starts with a status.
     """
     current: Shown | None = None
     is_below = False
@@ -157,7 +157,7 @@ def test_every_route_and_every_parameter_has_a_command() -> None:
         form = re.compile(re.sub(r"\{\w+\}", r"(?!stream$)[^/]+", path))
         here = [one for one in calls if form.fullmatch(one.path)]
         for method, operation in item.items():
-            if method == "head":  # is GET without its body, which one command shows
+            if method == "head":  # one command covers HEAD for all routes
                 continue
             mine = [one for one in here if one.method == method.upper()]
             names = frozenset().union(*(one.names for one in mine))
@@ -237,7 +237,7 @@ def append(cluster: ProcessCluster, messages: list[str]) -> None:
 
 
 def _fill(cluster: ProcessCluster) -> None:
-    """Let the log end where the document's reads expect it."""
+    """Append entries until the log ends where the documented reads expect."""
     last = int(call("GET", f"{cluster.url(MASTER)}/health").json()["last_id"])
     append(cluster, [f"order {number} paid" for number in range(last + 1, FILLED + 1)])
     shows = f"{cluster.url(S1)}/logs/{FILLED}"
@@ -306,7 +306,7 @@ def test_documented_membership_commands_work_while_appends_continue(tmp_path: Pa
                 got = run(one, cluster, tmp_path)
                 assert got.status in {200, 202}, (one.command, got)
                 assert not one.body or is_as_shown(got.body, one.body), (one.command, got)
-                if "-d" in one.command:  # a node without its vote cannot lead
+                if "-d" in one.command:  # a non-voter cannot lead
                     wait_until(
                         lambda: voters(cluster) == 4, "all have votes", explain=cluster.explain
                     )

@@ -1,6 +1,6 @@
 """Links whose bytes come late, and that open late (R1, R2).
 
-NETWORK. A proxy stands between the master and one secondary.
+A proxy stands between the master and one secondary.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ def test_late_bytes_are_ignored_and_a_late_link_does_not_delay_shutdown(
         stories.wait_equal(cluster)
         assert proxy.passages[-1] is not old
         told[stories.append(cluster, "on the new link", w="all")] = "on the new link"
-        old.release()  # the secondary has stored all of that by now
+        old.release()  # the secondary has already stored these batches
         told[stories.append(cluster, "after the late bytes", w="all")] = "after the late bytes"
         stories.check_history(cluster, told)
 
@@ -43,7 +43,7 @@ def test_late_bytes_are_ignored_and_a_late_link_does_not_delay_shutdown(
         wait_until(
             lambda: proxy.passages[-1].onward.held > 0, "the master dials", explain=cluster.explain
         )
-        cluster.node[S2].send(signal.SIGSTOP)  # its link takes a while to close: S1's opens then
+        cluster.node[S2].send(signal.SIGSTOP)  # S1's link opens while S2's is still closing
         cluster.master.send(signal.SIGTERM)
         proxy.passages[-1].release()
         assert cluster.master.wait_ended(10) == 0

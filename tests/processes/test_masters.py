@@ -1,6 +1,6 @@
 """What an operator types when a master is gone: a restore, a take-over, an accepted loss (R8, R9).
 
-SHELL. The stories of masters that come back stand in tests/node: they need whole nodes, real links
+The stories of masters that come back stand in tests/node: they need whole nodes, real links
 and real directories, and no processes.
 """
 

@@ -1,7 +1,4 @@
-"""What a real cluster tells Prometheus.
-
-SHELL.
-"""
+"""What a real cluster tells Prometheus."""
 
 from __future__ import annotations
 

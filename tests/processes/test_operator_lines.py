@@ -1,7 +1,4 @@
-"""What an operator reads of a cluster's life: links, rejoins, health, cuts, refused appends.
-
-NETWORK.
-"""
+"""The log lines that operators see for links, rejoins, health, truncation and refusals."""
 
 from __future__ import annotations
 
@@ -24,7 +21,7 @@ def told(cluster: ProcessCluster, node: str) -> list[tuple[str, str]]:
 
 
 def wait_told(cluster: ProcessCluster, node: str, level: str, start: str, *, times: int = 1) -> str:
-    """Return the last line of that level that begins so, once the node said `times` of them."""
+    """Wait for `times` log lines with this level and prefix, and return the last."""
 
     def found() -> list[str]:
         lines = told(cluster, node)

@@ -1,7 +1,4 @@
-"""docs/guides/other-languages.md: its programs append once, survive a failover, and resume.
-
-SHELL.
-"""
+"""docs/guides/other-languages.md: its programs append once, survive a failover, and resume."""
 
 from __future__ import annotations
 
@@ -39,7 +36,7 @@ def save(directory: Path, urls: Sequence[str]) -> None:
             code = code.replace(f"http://127.0.0.1:{8000 + number}", url)
         (directory / language).mkdir()
         (directory / language / name).write_text(code)
-    # As `go run` does; this compiler is a quarter of the other one's size.
+    # gccgo replaces `go run` because its package is a quarter of the size.
     subprocess.run(["gccgo", "-o", "orders", "orders.go"], cwd=directory / "go", check=True)
 
 

@@ -1,4 +1,4 @@
-"""Reads on real nodes: the same on every one of them, unchanged by a restart, broken off by rot."""
+"""Reads are identical on every node and after a restart, and abort on corruption."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def tags(
     encoding: str,
     contents: dict[tuple[str, str], str],
 ) -> dict[str, str]:
-    """Return the tag of each part, whose content is that of `contents`, and put there if new."""
+    """Return the ETag of each range. Check its content against `contents`, or record it."""
     found = {}
     headers = {"Accept": accept, "Accept-Encoding": encoding}
     for part in PARTS:
@@ -72,9 +72,9 @@ def tags(
 
 
 def rot_breaks_a_read_off_and_is_repaired(cluster: ProcessCluster) -> None:
-    """Never valid but shorter: a restarted node meets the rot while it streams."""
+    """Check that corruption found while streaming aborts the response instead of shortening it."""
     for node in cluster.nodes:
-        cluster.stop(node)  # nobody is there to repair it
+        cluster.stop(node)  # leaves no peer to repair from
     cluster.start(S1)
     wait_live(cluster, S1)
     path = cluster.node[S1].segment_files()[BATCHES // 2]
@@ -112,7 +112,7 @@ def test_ranges_match_across_nodes_and_restarts_and_corruption_aborts_a_read(
         cluster.stop(S1)
         cluster.start(S1)
         wait_live(cluster, S1)
-        # Nothing is verified now, and nothing at hand: the long way gives the same.
+        # Nothing is verified or cached after the restart. The slow path gives the same result.
         assert tags(cluster, S1, "application/json", "identity", contents) == one
         for node in cluster.nodes:
             for number, moment in enumerate(moments):

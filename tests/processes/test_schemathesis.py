@@ -1,8 +1,7 @@
-"""The OpenAPI document of real nodes, and whether they keep it: asked by schemathesis.
+"""Checks real nodes against their OpenAPI document with schemathesis.
 
-SHELL. It knows nothing of the code: it makes requests from the document alone, fit ones and unfit
-ones, in the same order each time. What it may not take as a fault stands in
-tests/support/schemathesis.toml.
+Schemathesis generates valid and invalid requests from the document alone, in a fixed order.
+Accepted deviations are listed in tests/support/schemathesis.toml.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProcessCluster
 
 
 def ask(document: Path | str, url: str, *options: str) -> subprocess.CompletedProcess[str]:
-    """Hold the node at `url` against a document; what was found is on stdout."""
+    """Check the node at `url` against a document. The findings are on stdout."""
     command = [sys.executable, "-m", "schemathesis.cli", "--config-file", str(CONFIGURATION)]
     command += ["run", str(document), "--url", url, "--max-examples", str(EXAMPLES), "--no-color"]
     environment = clean_environment()

@@ -1,7 +1,4 @@
-"""A node that cannot start says why in one line, and a signal ends it at any moment of its start.
-
-NETWORK.
-"""
+"""Startup errors are one clear line, and a signal stops a node at any point of its startup."""
 
 from __future__ import annotations
 
@@ -27,7 +24,7 @@ MAY_NOT = ("setpriv", "--bounding-set", "-dac_override") if os.geteuid() == 0 el
 
 
 def error_line(done: subprocess.CompletedProcess[str], *, status: int) -> str:
-    """Return the one line that the command ended with; before it stands only the log."""
+    """Return the command's final error line. Only log lines may precede it."""
     lines = done.stderr.splitlines()
     assert done.returncode == status, done.stderr
     assert "Traceback" not in done.stderr
@@ -170,7 +167,7 @@ def test_signal_during_imports_exits_with_the_usual_status(
 def test_signal_at_any_point_of_startup_stops_the_node_cleanly(tmp_path: Path, moment: str) -> None:
     node = Node("one", tmp_path, free_ports(1)[0], role="secondary")
     node.program, node.settings = "tests.processes.hindered", {"HINDERED": moment}
-    node.imports = moment == "the event loop begins"  # which keeps what it found at its import
+    node.imports = moment == "the event loop begins"  # the module captures this state at import
     node.start()
     assert node.wait_ended() == 0
     assert "signalled\n" in node.said()

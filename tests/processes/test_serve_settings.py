@@ -1,7 +1,4 @@
-"""Settings of a node take effect: what is given on the outside is what it does.
-
-NETWORK.
-"""
+"""Settings from a file and from flags take effect in a real node."""
 
 from __future__ import annotations
 

@@ -1,7 +1,4 @@
-"""What a cluster is for: the acceptance test, and secondaries that lost their disk or much time.
-
-SHELL.
-"""
+"""The acceptance test, and secondaries that lost their disk or fell far behind."""
 
 from __future__ import annotations
 
@@ -30,7 +27,7 @@ def test_cluster_passes_acceptance_disk_loss_and_shutdown_scenarios(tmp_path: Pa
 def an_emptied_secondary_does_not_count_before_it_has_proven_its_log(
     cluster: ProcessCluster,
 ) -> None:
-    """With a long delay it says hello at once, and holds nothing (R6)."""
+    """With a long delay, the emptied secondary connects at once but has no entries (R6)."""
     cluster.stop(S2)
     cluster.empty(S2)
     cluster.start(S2, delay_s=600)
@@ -63,7 +60,7 @@ def a_stop_ends_every_node_and_answers_who_waits(cluster: ProcessCluster) -> Non
 def test_paused_secondary_catches_up_on_40_mb_while_appends_continue(
     tmp_path: Path,
 ) -> None:
-    """The link to it stands, and the master's buffers could fill (P8, P9, P10)."""
+    """Its link stays open, so the master's buffers could fill (P8, P9, P10)."""
     batch = json.dumps([{"message": 10_000 * "x"}] * 50)
     with ProcessCluster(tmp_path) as cluster:
         url = cluster.start_all().url(MASTER)

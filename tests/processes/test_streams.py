@@ -1,4 +1,4 @@
-"""Commands whose standard streams are closed, full, paused (Ctrl-S) or of another alphabet."""
+"""Commands whose standard streams are closed, full, paused (Ctrl-S) or not UTF-8."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def test_node_keeps_serving_with_closed_streams_under_nohup(tmp_path: Path) -> N
 
 
 class Terminal:
-    """A command on a terminal, from the side of the person. Its end is `close`."""
+    """The user's side of a command on a terminal. `close` ends it."""
 
     def __init__(self, command: str, directory: Path, **settings: str) -> None:
         self._ours, theirs = os.openpty()
@@ -59,7 +59,7 @@ class Terminal:
         os.write(self._ours, keys)
 
     def read_until(self, is_enough: Callable[[str], bool], *, within_s: float = DEADLINE_S) -> None:
-        """Return once `is_enough` of what is shown, or no process has the terminal any more."""
+        """Read until `is_enough` accepts the output or the terminal closes."""
         while not is_enough(self.shown):
             assert select.select([self._ours], [], [], within_s)[0], self.shown
             try:
@@ -84,7 +84,7 @@ class Terminal:
 
 
 def on_a_full_disk(directory: Path, *words: str, given: str = "") -> tuple[int, str]:
-    """Run a command whose output has no room; return its exit status and what it said."""
+    """Run a command whose stdout is a full disk, and return its exit status and stderr."""
     lines, errors = directory / "lines", directory / "errors"
     lines.write_text(given)
     errors.write_text("")
@@ -100,7 +100,7 @@ def test_paused_terminal_full_disk_and_other_encoding_do_not_block_the_node(
     serve = f"serve --role master --port {port} --data-dir {tmp_path}/d --log-level debug"
     with closing(Terminal(f"{REPLOG} {serve} >&-", tmp_path)) as terminal:
         terminal.read_until(lambda shown: "serving; " in shown)
-        terminal.type(PAUSE)  # all that follows says something
+        terminal.type(PAUSE)  # each following step writes to the terminal
         assert call("POST", f"{url}/logs", body='{"message":"ö😀"}').status_code == 200
         status, said = on_a_full_disk(tmp_path, "get", "--url", url)
         assert (status, said.count("\n")) == (1, 1), said
@@ -129,7 +129,7 @@ def test_cluster_under_nohup_survives_a_paused_and_then_closed_terminal(
 ) -> None:
     [port] = free_ports(1)
     url = f"http://127.0.0.1:{port}"
-    many = json.dumps(1000 * [{"message": "m"}])  # says more than a pipe holds
+    many = json.dumps(1000 * [{"message": "m"}])  # logs more than a pipe buffer holds
     up = f"trap '' HUP; {REPLOG} up --secondaries 0 --port {port} --log-level debug"
     with closing(Terminal(up, tmp_path)) as terminal:
         terminal.read_until(lambda shown: "ready in" in shown)

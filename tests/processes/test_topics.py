@@ -1,6 +1,6 @@
-"""Topics on real nodes: conditions hold across masters, and every node tells the same.
+"""Topics on real nodes: conditions hold across failovers, and all nodes agree.
 
-NETWORK. Some segments are filled first, so that there is an index on each disk.
+Some segments are filled first, so that each node has an index on disk.
 """
 
 from __future__ import annotations
@@ -36,9 +36,9 @@ def electing(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProcessCluste
 
 
 class Writer(threading.Thread):
-    """Appends to one topic at any node, always behind what it knows of it.
+    """Appends to one topic through any node, expecting the last id that it knows.
 
-    An entry's message says what was expected.
+    Each message contains the expected id.
     """
 
     def __init__(self, urls: tuple[str, ...], topic: str, seed: int) -> None:
@@ -85,7 +85,7 @@ def all_tell_the_same(cluster: ProcessCluster) -> bool:
 
 
 def spoil(path: Path, number: int) -> None:
-    """Leave no index, or one that is none, or half of one."""
+    """Delete, corrupt or truncate the index."""
     data = path.read_bytes()
     path.unlink()
     if number:

@@ -1,7 +1,4 @@
-"""`replog trim` on a real node, as a person at a terminal does it, and who notices.
-
-SHELL.
-"""
+"""Interactive `replog trim` on a real node, and its effect on clients."""
 
 from __future__ import annotations
 

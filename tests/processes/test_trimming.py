@@ -1,7 +1,4 @@
-"""A log that is trimmed while clients append, nodes are killed and one of them is away.
-
-SHELL.
-"""
+"""A log that is trimmed while clients append, nodes are killed and one of them is away."""
 
 from __future__ import annotations
 
@@ -31,7 +28,7 @@ class Appends:
 
     def _run(self) -> None:
         with client_of_replog.Client(self._urls, retry_for=60) as client:
-            while not self._stopping.wait(0.02):  # others compute as well
+            while not self._stopping.wait(0.02):  # leaves CPU time for the nodes
                 at = len(self.stored)
                 messages = [f"{number} {PADDING}" for number in range(at, at + BATCH)]
                 first = client.append_many(messages).first
@@ -51,7 +48,7 @@ def first_file(cluster: ProcessCluster, node: str) -> str:
 
 
 def trim_and_kill(cluster: ProcessCluster, victim: str, other: str) -> None:
-    """Let half of the log go, and kill a node while it deletes that."""
+    """Trim half of the log, and kill a node while it deletes the files."""
     files = [path.name for path in cluster.node[victim].segment_files()]
     to = int(files[len(files) // 2].partition(".")[0])
     trim = ("trim", "--to", str(to), "--yes", "--url", cluster.url(other))

@@ -1,6 +1,6 @@
 """Every cell of the tutorial, of topics and of the exercises prints what stands below it.
 
-SHELL. The tutorial's `make up` is a real one, on other ports; the cells run in its directory.
+The tutorial's `make up` is a real one, on other ports; the cells run in its directory.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ def cells(text: str) -> list[Cell]:
 
 
 class Notebook:
-    """The other terminals. What its cells left running is ended by `close`."""
+    """Runs the cells as a second terminal would. `close` stops what they left running."""
 
     def __init__(self, urls: Sequence[str], directory: Path, explain: Callable[[], str]) -> None:
         self._urls = urls
@@ -107,7 +107,7 @@ class Notebook:
         return done.stdout
 
     def here(self, text: str) -> str:
-        """Put ports that are free, and this cluster's, in place of the document's."""
+        """Replace the documented ports with this cluster's ports and free ones."""
         return re.sub(r"\b(800[012]|9000)\b", lambda port: self._ports[port[1]], text)
 
     def there(self, text: str) -> str:
@@ -259,7 +259,7 @@ def test_data_loss_exercise_loses_an_acknowledged_entry(tmp_path: Path) -> None:
         timeout=CELL_WITHIN_S,
         check=True,
     )
-    assert done.stdout == output.replace("\n", "")  # answers end without one
+    assert done.stdout == output.replace("\n", "")  # responses have no final newline
 
 
 def last_id(urls: Sequence[str]) -> int:

@@ -1,7 +1,4 @@
-"""`replog up` as a person runs it: real nodes, real signals, and nothing left behind.
-
-NETWORK.
-"""
+"""`replog up` as a person runs it: real nodes, real signals, and nothing left behind."""
 
 from __future__ import annotations
 
@@ -39,7 +36,7 @@ class Up:
         return "\n".join(self.lines) + self.error_path.read_text()
 
     def complaints(self) -> list[str]:
-        """Return what it said on stderr, but for the waits that a slow machine makes long."""
+        """Return stderr without the waiting notices that a slow machine causes."""
         lines = self.error_path.read_text().splitlines()
         return [line for line in lines if not line.startswith("not ready yet: ")]
 
@@ -48,7 +45,7 @@ class Up:
         return {
             Path(arguments.partition("--data-dir ")[2].split()[0]).name: pid
             for pid, arguments in children_of(self.process.pid).items()
-            if "--data-dir " in arguments  # it may have ended just now, or not quite begun
+            if "--data-dir " in arguments  # it may have just exited or not started yet
         }
 
 

@@ -1,7 +1,4 @@
-"""When entries were stored, and who appended them, on real nodes that want tokens.
-
-NETWORK.
-"""
+"""Entry timestamps and authors on real nodes that require tokens."""
 
 from __future__ import annotations
 
@@ -76,7 +73,7 @@ def audited(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Audited]:
 
 @pytest.mark.parametrize("node", [0, 1])
 def test_entry_records_its_author_even_when_forwarded(audited: Audited, node: int) -> None:
-    """Nobody but a node is believed who says that another one was it."""
+    """Only a node token may attribute an entry to another author."""
     forged = {"Replog-By": "orders", "Replog-Passed-On": "1"} if node == 0 else {}
     last = audited.append(node, "web", {"message": "paid"}, "?topic=t", **forged)
     shown = audited.read(f"/{last}?with=all&min_id={last}")
@@ -89,7 +86,7 @@ def test_entry_records_its_author_even_when_forwarded(audited: Audited, node: in
 
 
 def test_forwarded_append_without_an_author_records_none(audited: Audited) -> None:
-    """Nodes of the version before do so."""
+    """Older nodes forward appends without an author."""
     for more, by in (({}, {}), ({"Replog-By": "a%20b"}, {"by": "a b"})):
         last = audited.append(0, "n", {"message": "x"}, **{"Replog-Passed-On": "1", **more})
         shown = audited.read(f"/{last}?with=by&min_id={last}")

@@ -1,7 +1,4 @@
-"""A server that takes links as a node's HTTP server does, and answers nothing else.
-
-NETWORK.
-"""
+"""A server that accepts replication links as a node does, and serves nothing else."""
 
 from __future__ import annotations
 

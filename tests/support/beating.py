@@ -1,7 +1,4 @@
-"""Heartbeats that go on, seen from outside.
-
-NETWORK.
-"""
+"""Observes heartbeats from outside the nodes."""
 
 from __future__ import annotations
 
@@ -10,7 +7,7 @@ from tests.support.waiting import wait_until
 
 
 def wait_beats(cluster: Cluster, node: str) -> None:
-    """Return when a master was heard, and heard, by each secondary once more."""
+    """Wait until the master and each secondary have exchanged another heartbeat."""
 
     def contacts() -> list[float]:
         rows = call("GET", f"{cluster.url(node)}/health").json()["secondaries"]
@@ -22,7 +19,7 @@ def wait_beats(cluster: Cluster, node: str) -> None:
     fresh = [False] * len(longest)
 
     def are_fresh() -> bool:
-        """A time since the last contact that is shorter than before was cut by a new one."""
+        """A drop in the time since the last contact shows that a new heartbeat arrived."""
         for place, contact in enumerate(contacts()):
             fresh[place] |= contact < longest[place]
             longest[place] = max(longest[place], contact)

@@ -1,6 +1,6 @@
 """Certificates for nodes in tests, made as docs/operations/deploy.md does.
 
-SHELL. It needs openssl.
+It needs openssl.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ EC = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"]
 
 
 class Authority:
-    """Vouches for the nodes of one test; `file` is what a client trusts."""
+    """A certificate authority for one test. Clients trust `file`."""
 
     def __init__(self, directory: Path) -> None:
         directory.mkdir(exist_ok=True)
@@ -32,7 +32,7 @@ class Authority:
         subprocess.run(command, cwd=self.directory, check=True, capture_output=True)
 
     def certify(self, name: str, *, days: int = 30) -> None:
-        """Make `cert.pem` and `key.pem` of a node that is known by `name`; -1 day is expired."""
+        """Create `cert.pem` and `key.pem` for `name`. A validity of -1 days is already expired."""
         names = ["-subj", "/CN=node", "-addext", f"subjectAltName={name}"]
         self._openssl("req", *EC, *names, "-keyout", "key.pem", "-out", "node.csr")
         by = ["-CA", "ca.pem", "-CAkey", "ca.key", "-days", str(days), "-copy_extensions", "copy"]
@@ -40,7 +40,7 @@ class Authority:
 
     @property
     def options(self) -> list[str]:
-        """What a node is started with to show that certificate."""
+        """The `serve` options that use this certificate."""
         return [f"--tls-{name}={self.directory / name}.pem" for name in ("cert", "key")]
 
 
@@ -54,9 +54,7 @@ class EncryptedCluster(LocalCluster):
             word.replace("http:", "https:") for word in self._options["master"]
         ]
         self._context = ssl.create_default_context(cafile=authority.file)
-        self._context.verify_flags |= (
-            ssl.VERIFY_X509_STRICT
-        )  # as Python 3.13 and newer by themselves
+        self._context.verify_flags |= ssl.VERIFY_X509_STRICT  # the default from Python 3.13
 
     @property
     def pids(self) -> list[int]:

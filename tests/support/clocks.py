@@ -1,7 +1,4 @@
-"""Clocks of nodes that are set while they run: libfaketime, between a process and its C library.
-
-SHELL.
-"""
+"""Adjusts the clocks of running nodes with libfaketime."""
 
 from __future__ import annotations
 
@@ -33,12 +30,12 @@ class NodeClock:
             "FAKETIME_TIMESTAMP_FILE": str(self._path),
             "FAKETIME_NO_CACHE": "1",
             "FAKETIME_DONT_FAKE_MONOTONIC": "1",
-            # Of what glibc before 2.30 got wrong; with a newer one waiting threads spin (20-fold).
+            # This workaround for glibc before 2.30 makes waiting threads spin on newer versions.
             "FAKETIME_FORCE_MONOTONIC_FIX": "0",
         }
 
     def set(self, ahead_s: float, *, rate: float = 1.0) -> None:
-        """Let the wall clock be so far ahead from now on, and go `rate` times as fast."""
+        """Set the wall clock's offset, and make it run `rate` times as fast."""
         new = self._path.with_suffix(".new")
         new.write_text(f"{ahead_s:+f} x{rate:g}\n")
         os.replace(new, self._path)

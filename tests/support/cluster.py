@@ -1,6 +1,6 @@
 """A master and its secondaries as real `replog serve` processes on free loopback ports.
 
-SHELL. Tests own what they start: everything is ended, with `kill -9` if need be, by `close`.
+Tests own what they start: everything is ended, with `kill -9` if need be, by `close`.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ UNUSED_TLS = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 
 
 class Cluster(Protocol):
-    """What a story needs of a cluster, whether of processes or of containers."""
+    """The interface that scenarios need from a cluster of processes or containers."""
 
     nodes: tuple[str, ...]
     """The master first."""
@@ -55,11 +55,11 @@ class Cluster(Protocol):
         """Give each node's data directory, or a copy of it."""
 
     def explain(self) -> str:
-        """Return what a person needs to see when a wait failed: the ends of the nodes' logs."""
+        """Return the last log lines of each node, for the message of a failed wait."""
 
 
 def resident_bytes(status: str) -> int:
-    """Return the resident memory that the text of Linux's /proc/PID/status tells."""
+    """Return the resident memory from the text of /proc/PID/status."""
     [kib] = [line.split()[1] for line in status.splitlines() if line.startswith("VmRSS:")]
     return 1024 * int(kib)
 
@@ -167,7 +167,7 @@ class Node:
         return self.log_path.read_text(errors="replace") if self.log_path.exists() else ""
 
     def memory_bytes(self) -> int:
-        """Return the resident memory. Linux need not have `ps`, macOS has it."""
+        """Return the resident memory. Linux may lack `ps`, but macOS has it."""
         status = Path(f"/proc/{self.pid}/status")
         if status.exists():
             return resident_bytes(status.read_text())
@@ -254,7 +254,7 @@ class ProcessCluster:
                     node.process.kill()
                 node.process.wait()
 
-    # --- what every story uses --------------------------------------------------------------
+    # --- the Cluster interface --------------------------------------------------------------
 
     def url(self, node: str) -> str:
         return self.node[node].url
@@ -302,7 +302,7 @@ class ProcessCluster:
         return self
 
     def wait_voting(self, *nodes: str) -> None:
-        """Return when these nodes vote, all by default: until then secondaries take no appends."""
+        """Wait until these nodes (default: all) vote. Until then secondaries refuse appends."""
         for node in nodes or self.nodes:
             health = f"{self.url(node)}/health"
             wait_until(
@@ -347,7 +347,7 @@ def _hashes(directory: Path) -> dict[str, str]:
 
 
 def wait_live(cluster: Cluster, node: str) -> None:
-    """Return when the node answers `GET /livez`: it serves, whoever else is there."""
+    """Wait until the node responds to `GET /livez`, regardless of the other nodes."""
     wait_until(
         lambda: answers(f"{cluster.url(node)}/livez"), f"{node} answers", explain=cluster.explain
     )

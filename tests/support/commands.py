@@ -1,7 +1,4 @@
-"""Commands of `replog` that go on while a test does something else.
-
-SHELL.
-"""
+"""Commands of `replog` that go on while a test does something else."""
 
 from __future__ import annotations
 
@@ -21,9 +18,9 @@ main()
 
 
 def interruptible(*arguments: str) -> list[str]:
-    """Return the command `replog ARGUMENTS` that Ctrl-C reaches.
+    """Return a command line for `replog ARGUMENTS` that responds to Ctrl-C.
 
-    Also where the tests run in the background of a shell, which has its children ignore it.
+    This also works when the tests run as a background job, whose children ignore SIGINT.
     """
     return [sys.executable, "-c", _INTERRUPTIBLE, *arguments]
 

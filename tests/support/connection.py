@@ -1,6 +1,6 @@
 """An HTTP client that is cheap enough to share two cores with three nodes.
 
-NETWORK. Raw asyncio protocols with ready-made HTTP/1.1 requests and just enough parsing of the
+Raw asyncio protocols with ready-made HTTP/1.1 requests and just enough parsing of the
 answers: one request at a time on each kept-alive connection.
 """
 
@@ -53,7 +53,7 @@ class Connection(asyncio.Protocol):
         self.ended: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast(asyncio.Transport, transport)  # uvloop's is none by its class
+        self._transport = cast(asyncio.Transport, transport)  # uvloop's transport is not a subclass
         self._send()
 
     def connection_lost(self, exc: Exception | None) -> None:

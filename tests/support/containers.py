@@ -1,6 +1,6 @@
 """A `Cluster` of containers: compose.yaml as it stands, under a project name of its own.
 
-SHELL. Ports are free ones, volumes are the project's own, and `close` removes all of it.
+Ports are free ones, volumes are the project's own, and `close` removes all of it.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ def compose_commands() -> tuple[tuple[str, ...], ...]:
 
 @cache
 def why_not() -> str | None:
-    """Return why no container can be started here, None where one can."""
+    """Return why containers cannot be started here, or None if they can."""
     if not _answers("docker", "info"):
         return "no Docker engine answers `docker info`"
     if not compose_commands():
@@ -69,7 +69,7 @@ def built_image(directory: Path) -> Iterator[str]:
     try:
         yield cluster.image
     finally:
-        with suppress(AssertionError):  # the engine may not know the ID any more that it looked up
+        with suppress(AssertionError):  # the engine may have dropped the image ID already
             docker("rmi", "--force", cluster.image)
         assert not docker("images", "--quiet", cluster.image), "the image is taken away"
 
@@ -127,7 +127,7 @@ class ComposeCluster:
         filters = [f"--filter=label=com.docker.compose.{k}={v}" for k, v in labels.items()]
         return docker("ps", "--all", "--quiet", *filters)
 
-    # --- what every story uses --------------------------------------------------------------
+    # --- the Cluster interface --------------------------------------------------------------
 
     def url(self, node: str) -> str:
         return f"http://127.0.0.1:{self.ports[node]}"

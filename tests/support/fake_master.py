@@ -1,7 +1,4 @@
-"""A master by hand: says to a secondary's endpoint exactly what a test wants said.
-
-NETWORK.
-"""
+"""A scripted master that sends exactly what a test specifies to a secondary."""
 
 from __future__ import annotations
 
@@ -100,7 +97,7 @@ class FakeMaster:
         log_id: str = LOG,
         members: tuple[str, ...] = ("http://127.0.0.1:1",),
     ) -> LogReport:
-        """Say who reigns, and return what the secondary reports."""
+        """Send the welcome, and return the secondary's report."""
         url = "http://127.0.0.1:1"
         await self.send(Welcome(LogId(log_id), NodeId(node_id), Epoch(epoch), url, members))
         self.report = await self.expect(LogReport)
@@ -119,20 +116,20 @@ class FakeMaster:
         await self._connection.send(frame)
 
     async def expect(self, kind: type[T]) -> T:
-        """Return the next message but heartbeats; it must be of this kind."""
+        """Return the next message other than a heartbeat. It must be of this kind."""
         message = await _next(self._connection, self._codec)
         assert isinstance(message, kind), message
         return message
 
     async def acknowledged(self, head: Head) -> None:
-        """Return when exactly this head is acknowledged."""
+        """Wait until exactly this head is acknowledged."""
         acknowledgement = await self.expect(Acknowledgement)
         assert acknowledgement.head == head, acknowledgement
 
     async def closed(self) -> str:
-        """Return why the secondary ended the link.
+        """Return why the secondary closed the link.
 
-        Before that it may say that what came is not good (R5), and nothing else.
+        The only message allowed before the close is the rejection of invalid data (R5).
         """
         try:
             message = await _next(self._connection, self._codec)
@@ -149,5 +146,5 @@ async def _next(connection: Connection, codec: wire.Codec) -> Message:
             message = codec.decode(await connection.receive())
             if not isinstance(message, Heartbeat):
                 return message
-            # A master that says nothing for 5 s is no master (R11), however slow the machine.
+            # A secondary drops a master that is silent for 5 s (R11), even on a slow machine.
             await connection.send(codec.encode(Heartbeat(message.epoch)))

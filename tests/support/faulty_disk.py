@@ -1,7 +1,4 @@
-"""The real disk, but for what a test lets fail.
-
-DISK.
-"""
+"""The real filesystem with injectable faults."""
 
 from __future__ import annotations
 
@@ -49,14 +46,14 @@ class FaultyFile:
 
 
 class FaultyFilesystem(PosixFilesystem):
-    """The real disk; segment files fail when the test says so.
+    """The real filesystem, with faults that the test switches on.
 
     Attributes:
-        refuses: parts of paths of files that cannot be made.
-        refusal: why: there is no space, if nothing else is said.
-        opens_none: no segment can be opened for reading: the process has too many files open.
-        hangs_at: "write", "sync" or "open": such calls do not return before this is "" again.
-        is_hanging: one does not.
+        refuses: Path fragments of files that cannot be created.
+        refusal: The errno of that failure. The default is ENOSPC.
+        opens_none: Opening a segment for reading fails with too many open files.
+        hangs_at: "write", "sync" or "open". Such calls block until this is reset to "".
+        is_hanging: A call is currently blocked.
     """
 
     def __init__(self) -> None:

@@ -1,7 +1,4 @@
-"""One who follows a node's log over a bare socket: bytes as they come, cut into events.
-
-NETWORK.
-"""
+"""A raw-socket subscriber that parses a node's stream into events."""
 
 from __future__ import annotations
 
@@ -192,21 +189,21 @@ class Stream:
 
 
 def opened(connect: Callable[[], Stream]) -> Stream:
-    """Return a stream that is known to follow: its first bytes came."""
+    """Return a stream after its first bytes have arrived."""
     stream = connect()
     assert stream.event().kind == "retry"
     return stream
 
 
 class Following:
-    """Follows a node in a thread of its own, from the first entry on, as a browser would.
+    """Follows a node from the first entry in a thread, as a browser would.
 
-    Where the stream ends or breaks, it connects again with the last id that it had.
+    When the stream ends or breaks, it reconnects with the last id that it received.
 
     Attributes:
-        entries: id and message of all that came, in the order in which it came.
-        byes: reasons that the node gave.
-        connections: how often the node answered with a stream.
+        entries: The id and message of each entry, in arrival order.
+        byes: The reasons in the node's bye events.
+        connections: The number of streams that the node opened.
     """
 
     def __init__(self, port: int) -> None:

@@ -1,7 +1,7 @@
-"""Format 1 written a second time, by the words of docs/internals/storage-format.md alone.
+"""An independent writer of format 1, based only on docs/internals/storage-format.md.
 
-PURE. It shares nothing with `replog.storage`, and makes wrong bytes with right hashes as
-willingly as right ones: that is how each check of a receiver is tried on its own.
+It shares no code with `replog.storage`. It can produce invalid bytes with valid hashes, so that
+each check of a receiver can be tested in isolation.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ NOON = "2026-11-22T12:00:00.000Z"
 
 @dataclass(frozen=True, slots=True)
 class Made:
-    """Bytes of one batch, and the hash that they have (whatever their trailer says)."""
+    """The bytes of one batch and their actual hash, regardless of the trailer."""
 
     payload: bytes
     hash: bytes

@@ -1,6 +1,6 @@
 """`replog` in the network namespace that the environment names.
 
-SHELL. Run in place of `replog` by `tests.support.namespaces`; Linux, as root.
+Run in place of `replog` by `tests.support.namespaces`; Linux, as root.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""A program that has all of a node in memory, and forks one whenever it is asked to.
+"""A process that imports the server once and forks a node on each request.
 
-SHELL. Started by `tests.support.launching`. A line of JSON asks for a node and is answered by
+Started by `tests.support.launching`. A line of JSON asks for a node and is answered by
 `{"started": PID}`; `{"ended": PID, "status": N}` follows in time, N as in `Popen.returncode`.
 A node is a process of its own that runs `replog serve` from its command line to its end. It is
 only spared importing, which is four fifths of the processor time of a start. Other programs of
@@ -27,15 +27,15 @@ import replog.client.clients  # noqa: F401 - for nodes, and commands that talk t
 
 
 class Wish(TypedDict):
-    """The node that is asked for.
+    """A request to start a process.
 
     Attributes:
-        program: the module whose `main` it runs.
-        arguments: of `replog`, where that is the program; the first one is "serve".
-        environment: all of it.
-        output: the file that what it prints is added to.
-        errors: the same of what it prints on stderr.
-        given: the file that is its stdin.
+        program: The module whose `main` is run.
+        arguments: The command line. For a node, the first argument is "serve".
+        environment: The complete environment.
+        output: The file to which stdout is appended.
+        errors: The file to which stderr is appended.
+        given: The file used as stdin.
     """
 
     program: str
@@ -47,7 +47,7 @@ class Wish(TypedDict):
 
 
 class Launcher:
-    """Forks nodes and tells their ends; kills those that outlive whoever asked for them."""
+    """Forks nodes, reports their exits, and kills those that outlive the requester."""
 
     def __init__(self, asker: socket.socket) -> None:
         self._asker = asker
@@ -56,10 +56,10 @@ class Launcher:
         self._running: set[int] = set()
 
     def run(self) -> Wish | None:
-        """Return in each forked process what it is to be; here None, when nobody asks any more."""
+        """Return the request in each forked child, and None in the launcher when requests end."""
         for end in (self._woken, self._wake):
             end.setblocking(False)
-        signal.signal(signal.SIGINT, signal.SIG_IGN)  # whoever asks ends what it asked for
+        signal.signal(signal.SIGINT, signal.SIG_IGN)  # the requester stops its own processes
         signal.signal(signal.SIGCHLD, lambda *_: None)
         signal.set_wakeup_fd(self._wake.fileno(), warn_on_full_buffer=False)
         with selectors.DefaultSelector() as selector:
@@ -80,7 +80,7 @@ class Launcher:
                         return wish
 
     def close(self) -> None:
-        """Let go, in a forked process, of what is between the launcher and its asker."""
+        """Close the launcher's channel to the requester in a forked child."""
         for each in (self._wishes, self._asker, self._woken, self._wake):
             each.close()
 
@@ -110,7 +110,7 @@ class Launcher:
 
 
 def become(wish: Wish) -> None:
-    """Be in this process as if a shell had started the program with what is wished for."""
+    """Run the requested program in this process as if a shell had started it."""
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     signal.signal(signal.SIGINT, signal.default_int_handler)
     signal.signal(signal.SIGHUP, signal.SIG_DFL)  # the tests may run under nohup

@@ -1,6 +1,6 @@
 """Starts nodes as processes: forked from one that has imported everything, where that works.
 
-SHELL. `launch` is `subprocess.Popen` of `replog ARGUMENTS`, as far as tests use one. Where a test
+`launch` is `subprocess.Popen` of `replog ARGUMENTS`, as far as tests use one. Where a test
 is about the start itself, it starts `replog` by `subprocess`.
 """
 
@@ -63,13 +63,13 @@ def launch(
     imports: bool = False,
     program: str = REPLOG,
 ) -> Process:
-    """Start `replog ARGUMENTS`; what it prints is added to `output`.
+    """Start `replog ARGUMENTS` and append its output to `output`.
 
     Args:
-        errors: what it prints on stderr is added to this file instead.
-        given: the file that is its stdin.
-        imports: it is to import everything itself, as what a shell starts does.
-        program: a module with a `main` to run in place of `replog`'s.
+        errors: A separate file for stderr.
+        given: The file used as stdin.
+        imports: Start a new interpreter that does its own imports, instead of forking.
+        program: A module whose `main` runs in place of `replog`.
     """
     if CAN_FORK and not imports:
         from_start = {name: environment[name] for name in FROM_START if name in environment}
@@ -93,14 +93,14 @@ def launch(
 
 @cache
 def _launcher(environment: tuple[tuple[str, str], ...]) -> _Launcher:
-    """Return the one of this process for nodes that have `environment`; it ends with it."""
+    """Return this process's launcher for `environment`. It exits with this process."""
     launcher = _Launcher(dict(environment))
     atexit.register(launcher.close)
     return launcher
 
 
 class _Launcher:
-    """The asking end of `tests.support.launcher`."""
+    """The client side of `tests.support.launcher`."""
 
     def __init__(self, environment: Mapping[str, str]) -> None:
         self._socket, theirs = socket.socketpair()
@@ -142,11 +142,11 @@ class _Launcher:
         self._socket.sendall(json.dumps(wish).encode() + b"\n")
         while (pid := self._hear()) is None:
             pass
-        self._statuses.pop(pid, None)  # of an earlier process, where the kernel gave its id again
+        self._statuses.pop(pid, None)  # the kernel may have reused the pid
         return _Forked(pid, self)
 
     def status(self, pid: int, *, timeout_s: float | None) -> int | None:
-        """Return the exit status of a node, None where it runs on for `timeout_s`."""
+        """Return a node's exit status, or None if it is still running after `timeout_s`."""
         end = None if timeout_s is None else time.monotonic() + timeout_s
         while pid not in self._statuses:
             left = None if end is None else max(0.0, end - time.monotonic())
@@ -156,7 +156,7 @@ class _Launcher:
         return self._statuses[pid]
 
     def _hear(self) -> int | None:
-        """Take in one piece of news; return the process where one was started."""
+        """Handle one message from the launcher, and return the process if one was started."""
         line = self._news.readline()
         assert line, "the launcher of nodes has died; what it printed stands above"
         news: dict[str, int] = json.loads(line)

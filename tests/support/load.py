@@ -1,6 +1,6 @@
-"""Many clients that append at once, and what each of them was told.
+"""Many concurrent appending clients, and the responses that they received.
 
-NETWORK. The event loop of each load runs in a thread of its own.
+The event loop of each load runs in a thread of its own.
 """
 
 from __future__ import annotations
@@ -30,11 +30,11 @@ class Acknowledged:
 class Load:
     """Appends `prefix-0`, `prefix-1`, … over `clients` connections until stopped.
 
-    A client whose connection breaks stays away; the load ends when all are away, when
-    `total` messages were sent and answered, or at `stop`.
+    A client does not reconnect. The load ends when all connections are broken, when `total`
+    messages have been answered, or at `stop`.
 
     Args:
-        batch: messages a request; `total` is a multiple of it.
+        batch: Messages per request. `total` must be a multiple of it.
     """
 
     def __init__(

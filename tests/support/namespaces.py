@@ -1,7 +1,7 @@
-"""Hosts of their own for nodes: network namespaces on one switch, whose packets can be dropped.
+"""A network namespace for each node, joined by a bridge that can drop packets.
 
-NETWORK. Linux, as root; nothing but `ip` and `bridge` of iproute2. What is dropped is dropped
-without a word, and the kernels of both ends do what they do: send again, back off, give up.
+This needs Linux, root, and `ip` and `bridge` from iproute2. Packets are dropped silently, so
+both kernels retransmit, back off and time out as they would on a real network.
 """
 
 from __future__ import annotations
@@ -87,10 +87,10 @@ class Network:
             subprocess.run(["ip", "netns", "delete", host], capture_output=True, check=False)
         subprocess.run(["ip", "link", "delete", self._switch], capture_output=True, check=False)
 
-    # --- what may happen -------------------------------------------------------------------
+    # --- faults ----------------------------------------------------------------------------
 
     def part(self, *nodes: str) -> None:
-        """Drop what these send each other; everybody else still reaches them."""
+        """Drop the packets between these nodes. All other nodes still reach them."""
         for node in nodes:
             self._isolate(node, "on")
 
@@ -99,7 +99,7 @@ class Network:
         self._on_switch("link", "set", self._port(node), "nomaster")
 
     def misdirect(self, sender: str, receiver: str) -> None:
-        """Drop what the one sends the other, and let pass what comes the other way."""
+        """Drop packets in one direction between two nodes."""
         nobody = "02:00:00:00:00:99"
         where = ("dev", "eth0", "nud", "permanent")
         host = self._host(sender)

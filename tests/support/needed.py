@@ -1,7 +1,4 @@
-"""What a test needs of the machine, and what becomes of the test without it.
-
-SHELL.
-"""
+"""Skips a test when the machine lacks something that it needs."""
 
 from __future__ import annotations
 

@@ -1,7 +1,4 @@
-"""What a harness needs of the machine, and how one learns that it is missing.
-
-SHELL.
-"""
+"""The requirements of a harness, and checks for whether the machine meets them."""
 
 from __future__ import annotations
 
@@ -18,7 +15,7 @@ from tests.support.clocks import library
 
 @dataclass(frozen=True, slots=True)
 class Need:
-    """`lacks` returns why it cannot be had here, or None."""
+    """A requirement. `lacks` returns why it is not met, or None."""
 
     name: str
     lacks: Callable[[], str | None]
@@ -71,5 +68,5 @@ FAKETIME = Need("libfaketime", _lacks_faketime)
 
 
 def lacking(needs: tuple[Need, ...]) -> str | None:
-    """Return why the first need that is not met is not, or None."""
+    """Return the reason for the first unmet requirement, or None."""
     return next((reason for need in needs if (reason := need.lacks()) is not None), None)

@@ -1,7 +1,7 @@
-"""A network between nodes that can hold, lose, delay, corrupt and cut what passes.
+"""Proxies between nodes that can hold, drop, delay, corrupt and cut traffic.
 
-NETWORK. One thread with an event loop of its own serves all proxies. Whoever calls waits until
-what was asked for holds.
+One thread with its own event loop serves all proxies. Each call returns once the change has
+taken effect.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ class Passage:
         self._open = 0
 
     def hold(self) -> None:
-        """Keep what the dialler sends from now on, and show the listener nothing of its end."""
+        """Buffer what the dialler sends from now on, and hide its disconnect from the listener."""
         self._proxy.do(lambda: setattr(self.onward, "is_held", True))
 
     def release(self) -> None:
@@ -61,7 +61,7 @@ class Passage:
     # --- on the loop of the network -------------------------------------------------------
 
     def flush(self) -> None:
-        """Let pass what may pass now; the listener is dialled when the first byte may."""
+        """Forward the bytes that may pass. The first byte opens the connection to the listener."""
         onward = self.onward
         may_dial = not onward.is_held and not onward.way.is_held and not onward.is_dead
         if onward.sink is None and self._dialling is None and may_dial:
@@ -77,7 +77,7 @@ class Passage:
             self.cut()
 
     def opened(self, transport: asyncio.Transport) -> bool:
-        """One end is connected: return whether it may stay so, it is reset if not."""
+        """Handle a connected end. Return whether it may stay open, and reset it otherwise."""
         self._open += 1
         if self._is_cut:
             reset(transport)
@@ -143,7 +143,7 @@ class _Dialler(_End):
         if self._proxy.refuses_new:
             self._passage.cut()
         else:
-            self._passage.onward.is_dead = self._proxy.onward.is_lost  # its first packet was
+            self._passage.onward.is_dead = self._proxy.onward.is_lost  # its first packet was lost
             self._proxy.passages.append(self._passage)
             self._proxy.passages_open.add(self._passage)
         super().connection_made(transport)
@@ -189,7 +189,7 @@ class Proxy:
         return self._network.do(act)
 
     def change(self, change: Callable[[Proxy], object]) -> None:
-        """Let `change` set what happens from now on, all at once."""
+        """Apply `change` atomically to the proxy's settings."""
 
         def act() -> None:
             change(self)
@@ -209,7 +209,7 @@ class Proxy:
         self.do(act)
 
     def hold(self, *, onward: bool = True, back: bool = True) -> None:
-        """Let nothing pass, as packets that are lost and sent again: a partition."""
+        """Hold all traffic without losing it, like a partition with TCP retransmission."""
 
         def act() -> None:
             self.onward.is_held, self.back.is_held = onward, back
@@ -218,10 +218,10 @@ class Proxy:
         self.do(act)
 
     def lose(self, *, onward: bool = True, back: bool = True, new: bool = True) -> None:
-        """Let bytes vanish while connections stay, which are dead for ever: a black hole.
+        """Drop all bytes but keep the connections open and permanently dead (a black hole).
 
         Args:
-            new: new connections are taken and hear nothing; else they pass.
+            new: Also drop the traffic of new connections. Otherwise they work normally.
         """
 
         def act() -> None:
@@ -233,7 +233,7 @@ class Proxy:
         self.do(act)
 
     def cut(self) -> None:
-        """Reset every connection; new ones are taken unless `refuse` was said."""
+        """Reset every connection. New ones are accepted unless `refuse` was called."""
         self.do(self._cut)
 
     def refuse(self) -> None:
@@ -256,7 +256,7 @@ class Proxy:
     async def close(self) -> None:
         assert self._server is not None
         self._server.close()
-        self.refuses_new = True  # what was accepted this moment
+        self.refuses_new = True  # also covers a connection that was just accepted
         self._cut()
 
 

@@ -1,6 +1,6 @@
 """Whole nodes in one process, over real links on loopback and real directories.
 
-SHELL. `Nodes` starts them on the running event loop and ends them with the test.
+`Nodes` starts them on the running event loop and ends them with the test.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from tests.support.waiting import DEADLINE_S
 async def until(
     condition: Callable[[], bool], what: str, explain: Callable[[], object] = str
 ) -> None:
-    """Return when `condition` holds; AssertionError, with what `explain` says, if it never does."""
+    """Wait until `condition` holds, or raise AssertionError with the output of `explain`."""
     end = time.monotonic() + DEADLINE_S
     while not condition():
         if time.monotonic() > end:
@@ -70,7 +70,7 @@ class RunningNode:
         return outcome
 
     async def stored_on_some(self, text: str, *, nodes: int) -> Pending:
-        """Append what `nodes` of more can store; return what a retry that does not wait is told."""
+        """Store an entry on only `nodes` nodes, and return the outcome of an immediate retry."""
         message, keys = (encode_message(text),), (text,)
         first = self.node.append(message, concern=nodes, timeout_s=None, keys=keys)
         assert isinstance(await asyncio.wait_for(first, DEADLINE_S), Stored)
@@ -100,14 +100,14 @@ class RunningNode:
         return [secondary.link for secondary in self.node.health().secondaries]
 
     async def linked(self) -> None:
-        """Return when every secondary of this master streams."""
+        """Wait until every secondary of this master is streaming."""
         await until(
             lambda: set(self.link_states()) <= {"streaming"},
             f"all links stream, not {self.link_states()}",
         )
 
     async def linked_some(self, count: int) -> None:
-        """Return when `count` secondaries of this master stream."""
+        """Wait until `count` secondaries of this master are streaming."""
         await until(lambda: self.link_states().count("streaming") >= count, f"{count} stream")
 
     async def ready(self) -> None:
@@ -135,7 +135,8 @@ class Nodes:
         """Return the port of a node, the same one at every start."""
         while name not in self._ports:
             [port] = free_ports(1)
-            if port not in self._ports.values():  # that of a node which does not run yet
+            # it may be reserved for a node that has not started
+            if port not in self._ports.values():
                 self._ports[name] = port
         return self._ports[name]
 

@@ -1,6 +1,6 @@
-"""`replog` with changes from within that nothing from outside can make: see `patches`.
+"""`replog` with internal changes that cannot be made from outside. See `patches`.
 
-SHELL. Started by `tests.support.launching` in place of `replog`.
+Started by `tests.support.launching` in place of `replog`.
 """
 
 from __future__ import annotations

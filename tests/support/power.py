@@ -1,6 +1,6 @@
 """Disks whose power can be cut: what was not made durable is gone, as in a power failure.
 
-DISK. Needs root on Linux. SIGKILL never does this: what a process wrote stays in the kernel's
+Needs root on Linux. SIGKILL never does this: what a process wrote stays in the kernel's
 memory. Here each disk is an ext4 that can be shut down without its journal's last words
 (EXT4_IOC_SHUTDOWN), and the device under it is a file on another ext4, whose memory plays the
 cache that a drive has: it can be lost as well.
@@ -78,7 +78,7 @@ class PowerDisk:
                     _run("umount", "--lazy", mount)
 
     def write_back(self, random: Random) -> None:
-        """Let the kernel write some pages that wait for it, as it may at any moment."""
+        """Make the kernel write some dirty pages, as it may at any time."""
         files = [self._device, *sorted(self.directory.glob("segments/*")), self.directory / "marks"]
         for path in files:
             if not path.exists() or random.random() < 0.5:
@@ -90,23 +90,22 @@ class PowerDisk:
                     _write_back(file.fileno(), first * PAGE_BYTES, PAGE_BYTES)
 
     def give(self, path: Path) -> None:
-        """Return once the drive was given all of a file, without being told to flush."""
+        """Write a whole file to the drive's cache without flushing it."""
         with path.open("rb") as file:
             _write_back(file.fileno(), 0, 0)
 
     def cut(self, what: Cut) -> None:
-        """Cut the power now: from here on every write and sync fails.
+        """Cut the power, so that every later write and sync fails.
 
-        Whoever uses the disk is to be frozen before (`freeze`): a sync that the cut overtakes
-        may be told that all is well, as it was several times (Linux 6.18), which nobody could
-        pass on in a real power failure.
+        Call `freeze` on the disk's users first. Otherwise a concurrent sync may report success
+        (seen on Linux 6.18), which no process could act on in a real power failure.
         """
         if what == "drive":
             _shut_down(self._cells)
         _shut_down(self.directory)
 
     def restore(self) -> None:
-        """Mount again what was cut, when no process has a file of it open."""
+        """Remount the disk after a cut, once no process has a file open on it."""
         _unmount(self.directory)
         _unmount(self._cells)
         # A mount namespace that is made meanwhile, as that of a container, keeps the filesystem
@@ -172,7 +171,7 @@ def _mount(options: str, source: Path, target: Path) -> None:
 
 
 def _unmount(target: Path) -> None:
-    """Unmount. The kernel gives a file that was open back a moment after its process."""
+    """Unmount. The kernel releases an open file shortly after its process exits."""
     _run_until_done("umount", target)
 
 

@@ -1,6 +1,6 @@
-"""One receiver in the middle of a segment, and the batch that should reach it next.
+"""A receiver in the middle of a segment, and the batch that it expects next.
 
-PURE. What tests of single checks change, one thing at a time; every hash is right.
+Tests change one field at a time to exercise a single check. All hashes stay valid.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from tests.support.format1 import NOON
 LOG = LogId("log-1")
 AFTER = Head(Epoch(5), EntryId(9), b"\x11" * 32)
 
-# What makes the exact path of the checks look at a trailer that the quick one leaves alone.
+# An unknown trailer field forces the full parser instead of the fast path.
 PATHS = pytest.mark.parametrize("unknown", ["", ',"x":1'], ids=["plain", "unusual"])
 
 
@@ -29,7 +29,7 @@ def verify_run(payload: bytes, **given: object) -> Run:
 
 
 def verify(payload: bytes, *, strict: bool = False, starts_segment: bool | None = False) -> Run:
-    """As what follows on `AFTER` in the middle of a segment, on the same day."""
+    """Verify bytes as the continuation of `AFTER` within a segment, on the same day."""
     return verify_run(
         payload,
         after=AFTER,
@@ -50,7 +50,7 @@ def batch(
     time: str = NOON,
     rest: str = "",
 ) -> bytes:
-    """A batch of the entries 10 and 11 that follows on `AFTER`, but for what is said."""
+    """Return a batch of entries 10 and 11 that follows `AFTER`, with the given overrides."""
     made = format1.batch(
         format1.entries(10, "a", "b") if lines is None else lines,
         first=first,

@@ -1,6 +1,6 @@
 """Nodes that reach each other through proxies of their own, so that one of them can be cut off.
 
-NETWORK. `python -m tests.support.routed` is `replog` whose connections to other nodes' ports lead
+`python -m tests.support.routed` is `replog` whose connections to other nodes' ports lead
 to the proxies that the environment names. Clients reach every node as ever.
 """
 

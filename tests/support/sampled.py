@@ -1,7 +1,4 @@
-"""Some of many places to try.
-
-PURE.
-"""
+"""Deterministic sampling of test positions."""
 
 from __future__ import annotations
 

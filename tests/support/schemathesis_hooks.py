@@ -24,9 +24,9 @@ class Case(Protocol):
 
 @schemathesis.hook
 def before_call(context: schemathesis.HookContext, case: Case, kwargs: dict[str, object]) -> None:
-    """Wait briefly for what never comes, in numbers without an exponent.
+    """Shorten waits, and write their numbers without an exponent.
 
-    Only what is a fit value is changed, and to another one: what is to be refused stays.
+    Only valid values are replaced, and by valid ones, so invalid requests stay invalid.
     """
     query = case.query
     if query is None:

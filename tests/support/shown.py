@@ -1,7 +1,4 @@
-"""Whether a program said what a document shows.
-
-PURE.
-"""
+"""Compares a program's output with the output in a document."""
 
 from __future__ import annotations
 
@@ -17,7 +14,7 @@ _VARYING = (
 
 
 def is_as_shown(said: str, shown: str) -> bool:
-    """Return whether `said` is `shown`, but for what varies and for white space."""
+    """Return whether `said` matches `shown`, ignoring variable parts and whitespace."""
     pattern = ""
     place = 0
     text = shown.strip()

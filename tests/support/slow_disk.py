@@ -1,6 +1,6 @@
 """A disk whose syncs take seconds, under a node that runs.
 
-SHELL. The node sleeps before it syncs, on the thread that does: see `patches/slow_sync.py`.
+The node sleeps before it syncs, on the thread that does: see `patches/slow_sync.py`.
 """
 
 from __future__ import annotations
@@ -12,20 +12,20 @@ from tests.support.patched import patch
 
 
 class SlowDisk:
-    """Says how long the syncs of one node take; as long as they take, until it says so."""
+    """Controls the sync duration of one node. Syncs are not slowed until requested."""
 
     def __init__(self, node: Node, directory: Path, *patches: str) -> None:
-        """Give it to a node that does not run yet, and may have other patches.
+        """Attach to a node that has not started. The node may have other patches.
 
         Args:
-            directory: is made, and holds what is said between the two.
+            directory: Created to hold the control files.
         """
         directory.mkdir(parents=True)
         self._directory = directory
         patch(node, "slow_sync", *patches, SLOW_DISK=str(directory))
 
     def take(self, seconds: float, *, part: float = 1.0) -> None:
-        """Let `part` of the syncs from now on take so long, drawn at random."""
+        """Slow down a random fraction `part` of the syncs to this duration."""
         self._put("plan", f"{seconds} {part}")
 
     def hold(self) -> None:
@@ -37,13 +37,13 @@ class SlowDisk:
 
     @property
     def is_inside(self) -> bool:
-        """Whether a sync has begun to be slow and has not ended."""
+        """Whether a slowed sync is in progress."""
         noted = self._noted()
         return noted.count("begins") > noted.count("ends")
 
     @property
     def begun(self) -> int:
-        """How many syncs began to be slow so far."""
+        """The number of slowed syncs that have started."""
         return self._noted().count("begins")
 
     @property

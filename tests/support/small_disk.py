@@ -1,6 +1,6 @@
-"""A disk that runs full: a small tmpfs, which the kernel answers for with ENOSPC.
+"""A small tmpfs that fills up and returns ENOSPC.
 
-DISK. Needs root on Linux. Space goes by pages, so that a write may find room for its beginning.
+This needs root on Linux. Space is allocated in pages, so a write may partly succeed.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from pathlib import Path
 
 @contextmanager
 def taking_all() -> Iterator[None]:
-    """Take it as well where there is no space left."""
+    """Ignore the error when no space is left."""
     try:
         yield
     except OSError as error:
@@ -24,7 +24,7 @@ def taking_all() -> Iterator[None]:
 
 
 class SmallDisk:
-    """One that is mounted, and is filled up by files beside those of the node."""
+    """A mounted disk that is filled with files next to the node's own."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -56,7 +56,7 @@ class SmallDisk:
                 number += 1
 
     def free(self) -> None:
-        """Give back what the two took."""
+        """Remove the files created by `fill` and `fill_names`."""
         self._ballast.unlink(missing_ok=True)
         for path in self._names.glob("*"):
             path.unlink()

@@ -26,8 +26,8 @@ class Append:
     texts: tuple[str, ...]
     opens_epoch: bool = False
     later_ms: int = 1
-    keys: Mapping[int, str] | None = None  # by place in the batch, from 0
-    topics: Mapping[str, tuple[int, ...]] | None = None  # their places, likewise
+    keys: Mapping[int, str] | None = None  # by index in the batch
+    topics: Mapping[str, tuple[int, ...]] | None = None  # the indexes of each topic's entries
 
 
 def make(appends: list[Append], *, seal: bool = False) -> tuple[bytes, list[Head]]:

@@ -1,7 +1,4 @@
-"""Python's own HTTP server, quiet about clients that hang up.
-
-NETWORK.
-"""
+"""Python's own HTTP server, quiet about clients that hang up."""
 
 from __future__ import annotations
 
@@ -10,7 +7,7 @@ from http.server import ThreadingHTTPServer
 
 
 class SmallServer(ThreadingHTTPServer):
-    """Its threads may outlive a test, whose client left: the next one's stderr is not theirs."""
+    """Its threads may outlive a test, so they must not write to the next test's stderr."""
 
     def handle_error(self, request: object, client_address: object) -> None:
         if not isinstance(sys.exc_info()[1], ConnectionError):

@@ -1,6 +1,6 @@
-"""What a client does with any cluster, of processes or of containers, and the acceptance test.
+"""Client scenarios and the acceptance test, for clusters of processes or containers.
 
-SHELL. Every function takes a `Cluster`; waits have deadlines, and nothing is judged by speed.
+Every function takes a `Cluster`. Waits have deadlines, and no check depends on speed.
 """
 
 from __future__ import annotations
@@ -30,9 +30,9 @@ def append(cluster: Cluster, message: str, *, w: int | str | None = None) -> int
 
 
 def append_to_some(cluster: Cluster, message: str, *, nodes: int) -> list[str]:
-    """Append at the master what `nodes` of more can store; return who does, by the answer 202.
+    """Append an entry that only `nodes` nodes can store, and return those listed in the 202.
 
-    The first try waits for them, however slow their disks are; the second one waits for nothing.
+    The first attempt waits for them, however slow their disks are. The second does not wait.
     """
     first = try_append(cluster, message, w=nodes, key=message)
     assert first.status_code == 200, f"{first.text}\n{cluster.explain()}"
@@ -107,7 +107,7 @@ def last_id(cluster: Cluster, node: str) -> int:
 
 
 def wait_equal(cluster: Cluster, *, deadline_s: float = DEADLINE_S) -> None:
-    """Return when every node shows as much as the master."""
+    """Wait until every node shows as many entries as the master."""
 
     def is_equal() -> bool:
         shown = [last_id(cluster, node) for node in cluster.nodes]
@@ -117,7 +117,7 @@ def wait_equal(cluster: Cluster, *, deadline_s: float = DEADLINE_S) -> None:
 
 
 def wait_linked(cluster: Cluster) -> None:
-    """Return when the master can reach every configured node's disk: an append at `all`."""
+    """Wait until an append with `w=all` succeeds, which shows that every node is linked."""
     append(cluster, "is everybody there?", w="all")
 
 

@@ -1,6 +1,6 @@
 """One direction of a connection through a proxy, and what may happen to its bytes.
 
-NETWORK. All of it happens on the event loop of `tests.support.network`.
+All of it happens on the event loop of `tests.support.network`.
 """
 
 from __future__ import annotations
@@ -19,17 +19,17 @@ _RESET = struct.pack("ii", 1, 0)
 
 
 class Way:
-    """What happens to the bytes of all connections of a proxy in one direction.
+    """The faults applied to all connections of a proxy in one direction.
 
     Attributes:
-        is_held: nothing passes now, and nothing is lost: as if packets were sent again later.
-        is_lost: what comes now vanishes, and with it all that follows on the same connection.
-        delay_s: how long each byte travels.
-        bytes_per_s: how many pass, where that is limited.
-        keeps_ends: that one end closed is not told to the other one.
-        corrupt_after: so many bytes pass from now on until one bit is turned over, once.
-        bit: which one of the byte.
-        corrupted: how many bits were.
+        is_held: Bytes are buffered, as if the packets were retransmitted later.
+        is_lost: Bytes are dropped, along with all later bytes on the same connection.
+        delay_s: The latency of each byte.
+        bytes_per_s: The bandwidth limit, if any.
+        keeps_ends: A close is not forwarded to the other end.
+        corrupt_after: The number of bytes that pass before one bit is flipped, once.
+        bit: The bit to flip within that byte.
+        corrupted: The number of bits flipped so far.
     """
 
     def __init__(self) -> None:
@@ -80,7 +80,7 @@ class Stream:
 
     @property
     def held(self) -> int:
-        """How many bytes came and have not gone on yet."""
+        """The number of bytes received but not yet forwarded."""
         return self._queued_bytes
 
     def take(self, data: bytes) -> None:
@@ -112,7 +112,7 @@ class Stream:
         self.flush()
 
     def flush(self) -> None:
-        """Give on what may pass now."""
+        """Forward the bytes that may pass now."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

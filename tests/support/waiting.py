@@ -1,7 +1,4 @@
-"""Waiting for a condition with a deadline, never for a time.
-
-PURE, but for the clock it looks at.
-"""
+"""Waits for a condition with a deadline, instead of sleeping for a fixed time."""
 
 from __future__ import annotations
 
@@ -23,10 +20,10 @@ def wait_until(
     explain: Callable[[], str] = str,
     look_every_s: float | None = None,
 ) -> None:
-    """Return when `condition` holds; raise AssertionError, with `explain()`, when it never does.
+    """Wait until `condition` holds, or raise AssertionError with the output of `explain()`.
 
     Args:
-        look_every_s: None looks ever less often, so that it does not hold up what it waits for.
+        look_every_s: The polling interval. None backs off, to leave CPU time for the work.
     """
     end = time.monotonic() + deadline_s
     pause_s = look_every_s or FIRST_PAUSE_S

@@ -32,7 +32,7 @@ def node(node):
 
 
 def sent(node):
-    """Return what the first append told, but for the key that every one has."""
+    """Return the body of the first append, without its generated key."""
     value = json.loads(node.asked[0][1])
     assert value.pop("key")
     return value
@@ -211,7 +211,7 @@ def test_append_sends_the_key_and_the_expected_id(node):
 
 
 def test_keyed_append_is_retried_after_a_lost_response(node):
-    """Whatever the timeout: a restart takes longer than most."""
+    """It is retried regardless of the timeout, because a restart often takes longer."""
     node.answers = [Answer(b"{", size=100)]
     node.stored(8)
     result = node.run("append", "x", "--key", "k", "--timeout", "0")
@@ -254,7 +254,7 @@ def test_key_of_invalid_length_is_a_usage_error(node, key):
 
 
 def test_append_prints_the_advice_of_a_deposed_master(node):
-    """Its own log may show an entry that the log has not."""
+    """The deposed master may show an entry that the cluster's log does not have."""
     detail = "This node is not the log's master any more. At its master, look at GET /logs/7"
     body = {"type": "/problems/outcome-unknown", "title": "Unknown", "detail": detail, "id": 7}
     problem = Answer(json.dumps(body).encode(), status=500)

@@ -1,4 +1,4 @@
-"""`replog append -`: how standard input becomes batches, and what is said when it breaks off."""
+"""`replog append -`: how stdin is batched, and what is reported after a failure."""
 
 import io
 import json
@@ -136,7 +136,7 @@ def test_failure_names_the_last_stored_line(node):
 
 
 def test_a_line_that_the_node_refuses_is_named_by_its_number_in_the_file(node):
-    """The node counts the lines of the batch."""
+    """The node reports the line number within the batch."""
     node.stored_batch(5, 1004)
     node.answers.append(problem(413, line=2, detail="In entry 2: It is too long."))
     result = node.run("append", "-", stdin=many(1003))
@@ -224,7 +224,7 @@ def test_piped_input_is_stored_up_to_the_batch_with_a_bad_line(node):
 @pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-16-be"])
 @pytest.mark.parametrize("flags", [[], ["--exact"]])
 def test_utf_16_is_refused_with_a_conversion_command(node, encoding, flags):
-    """Without a mark of its own much of it is UTF-8 too."""
+    """Without a byte order mark, much UTF-16 text is also valid UTF-8."""
     result = node.run("append", "-", *flags, stdin="заказ 17\r\nзаказ 18\r\n".encode(encoding))
     assert (result.exit_code, node.asked) == (2, [])
     name = encoding.upper().replace("-", "").replace("UTF16", "UTF-16")
@@ -245,7 +245,7 @@ def test_pending_lines_do_not_stop_the_stream_and_are_counted_at_its_end(node):
 
 
 def test_acknowledged_batch_also_confirms_earlier_pending_batches(node):
-    """Who holds it holds what stands before it as well."""
+    """Acknowledgements are cumulative."""
     pending = b'{"status":"pending","first":1,"last":1000,"count":1000,"required":3,"acks":[]}'
     node.answers.append(Answer(pending, status=202))
     node.stored_batch(1001, 1200)
@@ -301,7 +301,7 @@ class NeverWaiting(io.BufferedReader):
 
 
 def test_input_never_makes_a_blocking_read():
-    """One that waits does not notice a Ctrl-C that came right before it, until a line comes."""
+    """A blocking read would miss a Ctrl-C that came just before it until the next line."""
     ours, theirs = os.pipe()
     with os.fdopen(theirs, "wb", buffering=0) as writer, NeverWaiting(io.FileIO(ours)) as reader:
         batches = Input(reader).batches()

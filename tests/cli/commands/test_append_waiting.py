@@ -1,4 +1,4 @@
-"""What an append that waits says: for whom, once, and nothing that is not known."""
+"""The notices that a waiting append prints about lagging nodes."""
 
 import json
 import threading

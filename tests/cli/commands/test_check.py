@@ -1,4 +1,4 @@
-"""`replog check`: a history that holds is said to hold, and what does not is named."""
+"""`replog check` passes a valid history and names each violation."""
 
 import gc
 import json

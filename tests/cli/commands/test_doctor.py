@@ -36,7 +36,7 @@ def doctor(log, *arguments):
 @pytest.fixture
 def examined(stack):
     def serve(master, *others):
-        """Serve them, the others as the master's secondaries, and return them."""
+        """Serve the logs, the first as master and the rest as secondaries, and return them."""
         for log in (*others, master):
             stack.enter_context(log_server(log))
         master.role = "master"
@@ -151,7 +151,7 @@ def test_search_finds_the_first_differing_entry(examined):
         if expected is not None:
             assert told["first_difference"] == expected
             assert told["lines"] is not None
-        elif told["first_difference"] is not None:  # alike, and cut into other batches
+        elif told["first_difference"] is not None:  # equal entries in different batches
             assert told["lines"] is None
             assert one.hash_at(told["first_difference"]) != two.hash_at(told["first_difference"])
 
@@ -193,7 +193,7 @@ def test_refused_secondary_gets_only_the_link_finding(examined):
 
 
 def test_doctor_fails_when_a_node_cannot_be_compared(examined):
-    """Its log is found to be damaged by the question itself."""
+    """The comparison request itself uncovers damage in the node's log."""
     master, other = examined(ShownLog(ONE), ShownLog(ONE, is_unreadable=True))
     result = doctor(master)
     assert result.exit_code == 1
@@ -227,7 +227,7 @@ def test_doctor_reports_an_unreachable_node_and_compares_the_rest(examined):
 
 
 def test_doctor_passes_a_node_that_only_the_master_can_reach(examined):
-    """As under Docker Compose, where its name resolves beside the master alone."""
+    """Under Docker Compose, the node's name resolves only in the master's network."""
     hidden = "http://secondary-1.invalid:8001"
     master, same = examined(ShownLog(ONE), ShownLog(ONE))
     master.health = {"secondaries": [seen(hidden), seen(same.url)]}
@@ -239,7 +239,7 @@ def test_doctor_passes_a_node_that_only_the_master_can_reach(examined):
 
 
 def test_doctor_falls_back_to_the_peer_url(examined):
-    """As in a container of Docker Compose, where the URLs for clients are those of the host."""
+    """Inside a Compose container, the advertised URLs are those of the host."""
     hidden = gone_node()
     master, other = examined(ShownLog(ONE), ShownLog(ONE))
     master.health = {"secondaries": [seen(hidden.url)]}
@@ -293,11 +293,11 @@ def test_doctor_prints_the_start_command_for_an_unreachable_master(examined, tmp
     other.log_id = "another"
     assert line not in doctor(other).stdout
     assert "it catches up automatically" not in result.stdout
-    assert f"! {other.url}" not in result.stdout  # that it has no master is no news then
+    assert f"! {other.url}" not in result.stdout  # its lack of a master is not reported separately
 
 
 def voting(reachable):
-    """Return what one of three voters tells of them."""
+    """Return the voting status that one of three voters reports."""
     return {"voting": {"voters": 3, "required": 2, "reachable": reachable}}
 
 
@@ -358,7 +358,7 @@ def test_doctor_suggests_take_over_on_the_only_node_with_the_log(examined):
 
 
 def test_doctor_uses_the_stored_members_when_the_master_is_unknown(examined):
-    """It was started while the master was down, and is asked under another name than its own."""
+    """The secondary started while the master was down, and is addressed by an alias."""
     gone = gone_node()
     one, two = examined(ShownLog(ONE), ShownLog(ONE))
     members = [gone.url, one.url.replace("127.0.0.1", "localhost"), two.url]
@@ -407,7 +407,7 @@ def stack():
 
 
 def test_doctor_does_not_suggest_emptying_secondaries_when_the_master_is_suspect(examined):
-    """What it refuses may hold the only right log: nobody is to empty that."""
+    """A refused secondary may have the only correct log, so it must not be emptied."""
     master, other = examined(ShownLog(ONE), ShownLog(ONE))
     said = "http://s holds a log already; bring the log back with: replog restore"
     row = seen(other.url, link="diverged")
@@ -418,7 +418,7 @@ def test_doctor_does_not_suggest_emptying_secondaries_when_the_master_is_suspect
 
 
 def test_doctor_blames_the_superseded_master_from_any_node(examined):
-    """Its log may go further than that of the new reign, whose copies are the good ones."""
+    """The old master's log may be longer than the correct log of the new epoch."""
     old = ShownLog([*ONE, (("lost",), "")])
     reigning, same = ShownLog([*ONE[:2], (("new",), "")]), ShownLog([*ONE[:2], (("new",), "")])
     examined(old, reigning, same)

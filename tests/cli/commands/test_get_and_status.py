@@ -20,14 +20,14 @@ def encode(messages):
 
 
 def lines(entries, *, committed=None):
-    """Return a page, and up to where the log is shown."""
+    """Return a page of entries with the committed id."""
     end = len(entries) if committed is None else committed
     return Answer(b"".join(entry + b"\n" for entry in entries), committed=end)
 
 
 @pytest.fixture
 def reader(node):
-    """A node that tells how it is, too: its client learns from it which others there are."""
+    """A node that also serves its health, from which the client discovers other nodes."""
     node.own_health = b'{"role":"master","status":"ok"}'
     return node
 
@@ -86,7 +86,7 @@ def test_get_raw_output_prints_only_messages(reader):
 
 
 def test_get_exact_adds_no_line_endings(reader):
-    """A line end more is written by `-o raw` where a message has none, and only there."""
+    """`-o raw` adds a newline only to messages that do not end with one."""
     reader.answers = [lines(encode(["\ufeffa\r\n", "\n", "b"]))] * 2
     assert reader.run("get", "-o", "raw").stdout_bytes == b"\xef\xbb\xbfa\r\n\nb\n"
     assert reader.run("get", "--exact").stdout_bytes == b"\xef\xbb\xbfa\r\n\nb"
@@ -102,7 +102,7 @@ def test_relative_since_is_resolved_against_the_current_time(reader):
 
 
 def test_status_exits_5_when_the_local_master_breaks_off_its_response(node):
-    """Its neighbours are asked in vain here: nothing says that they follow it."""
+    """The nodes on neighbouring ports are not used, because none names it as master."""
     node.answers = [Answer(b"", size=9)]
     result = node.run("status")
     assert (result.exit_code, result.stdout) == (5, "")
@@ -263,7 +263,7 @@ def test_status_at_a_secondary_queries_the_other_members(node):
 
 
 def test_status_falls_back_to_the_peer_url(node):
-    """As in a container of Docker Compose, where the URLs for clients are those of the host."""
+    """Inside a Compose container, the advertised URLs are those of the host."""
     hidden = gone_node()
     with scripted_node() as other:
         other.own_health = b'{"role":"secondary","status":"ok","epoch":3,"node_id":"b"}'

@@ -1,4 +1,4 @@
-"""A data directory with a log and without its node.json: the way out that is said is right."""
+"""The recovery advice for a data directory that has a log but no node.json."""
 
 import pytest
 
@@ -25,7 +25,7 @@ def data(tmp_path):
 
 
 def last_line(data, *arguments):
-    """Return what a node says that cannot start on `data`."""
+    """Return the last error line of a node that cannot start on `data`."""
     port = str(free_ports(1)[0])
     done = replog("serve", "--port", port, "--data-dir", data, *arguments)
     assert done.returncode == 1, done.stderr

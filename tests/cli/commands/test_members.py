@@ -52,7 +52,7 @@ def test_add_waits_until_the_new_node_is_a_voter(node):
 
 
 def test_add_is_resent_to_a_new_master_that_lacks_the_node(node):
-    """The old one fell before the new node was in the list."""
+    """The old master failed before it added the node to the membership."""
     with scripted_node() as other:
         old = [row(node.url, master=True), row(other.url)]
         new = [row(node.url), row(other.url, master=True)]
@@ -80,7 +80,7 @@ def test_repeated_add_resumes_waiting_without_a_new_request(node):
 
 
 def test_remove_works_through_the_node_being_removed(node):
-    """It knows the old list, and no master; another node knows better."""
+    """The removed node has a stale membership and no master, so another node is asked."""
     with scripted_node() as other:
         both = nodes(row(node.url, master=True), row(other.url))
         node.answers = [both, both, nodes(row(node.url), row(other.url))]

@@ -1,6 +1,6 @@
-"""`replog restore --from DIR`: the same entries in a new log, and what does not verify is named.
+"""`replog restore --from DIR` copies the entries into a new log and names any damage.
 
-DISK. tests/processes/test_backup.py has backups of running nodes.
+tests/processes/test_backup.py covers backups of running nodes.
 """
 
 import json
@@ -140,7 +140,8 @@ def test_backup_without_its_oldest_segment_restores_from_its_first_entry(backup,
     state = load_state(PosixFilesystem(), str(tmp_path / "data"))
     assert state is not None
     log = Log.open(PosixFilesystem(), str(tmp_path / "data"), log_id=state.log_id)
-    assert (log.first_id, log.missing) == (first_id, None)  # it asks nobody for the others
+    # the earlier entries do not count as missing
+    assert (log.first_id, log.missing) == (first_id, None)
     log.close()
 
 

@@ -35,7 +35,7 @@ def test_piped_top_prints_one_table_with_a_rate(node):
     result = node.run("top", "--interval", "0.1")
     head, row = (line.split("\t") for line in result.stdout.splitlines())
     assert (result.exit_code, head[-1], row[:2]) == (0, "ENTRIES/S", [node.url, "master"])
-    assert 0 <= int(row[-1]) <= 100  # ten in 0.1 s, and what the machine takes beside it
+    assert 0 <= int(row[-1]) <= 100  # ten entries in at least 0.1 s
 
 
 def test_top_shows_how_far_behind_each_secondary_is(node):
@@ -147,7 +147,7 @@ def test_cheat_without_a_node_still_shows_the_lines():
         (["replog", "get", "-o", "j"], ["json", "jsonl"]),
         (["replog", "bench", "t"], ["tail"]),
         (["replog", "completion", ""], ["bash", "zsh", "fish"]),
-        (["replog", "verify", "dat"], []),  # files: bash's own
+        (["replog", "verify", "dat"], []),  # bash completes file names itself
     ],
 )
 def test_bash_completion_offers_the_valid_next_words(words, offered):

@@ -1,4 +1,4 @@
-"""`replog verify`: what holds is said to hold, and what does not is named exactly."""
+"""`replog verify` passes intact logs and locates damage exactly."""
 
 import json
 import re
@@ -203,7 +203,7 @@ def test_directory_with_only_marks_is_damage(master):
 @pytest.mark.parametrize("left", [[*BATCHES], BATCHES[:2], []])
 @pytest.mark.parametrize("marks", [None, b"", bytes(16384)])
 def test_log_without_marks_does_not_pass(tmp_path, left, marks):
-    """Nothing says where it should end. A node says that in the same words, and opens it."""
+    """Without marks the expected end is unknown. A node warns about this but opens the log."""
     node = make(tmp_path / "node", left)
     (node / "marks").unlink()
     if marks is not None:
@@ -307,7 +307,7 @@ def test_verify_modifies_no_files(master):
 
 
 def test_comparison_finds_the_offset_of_a_changed_byte(tmp_path):
-    """Also one that both hash chains would agree to, if that were possible."""
+    """The comparison is bytewise and does not rely on the hash chains."""
     one, other = (verify_directory(str(make(tmp_path / name))) for name in ("one", "other"))
     assert difference(one, other) is None
     data = segment(tmp_path / "other").read_bytes()

@@ -1,4 +1,4 @@
-"""What a process prints arrives in order, and no reader holds it up; what it asks of the system."""
+"""Process output stays ordered and never blocks on its reader. Also covers resource limits."""
 
 import os
 import resource
@@ -15,7 +15,7 @@ from tests.support.waiting import DEADLINE_S
 
 
 class Piped:
-    """A file in the background that writes to a pipe, and the end to read from."""
+    """A background writer to a pipe, with the read end of that pipe."""
 
     def __init__(self):
         self.reader, self.writer = os.pipe()
@@ -25,7 +25,7 @@ class Piped:
         self.file.write(f"{line}\n".encode())
 
     def read_until(self, end):
-        """Return the lines up to one that is `end`, or ends so."""
+        """Return the lines up to the first that ends with `end`."""
         read = b""
         while not read.endswith(f"{end}\n".encode()):
             assert select.select([self.reader], [], [], DEADLINE_S)[0], read[-1000:]
@@ -37,7 +37,7 @@ class Piped:
 def piped():
     piped = Piped()
     yield piped
-    os.close(piped.reader)  # what its thread still writes is refused
+    os.close(piped.reader)  # further writes by the thread fail
     piped.file.finish()
     os.close(piped.writer)
 
@@ -104,7 +104,7 @@ print(open("/proc/self/status").read())
 
 @pytest.mark.skipif(not Path("/proc/self/status").exists(), reason="needs Linux's /proc/PID/status")
 def test_file_descriptor_table_is_preallocated():
-    """It would hold up the event loop each time, for the node's threads share it."""
+    """Growing the table would stall the event loop, because all threads share it."""
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     assert hard == resource.RLIM_INFINITY or hard >= MANY, "the limit of this machine is too low"
     limit, *status = run(PROGRAM).splitlines()

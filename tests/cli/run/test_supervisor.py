@@ -129,7 +129,7 @@ def test_up_starts_nothing_beside_running_nodes_and_names_the_missing_ones(tmp_p
 
 
 def test_commands_for_missing_nodes_use_the_stored_member_ports(tmp_path):
-    """Whatever options this call has: a master on other ports would take appends alone."""
+    """The options of this call are ignored. A master on other ports would run unreplicated."""
     running = tmp_path / "secondary-1"
     running.mkdir()
     members = tuple(f"http://127.0.0.1:{port}" for port in (9700, 9701, 9702))
@@ -175,7 +175,7 @@ def test_printed_commands_use_the_venv_path_when_replog_is_not_on_the_path(monke
         ):
             cluster.run()
     (tmp_path / "replog").touch(mode=0o755)
-    # This shell's PATH may lead to it, and that of the next one not.
+    # The command may be on this shell's PATH but not on that of the next shell.
     assert plan()[0].command_for_people().startswith(".venv/bin/replog serve --role secondary ")
     monkeypatch.setattr("sys.argv", ["/somewhere/else/bin/replog", "up"])
     assert plan()[0].command_for_people().startswith("replog serve --role secondary ")
@@ -333,8 +333,8 @@ def test_processes_are_stopped_with_sigterm(capfd):
 def test_a_process_that_ends_between_two_signals_keeps_its_exit_status(monkeypatch):
     def tell_and_wait(process, number):
         tell(process, number)
-        if number is signal.SIGTERM:  # it has ended, and its exit status is not taken yet
-            with suppress(ChildProcessError):  # or a thread of asyncio's has taken it by now
+        if number is signal.SIGTERM:  # the process has exited but is not reaped yet
+            with suppress(ChildProcessError):  # an asyncio thread may have reaped it
                 os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOWAIT)
 
     monkeypatch.setattr(supervisor, "tell", tell_and_wait)

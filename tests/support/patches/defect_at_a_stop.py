@@ -1,7 +1,4 @@
-"""A bug: a signal that comes while the log is opened meets a defect; the exit status hides it.
-
-SHELL.
-"""
+"""Planted bug: a signal while the log opens causes an error that the exit status hides."""
 
 from __future__ import annotations
 

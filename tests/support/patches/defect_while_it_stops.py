@@ -1,7 +1,4 @@
-"""A bug: the core meets a defect when the node is told to stop.
-
-SHELL.
-"""
+"""Planted bug: the core raises an exception when the node is told to stop."""
 
 from __future__ import annotations
 

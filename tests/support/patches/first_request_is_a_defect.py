@@ -1,7 +1,4 @@
-"""A bug: the first request at `/logs` meets an exception that nobody expects.
-
-SHELL.
-"""
+"""Planted bug: the first request to `/logs` raises an unexpected exception."""
 
 from __future__ import annotations
 

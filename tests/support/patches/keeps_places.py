@@ -1,7 +1,4 @@
-"""A bug: who hangs up on an append keeps its place among those that may wait.
-
-SHELL.
-"""
+"""Planted bug: an append whose client disconnects still counts towards the waiting limit."""
 
 from __future__ import annotations
 
@@ -9,7 +6,7 @@ from replog.http.routes.append import Append
 
 
 def _hung_up(append: Append) -> None:
-    """Take the hang-up for an answer, and do not tell who counts."""
+    """Treat the disconnect as a response, without releasing the slot."""
     append._request = None
 
 

@@ -1,7 +1,4 @@
-"""A bug: the node makes nothing durable, and believes that it did.
-
-SHELL.
-"""
+"""Planted bug: the node skips syncs but reports its data as durable."""
 
 from __future__ import annotations
 

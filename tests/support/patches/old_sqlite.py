@@ -1,7 +1,4 @@
-"""An SQLite of 2013, as its version has it.
-
-SHELL.
-"""
+"""Makes SQLite report a version from 2013."""
 
 from __future__ import annotations
 

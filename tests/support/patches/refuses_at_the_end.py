@@ -1,7 +1,4 @@
-"""A bug: a master that stops says of what it stored that it did not.
-
-SHELL.
-"""
+"""Planted bug: a stopping master reports stored appends as refused."""
 
 from __future__ import annotations
 

@@ -1,7 +1,4 @@
-"""Each file takes a moment to be deleted, so that a kill comes in the middle of a trim.
-
-SHELL.
-"""
+"""Each file takes a moment to be deleted, so that a kill comes in the middle of a trim."""
 
 from __future__ import annotations
 

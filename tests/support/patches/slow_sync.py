@@ -1,6 +1,6 @@
 """A slow disk: syncs that take as long as `tests.support.slow_disk` says, each time anew.
 
-SHELL. The file `plan` in the directory `SLOW_DISK` tells the seconds and which part of the
+The file `plan` in the directory `SLOW_DISK` tells the seconds and which part of the
 syncs takes them; while there is a file `hold`, every sync waits. `log` gets a line at the
 beginning and at the end of a sync that is slowed down.
 """

@@ -1,7 +1,4 @@
-"""Segments of 64 KiB instead of 16 MiB: what happens where one ends happens often.
-
-SHELL.
-"""
+"""Uses segments of 64 KiB instead of 16 MiB, so that segment boundaries are frequent."""
 
 from __future__ import annotations
 

@@ -1,7 +1,4 @@
-"""A bug: the node syncs a second time where a sync failed, though it believes the first.
-
-SHELL.
-"""
+"""Planted bug: the node repeats a failed sync, although it still reports the failure."""
 
 from __future__ import annotations
 
