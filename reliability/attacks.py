@@ -55,7 +55,7 @@ def _once(*data: bytes) -> Bytes:
 
 
 def _bomb() -> bytes:
-    """Return a small compressed body that expands to 100 MiB of zeros."""
+    """Return a request with a small gzip body that expands to 100 MiB of zeros."""
     body = gzip.compress(b"\0" * (10 << 20)) * 10
     return POST + b"Content-Encoding: gzip\r\nContent-Length: %d\r\n\r\n" % len(body) + body
 

@@ -24,12 +24,12 @@ _COMMIT_NOTES_FROM = 8192
 
 @dataclass(frozen=True, slots=True)
 class Told:
-    """What a call lets out of the process: from now on it must survive everything.
+    """What a call announces outside the process, which must then survive a power loss.
 
     Attributes:
-        last_id: the entries up to here are durable.
-        epoch: this epoch is stored.
-        is_all: so is everything that was done before.
+        last_id: The entries up to this id must be durable.
+        epoch: This epoch must be durable.
+        is_all: Whether all earlier changes must be durable too.
     """
 
     last_id: int = 0

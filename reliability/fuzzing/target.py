@@ -14,14 +14,14 @@ class Target:
     """One decoder.
 
     Attributes:
-        name: lower-case words with hyphens.
-        what: what it decodes, in a few words.
-        decode: decodes, and checks what holds of whatever was decoded. Returns whether the bytes
-            were good; any exception is a finding.
-        seeds: good inputs, from which others are made.
-        tokens: what its grammar is made of.
-        bytes_max: what the node limits such an input to, or 64 KiB where that is more.
-        growth: bytes that each byte of an input may take while it is decoded, at its highest.
+        name: Lower-case words joined by hyphens.
+        what: A short description of the input.
+        decode: Decodes an input, checks the result and returns whether the input was valid. Any
+            exception is a finding.
+        seeds: Valid inputs from which mutations are made.
+        tokens: The tokens of the input's grammar.
+        bytes_max: The node's size limit for such an input, capped at 64 KiB.
+        growth: The peak memory allowed per input byte during decoding.
     """
 
     name: str

@@ -72,7 +72,7 @@ def drop_packets(case: int, directory: Path) -> Counts:
 
 
 def _is_noticed(cluster: ProcessCluster, node: str, *, until_s: float) -> None:
-    """Whether the dead link was detected, which only a timeout can do (R11)."""
+    """Check that timeouts mark the node as SUSPECTED and then UNHEALTHY in time (R11)."""
     began = time.monotonic()
     for word, after_s in (("SUSPECTED", 2.0), ("UNHEALTHY", 5.0)):
         while health_of(cluster)[node] not in {word, "UNHEALTHY"}:

@@ -62,7 +62,7 @@ class Appender:
         self._client.close()
 
     def goes_on(self, what: str) -> float:
-        """Return the time until an append that was sent after this call is acknowledged."""
+        """Return how long it takes until more than `ENTRIES` further appends are acknowledged."""
         began, count = time.monotonic(), len(self.acknowledged)
         wait_until(lambda: len(self.acknowledged) > count + ENTRIES, f"appends go on: {what}")
         took_s = self.last_at - began

@@ -36,18 +36,18 @@ class NodeDied(BaseException):
 
 
 class SimFilesystem:
-    """One node's disk, and the faults that it is told to have.
+    """One node's disk, and the faults configured for it.
 
     Attributes:
-        is_full: writes that need space fail, after a part of them was written.
-        syncs_to_fail: the next so many syncs fail with EIO.
-        writes_to_fail: the next so many writes fail with EIO, after a part was written.
-        syncs_to_lie: the next so many syncs report success and do nothing.
-        writes_to_lose: the next so many writes report success and never reach the disk.
-        calls_to_death: where set, the process dies inside that changing call from now on.
-        keeps_unsynced: where set, how likely the next power loss keeps an unsynced change.
-        faults: how often each fault took place, for the run's sometimes-assertions.
-        durable_changes: counts what may have changed the durable image, files or names.
+        is_full: Writes that need space fail after writing a part of their data.
+        syncs_to_fail: The number of upcoming syncs that fail with EIO.
+        writes_to_fail: The number of upcoming writes that fail with EIO after a partial write.
+        syncs_to_lie: The number of upcoming syncs that report success and do nothing.
+        writes_to_lose: The number of upcoming writes that succeed but never reach the disk.
+        calls_to_death: If set, the number of modifying calls until the process dies inside one.
+        keeps_unsynced: If set, the probability that the next power loss keeps an unsynced change.
+        faults: How often each fault occurred, for the coverage assertions.
+        durable_changes: A counter of operations that may have changed the durable image.
     """
 
     def __init__(self, random: Random) -> None:

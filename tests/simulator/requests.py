@@ -15,14 +15,14 @@ CONCERNS: tuple[WriteConcern | None, ...] = (None, None, 1, 1, 2, 3, "majority",
 
 @dataclass(slots=True)
 class Append:
-    """One append of a client, and what became of it.
+    """One client append and its outcome.
 
     Attributes:
-        keys: as in `AppendRequested`; a retry is another `Append` with the same ones.
-        expect: the end of the log that it is to follow on (P6).
-        conditions: for each topic, the id after which it must have no entry.
-        first_id: where it stands, once that is known.
-        is_heard: somebody still waits for the answer, or had it.
+        keys: As in `AppendRequested`. A retry is another `Append` with the same keys.
+        expect: The last id that the log must have for the append to be stored (P6).
+        conditions: For each topic, the id after which it must have no entry.
+        first_id: The id of its first entry, once that is known.
+        is_heard: Whether the client is still waiting for the response or has received it.
     """
 
     request: int
@@ -55,11 +55,11 @@ class Receipt:
 
 @dataclass(slots=True)
 class Read:
-    """A read that waits.
+    """A read that is waiting for its response.
 
     Attributes:
-        floor: what it must show at least if there is a master (P4).
-        committed_id: what was committed when it was asked for.
+        floor: The lowest id that the read must reach if there is a master (P4).
+        committed_id: The committed id at the time of the request.
     """
 
     request: int

@@ -136,7 +136,7 @@ class SimReader:
                 self._node.close_link(effect.link, f"the log cannot be read: {error}")
 
     def _looked_up(self, effect: FindHeads, present: tuple[bool, ...]) -> None:
-        """Deliver a lookup's result after a delay, during which the log may change."""
+        """Report any new damage and then a lookup's result to the core."""
         self.tell_damage()
         self._node.deliver(HeadsFound(effect.link, effect.heads, present))
 

@@ -402,7 +402,7 @@ class StoredWorld(World):
         super()._tick(node)
 
     def black_out(self) -> None:
-        """Cut the power on all nodes, with a scripted loss of log tails."""
+        """Cut the power on all nodes. The scenario decides separately which tails are lost."""
         for name in self.members():
             self.stop(name, power=True)
 

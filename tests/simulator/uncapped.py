@@ -35,7 +35,7 @@ def rot(world: World, node: SimNode) -> None:
 
 
 def lose_end(world: World, node: SimNode) -> None:
-    """Remove the tail of the log and every record of its length."""
+    """Truncate one of the last two segments at a random offset, even in the only copy."""
     if node.process is not None:
         world.faults.kill(node)
     files = node.disk.cached_files(SEGMENTS)

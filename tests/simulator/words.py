@@ -35,9 +35,9 @@ class CommonWords:
     """Checks the messages that many clients send with equal contents (P1, P3).
 
     Attributes:
-        asked: how often each was to be stored without a key.
-        made: how often each was written without one, in whatever batch.
-        keys_of: the keys that each was ever sent with.
+        asked: How often each message was requested without a key.
+        made: How often each message was written without a key, in any batch.
+        keys_of: All keys with which each message was sent.
     """
 
     asked: Counter[bytes] = field(default_factory=Counter)

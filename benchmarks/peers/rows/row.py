@@ -16,10 +16,10 @@ class Row:
     """One part of the comparison, which can be measured alone.
 
     Attributes:
-        name: as `--only` takes it.
-        title: the heading of its part of the document.
-        text: what has to be known of its figures.
-        measure: adds the figures of all rounds to those of the `Bench`.
+        name: The name that `--only` accepts.
+        title: The heading of its section in the document.
+        text: The explanation that accompanies its results.
+        measure: Adds the results of all rounds to the `Bench`.
     """
 
     name: str

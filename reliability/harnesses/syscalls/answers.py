@@ -51,7 +51,7 @@ def told(call: Call) -> Told | None:
 
 
 def _append_beyond(cluster: ProcessCluster, recording: Recording) -> int:
-    """Make an append whose write concern is unmet, which the master still reports as stored."""
+    """Make appends that end as pending while S2 is suspended, and return their number."""
     node = cluster.node[S2]
     node.send(signal.SIGSTOP)
     recording.fault("pause", node.url)

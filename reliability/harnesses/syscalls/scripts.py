@@ -30,13 +30,13 @@ NODE_IDS = {
 
 @dataclass(frozen=True, slots=True)
 class Script:
-    """One beginning.
+    """One initial cluster state.
 
     Attributes:
-        of: in the words of the table.
-        node: the one that meets the fault.
-        is_rotten: bytes of what the node holds are wrong when it starts.
-        prepare: fills the data directories; returns how the history begins.
+        of: The description used in the table.
+        node: The node that gets the fault.
+        is_rotten: Whether the node's data is corrupt when it starts.
+        prepare: Fills the data directories and returns the start of the history.
     """
 
     of: str

@@ -338,14 +338,14 @@ def rot(directory: Path) -> None:
 
 @dataclass(frozen=True, slots=True)
 class Story:
-    """One program and where it begins.
+    """One scenario and its initial state.
 
     Attributes:
-        of: what it is about, in the words of the table.
-        role: what opens the directory.
-        batches: how much of the master's log is there at its end.
-        held: entries that were acknowledged before it began.
-        is_damaged: until its end, less than `held` may be readable.
+        of: The description used in the table.
+        role: The role in which the directory is opened.
+        batches: How many batches of the master's log are present at the end.
+        held: The entries that were acknowledged before the scenario began.
+        is_damaged: Whether fewer than `held` entries may be readable until the scenario ends.
     """
 
     of: str

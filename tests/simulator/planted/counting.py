@@ -57,7 +57,7 @@ def count_what_was_sent(patch: pytest.MonkeyPatch) -> None:
 
 
 def count_one_too_few(patch: pytest.MonkeyPatch) -> None:
-    """The log at rank `copies - 1` is taken for that at rank `copies`."""
+    """The write concern is treated as met with one copy too few."""
     count = write_concern.acknowledged_id
 
     def off_by_one(durable: Iterable[EntryId], *, copies: int) -> EntryId:
@@ -151,7 +151,7 @@ def answer_pending_at_once(patch: pytest.MonkeyPatch) -> None:
 
 
 def give_ids_from_what_was_written(patch: pytest.MonkeyPatch) -> None:
-    """Responses report an id that is one too high."""
+    """Pending responses report ids that are one too high."""
     met = AckTracker.pending
 
     def off_by_one(self: AckTracker, waiting: Append, out: list[Effect]) -> None:
