@@ -215,7 +215,7 @@ class FullDisks:
         """Wait until every node accepts appends again without intervention."""
         wait_until(
             lambda: self.client.append([self._probe()], w=3, timeout=30).outcome == "ok",
-            "appends are taken again",
+            "appends are accepted again",
             deadline_s=60.0,
             explain=self.cluster.explain,
         )

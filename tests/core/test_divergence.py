@@ -49,7 +49,7 @@ def test_a_master_that_gave_ids_again_takes_no_more_appends_and_names_both_ways_
     world.run(300)
     detail = refused_for(world)
     assert "http://s1 knows entries up to 5 to be committed" in detail
-    assert "others behind entry 2" in detail
+    assert "different entries after entry 2" in detail
     assert "replog restore --from http://s1 DATA_DIR" in detail
     assert "--accept-loss" in detail
 
@@ -173,7 +173,7 @@ def test_a_backup_from_where_an_accepted_reign_began_does_not_settle_what_came_a
     assert isinstance(outcome_of_an_append(world), Stored)
     world.unreachable = set()
     world.run(600)
-    assert "others behind entry 2" in refused_for(world)
+    assert "different entries after entry 2" in refused_for(world)
 
 
 @pytest.mark.parametrize("rotten", [2, 3])
@@ -184,7 +184,7 @@ def test_ids_given_twice_are_noticed_behind_damage_too(rotten: int) -> None:
     world.nodes[1].disk.rot(rotten, rotten)
     world.begin()
     world.run(600)
-    assert "others behind entry 2" in refused_for(world)
+    assert "different entries after entry 2" in refused_for(world)
 
 
 # --- another log ------------------------------------------------------------------------------

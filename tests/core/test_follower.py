@@ -87,7 +87,7 @@ def test_a_newer_link_closes_the_earlier_and_waits_for_its_running_write() -> No
     desk.receive(frame([LOG[1]]), frame([LOG[2]]))
     desk.step(ev.LinkOpened(LinkId(2)))
     effects = desk.receive(WELCOME, link=LinkId(2))
-    assert do.CloseLink(LINK, "a newer link took its place") in effects
+    assert do.CloseLink(LINK, "replaced by a new connection") in effects
     assert not sent(effects), "the head is not settled while a write runs"
     effects = desk.step(ev.Persisted(LOG[1].head))
     assert sent(effects) == [LogReport(LOG[1].head, EntryId(0))]
@@ -559,7 +559,7 @@ def test_a_full_disk_is_said_once_and_goes_by_itself() -> None:
     desk = streaming()
     desk.receive(frame([LOG[2]]))
     refused = ev.PersistRefused("no space")
-    assert said(desk.step(refused)) == ["the disk is full: no space; trying on"]
+    assert said(desk.step(refused)) == ["the disk is full: no space; retrying"]
     assert said(desk.step(refused)) == []
     assert persists(desk.step(ev.Ticked(Tick(150))))
     desk.step(ev.Persisted(LOG[2].head))

@@ -261,7 +261,7 @@ def test_a_secondary_that_repairs_its_log_has_not_told_all_of_it() -> None:
     world.cut(2)
     world.unreachable = {2}
     world.run(600)
-    assert "http://s2 told of it" in refused_for(world)
+    assert "http://s2 reported them" in refused_for(world)
     goes_on_with_all_seven(world)
 
 
@@ -295,7 +295,7 @@ def test_a_flag_that_a_backup_does_not_know_to_be_used_up_accepts_nothing() -> N
     world.begin(accept_loss=True)
     world.run(600)
     assert "http://s2 may hold them" in refused_for(world)
-    assert any("--accept-loss does not count" in line for line in world.nodes[0].said)
+    assert any("--accept-loss is ignored" in line for line in world.nodes[0].said)
     world.unreachable = set()
     world.run(600)
     assert isinstance(outcome_of_an_append(world), Stored)
@@ -308,7 +308,7 @@ def test_who_is_here_and_cannot_tell_what_it_holds_is_not_to_be_started() -> Non
     greet(world, 0, hello("s1"))
     assert "start it" in describe_unreported(world.master.replicas.peers)
     greet(world, 1, hello("s2"))
-    assert "it is here" in describe_unreported(world.master.replicas.peers)
+    assert "it is connected" in describe_unreported(world.master.replicas.peers)
 
 
 def test_who_is_refused_is_no_answer_and_why_is_said() -> None:

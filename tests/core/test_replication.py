@@ -71,7 +71,7 @@ def test_a_quorum_out_of_reach_refuses_before_storing_and_recovers() -> None:
     assert isinstance(refused, Refused)
     assert refused.detail == (
         "1 of 3 nodes are reachable, 2 are required, and nothing was stored; start the missing "
-        "nodes (http://s1, http://s2) or mend the way to them: it recovers by itself"
+        "nodes (http://s1, http://s2) or fix the network. Appends then resume automatically"
     )
     assert not world.nodes[0].jobs
     world.dial(1)

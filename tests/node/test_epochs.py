@@ -59,7 +59,7 @@ async def test_one_of_two_masters_with_copied_directories_is_superseded(nodes, t
     both = [await nodes.running[name].append("x", w=2) for name in ("master", "copy")]
     [refused] = [one for one in both if isinstance(one, Refused)]
     assert refused.reason is RefusalReason.SUPERSEDED
-    assert "make sure that none runs on a copy" in refused.detail
+    assert "Make sure that no process runs on a copy" in refused.detail
 
 
 @pytest.mark.parametrize("starts_alone", [0, 2])

@@ -160,7 +160,7 @@ async def test_a_master_from_an_old_backup_loses_nothing(nodes, tmp_path, caplog
     if has_appended:
         why = await refused(master)
         assert why.reason is RefusalReason.SUPERSEDED
-        assert "start this one again: it compares its log" in why.detail
+        assert "restart this node so that it compares its log" in why.detail
         await nodes.stop("master")
         master = await nodes.master(*SECONDARIES)
         await until(lambda: "diverged" in master.link_states(), "it has compared")

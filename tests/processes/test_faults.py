@@ -131,13 +131,13 @@ def test_full_disk_refuses_appends_and_recovers_automatically(tmp_path: Path) ->
         masters.free()
         wait_until(
             lambda: stories.try_append(cluster, "there is space", w=3).status_code == 200,
-            "appends are taken again",
+            "appends are accepted again",
             explain=cluster.explain,
         )
         told[len(told) + 1] = "there is space"
         assert cluster.master.pid == pid
         assert cluster.master.is_running
-        wait_said_in_order(cluster, MASTER, "read-only: ", "appends are taken again")
+        wait_said_in_order(cluster, MASTER, "read-only: ", "appends are accepted again")
         stories.check_history(cluster, told)
 
 
@@ -153,7 +153,7 @@ def _hold_up_who_counts_it(cluster: ProcessCluster, disk: SmallDisk) -> dict[int
         assert not waiting.is_answered
         disk.free()
     assert waiting.status == 200
-    wait_said_in_order(cluster, S1, "the disk is full: ", "the disk takes batches again")
+    wait_said_in_order(cluster, S1, "the disk is full: ", "the disk accepts writes again")
     return told | {321: "on all three"}
 
 

@@ -45,8 +45,8 @@ class TrimmedError(DamagedLogError):
 
     def __init__(self, first_id: EntryId) -> None:
         super().__init__(
-            f"The log of this node begins with entry {first_id}: what stood before is not here. "
-            f"Read on from {first_id}, or ask another node"
+            f"The log of this node begins with entry {first_id}: earlier entries are not "
+            f"available here. Read from {first_id}, or use another node"
         )
         self.first_id = first_id
 

@@ -179,7 +179,7 @@ class Follower:
                 if event.is_full and not self.is_disk_full:
                     self.is_disk_full = True
                     out.append(
-                        LogMessage(LogLevel.ERROR, f"the disk is full: {event.reason}; trying on")
+                        LogMessage(LogLevel.ERROR, f"the disk is full: {event.reason}; retrying")
                     )
                 self._handshake.maybe_report(out)
             case HeadsFound():
@@ -335,7 +335,7 @@ class Follower:
         state.durable = head
         if self.is_disk_full:
             self.is_disk_full = False
-            out.append(LogMessage(LogLevel.WARNING, "the disk takes batches again"))
+            out.append(LogMessage(LogLevel.WARNING, "the disk accepts writes again"))
         if state.phase is LinkPhase.STREAMING:
             # The hash chain links these batches to the prefix that was matched on this link.
             assert state.link is not None

@@ -109,7 +109,7 @@ class Handshake:
         """Close the links without a `Welcome` whose idle deadline has passed."""
         now = self._state.now
         for link in [link for link, until in self._idle_deadlines.items() if now >= until]:
-            self.close(link, "no welcome, and no word for long", out)
+            self.close(link, "the handshake timed out", out)
 
     def close(self, link: LinkId, reason: str, out: list[Effect]) -> None:
         """Close a link. The dialler reconnects and starts a new handshake."""
@@ -155,7 +155,7 @@ class Handshake:
             return
         if state.link is not None and state.link != link:
             # Close the old link before reporting, or its late batches could move the head (R2).
-            self.close(state.link, "a newer link took its place", out)
+            self.close(state.link, "replaced by a new connection", out)
         self._idle_deadlines.pop(link, None)
         if state.link != link:
             self._reports = 0
@@ -291,13 +291,13 @@ class Handshake:
             return
         if to.last_id > state.durable.last_id or to == state.durable:
             # The request is for an earlier report, and the truncation has already happened.
-            self.close(link, f"nothing stands behind {to} any more", out)
+            self.close(link, f"there is nothing to truncate after {to}", out)
             return
         held_id = min(state.known_committed, state.durable.last_id)  # the tail may be lost
         if to.last_id < held_id and cut.first_id <= held_id:
             detail = (
-                f"cannot cut back to {to}: entry {held_id} is known to be "
-                f"committed, and the head is {state.durable}"
+                f"cannot truncate to {to}: entry {held_id} is known to be committed, and the "
+                f"head is {state.durable}"
             )
             out.append(Send(link, Refusal(RefusalKind.DIVERGED, detail)))
             self.close(link, detail, out)
@@ -338,8 +338,9 @@ class Handshake:
             self._truncate(damage.before, out)
             return
         detail = (
-            f"diverged: behind the damage from entry {damage.first_id} on this node holds another "
-            f"history than the master, and knows entry {state.known_committed} to be committed"
+            f"diverged: after the corrupt range at entry {damage.first_id}, this node's log "
+            f"differs from the master's, and entry {state.known_committed} is known to be "
+            "committed"
         )
         out.append(Send(state.link, Refusal(RefusalKind.DIVERGED, detail)))
         self.close(state.link, detail, out)
@@ -376,7 +377,7 @@ class Handshake:
         state.receive_buffer.restart(head)
         state.repair.forget_from(head)
         if is_shorter:
-            text = f"moved what was after {head} to the quarantine"
+            text = f"moved the entries after {head} to the quarantine"
             fields = {"last_id": head.last_id}
             out.append(LogMessage(LogLevel.WARNING, text, LogEvent.LOG_TRUNCATED, fields))
         self.maybe_report(out)

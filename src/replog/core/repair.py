@@ -83,10 +83,10 @@ class LogRepair:
         before, self.missing = self.missing_id, event.missing
         if event.missing is not None and self.missing_id > before:
             text = f"entries {event.missing.first_id} to {self.missing_id} are missing"
-            text += ": the log goes on without them, and asks the other nodes for them"
+            text += ": the node continues without them and requests them from the other nodes"
             out.append(LogMessage(LogLevel.WARNING, text))
         elif self.missing_id < before and event.trimmed_id < before:
-            text = f"entries {self.missing_id + 1} to {before} are here again"
+            text = f"entries {self.missing_id + 1} to {before} have been restored"
             out.append(LogMessage(LogLevel.WARNING, text))
 
     # --- fetching -----------------------------------------------------------------------
@@ -143,7 +143,7 @@ class LogRepair:
             self.is_open_ended = not self._has_grown
             self._fetch(link, wanted, out)
         else:
-            self._back_off(now, "no linked node can give the damaged range now; trying on", out)
+            self._back_off(now, "no connected node can supply the damaged range; retrying", out)
         return True
 
     def _can_fetch_open_ended(self, end: FetchEnd) -> bool:
@@ -191,7 +191,7 @@ class LogRepair:
         self.damage = [other for other in self.damage if other.before != damage.before]
 
     def failed(self, now: Tick, reason: str, out: list[Effect]) -> None:
-        self._back_off(now, f"repair failed: {reason}; trying on", out)
+        self._back_off(now, f"repair failed: {reason}; retrying", out)
 
 
 # --- merging and describing damage ------------------------------------------------------------

@@ -49,9 +49,9 @@ WELCOMED = frozenset(
     }
 )
 _HEALTH_TEXT = {
-    Health.HEALTHY: "is back",
-    Health.SUSPECTED: "may be away",
-    Health.UNHEALTHY: "is away",
+    Health.HEALTHY: "is reachable again",
+    Health.SUSPECTED: "may be unreachable",
+    Health.UNHEALTHY: "is unreachable",
 }
 
 
@@ -114,7 +114,7 @@ class Replicator:
         peer = self.peers[index]
         if peer.problem != reason:
             peer.problem = reason
-            text = f"cannot reach {peer.url}: {reason}; trying on"
+            text = f"cannot reach {peer.url}: {reason}; retrying"
             out.append(LogMessage(LogLevel.WARNING, text, LogEvent.DIAL_FAILED))
 
     def refuse(
@@ -152,7 +152,7 @@ class Replicator:
         if hello.node_id == state.node_id:
             same.append(f"this master ({state.url}), or a copy of it")
         if same:
-            detail = f"{peer.url} is the same node as {same[0]}: each node is given once"
+            detail = f"{peer.url} is the same node as {same[0]}: list each node only once"
             self.refuse(
                 peer, Refusal(RefusalKind.SAME_NODE, detail), out, verdict=LinkState.REFUSED
             )
@@ -260,7 +260,8 @@ class Replicator:
             first_id = state.retention.logged_id
             peer.state = LinkState.CUTTING
             text = (
-                f"{peer.url} ends before entry {first_id}, where this log begins: it is filled anew"
+                f"{peer.url} ends before entry {first_id}, where this log begins: it receives "
+                "the log again"
             )
             out += [
                 LogMessage(LogLevel.WARNING, text),
@@ -271,7 +272,7 @@ class Replicator:
             detail = (
                 f"{peer.url} ends with entry {report.head.last_id} and shares nothing with this "
                 f"log, of which entries 1 to {state.repair.missing_id} are missing: put them "
-                "back, or move that node's directory away, and it is filled anew"
+                "back, or move that node's directory away, and it receives the log again"
             )
             refusal = Refusal(RefusalKind.DIVERGED, detail)
             self.refuse(peer, refusal, out, verdict=LinkState.DIVERGED)
@@ -291,7 +292,7 @@ class Replicator:
             LogMessage(
                 LogLevel.WARNING,
                 f"{peer.url} holds unacknowledged entries after {shared.last_id} that are not "
-                f"of this log: it moves them to its quarantine",
+                "in this log: it moves them to its quarantine",
             ),
             Send(peer.link, Truncate(shared)),
         ]
@@ -462,7 +463,7 @@ class Replicator:
             is_first = peer.logged_health is None and peer.health.state is Health.HEALTHY
             peer.logged_health = peer.health.state
             level = LogLevel.INFO if is_first else LogLevel.WARNING
-            status = "is there" if is_first else _HEALTH_TEXT[peer.health.state]
+            status = "is reachable" if is_first else _HEALTH_TEXT[peer.health.state]
             out.append(LogMessage(level, f"{peer.url} {status}", LogEvent.PEER_HEALTH_CHANGED))
 
     # --- write concern and quorum counts ------------------------------------------------

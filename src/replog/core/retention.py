@@ -178,7 +178,7 @@ def doubt_of_clock(
         return "this node's clock is behind the last entry of the log"
     if abs(jumped_ms) >= CLOCK_JUMP_MS:
         hours = abs(jumped_ms) / CLOCK_JUMP_MS
-        way = "if it is right, start the node again"
+        way = "if the new time is correct, restart the node"
         return f"this node's clock jumped by {hours:.1f} h since its start: {way}"
     for name, ahead_ms in apart_ms.items():
         if abs(ahead_ms) >= CLOCK_APART_MS:

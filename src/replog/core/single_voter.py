@@ -284,7 +284,7 @@ class SingleVoterLeader(Leader):
         if repair.damage:
             detail = describe_damaged_log(repair.damage[0], self.replicas.peers)
             if repair.last_said:
-                detail += f". The last try to repair it failed: {repair.last_said}"
+                detail += f". The last repair attempt failed: {repair.last_said}"
         return Refused(RefusalReason.DAMAGED, detail)
 
     def _missed_quorum(self) -> str:
@@ -295,9 +295,9 @@ class SingleVoterLeader(Leader):
             return ""
         unreachable = ", ".join(peer.url for peer in self.replicas.peers if not peer.is_active)
         return (
-            f"{reachable} of {self.nodes} nodes are reachable, "
-            f"{self.quorum_required} are required, and nothing was stored; start the "
-            f"missing nodes ({unreachable}) or mend the way to them: it recovers by itself"
+            f"{reachable} of {self.nodes} nodes are reachable, {self.quorum_required} are "
+            f"required, and nothing was stored; start the missing nodes ({unreachable}) or "
+            "fix the network. Appends then resume automatically"
         )
 
     # --- events ---------------------------------------------------------------------------
@@ -376,7 +376,7 @@ class SingleVoterLeader(Leader):
 
     def refuse_master(self) -> Refusal:
         """Return the refusal for another leader that dials this node as a follower (R8)."""
-        detail = "this node is a master; it takes no links"
+        detail = "this node is a master and accepts no replication connections"
         if self.phase in {StartupPhase.GATHERING, StartupPhase.OPENING} or self.superseded:
             return Refusal(RefusalKind.NOT_A_SECONDARY, detail)
         who = (self.epoch, self.own, self.state.log_id)
@@ -462,11 +462,12 @@ class SingleVoterLeader(Leader):
             if is_own and self._accepts_loss and not self.has_served:
                 # The backup predates the record that the flag was used, so the flag may be stale.
                 self._accepts_loss = False
-                text = "this directory is from a backup: it is asked first what is missing, and "
+                text = (
+                    "this directory is from a backup: the secondaries are checked for "
+                    "missing entries first, and "
+                )
                 out.append(
-                    LogMessage(
-                        LogLevel.WARNING, f"{text}--accept-loss does not count at this start"
-                    )
+                    LogMessage(LogLevel.WARNING, f"{text}--accept-loss is ignored at this start")
                 )
             self._mark_tail_lost(out)
             if not is_gathering:
@@ -729,7 +730,11 @@ class SingleVoterLeader(Leader):
             self.state.is_persisting = buffer.is_storing
         is_fetching = self._donor_link is not None and donor.link == self._donor_link
         if is_fetching and now - self._fetch_progress_at >= FETCH_TIMEOUT:
-            out.append(LogMessage(LogLevel.WARNING, f"{donor.url} gives nothing of what it holds"))
+            out.append(
+                LogMessage(
+                    LogLevel.WARNING, f"{donor.url} did not send the requested entries in time"
+                )
+            )
             self._abandon_fetch(donor, out)
         elif not (is_fetching or buffer.is_storing or buffer.ready):
             self._finish_fetch(out)
@@ -773,7 +778,7 @@ class SingleVoterLeader(Leader):
         state.written = state.durable = head
         state.repair.forget_from(head)
         self.appending.adopted(out)
-        self._reopen_epoch(f"the end of the log is lost behind {head.last_id}: asking for it", out)
+        self._reopen_epoch(f"the log lost its entries after {head.last_id}; fetching them", out)
 
     def damaged(self, out: list[Effect]) -> None:
         """Hide a range that a read or the scrubber found to be damaged (R13)."""
@@ -788,7 +793,7 @@ class SingleVoterLeader(Leader):
         for peer in self.replicas.peers:
             if peer.state is LinkState.PROVING and peer.report is not None:
                 # A lookup in flight may still describe the damaged log.
-                self.replicas.drop(peer, "the log is mended: where both meet is asked anew", out)
+                self.replicas.drop(peer, "the log was repaired; comparing the logs again", out)
         self._commit(out)
         self._finish_fetch(out)
         self.replicas.pump_all(out)
@@ -888,22 +893,23 @@ def describe_rival(why: str, *, is_own_node: bool) -> str:
     """Return the error text for a leader that has a rival."""
     if is_own_node:
         return (
-            f"{why}, before a backup took its place, or on a copy of its directory; make sure that "
-            "none runs on a copy, and start this one again: it compares its log with the "
-            "secondaries'"
+            f"{why}, either before a backup was restored or on a copy of its directory. Make "
+            "sure that no process runs on a copy, then restart this node so that it compares "
+            "its log with the secondaries'"
         )
     return (
-        f"{why}; if this node is to be the master, stop the other one and start this one with "
-        "--take-over; if it has had that before, once without it first"
+        f"{why}; if this node is to be the master, stop the other one and start this one "
+        "with --take-over; if it already ran with that flag, first start it once without "
+        "the flag"
     )
 
 
 def describe_foreign_log(found: str, *, has_log: bool) -> str:
     """Return the error text for a leader that found a different log."""
-    go_on = "; to go on with this log instead, start this node with --accept-loss"
+    go_on = "; to continue with this log instead, start this node with --accept-loss"
     return (
-        f"{found}; if this master lost its disk, bring the log back with: "
-        f"replog restore --from URL DATA_DIR{go_on if has_log else ''}"
+        f"{found}; if this master lost its disk, restore the log with: replog restore "
+        f"--from URL DATA_DIR{go_on if has_log else ''}"
     )
 
 
@@ -911,18 +917,18 @@ def describe_damaged_log(damage: Damage, peers: Sequence[Peer]) -> str:
     """Return the error text for a leader whose log is damaged."""
     others = ", ".join(peer.url for peer in peers)
     once = (
-        f"once all of {others} have said what they hold"
+        f"once all of {others} have reported their logs"
         if damage.last_id is None
         else f"from the first of {others} that holds it"
     )
-    way = f"it is repaired by itself {once}: start them, or if they are gone for good"
+    way = f"it is repaired automatically {once}: start them, or if they are permanently lost"
     if not peers:
-        way = "no other node is configured that could hold it: put a backup in its place, or"
+        way = "no other node is configured that could hold it: restore a backup, or"
     elif all(peer.is_active and last_available_id(peer) < damage.first_id for peer in peers):
-        way = f"none of {others} holds it: put a backup in its place, or"
+        way = f"none of {others} holds it: restore a backup, or"
     return (
         f"{describe_damage(damage)}; nothing was stored, and {way} start this node with "
-        f"--accept-loss, which goes on with what stands before the damage"
+        "--accept-loss, which keeps only the entries before the damage"
     )
 
 
@@ -938,21 +944,21 @@ def describe_unreported(peers: Sequence[Peer]) -> str:
         if peer.shown_state is LinkState.REFUSED:
             return (
                 f"this log may lack entries, and {peer.url} may hold them, but was refused: "
-                f"{peer.problem}. Start it as a secondary, or leave it out. If this directory is "
-                "an old one, or a copy, move it away and bring the log back with: "
-                "replog restore --from URL DATA_DIR"
+                f"{peer.problem}. Start it as a secondary, or leave it out. If this directory "
+                "is an old one, or a copy, move it away and restore the log with: replog "
+                "restore --from URL DATA_DIR"
             )
     unreachable = [peer.url for peer in silent if peer.hello is None]
     if not unreachable:
         here = ", ".join(peer.url for peer in silent)
         return (
-            f"this log may lack entries, and {here} may hold them: it is here, and cannot say yet "
-            "what it holds. If that lasts, look at its GET /health"
+            f"this log may lack entries, and {here} may hold them: it is connected but cannot "
+            "report its log yet. If this persists, check its GET /health"
         )
     return (
-        f"this log may lack entries, and {', '.join(unreachable)} may hold them and has not said "
-        "so yet: start it, or if it is gone for good, start this node without it among its "
-        "secondaries"
+        f"this log may lack entries, and {', '.join(unreachable)} may hold them and has "
+        "not reported its log yet: start it, or if it is permanently lost, start this "
+        "node without it among its secondaries"
     )
 
 
@@ -964,12 +970,11 @@ def describe_divergence(peers: Sequence[Peer], is_settled: Callable[[Position], 
     for peer in peers:
         if peer.parted_at is not None and not is_settled(peer.parted_at):
             return (
-                f"{peer.url} knows entries up to {peer.reported_commit_id} to be committed, and "
-                f"this log has others behind entry {peer.parted_at.last_id}: it takes no appends. "
-                "If that log "
-                "is the right one, move this node's directory away and bring the log back with: "
-                f"replog restore --from {peer.url} DATA_DIR. To go on with this one, start this "
-                "node with --accept-loss"
+                f"{peer.url} knows entries up to {peer.reported_commit_id} to be committed, but "
+                f"this log has different entries after entry {peer.parted_at.last_id}, so it "
+                "accepts no appends. If that log is the right one, move this node's directory "
+                f"away and restore the log with: replog restore --from {peer.url} DATA_DIR. To "
+                "continue with this log, start this node with --accept-loss"
             )
     return ""
 
@@ -993,10 +998,11 @@ def describe_missing(peers: Sequence[Peer], own: Head, *, is_shorter: bool) -> s
         return ""
     known = "were" if told else "may have been"
     return (
-        f"entries up to {max((told or held).values())} {known} committed, this log ends at "
-        f"{own.last_id}, and no node that is here gives what followed ({', '.join(told or held)} "
-        "told of it); nothing was stored, and it goes on by itself once one does: start the "
-        "others, or this one with --accept-loss, which gives those ids again"
+        f"entries up to {max((told or held).values())} {known} committed, this log ends "
+        f"at {own.last_id}, and no connected node can supply the rest "
+        f"({', '.join(told or held)} reported them); nothing was stored. Appends resume "
+        "once a node supplies them: start the other nodes, or start this one with "
+        "--accept-loss, which reuses those ids"
     )
 
 

@@ -48,7 +48,7 @@ def test_an_append_that_waits_behind_a_hung_disk_is_refused_when_its_timeout_has
     outcome = world.outcome(queued)
     assert isinstance(outcome, Refused)
     assert outcome.reason is RefusalReason.NOT_READY
-    assert "the master's disk is not done with what came before; nothing was stored" in (
+    assert "the master's disk is still writing earlier appends; nothing was stored" in (
         outcome.detail
     )
     world.settle()
@@ -111,10 +111,10 @@ def test_one_at_a_master_that_does_not_serve_yet_is_refused_then_too() -> None:
     world = dormant()
     plain, keyed = (world.append("x", keys=keys, timeout=10) for keys in ((), ("k",)))
     world.tick(130)
-    for request, text in ((plain, "nothing was stored:"), (keyed, "an earlier try")):
+    for request, text in ((plain, "nothing was stored:"), (keyed, "an earlier attempt")):
         outcome = world.outcome(request)
         assert isinstance(outcome, Refused)
-        assert "still asks its secondaries" in outcome.detail
+        assert "still comparing its log" in outcome.detail
         assert text in outcome.detail
 
 

@@ -13,7 +13,7 @@ from replog.core.messages import Damage
 from replog.core.repair import describe_damage
 from replog.core.types import EntryId
 
-_STILL_STARTING = "the master still asks its secondaries what they hold"
+_STILL_STARTING = "the master is still comparing its log with the secondaries'"
 
 
 def moved_on(append: Append, unmet: dict[str, EntryId], last_id: EntryId) -> Refused:
@@ -24,11 +24,11 @@ def moved_on(append: Append, unmet: dict[str, EntryId], last_id: EntryId) -> Ref
     """
     expect, log_ends = append.asked.expect, f"the log ends at {last_id}"
     causes = [
-        f"the append is to follow on entry {append.conditions[topic]}"
+        f"the append must follow entry {append.conditions[topic]}"
         + (f", and the topic {topic} ends at {end}" if end > append.conditions[topic]
            else f" of the topic {topic}, and {log_ends}")
         for topic, end in unmet.items()
-    ] or [f"the append is to follow on entry {expect}, and {log_ends}"]  # fmt: skip
+    ] or [f"the append must follow entry {expect}, and {log_ends}"]  # fmt: skip
     return Refused(
         RefusalReason.PRECONDITION_FAILED,
         f"{'; '.join(causes)}; nothing was stored",
@@ -40,9 +40,9 @@ def moved_on(append: Append, unmet: dict[str, EntryId], last_id: EntryId) -> Ref
 def trimmed(append: Append, topic: str, first_id: EntryId) -> Refused:
     """Return the refusal of an append that expects an entry of `topic` that was trimmed."""
     detail = (
-        f"the append is to follow on entry {append.conditions[topic]} of the topic {topic}, and "
-        f"the log begins with entry {first_id}: what followed may be gone. Nothing was stored; "
-        "read the topic again"
+        f"the append must follow entry {append.conditions[topic]} of the topic {topic}, "
+        f"and the log begins with entry {first_id}: later entries may have been trimmed. "
+        "Nothing was stored; read the topic again"
     )
     return Refused(RefusalReason.TRIMMED, detail, first=first_id)
 
@@ -55,10 +55,13 @@ def unknown_id(
     Damage may hide the entry, and a leader that is not serving yet may still adopt it (R8).
     """
     if damage and id > last_id:
-        hidden = f"until that is repaired nobody knows whether there is an entry {id}"
+        hidden = f"until that is repaired, it is unknown whether entry {id} exists"
         return Refused(RefusalReason.DAMAGED, f"{describe_damage(damage[0])}; {hidden}")
     if not is_serving and id > last_id:
-        return Refused(RefusalReason.NOT_READY, f"{_STILL_STARTING}, entry {id} maybe; ask again")
+        return Refused(
+            RefusalReason.NOT_READY,
+            f"{_STILL_STARTING}, which may have entry {id}; retry the request",
+        )
     detail = f"entry {id} is not in the log, which ends at {last_id}"
     return Refused(RefusalReason.UNKNOWN_ID, detail)
 
@@ -72,10 +75,10 @@ def unread(problem: str) -> Refused:
 
 def too_late(*, is_serving: bool, is_keyed: bool) -> Refused:
     """Return the refusal for an append that timed out before it was given ids."""
-    why = "the master's disk is not done with what came before"
+    why = "the master's disk is still writing earlier appends"
     if not is_serving:
         why = _STILL_STARTING
-    earlier = ", though an earlier try with its key may be" if is_keyed else ""
+    earlier = ", though an earlier attempt with its key may have been" if is_keyed else ""
     detail = f"the timeout passed first: {why}; nothing was stored{earlier}: send it again"
     return Refused(RefusalReason.NOT_READY, detail)
 
@@ -98,7 +101,7 @@ def reused(entry_id: EntryId, append: Append) -> Refused:
     several = len(append.asked.messages) > 1
     what = "these entries together" if several else "this message"
     detail = (
-        f"entry {entry_id} has the idempotency key already, and was not stored for {what}; "
-        f"nothing was stored. Send a new request under a new key"
+        f"entry {entry_id} already has this idempotency key, and was not stored for "
+        f"{what}; nothing was stored. Send a new request under a new key"
     )
     return Refused(RefusalReason.KEY_REUSED, detail, id=entry_id)
