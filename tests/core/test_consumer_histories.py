@@ -71,13 +71,13 @@ def quiet(monkeypatch):
 
 
 @pytest.mark.parametrize("seed", range(15))
-def test_no_entry_is_skipped_and_none_begun_by_who_lost_the_name(seed):
+def test_no_entry_is_skipped_or_started_by_a_holder_that_lost_its_lease(seed):
     hold(seed)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("first", range(1000, 1200, 50))
-def test_nor_in_hundreds_of_histories(first):
+def test_no_entry_is_skipped_in_hundreds_of_histories(first):
     hold(*range(first, first + 50))
 
 

@@ -44,7 +44,7 @@ def started_alone() -> TwoHistories:
     return world
 
 
-def test_a_master_that_gave_ids_again_takes_no_more_appends_and_names_both_ways_out() -> None:
+def test_leader_that_reused_ids_refuses_appends_and_names_both_remedies() -> None:
     world = two_histories()
     world.run(300)
     detail = refused_for(world)
@@ -54,7 +54,7 @@ def test_a_master_that_gave_ids_again_takes_no_more_appends_and_names_both_ways_
     assert "--accept-loss" in detail
 
 
-def test_so_does_one_that_learns_of_it_late_and_it_remembers_that() -> None:
+def test_leader_that_learns_late_of_reused_ids_refuses_appends_across_restarts() -> None:
     """Put back from a backup and started alone, as with its secondaries out of reach."""
     world = started_alone()
     assert isinstance(outcome_of_an_append(world), Stored)
@@ -68,7 +68,7 @@ def test_so_does_one_that_learns_of_it_late_and_it_remembers_that() -> None:
     assert "this log may lack entries, and http://s1 may hold them" in detail
 
 
-def test_who_waits_for_other_nodes_is_told_that_the_entry_may_not_stay() -> None:
+def test_waiting_append_is_in_doubt_when_divergence_is_found() -> None:
     """Those nodes follow another log, or another master: they will never have it."""
     world = started_alone()
     waiting = world.append("new", w=3)
@@ -81,7 +81,7 @@ def test_who_waits_for_other_nodes_is_told_that_the_entry_may_not_stay() -> None
     assert (outcome.first_id, outcome.doubt) == (3, InDoubtReason.DEPOSED)
 
 
-def test_a_take_over_gives_up_nothing_that_somebody_knows_to_be_committed() -> None:
+def test_take_over_discards_nothing_known_to_be_committed() -> None:
     """It lagged behind, and held an entry that its master lost in a power cut and replaced."""
     world = TwoHistories(1)
     world.hold(0, OTHERS[:3], note=2)
@@ -94,7 +94,7 @@ def test_a_take_over_gives_up_nothing_that_somebody_knows_to_be_committed() -> N
 
 
 @pytest.mark.parametrize("takes_over", [False, True])
-def test_what_an_operator_decided_holds_across_restarts(*, takes_over: bool) -> None:
+def test_accepted_loss_persists_across_restarts(*, takes_over: bool) -> None:
     world = TwoHistories(1)
     world.hold(0, OTHERS, note=4)
     world.hold(1, FIVE, note=5)
@@ -109,7 +109,7 @@ def test_what_an_operator_decided_holds_across_restarts(*, takes_over: bool) -> 
     assert world.master.replicas.peers[0].shown_state is LinkState.DIVERGED
 
 
-def test_an_accepted_loss_is_no_news_from_who_was_away() -> None:
+def test_accepted_loss_is_ignored_when_a_returning_follower_reports_it() -> None:
     """It lost the same entries, and still knows that they were committed."""
     world = World(2)
     for number, note in enumerate((2, 5, 2)):
@@ -126,7 +126,7 @@ def test_an_accepted_loss_is_no_news_from_who_was_away() -> None:
     assert world.secondary(1).state.known_committed == 3, "it has heard what counts"
 
 
-def test_what_a_log_told_that_was_another_one_is_forgotten_when_it_is_gone() -> None:
+def test_commit_index_of_a_divergent_log_is_forgotten_once_it_is_replaced() -> None:
     """An operator empties the diverged node: its word must not stop its master later."""
     world = two_histories(accept_loss=True)
     world.run(600)
@@ -143,7 +143,7 @@ def test_what_a_log_told_that_was_another_one_is_forgotten_when_it_is_gone() -> 
     assert not world.nodes[0].disk.is_loss_unsettled
 
 
-def test_a_master_goes_on_by_itself_when_the_other_log_is_gone() -> None:
+def test_leader_resumes_when_the_divergent_log_is_removed() -> None:
     world = two_histories()
     world.run(300)
     refused_for(world)
@@ -155,7 +155,7 @@ def test_a_master_goes_on_by_itself_when_the_other_log_is_gone() -> None:
     assert not world.nodes[0].disk.is_loss_unsettled
 
 
-def test_a_backup_from_where_an_accepted_reign_began_does_not_settle_what_came_after() -> None:
+def test_accepted_loss_in_a_backup_does_not_cover_later_entries() -> None:
     world = TwoHistories(1)
     for number in range(2):
         world.hold(number, FIVE[:2], note=2)
@@ -177,7 +177,7 @@ def test_a_backup_from_where_an_accepted_reign_began_does_not_settle_what_came_a
 
 
 @pytest.mark.parametrize("rotten", [2, 3])
-def test_ids_given_twice_are_noticed_behind_damage_too(rotten: int) -> None:
+def test_reused_ids_are_detected_after_damage_too(rotten: int) -> None:
     world = TwoHistories(1)
     world.hold(0, OTHERS, note=4)
     world.hold(1, FIVE, note=5)
@@ -204,7 +204,7 @@ def new_log_beside_an_old_one() -> World:
     return world
 
 
-def test_a_new_log_stays_refused_across_restarts_while_the_old_one_is_somewhere() -> None:
+def test_new_log_stays_refused_across_restarts_while_the_old_one_exists() -> None:
     world = new_log_beside_an_old_one()
     world.restart(0)
     world.run(600)
@@ -214,7 +214,7 @@ def test_a_new_log_stays_refused_across_restarts_while_the_old_one_is_somewhere(
     assert isinstance(outcome_of_an_append(world), Stored)
 
 
-def test_a_new_log_goes_on_when_the_old_one_was_given_up() -> None:
+def test_new_log_resumes_when_the_old_one_is_removed() -> None:
     world = new_log_beside_an_old_one()
     world.nodes[1].disk = Disk(NodeId("new"))
     world.nodes[1].shown = EntryId(0)
@@ -223,7 +223,7 @@ def test_a_new_log_goes_on_when_the_old_one_was_given_up() -> None:
     assert isinstance(outcome_of_an_append(world), Stored)
 
 
-def test_an_operator_may_go_on_with_a_log_beside_another_one_for_good() -> None:
+def test_operator_can_permanently_accept_a_log_despite_a_foreign_one() -> None:
     """The refusal names that way out."""
     world = World(1)
     world.hold(0, FIVE[:3], note=3)

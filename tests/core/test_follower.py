@@ -49,7 +49,7 @@ from tests.core.harness.lone_follower import (
 # --- R2, R8: hello, welcome, report ---------------------------------------------------------
 
 
-def test_the_hello_says_no_head_and_the_report_waits_for_the_epoch() -> None:
+def test_hello_has_no_head_and_the_report_waits_for_the_stored_epoch() -> None:
     desk = Desk(2, note=1)
     hello = sent(desk.step(ev.LinkOpened(LINK)))
     who = (1, NodeId("s"), LogId("log"), Epoch(1), NodeId("m"), 0.0)
@@ -70,7 +70,7 @@ def test_the_hello_says_no_head_and_the_report_waits_for_the_epoch() -> None:
         (Welcome(LogId("log"), NodeId("s"), Epoch(2), "u", ()), RefusalKind.SAME_NODE),
     ],
 )
-def test_a_master_is_refused(welcome: Welcome, kind: RefusalKind) -> None:
+def test_follower_refuses_an_invalid_welcome(welcome: Welcome, kind: RefusalKind) -> None:
     desk = Desk(2)
     desk.step(ev.LinkOpened(LINK))
     effects = desk.receive(welcome)
@@ -94,7 +94,7 @@ def test_a_newer_link_closes_the_earlier_and_waits_for_its_running_write() -> No
     assert not persists(effects), "what the old link had not stored is dropped"
 
 
-def test_late_words_of_a_dead_link_change_nothing() -> None:
+def test_late_messages_from_a_closed_link_are_ignored() -> None:
     desk = Desk(1)
     desk.stream()
     desk.step(ev.LinkClosed(LINK, "gone"))
@@ -107,7 +107,7 @@ def test_late_words_of_a_dead_link_change_nothing() -> None:
     assert desk.receive(*late) == []
 
 
-def test_news_of_another_epoch_or_another_link_show_nothing() -> None:
+def test_commit_update_from_another_epoch_or_link_is_ignored() -> None:
     desk = Desk()
     desk.stream()
     desk.store(LOG[0])
@@ -118,7 +118,7 @@ def test_news_of_another_epoch_or_another_link_show_nothing() -> None:
     assert do.MakeVisible(EntryId(1)) in desk.receive(CommitUpdate(Epoch(1), EntryId(1)))
 
 
-def test_what_is_known_to_be_committed_is_not_cut_though_damage_hides_it() -> None:
+def test_committed_entries_hidden_by_damage_are_not_truncated() -> None:
     desk = Desk(2, note=4, damage=(damage(3, 3),))
     assert desk.core.visible == 2
     desk.step(ev.LinkOpened(LINK))
@@ -139,7 +139,7 @@ def test_what_is_known_to_be_committed_is_not_cut_though_damage_hides_it() -> No
 # --- R5: batches ----------------------------------------------------------------------------
 
 
-def test_everything_that_arrived_shares_one_fdatasync_and_one_acknowledgement() -> None:
+def test_buffered_batches_share_one_fdatasync_and_one_acknowledgement() -> None:
     desk = Desk()
     desk.stream()
     first = desk.receive(frame([LOG[0]]))
@@ -169,7 +169,7 @@ def test_a_duplicate_is_acknowledged_only_if_it_is_held_durably() -> None:
 
 
 @pytest.mark.parametrize("stranger", [LOG[3], make_batch(GENESIS, 1, "other")])
-def test_what_neither_follows_nor_is_held_closes_the_link(stranger: Batch) -> None:
+def test_batch_that_neither_follows_nor_is_a_duplicate_closes_the_link(stranger: Batch) -> None:
     desk = Desk()
     desk.stream()
     desk.store(LOG[0], LOG[1])
@@ -202,7 +202,7 @@ def test_bad_bytes_close_the_link() -> None:
 # --- R3: cut --------------------------------------------------------------------------------
 
 
-def test_a_cut_is_done_before_the_next_report() -> None:
+def test_truncation_finishes_before_the_next_report() -> None:
     desk = Desk(3)
     desk.step(ev.LinkOpened(LINK))
     desk.receive(WELCOME)
@@ -212,7 +212,7 @@ def test_a_cut_is_done_before_the_next_report() -> None:
     ]
 
 
-def test_an_order_to_cut_that_answers_an_earlier_report_is_no_divergence() -> None:
+def test_truncate_request_for_an_earlier_report_is_not_divergence() -> None:
     """Damage was found while the first one was on its way: there were two reports."""
     desk = Desk(3)
     desk.step(ev.LinkOpened(LINK))
@@ -223,7 +223,7 @@ def test_an_order_to_cut_that_answers_an_earlier_report_is_no_divergence() -> No
     assert not sent(effects)
 
 
-def test_a_cut_below_what_is_committed_is_refused() -> None:
+def test_truncation_below_the_commit_index_is_refused() -> None:
     desk = Desk(3, note=2)
     desk.step(ev.LinkOpened(LINK))
     desk.receive(WELCOME)
@@ -232,7 +232,7 @@ def test_a_cut_below_what_is_committed_is_refused() -> None:
     assert not any(isinstance(effect, do.TruncateLog) for effect in effects)
 
 
-def test_what_arrived_as_committed_is_never_cut_though_the_link_ended_before_it_was_shown() -> None:
+def test_entries_received_as_committed_are_not_truncated_after_the_link_closes() -> None:
     desk = Desk()
     desk.stream()
     desk.receive(frame([LOG[0], LOG[1]], committed=EntryId(1)))
@@ -247,7 +247,7 @@ def test_what_arrived_as_committed_is_never_cut_though_the_link_ended_before_it_
 # --- R7, P4: showing and reading ------------------------------------------------------------
 
 
-def test_what_is_not_known_to_be_committed_is_not_shown() -> None:
+def test_uncommitted_entries_are_not_visible() -> None:
     desk = Desk()
     desk.stream()
     desk.store(LOG[0], LOG[1], committed=1)
@@ -256,7 +256,7 @@ def test_what_is_not_known_to_be_committed_is_not_shown() -> None:
     assert effects == [do.StoreCommitId(EntryId(2)), do.MakeVisible(EntryId(2))]
 
 
-def test_news_beyond_what_is_durable_or_proven_shows_only_that() -> None:
+def test_commit_update_shows_only_durable_and_matched_entries() -> None:
     desk = Desk(2)
     desk.step(ev.LinkOpened(LINK))
     desk.receive(WELCOME)
@@ -270,7 +270,7 @@ def test_news_beyond_what_is_durable_or_proven_shows_only_that() -> None:
     assert desk.core.visible == 3
 
 
-def test_a_read_waits_for_all_that_was_durable_when_it_came() -> None:
+def test_read_waits_for_all_entries_that_were_durable_on_its_arrival() -> None:
     desk = Desk()
     desk.stream()
     desk.store(LOG[0])
@@ -289,7 +289,7 @@ def test_a_read_is_released_without_a_master_when_the_link_ends() -> None:
     assert answers(effects) == [do.AnswerRead(RequestId(1), EntryId(0), has_master=False)]
 
 
-def test_a_silent_master_is_declared_down_by_ticks_only() -> None:
+def test_silent_leader_times_out_only_by_ticks() -> None:
     desk = Desk()
     desk.stream()
     desk.store(LOG[0])
@@ -314,7 +314,7 @@ def test_a_stop_releases_reads_as_without_a_master(end: ev.Event) -> None:
     assert answers(desk.step(ev.ReadRequested(RequestId(2)))) == [later]
 
 
-def test_a_read_whose_client_hung_up_is_forgotten() -> None:
+def test_read_is_forgotten_when_its_client_disconnects() -> None:
     desk = Desk()
     desk.stream()
     desk.store(LOG[0])
@@ -350,7 +350,7 @@ def test_a_delay_is_latency_not_throughput_and_delays_batches_only() -> None:
     assert persists(desk.step(ev.Ticked(Tick(151)))) == [do.PersistBatches((frame([LOG[1]]),))]
 
 
-def test_a_full_disk_is_tried_again_in_order_and_said_once() -> None:
+def test_full_disk_is_retried_in_order_and_logged_once() -> None:
     desk = Desk()
     desk.stream()
     desk.receive(frame([LOG[0]]), frame([LOG[1]]))
@@ -364,7 +364,7 @@ def test_a_full_disk_is_tried_again_in_order_and_said_once() -> None:
     assert persists(desk.step(ev.Ticked(Tick(500))))
 
 
-def test_what_a_full_disk_refused_of_a_dead_link_is_dropped() -> None:
+def test_batches_refused_by_a_full_disk_are_dropped_with_their_link() -> None:
     desk = Desk()
     desk.stream()
     desk.receive(frame([LOG[0]]))
@@ -372,7 +372,7 @@ def test_what_a_full_disk_refused_of_a_dead_link_is_dropped() -> None:
     assert not persists(desk.step(ev.Ticked(Tick(500))))
 
 
-def test_what_a_delay_holds_back_is_dropped_with_its_link() -> None:
+def test_delayed_batches_are_dropped_with_their_link() -> None:
     desk = Desk()
     desk.stream()
     desk.step(ev.DelayChanged(Tick(100)))
@@ -383,7 +383,7 @@ def test_what_a_delay_holds_back_is_dropped_with_its_link() -> None:
 
 
 @pytest.mark.parametrize("epoch", [0, 2])
-def test_news_of_another_epoch_are_not_believed(epoch: int) -> None:
+def test_commit_index_from_another_epoch_is_ignored(epoch: int) -> None:
     desk = Desk()
     desk.stream()
     desk.store(LOG[0])
@@ -391,7 +391,7 @@ def test_news_of_another_epoch_are_not_believed(epoch: int) -> None:
     assert desk.core.visible == 0
 
 
-def test_a_delay_that_is_taken_back_lets_go_of_what_it_held() -> None:
+def test_removing_the_delay_releases_the_held_batches() -> None:
     desk = Desk()
     desk.stream()
     desk.step(ev.DelayChanged(Tick(300_000)))
@@ -402,7 +402,7 @@ def test_a_delay_that_is_taken_back_lets_go_of_what_it_held() -> None:
     ]
 
 
-def test_a_longer_delay_does_not_hold_back_what_is_on_its_way() -> None:
+def test_longer_delay_does_not_affect_batches_already_held() -> None:
     desk = Desk()
     desk.stream()
     desk.step(ev.DelayChanged(Tick(100)))
@@ -430,7 +430,7 @@ def greeting(held: int = 2) -> Desk:
     return desk
 
 
-def test_bad_bytes_are_told_to_who_sent_them_and_end_the_link() -> None:
+def test_invalid_frame_is_reported_to_its_sender_and_closes_the_link() -> None:
     desk = streaming()
     effects = desk.step(ev.InvalidFrameReceived(LINK, "no message"))
     assert sent(effects) == [Refusal(RefusalKind.BAD_BYTES, "no message")]
@@ -438,7 +438,7 @@ def test_bad_bytes_are_told_to_who_sent_them_and_end_the_link() -> None:
     assert desk.step(ev.InvalidFrameReceived(LINK, "no message")) == []
 
 
-def test_who_is_told_of_bad_bytes_verifies_what_it_sent() -> None:
+def test_sender_verifies_its_bytes_after_a_bad_bytes_refusal() -> None:
     desk = streaming()
     effects = desk.receive(Refusal(RefusalKind.BAD_BYTES, "rot"))
     assert do.VerifySent(LINK) in effects
@@ -457,13 +457,13 @@ def test_who_is_told_of_bad_bytes_verifies_what_it_sent() -> None:
         FetchEnd(GENESIS, found=True),
     ],
 )
-def test_a_link_without_a_welcome_brings_no_news(message: Message) -> None:
+def test_commit_update_before_a_welcome_is_ignored(message: Message) -> None:
     desk = greeting()
     effects = desk.receive(message, link=OTHER)
     assert (sent(effects), is_closed(effects), desk.core.visible) == ([], False, 0)
 
 
-def test_a_heartbeat_without_a_welcome_is_answered_and_brings_no_news() -> None:
+def test_heartbeat_before_a_welcome_is_answered_but_its_commit_index_is_ignored() -> None:
     desk = greeting()
     effects = desk.receive(Heartbeat(Epoch(1), committed_id=EntryId(2)), link=OTHER)
     assert (sent(effects), desk.core.visible) == ([Heartbeat(Epoch(1))], 0)
@@ -477,13 +477,13 @@ def test_a_heartbeat_without_a_welcome_is_answered_and_brings_no_news() -> None:
         Heartbeat(Epoch(2), committed_id=EntryId(2)),
     ],
 )
-def test_news_of_another_epoch_are_none(message: Message) -> None:
+def test_commit_update_of_another_epoch_changes_nothing(message: Message) -> None:
     desk = streaming()
     desk.receive(message)
     assert desk.core.visible == 0
 
 
-def test_a_heartbeat_tells_what_is_committed() -> None:
+def test_heartbeat_carries_the_commit_index() -> None:
     desk = streaming()
     desk.receive(Heartbeat(Epoch(1), committed_id=EntryId(1)))
     assert desk.core.visible == 1
@@ -500,7 +500,7 @@ def test_batches_before_a_welcome_or_of_another_epoch_end_their_link() -> None:
     assert "batches of epoch 2 in epoch 1" in said(effects)[0]
 
 
-def test_what_a_secondary_is_never_told_ends_the_link() -> None:
+def test_follower_closes_the_link_on_an_unexpected_message() -> None:
     desk = streaming()
     effects = desk.receive(Acknowledgement(LOG[1].head))
     assert is_closed(effects)
@@ -516,7 +516,7 @@ def test_a_probe_and_a_fetch_are_answered_from_the_log() -> None:
         assert answer.through == 2
 
 
-def test_what_is_held_is_acknowledged_again_and_what_does_not_follow_ends_the_link() -> None:
+def test_duplicate_is_acknowledged_again_and_a_gap_closes_the_link() -> None:
     desk = streaming()
     effects = desk.receive(frame([LOG[1]]))
     assert do.FindHeads(LINK, (LOG[1].head,)) in effects
@@ -534,9 +534,7 @@ def test_a_stream_that_does_not_fit_the_log_ends_its_link() -> None:
     assert is_closed(desk.receive(StreamStart(LOG[0].head)))
 
 
-def test_batches_of_a_stream_that_this_node_has_ended_are_neither_stored_nor_held_against_it() -> (
-    None
-):
+def test_batches_of_an_ended_stream_are_ignored_without_closing_the_link() -> None:
     """They were on their way when damage was found and the log was reported anew (R13)."""
     desk = streaming()
     assert LogReport in map(type, sent(desk.step(ev.DamageFound(damage(2, 2)))))
@@ -547,7 +545,7 @@ def test_batches_of_a_stream_that_this_node_has_ended_are_neither_stored_nor_hel
     assert desk.core.state.durable == LOG[1].head
 
 
-def test_an_epoch_of_before_tells_no_head() -> None:
+def test_storing_an_earlier_epoch_does_not_trigger_a_report() -> None:
     desk = Desk(2)
     desk.step(ev.LinkOpened(LINK))
     desk.receive(replace(WELCOME, epoch=Epoch(3)))
@@ -555,7 +553,7 @@ def test_an_epoch_of_before_tells_no_head() -> None:
     assert sent(desk.step(ev.EpochStored(Epoch(3)))) == [LogReport(LOG[1].head, EntryId(0))]
 
 
-def test_a_full_disk_is_said_once_and_goes_by_itself() -> None:
+def test_full_disk_is_logged_once_and_recovers_automatically() -> None:
     desk = streaming()
     desk.receive(frame([LOG[2]]))
     refused = ev.PersistRefused("no space")
@@ -566,7 +564,7 @@ def test_a_full_disk_is_said_once_and_goes_by_itself() -> None:
     assert desk.core.state.durable == LOG[2].head
 
 
-def test_what_is_stored_later_is_no_reason_to_say_that_the_disk_is_full_again() -> None:
+def test_delayed_store_does_not_log_a_full_disk_again() -> None:
     desk = Desk(2)
     desk.step(ev.LinkOpened(LINK))
     desk.receive(WELCOME)
@@ -576,7 +574,7 @@ def test_what_is_stored_later_is_no_reason_to_say_that_the_disk_is_full_again() 
     assert not desk.core.is_disk_full
 
 
-def test_a_delay_is_told_to_a_master_that_is_there() -> None:
+def test_delay_change_is_sent_to_the_connected_leader() -> None:
     desk = Desk(2)
     assert sent(desk.step(ev.DelayChanged(Tick(200)))) == []
     desk.stream()
@@ -585,7 +583,7 @@ def test_a_delay_is_told_to_a_master_that_is_there() -> None:
     assert beat.delay_s == pytest.approx(3.0)
 
 
-def test_damage_is_told_once_and_repaired_in_place_or_as_the_new_end() -> None:
+def test_damage_is_logged_once_and_repaired_in_place_or_as_the_new_tail() -> None:
     desk = streaming(4)
     found = ev.DamageFound(damage(2, 2))
     assert len(said(desk.step(found))) == 1
@@ -599,19 +597,19 @@ def test_damage_is_told_once_and_repaired_in_place_or_as_the_new_end() -> None:
     assert desk.core.state.durable == LOG[3].head
 
 
-def test_an_event_of_a_master_is_a_defect() -> None:
+def test_follower_raises_on_a_leader_event() -> None:
     with pytest.raises(AssertionError, match="no event for a secondary"):
         Desk().step(ev.DialFailed(ev.PeerIndex(0), "refused"))
 
 
 @pytest.mark.parametrize("end", [ev.StopRequested(), ev.PersistFailed("sync failed")])
-def test_the_end_is_noted(end: ev.Event) -> None:
+def test_follower_records_that_it_is_stopping(end: ev.Event) -> None:
     desk = streaming()
     desk.step(end)
     assert desk.core.state.is_stopping
 
 
-def test_what_fails_in_ever_new_words_is_said_on_and_not_kept() -> None:
+def test_remembered_log_lines_are_bounded_when_errors_keep_changing() -> None:
     desk = streaming()
     for number in range(2 * LOGGED_LINES_MAX):
         effects = desk.receive(Refusal(RefusalKind.OTHER_LOG, f"reason {number}"))
@@ -623,5 +621,5 @@ def test_what_fails_in_ever_new_words_is_said_on_and_not_kept() -> None:
     ("text", "shown"),
     [("plain é", "plain é"), ("a\nb", "a\\nb"), ("\x1b[31m", "\\x1b[31m"), ("", "")],
 )
-def test_text_of_others_cannot_steer_a_terminal(text: str, shown: str) -> None:
+def test_untrusted_text_cannot_control_a_terminal(text: str, shown: str) -> None:
     assert printable(text) == shown

@@ -31,7 +31,7 @@ from tests.core.harness.world import (
 TOOK_OVER = TAKE_OVER_STEP + 1
 
 
-def test_a_master_that_took_over_stands_though_the_old_one_was_started_first() -> None:
+def test_take_over_wins_although_the_old_leader_started_first() -> None:
     """As after a power cut, where a forgotten unit starts it: else both would give way."""
     world = dormant(epoch=TOOK_OVER)
     told = Refusal(RefusalKind.NOT_A_SECONDARY, "no", Epoch(2), NodeId("old/run"), LogId("log"))
@@ -40,7 +40,7 @@ def test_a_master_that_took_over_stands_though_the_old_one_was_started_first() -
 
 
 @pytest.mark.parametrize("is_reverse", [False, True])
-def test_a_backup_believes_who_knows_the_latest_of_its_own_reigns(*, is_reverse: bool) -> None:
+def test_restored_leader_trusts_the_follower_with_its_latest_epoch(*, is_reverse: bool) -> None:
     """Another node was master between the backup and its last reign, and says so."""
     world = dormant(epoch=1)
     words: list[Hello] = [
@@ -79,7 +79,7 @@ def goes_on_with_all_seven(world: World) -> None:
     assert world.nodes[0].disk.log[:7] == SEVEN
 
 
-def test_a_take_over_that_ends_before_it_serves_goes_on_at_its_next_start() -> None:
+def test_interrupted_take_over_continues_at_the_next_start() -> None:
     """The old master, whose last entry nobody else had, is no news when it is a secondary."""
     world = successor(5, 6, 5)
     world.restart(0, take_over=True, accept_loss=True)
@@ -96,7 +96,7 @@ def test_a_take_over_that_ends_before_it_serves_goes_on_at_its_next_start() -> N
     assert isinstance(world.outcome(stored), Stored)
 
 
-def test_nothing_is_lost_where_the_old_master_is_a_secondary_of_its_successor() -> None:
+def test_nothing_is_lost_when_the_old_leader_follows_its_successor() -> None:
     """A planned hand-over waits for it, across restarts too, and takes what nobody else had."""
     world = successor(5, 6, 5)
     for flags in ({"take_over": True}, {}):
@@ -109,7 +109,7 @@ def test_nothing_is_lost_where_the_old_master_is_a_secondary_of_its_successor() 
     assert world.nodes[0].disk.log[:6] == SEVEN[:6]
 
 
-def test_a_master_that_took_over_remembers_a_loss_as_any_other() -> None:
+def test_leader_that_took_over_remembers_a_lost_tail() -> None:
     """The only one that holds the last entries dies as it gives them."""
     world = successor(5, 5, 7)
     world.unreachable = set()
@@ -124,7 +124,7 @@ def test_a_master_that_took_over_remembers_a_loss_as_any_other() -> None:
     assert "this log may lack entries" in refused_for(world)
 
 
-def test_a_master_that_took_over_and_served_takes_no_other_reign() -> None:
+def test_leader_that_took_over_and_served_does_not_outbid_another_epoch() -> None:
     """It hung since, and its successor took over from it: its flag has decided (R8)."""
     world = successor(5, 5, 5)
     world.unreachable = set()
@@ -138,7 +138,7 @@ def test_a_master_that_took_over_and_served_takes_no_other_reign() -> None:
     assert "--take-over" in refused_for(world)
 
 
-def test_a_take_over_waits_for_who_may_hold_what_was_acknowledged() -> None:
+def test_take_over_waits_for_followers_that_may_hold_acknowledged_entries() -> None:
     """Both reboot after a power cut, and the one that takes over is there first."""
     world = successor(5, 5, 5)
     world.hold(2, SEVEN, note=7)
@@ -150,7 +150,7 @@ def test_a_take_over_waits_for_who_may_hold_what_was_acknowledged() -> None:
     goes_on_with_all_seven(world)
 
 
-def test_a_take_over_that_has_not_heard_all_says_that_its_reads_may_lack_entries() -> None:
+def test_reads_during_an_incomplete_take_over_are_marked_as_possibly_stale() -> None:
     """It was counted for the answer to entry 7, and has not heard that this was committed (P4)."""
     world = World(2)
     for number in range(3):
@@ -167,7 +167,7 @@ def test_a_take_over_that_has_not_heard_all_says_that_its_reads_may_lack_entries
     assert (late.committed_id, late.has_master) == (7, True)
 
 
-def test_what_somebody_holds_after_all_is_not_given_up_when_he_goes_again() -> None:
+def test_entries_found_on_a_follower_are_not_given_up_when_it_disconnects() -> None:
     """It was accepted as lost at an earlier start, and its ids were not given since."""
     world = successor(5, 5, 5)
     world.hold(2, SEVEN, note=7)
@@ -192,7 +192,7 @@ def test_what_somebody_holds_after_all_is_not_given_up_when_he_goes_again() -> N
     assert isinstance(outcome_of_an_append(world), Stored)
 
 
-def test_a_master_that_accepted_a_loss_once_believes_the_first_word_of_who_knows_better() -> None:
+def test_leader_that_accepted_a_loss_still_trusts_a_later_hello() -> None:
     """It is back from a backup, and who followed it since is gone behind its hello."""
     world = TwoHistories(1)
     for number in range(2):
@@ -215,7 +215,7 @@ def test_a_master_that_accepted_a_loss_once_believes_the_first_word_of_who_knows
     assert "entries up to 4 were committed" in refused_for(world)
 
 
-def test_a_master_that_heard_of_its_successor_does_not_go_on_when_it_is_alone() -> None:
+def test_superseded_leader_does_not_resume_when_restarted_alone() -> None:
     """As after a power cut, where it is there first."""
     world = TwoHistories(2)
     for number in range(3):
@@ -234,7 +234,7 @@ def test_a_master_that_heard_of_its_successor_does_not_go_on_when_it_is_alone() 
     assert "--take-over" in refused_for(world)
 
 
-def test_who_reigned_last_as_far_as_it_knows_takes_over_like_others() -> None:
+def test_last_known_leader_takes_over_like_any_other_node() -> None:
     """It was away while two others reigned in turn; its secondary boots a moment later."""
     world = World(1)
     world.hold(0, SEVEN[:5], note=5)
@@ -248,7 +248,7 @@ def test_who_reigned_last_as_far_as_it_knows_takes_over_like_others() -> None:
     goes_on_with_all_seven(world)
 
 
-def test_a_secondary_that_repairs_its_log_has_not_told_all_of_it() -> None:
+def test_repairing_follower_does_not_count_as_having_reported() -> None:
     """It is gone before it is whole: what stood behind the damage is still to be heard."""
     world = successor(5, 5, 7)
     world.nodes[2].disk.rot(3, 3)
@@ -265,7 +265,7 @@ def test_a_secondary_that_repairs_its_log_has_not_told_all_of_it() -> None:
     goes_on_with_all_seven(world)
 
 
-def test_who_was_left_out_after_a_first_try_is_no_news_either() -> None:
+def test_follower_left_out_after_a_first_attempt_is_ignored_later() -> None:
     """The first start named it, and said that it may be left out."""
     world = successor(5, 6, 5)
     world.restart(0, take_over=True)
@@ -285,7 +285,7 @@ def test_who_was_left_out_after_a_first_try_is_no_news_either() -> None:
     assert world.master.replicas.peers[0].shown_state is LinkState.DIVERGED
 
 
-def test_a_flag_that_a_backup_does_not_know_to_be_used_up_accepts_nothing() -> None:
+def test_accept_loss_flag_is_ignored_on_a_restored_backup() -> None:
     """It stands in the unit since; one secondary is there, and the other one boots."""
     world = World(2)
     for number, length in enumerate((2, 3, 5)):
@@ -302,7 +302,7 @@ def test_a_flag_that_a_backup_does_not_know_to_be_used_up_accepts_nothing() -> N
     assert world.nodes[0].disk.log[:5] == SEVEN[:5]
 
 
-def test_who_is_here_and_cannot_tell_what_it_holds_is_not_to_be_started() -> None:
+def test_error_does_not_suggest_starting_a_connected_follower() -> None:
     """Its disk is full: it cannot note the epoch, and so not report."""
     world = dormant(take_over=True)
     greet(world, 0, hello("s1"))
@@ -311,7 +311,7 @@ def test_who_is_here_and_cannot_tell_what_it_holds_is_not_to_be_started() -> Non
     assert "it is connected" in describe_unreported(world.master.replicas.peers)
 
 
-def test_who_is_refused_is_no_answer_and_why_is_said() -> None:
+def test_refused_follower_does_not_count_as_reported_and_the_error_says_why() -> None:
     world = dormant(take_over=True)
     greet(world, 0, hello("m"))
     assert "is the same node as this master" in describe_unreported(world.master.replicas.peers)

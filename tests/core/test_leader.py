@@ -75,12 +75,12 @@ def test_a_write_concern_that_no_number_of_nodes_can_meet_stores_nothing(w: int)
         (0, 'w is 4, but there is 1 node: give 1, "majority" or "all".'),
     ],
 )
-def test_it_says_which_write_concerns_there_are(secondaries: int, said: str) -> None:
+def test_refusal_lists_the_valid_write_concerns(secondaries: int, said: str) -> None:
     world = serving_world(secondaries)
     assert world.outcome(world.append("x", w=4)) == Refused(RefusalReason.BAD_WRITE_CONCERN, said)
 
 
-def test_a_client_that_waits_for_all_blocks_nobody() -> None:
+def test_append_waiting_for_all_nodes_blocks_no_other_append() -> None:
     world = serving_world()
     world.cut(2)
     slow = world.append("x")
@@ -149,7 +149,7 @@ def test_a_damaged_master_counts_nobody_beyond_its_own_damage() -> None:
     world.check_at_rest()
 
 
-def test_secondaries_alone_are_no_copies_where_the_master_is_damaged() -> None:
+def test_followers_alone_do_not_meet_a_write_concern_if_the_leader_is_damaged() -> None:
     """P2: two others hold the entry, and still it waits for the master's own disk."""
     world = serving_world(2)
     world.append("x")
@@ -177,7 +177,7 @@ def test_secondaries_alone_are_no_copies_where_the_master_is_damaged() -> None:
 # --- timeouts, hanging up, stop -------------------------------------------------------------
 
 
-def test_a_timeout_of_nothing_is_pending_once_it_is_durable_here() -> None:
+def test_zero_timeout_returns_pending_once_the_entry_is_durable() -> None:
     world = serving_world()
     world.cut(1)
     world.cut(2)
@@ -188,7 +188,7 @@ def test_a_timeout_of_nothing_is_pending_once_it_is_durable_here() -> None:
     assert world.outcome(request) == Pending(EntryId(1), EntryId(1), 3, ("http://m",))
 
 
-def test_a_timeout_names_who_holds_the_entry() -> None:
+def test_timeout_lists_the_nodes_that_hold_the_entry() -> None:
     world = serving_world()
     world.cut(2)
     request = world.append("x", timeout=100)
@@ -200,7 +200,7 @@ def test_a_timeout_names_who_holds_the_entry() -> None:
 
 
 @pytest.mark.parametrize("stage", [0, 1, 2])
-def test_who_hangs_up_at_any_stage_is_never_answered_and_leaves_nothing(stage: int) -> None:
+def test_disconnect_at_any_stage_gets_no_response_and_leaves_no_state(stage: int) -> None:
     world = serving_world(1)
     world.cut(1)
     if stage == 0:
@@ -216,7 +216,7 @@ def test_who_hangs_up_at_any_stage_is_never_answered_and_leaves_nothing(stage: i
     assert (b"x" in world.nodes[0].disk.messages()) == (stage > 0)
 
 
-def test_a_stop_answers_everybody_honestly() -> None:
+def test_stop_gives_each_waiting_append_its_true_outcome() -> None:
     world = serving_world()
     world.cut(1)
     waiting = world.append("waits")
@@ -234,7 +234,7 @@ def test_a_stop_answers_everybody_honestly() -> None:
     assert refusal(world.outcome(world.append("late"))) is RefusalReason.STOPPING
 
 
-def test_a_failed_fdatasync_answers_that_nobody_knows_and_stores_nothing_more() -> None:
+def test_failed_fdatasync_reports_in_doubt_and_stores_nothing_more() -> None:
     world = serving_world()
     running = world.append("x", w=1)
     queued = world.append("y", w=1)
@@ -245,7 +245,7 @@ def test_a_failed_fdatasync_answers_that_nobody_knows_and_stores_nothing_more() 
     assert len(world.nodes[0].jobs) == 1, "nothing more is handed to the disk"
 
 
-def test_a_full_disk_refuses_what_it_did_not_take_and_resumes_by_itself() -> None:
+def test_full_disk_refuses_unstored_appends_and_recovers_automatically() -> None:
     world = serving_world()
     world.nodes[0].disk.is_full = True
     first, second = world.append("x"), world.append("y")
@@ -267,9 +267,7 @@ def test_a_full_disk_refuses_what_it_did_not_take_and_resumes_by_itself() -> Non
 # --- R7: commit news, group commit ----------------------------------------------------------
 
 
-def test_nothing_leaves_before_it_is_written_and_nothing_is_committed_before_it_is_durable() -> (
-    None
-):
+def test_batch_is_sent_only_once_written_and_committed_only_once_durable() -> None:
     world = serving_world(1)
     world.append("x")
     (wire,) = world.wires.values()
@@ -281,7 +279,7 @@ def test_nothing_leaves_before_it_is_written_and_nothing_is_committed_before_it_
     assert wire.to_secondary[-1] == CommitUpdate(Epoch(1), EntryId(1))
 
 
-def test_a_batch_that_follows_at_once_carries_the_news() -> None:
+def test_next_batch_carries_the_commit_index() -> None:
     world = serving_world(1)
     world.append("x")
     world.append("y")
@@ -304,7 +302,9 @@ def test_appends_that_arrive_during_a_write_form_one_batch() -> None:
 
 
 @pytest.mark.parametrize("keys", [(), ("k",)], ids=["unkeyed", "keyed"])
-def test_clients_that_hang_up_cost_the_same_however_many_wait(keys: tuple[str, ...]) -> None:
+def test_cost_of_a_disconnect_does_not_depend_on_the_number_of_waiters(
+    keys: tuple[str, ...],
+) -> None:
     """Looking for each of them among all makes the cost quadratic (P8)."""
 
     def hang_up(count: int) -> float:
@@ -346,11 +346,11 @@ def link_of(world: World, place: int = 0) -> LinkId:
         ev.KeysConfirmed(ev.RequestId(1), None, is_same=False, number=99),
     ],
 )
-def test_late_words_are_nobodys(event: ev.Event) -> None:
+def test_leader_ignores_messages_from_a_closed_link(event: ev.Event) -> None:
     assert serving_world().master.step(event) == []
 
 
-def test_bad_bytes_are_told_to_who_sent_them_and_end_the_link() -> None:
+def test_invalid_frame_is_reported_to_its_sender_and_closes_the_link() -> None:
     world = serving_world()
     link = link_of(world)
     effects = world.master.step(ev.InvalidFrameReceived(link, "no message"))
@@ -358,7 +358,7 @@ def test_bad_bytes_are_told_to_who_sent_them_and_end_the_link() -> None:
     assert is_closed(effects)
 
 
-def test_who_is_told_of_bad_bytes_verifies_what_it_sent() -> None:
+def test_sender_verifies_its_bytes_after_a_bad_bytes_refusal() -> None:
     world = serving_world()
     link = link_of(world)
     effects = world.master.step(ev.Received(link, Refusal(RefusalKind.BAD_BYTES, "rot")))
@@ -368,7 +368,7 @@ def test_who_is_told_of_bad_bytes_verifies_what_it_sent() -> None:
 
 
 @pytest.mark.parametrize("message", [CommitUpdate(Epoch(1), EntryId(0))])
-def test_what_a_master_is_never_told_ends_the_link(message: Message) -> None:
+def test_leader_closes_the_link_on_an_unexpected_message(message: Message) -> None:
     world = serving_world()
     effects = world.master.step(ev.Received(link_of(world), message))
     assert is_closed(effects)
@@ -386,7 +386,7 @@ def test_what_a_master_is_never_told_ends_the_link(message: Message) -> None:
         ReadIndexRequest(Epoch(1), 1),
     ],
 )
-def test_a_secondary_that_was_not_proven_counts_and_gets_nothing(message: Message) -> None:
+def test_unmatched_follower_is_neither_counted_nor_streamed_to(message: Message) -> None:
     world = serving_world()
     world.cut(2)
     greet(world, 1, hello("s2", epoch=1))
@@ -395,13 +395,13 @@ def test_a_secondary_that_was_not_proven_counts_and_gets_nothing(message: Messag
     assert (frames, [one for one in effects if isinstance(one, do.AnswerFetch)]) == ([], [])
 
 
-def test_a_disk_that_takes_no_epoch_is_said() -> None:
+def test_failure_to_store_the_epoch_is_reported() -> None:
     world = serving_world()
     world.master.step(ev.StoreDelayed("no space"))
     assert any("no space" in text for text in said(world.master.step(ev.Ticked(Tick(9_000)))))
 
 
-def test_a_proven_secondary_is_answered_what_it_lost_and_may_say_the_same_twice() -> None:
+def test_matched_follower_can_fetch_and_may_repeat_a_message() -> None:
     world = serving_world()
     link = link_of(world)
     for through in (None, EntryId(0)):
@@ -413,7 +413,7 @@ def test_a_proven_secondary_is_answered_what_it_lost_and_may_say_the_same_twice(
     assert world.master.step(ev.Received(link, Acknowledgement(head))) == []
 
 
-def test_an_answer_about_a_log_that_is_proven_already_changes_nothing() -> None:
+def test_probe_answer_for_a_matched_log_is_ignored() -> None:
     world = serving_world()
     assert world.master.step(ev.HeadsFound(link_of(world), (GENESIS,), (True,))) == []
 
@@ -439,7 +439,7 @@ def test_a_master_is_superseded_once() -> None:
     assert sum("epoch 9" in text for text in second) == 0
 
 
-def test_a_master_that_dials_itself_says_so_and_reigns_on() -> None:
+def test_leader_that_dials_itself_reports_it_and_keeps_leading() -> None:
     """As with http://localhost:8000 among the secondaries of http://127.0.0.1:8000."""
     world = serving_world()
     effects = world.master.step(ev.Received(link_of(world), world.master.refuse_master()))

@@ -80,13 +80,13 @@ LARGER = (a_secondary_loses_power, a_voter_of_two_masters_loses_power)
 
 
 @pytest.mark.parametrize("world", WORLDS, ids=lambda world: world.__name__)
-def test_no_order_breaks_a_promise(world: Callable[[], int]) -> None:
+def test_no_interleaving_violates_a_guarantee(world: Callable[[], int]) -> None:
     assert world() > 500
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("world", LARGER, ids=lambda world: world.__name__)
-def test_no_order_of_larger_worlds_does_either(world: Callable[[], int]) -> None:
+def test_no_interleaving_violates_a_guarantee_in_larger_worlds(world: Callable[[], int]) -> None:
     assert world() > 50_000
 
 
@@ -102,7 +102,7 @@ def test_no_order_of_larger_worlds_does_either(world: Callable[[], int]) -> None
     ],
 )
 @pytest.mark.parametrize("reads_late", [False, True])
-def test_no_order_breaks_a_promise_of_a_fixed_master_or_leaves_anybody_waiting(
+def test_no_interleaving_violates_safety_or_liveness_of_a_fixed_leader(
     copies: str, budget: dict[str, str], reads_late: bool
 ) -> None:
     world = fixed(copies, reads_late=reads_late)
@@ -112,14 +112,14 @@ def test_no_order_breaks_a_promise_of_a_fixed_master_or_leaves_anybody_waiting(
 
 
 @pytest.mark.parametrize(("copies", "cuts"), [("b", "b"), ("bc", "")])
-def test_a_start_comes_to_its_stream_in_every_order(copies: str, cuts: str) -> None:
+def test_startup_reaches_streaming_in_every_interleaving(copies: str, cuts: str) -> None:
     world = fixed(copies)
     assert world.search(appends="a", cuts=cuts) > 100
     assert world.rests
 
 
 @pytest.mark.parametrize("held", [(1, 3), (0, 2), (1, 5), (1, 2, 3)])
-def test_longer_logs_are_adopted_in_every_order(held: tuple[int, ...]) -> None:
+def test_longer_logs_are_adopted_in_every_interleaving(held: tuple[int, ...]) -> None:
     """A second report may come while the first log is being adopted: it is no divergence."""
     world = fixed("bc"[: len(held) - 1], held=held)
     assert world.search(cuts="b" if len(held) == 2 else "") > 100

@@ -142,28 +142,28 @@ BUGS = (
     Bug(
         "the first list leaves before it is on the master's disk",
         Leader, "handle", "if self._pending_membership is None:", "if True:",
-        stories.test_a_first_list_that_the_power_took_from_its_master_is_known_to_nobody,
+        stories.test_first_membership_lost_in_a_power_failure_reaches_no_follower,
     ),
     Bug(
         "a list comes before the one before it is committed",
         Leader, "can_change_membership", "self._quorum_match() >= self._membership_rank", "True",
-        stories.test_a_master_changes_no_list_before_the_last_one_is_committed,
+        stories.test_leader_changes_no_membership_before_the_last_one_is_committed,
     ),
     Bug(
         "a list comes before a batch of this epoch is committed",
         Leader, "can_change_membership", "self.is_serving and", "",
-        stories.test_a_new_master_changes_no_list_before_a_batch_of_its_own_is_committed,
+        stories.test_new_leader_changes_no_membership_before_its_first_commit,
     ),
     Bug(
         "a first master without its disk begins anew beside its successor",
         Raft, "_bootstrap_log",
         "1 + len(hellos) < majority(1 + len(self._config.seed_urls))", "False",
-        stories.test_a_first_master_without_its_disk_begins_no_log_alone,
+        stories.test_first_leader_that_lost_its_disk_creates_no_log_alone,
     ),
     Bug(
         "a first master that got no list yet from its successor reigns alone",
         Raft, "voters", "self._is_initial_leader and never_followed", "self._is_initial_leader",
-        stories.test_a_first_master_that_got_no_list_yet_from_its_successor_reigns_over_nobody,
+        stories.test_former_first_leader_without_a_membership_does_not_lead_alone,
     ),
     Bug(
         "a new directory at an old URL leaves the old one its vote",
@@ -178,12 +178,12 @@ BUGS = (
     Bug(
         "a node that lost its list with its end votes, or reigns alone",
         Raft, "__init__", "max(stored.max_membership_number, logged_number)", "logged_number",
-        partial(stories.test_a_node_that_lost_its_list_decides_nothing, 0),
+        partial(stories.test_node_that_lost_its_membership_neither_votes_nor_leads, 0),
     ),
     Bug(
         "a node that only heard of a take-over votes",
         Raft, "_can_vote", "knows_voters and not missed_take_over", "knows_voters",
-        stories.test_who_heard_of_a_take_over_elects_nobody_without_what_was_taken_since,
+        stories.test_node_that_missed_a_take_over_does_not_vote_until_it_catches_up,
     ),
     Bug(
         "rot is mended by a master alone, which nobody can become",
@@ -198,17 +198,17 @@ BUGS = (
     Bug(
         "nodes that lost committed entries give their ids again",
         Raft, "_misses_committed", "state.has_lost_tail and", "False and",
-        stories.test_nodes_that_know_that_all_of_them_lost_committed_entries_elect_nobody,
+        stories.test_no_leader_is_elected_if_all_nodes_lost_committed_entries,
     ),
     Bug(
         "nodes that lost the newest list elect one by an older one",
         Raft, "_can_vote", "knows_voters and not missed_take_over", "not missed_take_over",
-        stories.test_nodes_that_lost_the_newest_list_elect_nobody_by_an_older_one,
+        stories.test_nodes_that_lost_the_latest_membership_do_not_elect_by_an_older_one,
     ),
     Bug(
         "all voters of a list that was never committed elect a master",
         Raft, "_is_quorum", " and is_agreed", "",
-        stories.test_all_voters_of_a_list_that_no_majority_has_elect_nobody,
+        stories.test_voters_of_an_uncommitted_membership_elect_no_leader,
     ),
     Bug(
         "the keys of entries that another master took are not looked for",
@@ -217,7 +217,7 @@ BUGS = (
     Bug(
         "what an earlier reign asked of its log answers this one",
         Leader, "__init__", "number=epoch", "number=0",
-        stories.test_what_an_earlier_reign_asked_of_its_log_does_not_speak_for_this_one,
+        stories.test_lookup_from_an_earlier_leadership_is_ignored,
     ),
     Bug(
         "a master forgets what it appended to a topic since it looked where that ends",
@@ -259,7 +259,7 @@ BUGS = (
 
 @pytest.mark.slow
 @pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.name)
-def test_a_rule_that_is_broken_breaks_a_promise(bug: Bug) -> None:
+def test_planted_bug_violates_a_guarantee(bug: Bug) -> None:
     with pytest.MonkeyPatch.context() as patch:
         bug.plant(patch)
         with pytest.raises((AssertionError, DamagedLogError)):

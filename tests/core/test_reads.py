@@ -43,7 +43,7 @@ from tests.core.harness.world import Action, Read, dormant, serving_world
 # --- min_id -----------------------------------------------------------------------------------
 
 
-def test_a_read_waits_until_the_entry_that_it_names_is_shown() -> None:
+def test_read_waits_until_its_min_id_is_visible() -> None:
     desk = desk_with(2, committed=2)
     assert not answered(desk.step(ReadRequested(ONE, min_id=EntryId(3), timeout=Tick(100))))
     assert not answered(desk.store(LOG[2], committed=2)), "durable, and not committed yet"
@@ -52,7 +52,7 @@ def test_a_read_waits_until_the_entry_that_it_names_is_shown() -> None:
 
 
 @pytest.mark.parametrize("timeout", [0, 5])
-def test_a_read_whose_entry_does_not_come_is_given_up_in_time(timeout: int) -> None:
+def test_read_times_out_if_its_min_id_never_arrives(timeout: int) -> None:
     desk = desk_with(1, committed=1)
     effects = desk.step(ReadRequested(ONE, min_id=EntryId(2), timeout=Tick(timeout)))
     if timeout:
@@ -63,7 +63,7 @@ def test_a_read_whose_entry_does_not_come_is_given_up_in_time(timeout: int) -> N
     assert (answer.committed_id, answer.is_met) == (1, False)
 
 
-def test_an_entry_is_waited_for_also_while_there_is_no_master() -> None:
+def test_read_waits_for_its_min_id_without_a_leader() -> None:
     desk = desk_with(1, committed=1)
     desk.step(ev.LinkClosed(LINK, "cut"))
     assert not answered(desk.step(ReadRequested(ONE, min_id=EntryId(2))))
@@ -73,7 +73,7 @@ def test_an_entry_is_waited_for_also_while_there_is_no_master() -> None:
     assert (answer.committed_id, answer.is_met) == (2, True)
 
 
-def test_a_master_waits_for_its_own_entry_too() -> None:
+def test_read_on_the_leader_waits_for_its_min_id() -> None:
     world = serving_world()
     world.append("x", w=1)
     request = RequestId(99)
@@ -88,7 +88,7 @@ def test_a_master_waits_for_its_own_entry_too() -> None:
 # --- the master's word ------------------------------------------------------------------------
 
 
-def test_a_linearizable_read_shows_what_the_master_had_committed_when_it_came() -> None:
+def test_linearizable_read_sees_all_that_was_committed_on_its_arrival() -> None:
     desk = desk_with(2, committed=1)
     effects = desk.step(ReadRequested(ONE, is_linearizable=True))
     assert sent(effects) == [ReadIndexRequest(Epoch(1), 1)]
@@ -100,7 +100,7 @@ def test_a_linearizable_read_shows_what_the_master_had_committed_when_it_came() 
     assert (answer.committed_id, answer.is_met, answer.has_master) == (3, True, True)
 
 
-def test_a_read_never_joins_a_question_that_was_asked_before_it_came() -> None:
+def test_read_never_uses_a_read_index_requested_before_its_arrival() -> None:
     desk = desk_with(1, committed=1)
     desk.step(ReadRequested(ONE, is_linearizable=True))
     assert not sent(desk.step(ReadRequested(TWO, is_linearizable=True))), "one at a time"
@@ -121,20 +121,20 @@ def test_a_read_never_joins_a_question_that_was_asked_before_it_came() -> None:
         ev.StopRequested(),
     ],
 )
-def test_without_the_masters_word_a_linearizable_read_is_not_met(end: ev.Event) -> None:
+def test_linearizable_read_fails_without_a_read_index(end: ev.Event) -> None:
     desk = desk_with(1, committed=1)
     desk.step(ReadRequested(ONE, is_linearizable=True))
     (answer,) = answered(desk.step(end))
     assert (answer.request, answer.is_met) == (ONE, False)
 
 
-def test_a_secondary_that_has_no_master_says_so_at_once() -> None:
+def test_fresh_read_fails_at_once_on_a_follower_without_a_leader() -> None:
     desk = Desk(2, note=2)
     (answer,) = answered(desk.step(ReadRequested(ONE, is_linearizable=True)))
     assert (answer.is_met, answer.has_master) == (False, False)
 
 
-def test_a_master_that_reigns_tells_what_it_has_committed_and_another_one_does_not() -> None:
+def test_only_an_authoritative_leader_returns_a_read_index() -> None:
     world = serving_world()
     world.append("x", w=1)
     world.settle()
@@ -149,7 +149,7 @@ def test_a_master_that_reigns_tells_what_it_has_committed_and_another_one_does_n
     assert not answer.is_met
 
 
-def test_who_waits_at_a_master_for_an_entry_gets_no_word_of_one_that_reigns_no_more() -> None:
+def test_waiting_fresh_read_fails_when_its_leader_is_superseded() -> None:
     world = serving_world()
     world.master.step(ReadRequested(ONE, min_id=EntryId(1), max_lag=Tick(9)))
     world.master.step(ReadRequested(TWO, min_id=EntryId(1)))
@@ -159,13 +159,13 @@ def test_who_waits_at_a_master_for_an_entry_gets_no_word_of_one_that_reigns_no_m
     assert {answer.request: answer.is_met for answer in answers} == {ONE: False, TWO: True}
 
 
-def test_a_master_that_has_not_heard_its_secondaries_yet_gives_no_word() -> None:
+def test_leader_gives_no_read_index_before_its_followers_report() -> None:
     world = dormant()
     (answer,) = answered(world.master.step(ReadRequested(ONE, is_linearizable=True)))
     assert not answer.is_met
 
 
-def test_out_of_reach_of_its_quorum_a_master_vouches_for_nothing() -> None:
+def test_leader_without_its_quorum_gives_no_read_index() -> None:
     """Another one may reign by now, on the side of the majority."""
     world = serving_world(quorum=True)
     (answer,) = answered(world.master.step(ReadRequested(ONE, is_linearizable=True)))
@@ -182,7 +182,7 @@ def test_out_of_reach_of_its_quorum_a_master_vouches_for_nothing() -> None:
 # --- lag --------------------------------------------------------------------------------------
 
 
-def test_lag_counts_from_when_the_node_was_level_last() -> None:
+def test_lag_counts_from_when_the_node_was_last_caught_up() -> None:
     desk = desk_with(1, committed=1)
     desk.step(ev.Ticked(Tick(10)))
     assert lag_of(desk) is None, "nobody has said that entry 1 is the last"
@@ -197,7 +197,7 @@ def test_lag_counts_from_when_the_node_was_level_last() -> None:
     assert lag_of(desk) == 11, "it is level as of tick 29, when entry 2 was the last"
 
 
-def test_a_heartbeat_tells_the_tick_that_the_master_repeats() -> None:
+def test_heartbeat_carries_the_tick_that_the_leader_echoes() -> None:
     desk = desk_with(1, committed=1)
     beats = [word for word in sent(desk.step(ev.Ticked(Tick(60)))) if isinstance(word, Heartbeat)]
     assert [word.at for word in beats] == [60]
@@ -213,7 +213,7 @@ def test_a_heartbeat_tells_the_tick_that_the_master_repeats() -> None:
     assert told[link] == 7
 
 
-def test_a_damaged_node_is_level_with_nobody() -> None:
+def test_damaged_node_is_not_caught_up() -> None:
     desk = desk_with(2, committed=2)
     desk.receive(beat(2, at=1))
     assert lag_of(desk) is not None
@@ -221,7 +221,7 @@ def test_a_damaged_node_is_level_with_nobody() -> None:
     assert lag_of(desk) is None
 
 
-def test_a_damaged_master_gives_no_word() -> None:
+def test_damaged_leader_gives_no_read_index() -> None:
     world = serving_world()
     world.append("x", "y", w=1)
     world.settle()
@@ -231,7 +231,7 @@ def test_a_damaged_master_gives_no_word() -> None:
         assert (answer.is_met, answer.lag) == (False, None)
 
 
-def test_a_node_that_was_never_level_knows_no_lag() -> None:
+def test_lag_is_unknown_on_a_node_that_never_caught_up() -> None:
     desk = Desk(2, note=1)
     desk.stream()
     desk.step(ev.Ticked(Tick(5)))
@@ -239,7 +239,7 @@ def test_a_node_that_was_never_level_knows_no_lag() -> None:
     assert lag_of(desk) is None
 
 
-def test_a_read_within_its_lag_is_answered_at_once_and_another_asks_the_master() -> None:
+def test_read_requests_a_read_index_only_if_max_lag_is_exceeded() -> None:
     desk = desk_with(1, committed=1)
     desk.step(ev.Ticked(Tick(1)))
     desk.receive(beat(1, at=1))
@@ -253,7 +253,7 @@ def test_a_read_within_its_lag_is_answered_at_once_and_another_asks_the_master()
     assert (answer.request, answer.is_met, answer.lag) == (TWO, True, 0)
 
 
-def test_a_read_whose_lag_cannot_be_reached_is_given_up_after_that_long() -> None:
+def test_read_fails_after_max_lag_if_the_node_cannot_catch_up() -> None:
     desk = desk_with(1, committed=1)
     desk.step(ev.Ticked(Tick(100)))
     desk.step(ReadRequested(ONE, max_lag=Tick(10)))
@@ -263,7 +263,7 @@ def test_a_read_whose_lag_cannot_be_reached_is_given_up_after_that_long() -> Non
     assert not answer.is_met
 
 
-def test_a_read_that_waited_for_an_entry_is_not_older_than_it_asked_in_the_end() -> None:
+def test_max_lag_is_checked_again_after_waiting_for_min_id() -> None:
     desk = desk_with(1, committed=1)
     desk.step(ev.Ticked(Tick(5)))
     desk.receive(beat(1, at=5))
@@ -277,7 +277,7 @@ def test_a_read_that_waited_for_an_entry_is_not_older_than_it_asked_in_the_end()
     assert (answer.committed_id, answer.is_met, answer.lag) == (2, True, 0)
 
 
-def test_what_a_lost_link_said_last_is_not_what_the_next_one_is_level_with() -> None:
+def test_commit_index_from_a_lost_link_does_not_set_the_lag_on_the_next() -> None:
     desk = desk_with(1, committed=1)
     desk.step(ev.Ticked(Tick(10)))
     desk.receive(beat(2, at=9))
@@ -291,7 +291,7 @@ def test_what_a_lost_link_said_last_is_not_what_the_next_one_is_level_with() -> 
 # --- who hangs up -----------------------------------------------------------------------------
 
 
-def test_who_hangs_up_is_not_answered_and_takes_no_room() -> None:
+def test_disconnected_read_gets_no_response_and_leaves_no_state() -> None:
     desk = desk_with(1, committed=1)
     for number in range(10, 1010):
         request = RequestId(number)
@@ -308,7 +308,7 @@ def test_who_hangs_up_is_not_answered_and_takes_no_room() -> None:
 # --- a master that is long in a sync ---------------------------------------------------------
 
 
-def test_a_read_behind_a_long_sync_of_the_master_asks_what_is_committed() -> None:
+def test_read_requests_a_read_index_during_a_slow_leader_sync() -> None:
     """A batch is durable here before the master's own sync ends: nobody was told of it (P4)."""
     desk = desk_with(2, committed=2, now=100)
     desk.store(LOG[2], committed=2)
@@ -321,7 +321,7 @@ def test_a_read_behind_a_long_sync_of_the_master_asks_what_is_committed() -> Non
     assert (answer.request, answer.committed_id, answer.is_met) == (ONE, 2, True)
 
 
-def test_a_read_behind_a_long_sync_waits_for_what_the_master_calls_committed() -> None:
+def test_read_waits_for_the_read_index_during_a_slow_leader_sync() -> None:
     desk = desk_with(2, committed=2, now=100)
     desk.store(LOG[2], committed=2)
     desk.step(ReadRequested(ONE))
@@ -330,7 +330,7 @@ def test_a_read_behind_a_long_sync_waits_for_what_the_master_calls_committed() -
     assert (answer.request, answer.committed_id) == (ONE, 3)
 
 
-def test_what_the_master_was_asked_before_a_read_arrived_lets_it_not_go_on() -> None:
+def test_earlier_read_index_does_not_release_a_later_read() -> None:
     desk = desk_with(2, committed=2, now=100)
     desk.store(LOG[2], committed=2)
     desk.step(ReadRequested(ONE))
@@ -343,7 +343,7 @@ def test_what_the_master_was_asked_before_a_read_arrived_lets_it_not_go_on() -> 
     assert [answer.request for answer in answered(desk.receive(mark(2, 2)))] == [TWO]
 
 
-def test_a_read_behind_a_long_sync_waits_on_where_the_master_may_not_say() -> None:
+def test_read_keeps_waiting_if_the_leader_gives_no_read_index() -> None:
     """Another one may reign: only the link's end is an answer then (R8, R11)."""
     desk = desk_with(2, committed=2, now=100)
     desk.store(LOG[2], committed=2)
@@ -371,7 +371,7 @@ BAD = Damage(LOG[1].head, EntryId(3), "1.ndjson", 9, "rot", EntryId(3))
         (ev.DamageFound(BAD), True),
     ],
 )
-def test_a_read_whose_entry_is_shown_is_met_when_the_rest_cannot_be_known(
+def test_read_with_a_visible_min_id_succeeds_without_a_leader(
     end: ev.Event, *, has_master: bool
 ) -> None:
     """What was durable here when it came is waited for as by any read, and no longer (P4)."""
@@ -393,7 +393,7 @@ def test_a_linearizable_read_does_not_wait_for_a_long_sync_of_the_master() -> No
     assert (answer.request, answer.committed_id, answer.is_met) == (ONE, 2, True)
 
 
-def test_a_linearizable_read_that_lost_its_master_still_waits_for_what_that_one_said() -> None:
+def test_linearizable_read_keeps_its_read_index_after_losing_the_leader() -> None:
     desk = desk_with(2, committed=2)
     desk.step(ReadRequested(ONE, is_linearizable=True, timeout=Tick(100)))
     assert not answered(desk.receive(mark(1, 3)))
@@ -402,7 +402,7 @@ def test_a_linearizable_read_that_lost_its_master_still_waits_for_what_that_one_
     assert (answer.committed_id, answer.is_met) == (2, False)
 
 
-def test_a_master_answers_who_waits_for_its_entry_when_that_is_durable() -> None:
+def test_leader_serves_a_min_id_read_once_the_entry_is_durable() -> None:
     world = serving_world()
     world.append("x", w=1)
     for number in (1, 2, 3):
@@ -427,7 +427,7 @@ def test_a_master_answers_who_waits_for_its_entry_when_that_is_durable() -> None
 # --- how old it may be -----------------------------------------------------------------------
 
 
-def test_of_two_words_of_the_master_the_node_is_level_with_the_first_that_it_shows() -> None:
+def test_lag_uses_the_first_of_two_commit_indexes_that_becomes_visible() -> None:
     """Under load a later word always waits for an entry: it must not put off the earlier one."""
     desk = desk_with(1, committed=1)
     desk.step(ev.Ticked(Tick(40)))
@@ -439,7 +439,7 @@ def test_of_two_words_of_the_master_the_node_is_level_with_the_first_that_it_sho
     assert lag_of(desk) == 20, "entry 4 may have been committed since tick 30: nobody remembers"
 
 
-def test_a_read_whose_entry_comes_to_a_damaged_node_is_told_how_old_that_may_be() -> None:
+def test_min_id_read_on_a_damaged_node_reports_its_lag() -> None:
     """While it is repaired it is level with nobody, and cannot ask: the entry alone is shown."""
     desk = desk_with(4, committed=1)
     desk.step(ev.Persisted(LOG[3].head))  # the last three are one write
@@ -466,7 +466,7 @@ def test_a_read_whose_entry_comes_to_a_damaged_node_is_told_how_old_that_may_be(
         (ev.EpochStored(Epoch(2)),),  # or the master itself waits for an operator
     ],
 )
-def test_a_read_does_not_wait_for_a_master_that_lives_and_takes_the_log_up_no_more(
+def test_read_does_not_wait_for_a_leader_stuck_in_the_handshake(
     until: tuple[ev.Event, ...],
 ) -> None:
     desk = Desk(4, note=2)
@@ -485,7 +485,7 @@ def test_a_read_does_not_wait_for_a_master_that_lives_and_takes_the_log_up_no_mo
 # --- the end ----------------------------------------------------------------------------------
 
 
-def test_a_node_that_stops_lets_nobody_wait_who_comes_late() -> None:
+def test_stopping_node_serves_new_reads_without_waiting() -> None:
     """A request that was read off its connection before the stop must not hold the stop up."""
     world = serving_world()
     late = ReadRequested(ONE, min_id=EntryId(9))

@@ -49,7 +49,7 @@ def repairing(last: int | None = 3) -> Desk:
     return desk
 
 
-def test_exactly_the_damaged_range_is_asked_for_and_handed_to_the_disk() -> None:
+def test_exactly_the_damaged_range_is_fetched_and_passed_to_storage() -> None:
     desk = Desk(1, damage=(damage(2, 3),))
     desk.step(ev.LinkOpened(LINK))
     assert sent(desk.receive(WELCOME)) == [
@@ -64,7 +64,7 @@ def test_exactly_the_damaged_range_is_asked_for_and_handed_to_the_disk() -> None
     assert sent(effects) == [LogReport(LOG[3].head, EntryId(0), number=1)]
 
 
-def test_ranges_that_turn_out_to_be_one_are_asked_for_as_one() -> None:
+def test_merged_ranges_are_fetched_as_one() -> None:
     desk = Desk(1, damage=(damage(2, 2), damage(3, 3)))
     desk.stream()
     desk.receive(frame([LOG[1]]), FetchEnd(LOG[1].head, found=True))
@@ -79,7 +79,7 @@ def test_ranges_that_turn_out_to_be_one_are_asked_for_as_one() -> None:
     assert sent(effects) == [LogReport(LOG[3].head, EntryId(0), number=2)]
 
 
-def test_what_was_shown_and_lost_from_the_end_is_shown_when_it_is_here_again() -> None:
+def test_lost_tail_becomes_visible_again_once_it_is_refetched() -> None:
     """Simulator seed 674071: readers were told of an entry, and the feed was not."""
     desk = Desk()
     desk.stream()
@@ -108,11 +108,13 @@ def test_what_was_shown_and_lost_from_the_end_is_shown_when_it_is_here_again() -
         (damage(3, None), [damage(2, 2), damage(3, None)]),
     ],
 )
-def test_a_range_takes_the_place_of_its_parts(found: Damage, ranges: list[Damage] | None) -> None:
+def test_larger_range_replaces_the_ranges_that_it_contains(
+    found: Damage, ranges: list[Damage] | None
+) -> None:
     assert merge_damage([damage(2, 2), damage(4, 4)], found) == ranges
 
 
-def test_ranges_of_batches_without_entries_stand_in_their_order() -> None:
+def test_ranges_of_empty_batches_are_kept_in_log_order() -> None:
     """Between entries 1 and 2 stand several: the first and the last of them rotted."""
     first = structs.replace(damage(2, 1), offset=300)
     last = structs.replace(damage(2, 1), offset=900, before=Head(Epoch(1), EntryId(1), bytes(32)))
@@ -122,7 +124,7 @@ def test_ranges_of_batches_without_entries_stand_in_their_order() -> None:
     assert "at byte 300, before entry 2: bad hash" in describe_damage(first)
 
 
-def test_a_master_that_cannot_give_the_range_is_asked_now_and_then_and_it_is_said_once() -> None:
+def test_failed_repair_is_retried_periodically_and_logged_once() -> None:
     desk = repairing()
     desk.receive(frame([LOG[1]]))
     assert sent(desk.receive(FetchEnd(LOG[1].head, found=True)))
@@ -141,7 +143,7 @@ def test_a_master_that_cannot_give_the_range_is_asked_now_and_then_and_it_is_sai
     assert len(lines) == 1, lines
 
 
-def test_a_damaged_secondary_counts_and_shows_only_what_is_below() -> None:
+def test_damaged_follower_counts_and_shows_only_entries_before_the_damage() -> None:
     desk = Desk(4, note=4)
     desk.step(ev.DamageFound(damage(2, 2)))
     assert desk.core.visible == 1
@@ -154,14 +156,14 @@ def test_a_damaged_secondary_counts_and_shows_only_what_is_below() -> None:
     assert answers(effects) == [do.AnswerRead(RequestId(1), EntryId(1), has_master=True)]
 
 
-def test_unasked_batches_during_a_repair_close_the_link() -> None:
+def test_unrequested_batches_during_a_repair_close_the_link() -> None:
     assert is_closed(repairing().receive(frame([LOG[3]])))
 
 
 # --- lines for people -----------------------------------------------------------------------
 
 
-def test_a_master_that_refuses_at_each_dial_is_said_once() -> None:
+def test_repeated_refusal_by_the_leader_is_logged_once() -> None:
     desk = Desk(2)
     lines = []
     for number in range(1, 20):
@@ -173,13 +175,13 @@ def test_a_master_that_refuses_at_each_dial_is_said_once() -> None:
     assert len(lines) == 3, lines
 
 
-def test_a_payload_of_the_world_is_its_batches() -> None:
+def test_test_world_payload_decodes_to_its_batches() -> None:
     both: Batches = frame([LOG[0], LOG[1]])
     assert (both.after, both.head) == (GENESIS, LOG[1].head)
 
 
 @pytest.mark.parametrize(("note", "is_cut"), [(1, True), (2, False), (4, False)])
-def test_good_batches_of_another_history_behind_damage_are_given_up_or_refused(
+def test_divergent_batches_after_damage_are_truncated_or_refused(
     note: int, *, is_cut: bool
 ) -> None:
     """No repair can ever close the chain to them: trying on would hold up appends with w=all.
@@ -205,7 +207,7 @@ def test_good_batches_of_another_history_behind_damage_are_given_up_or_refused(
         assert refusal.kind is RefusalKind.DIVERGED
 
 
-def test_what_is_damaged_is_shown_no_more_from_the_moment_on_that_it_is_found() -> None:
+def test_damaged_entries_are_hidden_as_soon_as_they_are_found() -> None:
     """Who waits for what comes behind it would be told of it again and again."""
     desk = Desk(4, note=4)
     assert do.MakeVisible(EntryId(1)) in desk.step(ev.DamageFound(damage(2, 2)))
@@ -225,7 +227,7 @@ def remainder(*rotten: int) -> World:
     return world
 
 
-def test_a_remainder_behind_damage_beyond_the_masters_log_waits_for_no_append() -> None:
+def test_damaged_tail_past_the_leaders_log_is_truncated_without_an_append() -> None:
     """The first one that asks for all nodes would wait for the next one otherwise."""
     world = remainder(3, 3)
     world.run(300)
@@ -234,7 +236,7 @@ def test_a_remainder_behind_damage_beyond_the_masters_log_waits_for_no_append() 
     assert isinstance(world.outcome(stored), Stored)
 
 
-def test_damage_that_begins_in_what_is_committed_and_ends_in_a_remainder_is_no_divergence() -> None:
+def test_damage_across_committed_and_uncommitted_entries_is_not_divergence() -> None:
     world = remainder(2, 3)
     world.run(300)
     for text in ("x", "y"):
@@ -244,7 +246,7 @@ def test_damage_that_begins_in_what_is_committed_and_ends_in_a_remainder_is_no_d
     world.check_at_rest()
 
 
-def test_a_log_that_is_shorter_when_it_is_mended_is_told_as_that() -> None:
+def test_log_that_is_shorter_after_a_repair_is_reported_as_shorter() -> None:
     """Behind its durable mark the disk gives up what is bad once nothing before it is."""
     desk = Desk(4, note=1, damage=(damage(2, 2), damage(4, 4)))
     desk.step(ev.LinkOpened(LINK))
@@ -254,7 +256,7 @@ def test_a_log_that_is_shorter_when_it_is_mended_is_told_as_that() -> None:
     assert report == LogReport(LOG[2].head, EntryId(1), number=2)
 
 
-def test_only_a_repair_that_found_nothing_parts_logs() -> None:
+def test_only_a_fetch_that_found_nothing_causes_a_truncation() -> None:
     """Neither one that is under way, nor what comes of one when its link is gone."""
     desk = Desk(4, note=1, damage=(damage(2, 2),))
     desk.step(ev.LinkOpened(LINK))

@@ -43,7 +43,7 @@ def test_a_node_is_linked_once(node: str) -> None:
     assert is_closed(effects)
 
 
-def test_a_refused_secondary_is_said_once_however_often_it_is_dialled() -> None:
+def test_refused_follower_is_logged_once_across_redials() -> None:
     world = serving_world()
     world.cut(2)
     lines = []
@@ -53,7 +53,7 @@ def test_a_refused_secondary_is_said_once_however_often_it_is_dialled() -> None:
     assert len([line for line in lines if "s2" in line]) == 2, lines
 
 
-def test_a_secondary_that_waits_for_its_welcome_is_not_called_dead() -> None:
+def test_follower_awaiting_its_welcome_does_not_time_out() -> None:
     world = World(2)
     world.hold(1, LOG)
     world.nodes[1].disk.log_id = LogId("older")
@@ -81,7 +81,7 @@ def test_a_quorum_out_of_reach_refuses_before_storing_and_recovers() -> None:
     assert isinstance(world.outcome(request), Stored)
 
 
-def test_a_stopping_master_says_nothing_of_the_quorum_that_leaves_it() -> None:
+def test_stopping_leader_does_not_log_the_loss_of_its_quorum() -> None:
     """Nodes are stopped together: "read-only" would read as a fault."""
     world = serving_world(quorum=True)
     world.step(0, ev.StopRequested())
@@ -101,7 +101,7 @@ def test_a_paused_secondary_is_declared_down_by_ticks() -> None:
     assert world.master.replicas.reachable() == 1
 
 
-def test_a_link_on_which_nobody_speaks_ends_though_its_secondary_was_unhealthy_before() -> None:
+def test_silent_new_link_times_out_even_if_the_follower_was_already_unhealthy() -> None:
     """Its host lost power behind the handshake: no word comes, and no end of the connection."""
     world = World(1)
     world.begin()
@@ -116,7 +116,7 @@ def test_a_link_on_which_nobody_speaks_ends_though_its_secondary_was_unhealthy_b
     assert peer.link is None
 
 
-def test_an_answer_from_before_a_new_report_is_not_taken_for_one_of_after_it() -> None:
+def test_send_result_from_before_a_new_report_is_ignored() -> None:
     world = serving_world(1, slow_reads=True)
     world.settle()
     for text in "abc":
@@ -155,7 +155,7 @@ def secondary_with(log: list[Batch], *, note: int) -> World:
 
 @pytest.mark.parametrize("shared", range(5))
 @pytest.mark.parametrize("beyond", [0, 1, 2, 7])
-def test_what_is_not_of_the_log_is_cut_exactly(shared: int, beyond: int) -> None:
+def test_exactly_the_divergent_tail_is_truncated(shared: int, beyond: int) -> None:
     after = LOG[shared - 1].head if shared else GENESIS
     own = chain(after, 1, *(f"own {number}" for number in range(beyond)))
     world = secondary_with(LOG[:shared] + own, note=shared)
@@ -167,7 +167,7 @@ def test_what_is_not_of_the_log_is_cut_exactly(shared: int, beyond: int) -> None
 
 
 @pytest.mark.parametrize("kind", ["note", "log"])
-def test_a_committed_entry_that_differs_stops_the_link_and_nothing_is_cut(
+def test_divergent_committed_entry_stops_the_link_without_truncation(
     kind: Literal["note", "log"],
 ) -> None:
     own = chain(LOG[1].head, 1, "own 3", "own 4")
@@ -185,7 +185,7 @@ def test_a_committed_entry_that_differs_stops_the_link_and_nothing_is_cut(
     assert str(LOG[-1].head) in detail
 
 
-def test_a_stream_starts_only_at_a_proven_head() -> None:
+def test_stream_starts_only_at_a_matched_head() -> None:
     world = secondary_with(LOG[:3], note=3)
     starts = [line for line in world.nodes[0].said if "rejoined from entry 3" in line]
     assert starts
@@ -234,7 +234,7 @@ def test_a_window_grows_with_the_delay_of_its_secondary(delay_s: float) -> None:
         assert any(isinstance(effect, do.SendBatches) for effect in effects) is is_room
 
 
-def test_one_frame_is_read_after_the_other() -> None:
+def test_frames_are_read_one_at_a_time() -> None:
     """Two that begin at the same place would bring everything in them twice."""
     world = serving_world(1, slow_reads=True)
     world.settle()
@@ -259,7 +259,7 @@ def test_one_frame_is_read_after_the_other() -> None:
         (RefusalKind.SAME_NODE, LinkState.REFUSED),
     ],
 )
-def test_a_secondary_that_refuses_for_itself_takes_no_reign_away(
+def test_followers_own_refusal_does_not_supersede_the_leader(
     kind: RefusalKind, state: LinkState
 ) -> None:
     """Only a newer epoch does: the others go on with this master."""
@@ -274,7 +274,7 @@ def test_a_secondary_that_refuses_for_itself_takes_no_reign_away(
     assert world.outcome(request) == Stored(EntryId(1), EntryId(1), 2, 3)
 
 
-def test_the_state_shown_is_that_of_the_link_until_it_ends_by_a_verdict() -> None:
+def test_displayed_state_follows_the_link_until_a_refusal() -> None:
     world = World(1)
     world.begin()
     (peer,) = world.master.replicas.peers
@@ -292,7 +292,7 @@ def test_the_state_shown_is_that_of_the_link_until_it_ends_by_a_verdict() -> Non
     assert shown == ["down", "greeting", "streaming", "diverged", "diverged", "streaming"]
 
 
-def test_what_was_looked_up_for_an_earlier_report_proves_nothing_of_the_next() -> None:
+def test_lookup_for_an_earlier_report_does_not_match_the_next() -> None:
     """Its log was cut, or is damaged, since then: a stream after what it held would not fit."""
     world = World(1, slow_reads=True)
     world.hold(0, LOG)

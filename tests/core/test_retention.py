@@ -35,18 +35,18 @@ def kept(limits: RetentionPolicy, *, young_since: bytes = b"99", old_until: byte
         (RetentionPolicy(entries=95, bytes=750), 21),
     ],
 )
-def test_a_segment_goes_as_soon_as_one_limit_is_met_without_it(
+def test_segment_is_deleted_once_any_limit_allows_it(
     limits: RetentionPolicy, first_id: int
 ) -> None:
     assert kept(limits) == first_id
 
 
-def test_for_its_age_a_segment_goes_once_its_last_entry_is_old_enough() -> None:
+def test_segment_expires_once_its_last_entry_is_old_enough() -> None:
     assert kept(RetentionPolicy(age_ms=1), old_until=b"03") == 31
     assert kept(RetentionPolicy(age_ms=1)) == 0
 
 
-def test_nothing_young_goes_whatever_the_limits_say() -> None:
+def test_recent_entries_are_kept_regardless_of_the_limits() -> None:
     assert kept(RetentionPolicy(entries=1), young_since=b"03") == 21
 
 
@@ -59,7 +59,7 @@ def test_nothing_young_goes_whatever_the_limits_say() -> None:
         ("this node and b are 60 s apart", 1000, 0, {"a": 0, "b": -60_000}),
     ],
 )
-def test_a_clock_is_believed_that_agrees_with_all_others(
+def test_clock_is_trusted_if_it_agrees_with_all_others(
     doubt: str, last_time_ms: int, jumped_ms: int, apart_ms: dict[str, int]
 ) -> None:
     said = doubt_of_clock(

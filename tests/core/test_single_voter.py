@@ -26,7 +26,9 @@ def older_copy(master: Node) -> None:
 
 @pytest.mark.parametrize("nodes", [2, 3])
 @pytest.mark.parametrize("hurt", [rotten_end, older_copy])
-def test_a_sole_voter_takes_back_what_a_copy_has(hurt: Callable[[Node], None], nodes: int) -> None:
+def test_single_voter_adopts_entries_from_a_follower(
+    hurt: Callable[[Node], None], nodes: int
+) -> None:
     world = World(3, nodes=nodes, late="c")  # all are never level, so nobody else has a vote
     concern = 2
     world.run_until(lambda: world.master and world.master.core.leader.is_serving)
@@ -83,7 +85,9 @@ def hurt(world: World, old: Disk | None) -> bool:
 
 @pytest.mark.parametrize("kind", [World, Fixed])
 @pytest.mark.parametrize("nodes", [2, 3])
-def test_what_was_answered_stays_whatever_a_sole_voter_loses(kind: type[World], nodes: int) -> None:
+def test_acknowledged_entries_survive_any_loss_of_a_single_voter(
+    kind: type[World], nodes: int
+) -> None:
     for seed in range(60):
         world = kind(seed, nodes=nodes)
         dice, old = world.random, None

@@ -85,7 +85,7 @@ def test_no_secondary_is_welcomed_before_the_epoch_is_durable() -> None:
 @pytest.mark.parametrize(
     ("epoch", "owner", "is_lost"), [(1, "n", True), (2, "n", True), (0, "n", False)]
 )
-def test_a_start_hears_of_another_reign(epoch: int, owner: str, is_lost: bool) -> None:
+def test_leader_learns_of_a_rival_epoch_at_startup(epoch: int, owner: str, is_lost: bool) -> None:
     world = dormant()
     greet(world, 0, hello(epoch=epoch, owner=owner))
     assert bool(world.master.reign.superseded) is is_lost
@@ -105,14 +105,14 @@ def serving_alone(**settings: bool) -> World:
 
 
 @pytest.mark.parametrize("epoch", [2, 3])
-def test_a_master_that_hears_of_a_newer_reign_is_read_only(epoch: int) -> None:
+def test_leader_that_learns_of_a_newer_epoch_is_read_only(epoch: int) -> None:
     world = serving_alone()
     greet(world, 0, hello(epoch=epoch, owner="n"))
     assert refusal(world.outcome(world.append("x"))) is RefusalReason.SUPERSEDED
 
 
 @pytest.mark.parametrize("epoch", [2, 3])
-def test_a_master_from_an_old_backup_takes_late_what_its_earlier_runs_made(epoch: int) -> None:
+def test_restored_leader_adopts_entries_of_its_earlier_runs_that_arrive_late(epoch: int) -> None:
     """It chose an epoch that was used already, and has made nothing in it (R8)."""
     world = serving_alone()
     world.hold(1, LOG, note=4, epoch=epoch)
@@ -141,7 +141,7 @@ def test_a_master_from_an_old_backup_that_has_appended_is_read_only(epoch: int) 
     assert refusal(world.outcome(world.append("y", w=1))) is RefusalReason.SUPERSEDED
 
 
-def test_of_two_live_runs_on_copies_one_gives_up() -> None:
+def test_one_of_two_processes_on_copied_directories_gives_up() -> None:
     world = serving_alone()
     greet(world, 0, hello(epoch=3, owner="m/copy"))
     world.step(0, ev.EpochStored(Epoch(4)))
@@ -150,7 +150,7 @@ def test_of_two_live_runs_on_copies_one_gives_up() -> None:
     assert refusal(world.outcome(world.append("x"))) is RefusalReason.SUPERSEDED
 
 
-def test_an_epoch_opened_anew_is_told_to_who_followed_the_one_before() -> None:
+def test_reopened_epoch_is_sent_to_the_followers_of_the_previous_one() -> None:
     world = World(2)
     for number in range(3):
         world.hold(number, LOG)
@@ -168,7 +168,7 @@ def test_an_epoch_opened_anew_is_told_to_who_followed_the_one_before() -> None:
     assert isinstance(world.outcome(stored), Stored)
 
 
-def test_an_epoch_of_another_log_says_nothing_about_this_one() -> None:
+def test_epoch_of_another_log_is_ignored() -> None:
     world = serving_alone()
     greet(world, 0, hello(log="another", epoch=9, owner="n"))
     stored = world.append("x", w=1)
@@ -183,7 +183,7 @@ def test_a_refusal_for_a_newer_epoch_makes_the_master_read_only() -> None:
     assert refusal(world.outcome(world.append("x"))) is RefusalReason.SUPERSEDED
 
 
-def test_who_knows_of_epochs_that_the_old_master_opened_alone_does_not_stop_its_successor() -> None:
+def test_epochs_that_the_old_leader_opened_alone_do_not_stop_its_successor() -> None:
     """It started often while nobody else was there but one secondary, which comes late."""
     world = World(2)
     for number, epoch in enumerate((1, 1, 7)):
@@ -202,7 +202,7 @@ def test_who_knows_of_epochs_that_the_old_master_opened_alone_does_not_stop_its_
     world.check_at_rest()
 
 
-def test_a_take_over_opens_above_the_other_reign_also_while_its_epoch_is_being_stored() -> None:
+def test_take_over_outbids_a_rival_while_its_epoch_is_being_stored() -> None:
     world = World(2)
     world.hold(0, LOG[:2])
     world.nodes[0].disk.owner = NodeId("n")
@@ -223,7 +223,7 @@ def test_a_take_over_opens_above_the_other_reign_also_while_its_epoch_is_being_s
     assert world.master.reign.superseded, "it gives up: the other one goes on"
 
 
-def test_after_damage_at_open_a_refused_connection_is_no_answer() -> None:
+def test_refused_connection_is_not_a_report_after_damage_at_startup() -> None:
     world = dormant(2, damaged=True)
     world.hold(1, LOG[:2], note=2)
     world.hold(2, LOG[:2])
@@ -243,7 +243,7 @@ def test_after_damage_at_open_a_refused_connection_is_no_answer() -> None:
     world.check_at_rest()
 
 
-def test_a_repair_at_open_is_told_to_who_streams_already() -> None:
+def test_repair_at_startup_is_announced_to_streaming_followers() -> None:
     world = dormant(4, damaged=True)
     for number in (1, 2):
         world.hold(number, LOG)
@@ -255,7 +255,7 @@ def test_a_repair_at_open_is_told_to_who_streams_already() -> None:
 # --- R9: a lost disk ------------------------------------------------------------------------
 
 
-def test_an_empty_directory_opens_at_once_if_all_say_no_log() -> None:
+def test_empty_leader_creates_a_log_at_once_if_no_follower_has_one() -> None:
     world = World(2)
     world.begin()
     world.dial_all()
@@ -275,7 +275,7 @@ def test_an_empty_directory_redials_refused_secondaries_for_a_second() -> None:
 
 
 @pytest.mark.parametrize("is_late", [False, True])
-def test_an_emptied_master_takes_no_appends_beside_another_log(is_late: bool) -> None:
+def test_wiped_leader_refuses_appends_if_another_log_exists(is_late: bool) -> None:
     world = World(2)
     world.hold(1, LOG)
     world.nodes[1].disk.log_id = LogId("older")
@@ -291,7 +291,7 @@ def test_an_emptied_master_takes_no_appends_beside_another_log(is_late: bool) ->
     assert "replog restore" in outcome.detail
 
 
-def test_a_shared_log_goes_on_beside_a_foreign_secondary() -> None:
+def test_shared_log_continues_despite_a_follower_with_a_foreign_log() -> None:
     world = World(2)
     world.hold(0, LOG)
     world.hold(1, LOG)
@@ -305,7 +305,7 @@ def test_a_shared_log_goes_on_beside_a_foreign_secondary() -> None:
     assert world.master.replicas.peers[1].shown_state is LinkState.DIVERGED
 
 
-def test_of_two_runs_on_copies_of_one_directory_a_secondary_follows_one() -> None:
+def test_follower_accepts_one_of_two_processes_on_copied_directories() -> None:
     secondary = new_secondary(Disk(NodeId("s")), now=Tick(0))
     refusals = []
     for link, reign in ((LinkId(1), "first"), (LinkId(2), "second"), (LinkId(3), "first")):
@@ -319,7 +319,7 @@ def test_of_two_runs_on_copies_of_one_directory_a_secondary_follows_one() -> Non
     assert refusal.epoch_owner == "m/first"
 
 
-def test_the_next_run_of_a_master_goes_on_behind_the_epochs_of_its_earlier_ones() -> None:
+def test_restarted_leader_opens_an_epoch_above_those_of_its_earlier_runs() -> None:
     disk = Disk(NodeId("m"), log_id=LogId("log"), epoch=Epoch(2), owner=NodeId("m/earlier"))
     disk.members = ("http://m", "http://s0")
     master = new_master(disk, ("http://s0",))
@@ -345,7 +345,7 @@ def test_of_two_masters_the_one_with_the_lower_epoch_gives_way(
     assert bool(world.master.reign.superseded) is gives_way
 
 
-def test_a_master_tells_its_reign_to_whom_takes_it_for_a_secondary() -> None:
+def test_leader_dialled_as_a_follower_refuses_with_its_epoch() -> None:
     assert dormant().master.refuse_master().epoch_owner is None
     world = serving_world()
     told = world.master.refuse_master()
@@ -354,7 +354,7 @@ def test_a_master_tells_its_reign_to_whom_takes_it_for_a_secondary() -> None:
     assert world.master.refuse_master().epoch_owner is None
 
 
-def test_a_reign_over_another_log_says_nothing() -> None:
+def test_leader_of_another_log_is_not_a_rival() -> None:
     world = serving_world()
     link = next(iter(world.wires))
     refusal = Refusal(RefusalKind.NOT_A_SECONDARY, "no", Epoch(9), NodeId("x"), LogId("other"))
@@ -362,7 +362,7 @@ def test_a_reign_over_another_log_says_nothing() -> None:
     assert not world.master.reign.superseded
 
 
-def test_an_emptied_master_that_meets_the_master_of_a_log_begins_none() -> None:
+def test_wiped_leader_creates_no_log_after_meeting_another_leader() -> None:
     """Its successor is all that it reaches, and tells which log it reigns over (R9)."""
     world = World(1)
     world.begin()
@@ -374,7 +374,7 @@ def test_an_emptied_master_that_meets_the_master_of_a_log_begins_none() -> None:
     assert world.nodes[0].disk.log_id is None
 
 
-def test_a_master_that_starts_beside_the_one_that_reigns_gives_way() -> None:
+def test_leader_that_starts_beside_an_active_leader_gives_way() -> None:
     world = dormant()
     told = Refusal(RefusalKind.NOT_A_SECONDARY, "no", Epoch(9), NodeId("x/run"), LogId("log"))
     greet(world, 0, told)

@@ -27,13 +27,13 @@ def two_reads(*, barrier: int | None) -> FreshReads:
     return reads
 
 
-def test_a_read_that_hung_up_is_not_reached_expired_or_given_up() -> None:
+def test_abandoned_read_is_not_served_expired_or_failed() -> None:
     assert [read.request for read in two_reads(barrier=None).reached(EntryId(5))] == [SECOND]
     assert list(two_reads(barrier=None).expired(Tick(9))) == [SECOND]
     assert list(two_reads(barrier=1).unanswerable()) == [SECOND]
 
 
-def test_a_read_that_hung_up_does_not_wait_for_what_the_master_says() -> None:
+def test_abandoned_read_does_not_wait_for_a_read_index() -> None:
     reads = two_reads(barrier=1)
     reads.marked(1, EntryId(7))
     assert reads.reached(EntryId(6)) == []
@@ -41,7 +41,7 @@ def test_a_read_that_hung_up_does_not_wait_for_what_the_master_says() -> None:
     assert not reads.waiting
 
 
-def test_why_a_key_cannot_be_looked_up_is_said() -> None:
+def test_refusal_says_why_a_key_cannot_be_looked_up() -> None:
     assert unread("no space").reason is RefusalReason.DISK_FULL
     assert unread("").reason is RefusalReason.DAMAGED
     late = unserved(Refused(RefusalReason.DAMAGED, "damage was found"))
@@ -49,7 +49,7 @@ def test_why_a_key_cannot_be_looked_up_is_said() -> None:
     assert late.detail.startswith("damage was found; until then")
 
 
-def test_nothing_is_asked_for_while_a_repair_is_stored_or_where_nothing_is_damaged() -> None:
+def test_no_fetch_starts_while_a_repair_is_being_stored_or_without_damage() -> None:
     out: list[Effect] = []
     LogRepair([]).begin(LinkId(1), Tick(0), out)
     LogRepair([damage(2, 2)], is_storing=True).begin(LinkId(1), Tick(0), out)
@@ -57,7 +57,7 @@ def test_nothing_is_asked_for_while_a_repair_is_stored_or_where_nothing_is_damag
     assert out == []
 
 
-def test_a_window_may_have_moved_past_every_key() -> None:
+def test_key_window_can_move_past_all_of_its_keys() -> None:
     window = KeyWindow(entries=2)
     window.load([(EntryId(1), "a"), (EntryId(2), "b")])
     window.stored([], last_id=EntryId(3))

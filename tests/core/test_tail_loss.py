@@ -51,7 +51,7 @@ def hear_and_lose_the_witness(world: World) -> None:
     world.cut(1)
 
 
-def test_what_a_secondary_knew_is_not_given_away_when_it_goes() -> None:
+def test_followers_commit_index_is_remembered_after_it_disconnects() -> None:
     world = from_a_backup()
     hear_and_lose_the_witness(world)
     early = world.append("early", w=1)
@@ -65,7 +65,7 @@ def test_what_a_secondary_knew_is_not_given_away_when_it_goes() -> None:
     assert world.outcome(stored) == Stored(EntryId(6), EntryId(6), 3, 3)
 
 
-def test_a_restart_does_not_forget_it_either() -> None:
+def test_lost_tail_is_remembered_across_a_restart() -> None:
     world = from_a_backup()
     hear_and_lose_the_witness(world)
     world.run(300)
@@ -79,7 +79,7 @@ def test_a_restart_does_not_forget_it_either() -> None:
 
 
 @pytest.mark.parametrize("epoch", [1, 2])
-def test_an_epoch_of_its_own_that_a_master_does_not_know_is_word_enough(epoch: int) -> None:
+def test_unknown_epoch_of_the_same_node_counts_as_a_lost_tail(epoch: int) -> None:
     """The secondary greets, and is gone before it says what it holds."""
     world = from_a_backup()
     world.nodes[0].disk.owner = NodeId("m/first")
@@ -92,7 +92,7 @@ def test_an_epoch_of_its_own_that_a_master_does_not_know_is_word_enough(epoch: i
     assert "this log may lack entries" in refused_for(world)
 
 
-def test_after_a_loss_nothing_that_is_held_elsewhere_is_given_up() -> None:
+def test_no_entry_held_by_a_follower_is_given_up_after_a_loss() -> None:
     """Nobody knows it to be committed, but this log may have answered for it."""
     world = World(1)
     world.hold(0, FIVE[:1])
@@ -106,7 +106,7 @@ def test_after_a_loss_nothing_that_is_held_elsewhere_is_given_up() -> None:
     assert world.nodes[0].disk.head == FIVE[2].head
 
 
-def test_who_is_told_to_accept_a_loss_goes_on_with_what_is_there() -> None:
+def test_leader_with_accept_loss_continues_with_the_available_entries() -> None:
     world = from_a_backup()
     world.restart(0, accept_loss=True)
     hear_and_lose_the_witness(world)
@@ -114,7 +114,7 @@ def test_who_is_told_to_accept_a_loss_goes_on_with_what_is_there() -> None:
     assert world.master.reign.phase is StartupPhase.SERVING
 
 
-def test_a_hello_that_comes_twice_says_nothing_new() -> None:
+def test_duplicate_hello_is_ignored() -> None:
     world = from_a_backup()
     world.step(0, ev.LinkOpened(ev.LinkId(9), ev.PeerIndex(0)))
     for _ in range(2):
@@ -122,7 +122,7 @@ def test_a_hello_that_comes_twice_says_nothing_new() -> None:
     assert not [line for line in world.nodes[0].said if "same node" in line]
 
 
-def test_a_master_that_serves_alone_stops_when_it_is_told_and_has_given_no_id() -> None:
+def test_serving_leader_pauses_on_learning_of_a_loss_before_its_first_batch() -> None:
     world = from_a_backup()
     world.unreachable = {1, 2}
     world.run(300)
@@ -137,7 +137,7 @@ def test_a_master_that_serves_alone_stops_when_it_is_told_and_has_given_no_id() 
     assert world.nodes[0].disk.head == FIVE[4].head
 
 
-def test_an_accepted_loss_is_not_told_of_again() -> None:
+def test_accepted_loss_is_not_reported_again() -> None:
     """The secondaries remember what they lost, until a master serves without it."""
     world = from_a_backup()
     for node in world.nodes[1:]:
@@ -152,7 +152,7 @@ def test_an_accepted_loss_is_not_told_of_again() -> None:
     assert world.master.reign.phase is StartupPhase.SERVING
 
 
-def test_a_damaged_entry_with_good_ones_behind_it_is_no_loss() -> None:
+def test_damaged_entry_followed_by_intact_ones_is_not_a_lost_tail() -> None:
     """One secondary gives it back, and the other one is not waited for."""
     world = World(2)
     for number in range(3):
@@ -165,7 +165,7 @@ def test_a_damaged_entry_with_good_ones_behind_it_is_no_loss() -> None:
     assert not world.nodes[0].disk.is_loss_unsettled
 
 
-def test_an_entry_that_may_still_come_back_is_not_called_unknown() -> None:
+def test_entry_that_may_still_be_adopted_is_not_reported_as_unknown() -> None:
     world = from_a_backup()
     hear_and_lose_the_witness(world)
     asked = RequestId(99)
@@ -175,7 +175,7 @@ def test_an_entry_that_may_still_come_back_is_not_called_unknown() -> None:
     assert outcome.reason is RefusalReason.NOT_READY
 
 
-def test_a_take_over_does_not_forget_a_loss_that_was_noted() -> None:
+def test_take_over_keeps_a_recorded_tail_loss() -> None:
     world = from_a_backup()
     world.nodes[0].disk.is_loss_unsettled = True
     world.begin(take_over=True)
@@ -184,7 +184,7 @@ def test_a_take_over_does_not_forget_a_loss_that_was_noted() -> None:
     assert "this log may lack entries, and http://s2 may hold them" in refused_for(world)
 
 
-def test_a_secondary_that_catches_up_remembers_what_it_lost_until_it_is_here() -> None:
+def test_follower_remembers_its_loss_until_it_has_caught_up() -> None:
     """Its master has all of it, and may lose its disk before the rest has come."""
     desk = Desk(2, note=4)
     desk.stream()
@@ -193,9 +193,7 @@ def test_a_secondary_that_catches_up_remembers_what_it_lost_until_it_is_here() -
 
 
 @pytest.mark.parametrize("accept_loss", [False, True])
-def test_what_stands_behind_damage_that_is_being_repaired_is_waited_for(
-    *, accept_loss: bool
-) -> None:
+def test_leader_waits_for_entries_after_damage_that_is_being_repaired(*, accept_loss: bool) -> None:
     """Entry 5 was acknowledged, and the power went before anybody noted that it was."""
     world = World(1)
     world.hold(0, FIVE[:4], note=4)
@@ -209,7 +207,7 @@ def test_what_stands_behind_damage_that_is_being_repaired_is_waited_for(
     assert outcome.first_id == 6
 
 
-def test_so_is_it_when_the_damage_is_found_only_after_the_first_word() -> None:
+def test_leader_also_waits_if_the_damage_is_found_after_the_hello() -> None:
     """A client's read, or the scrubber, meets it while the master still gathers."""
     world = World(2)
     for number, length in enumerate((4, 5, 4)):
@@ -227,7 +225,7 @@ def test_so_is_it_when_the_damage_is_found_only_after_the_first_word() -> None:
     assert outcome.first_id == 6
 
 
-def test_a_master_that_serves_and_has_made_nothing_waits_for_a_late_and_damaged_one_too() -> None:
+def test_serving_leader_without_a_batch_waits_for_a_late_damaged_follower() -> None:
     world = World(1)
     world.hold(0, FIVE[:4], note=4)
     world.hold(1, FIVE, note=4)
@@ -254,7 +252,7 @@ def lost_end(world: World, number: int, *, known: int) -> None:
     disk.damage = [Damage(FIVE[1].head, None, "1.ndjson", 99, "it ends here", disk.note)]
 
 
-def test_an_accepted_loss_stays_accepted_though_who_told_of_it_comes_twice() -> None:
+def test_accepted_loss_stays_accepted_when_a_follower_reconnects() -> None:
     """Its first link breaks before it heard of a master that serves."""
     world = World(2)
     for number in range(3):
@@ -274,7 +272,7 @@ def test_an_accepted_loss_stays_accepted_though_who_told_of_it_comes_twice() -> 
     assert world.master.reign.phase is StartupPhase.SERVING
 
 
-def test_a_master_that_has_made_a_batch_is_stopped_by_who_knows_that_its_ids_were_given() -> None:
+def test_leader_that_has_appended_stops_on_learning_that_it_reused_ids() -> None:
     """That one lost them as well, and the only one that holds them is still away."""
     world = TwoHistories(2)
     for number, length in enumerate((2, 2, 5)):
@@ -290,7 +288,7 @@ def test_a_master_that_has_made_a_batch_is_stopped_by_who_knows_that_its_ids_wer
     assert "entries up to 5 were committed, this log ends at 3" in refused_for(world)
 
 
-def test_who_accepts_a_loss_waits_for_a_repair_and_not_for_ever() -> None:
+def test_leader_with_accept_loss_waits_a_limited_time_for_a_repair() -> None:
     """Its disk hangs, and so does the repair."""
     world = World(1)
     world.hold(0, FIVE[:4], note=4)
@@ -309,7 +307,7 @@ def test_who_accepts_a_loss_waits_for_a_repair_and_not_for_ever() -> None:
         assert (reign.phase is StartupPhase.SERVING) is (now >= 3000)
 
 
-def test_after_an_accepted_loss_the_first_word_counts_until_there_is_a_report() -> None:
+def test_hello_counts_after_an_accepted_loss_until_the_report_arrives() -> None:
     """The secondaries' disks take long to store the epoch, and their logs are told after that."""
     world = TwoHistories(1)
     for number in range(2):

@@ -33,7 +33,7 @@ def rot_the_end(world: World) -> Damage:
     return world.nodes[0].disk.rot(2, None)
 
 
-def test_the_first_who_answers_is_not_believed() -> None:
+def test_damaged_tail_is_not_replaced_from_the_first_follower_to_respond() -> None:
     world = damaged_master(LOST, KEPT)
     world.unreachable = {2}
     world.run(600)
@@ -44,7 +44,7 @@ def test_the_first_who_answers_is_not_believed() -> None:
     world.check_at_rest()
 
 
-def test_the_highest_position_is_taken_once_all_have_been_heard() -> None:
+def test_most_up_to_date_tail_is_adopted_once_all_followers_have_reported() -> None:
     longer = [*LOST, make_batch(LOST[1].head, 3, "nor this")]
     world = damaged_master(longer, KEPT)
     world.run(600)
@@ -67,7 +67,7 @@ def rotten_beside(log: list[Batch]) -> World:
     return world
 
 
-def test_an_end_that_this_master_has_made_is_repaired_with_that_end_only() -> None:
+def test_known_tail_is_repaired_only_with_the_same_tail() -> None:
     world = rotten_beside(LOST)
     assert world.nodes[0].disk.damage
     world.unreachable = set()
@@ -76,7 +76,7 @@ def test_an_end_that_this_master_has_made_is_repaired_with_that_end_only() -> No
     world.check_at_rest()
 
 
-def test_an_end_that_this_master_has_made_is_taken_from_one_that_holds_more() -> None:
+def test_known_tail_is_fetched_from_a_follower_with_a_longer_log() -> None:
     tail = [*KEPT, make_batch(KEPT[1].head, 5, "never committed")]
     world = rotten_beside(tail)
     assert not world.nodes[0].disk.damage
@@ -87,7 +87,7 @@ def test_an_end_that_this_master_has_made_is_taken_from_one_that_holds_more() ->
     world.check_at_rest()
 
 
-def test_accepting_the_loss_takes_what_there_is() -> None:
+def test_accept_loss_adopts_the_available_tail() -> None:
     world = damaged_master(LOST, KEPT)
     world.unreachable = {2}
     world.restart(0, accept_loss=True)

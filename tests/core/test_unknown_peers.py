@@ -25,7 +25,7 @@ def at(desk: Desk, seconds: float) -> list[do.Effect]:
     return desk.step(ev.Ticked(Tick(ticks(seconds))))
 
 
-def test_a_stranger_that_says_nothing_is_sent_away_and_the_master_stays() -> None:
+def test_silent_unknown_peer_is_disconnected_and_the_leader_stays() -> None:
     desk = Desk(2)
     desk.stream()
     desk.step(ev.LinkOpened(STRANGER))
@@ -38,7 +38,7 @@ def test_a_stranger_that_says_nothing_is_sent_away_and_the_master_stays() -> Non
     assert not sent(desk.receive(Fetch(GENESIS, None), link=STRANGER))
 
 
-def test_a_master_that_has_to_keep_it_waiting_and_says_so_may() -> None:
+def test_leader_may_delay_its_welcome_if_it_sends_heartbeats() -> None:
     desk = Desk(2)
     desk.step(ev.LinkOpened(LINK))
     for second in range(1, 60):
@@ -46,7 +46,7 @@ def test_a_master_that_has_to_keep_it_waiting_and_says_so_may() -> None:
         assert not closed(at(desk, second))
 
 
-def test_who_asks_for_batches_may_take_minutes_to_take_and_store_them() -> None:
+def test_peer_that_fetches_batches_may_be_idle_for_minutes() -> None:
     desk = Desk(2)
     desk.step(ev.LinkOpened(STRANGER))
     desk.receive(Fetch(GENESIS, None), link=STRANGER)
@@ -54,7 +54,7 @@ def test_who_asks_for_batches_may_take_minutes_to_take_and_store_them() -> None:
     assert closed(at(desk, 600)) == [STRANGER]
 
 
-def test_of_too_many_strangers_the_one_that_was_silent_longest_goes() -> None:
+def test_longest_idle_unknown_peer_is_dropped_at_the_limit() -> None:
     desk = Desk(2)
     desk.stream()
     for number in range(HANDSHAKES_MAX):
@@ -67,7 +67,7 @@ def test_of_too_many_strangers_the_one_that_was_silent_longest_goes() -> None:
     assert desk.core.state.link == 500, "a master gets through"
 
 
-def test_a_heartbeat_of_a_stranger_is_no_news_of_what_is_committed() -> None:
+def test_heartbeat_of_an_unknown_peer_does_not_move_the_commit_index() -> None:
     desk = Desk(2)
     desk.stream()
     desk.step(ev.LinkOpened(STRANGER))
@@ -75,7 +75,7 @@ def test_a_heartbeat_of_a_stranger_is_no_news_of_what_is_committed() -> None:
     assert desk.core.visible == 0
 
 
-def test_a_secondary_that_is_kept_waiting_hears_from_its_master() -> None:
+def test_follower_awaiting_its_welcome_receives_heartbeats() -> None:
     """Else it would take it for a stranger."""
     world = World(2)
     world.hold(1, LOG)

@@ -29,7 +29,7 @@ IDS = st.integers(0, 20).map(EntryId)
 
 
 @given(durable=st.lists(IDS, max_size=7), copies=st.integers(1, 8))
-def test_the_acknowledged_id_is_the_highest_that_so_many_hold(
+def test_acknowledged_id_is_the_highest_that_enough_nodes_hold(
     durable: list[EntryId], copies: int
 ) -> None:
     held = [last_id for last_id in range(21) if sum(d >= last_id for d in durable) >= copies]
@@ -127,7 +127,7 @@ def _held_by(durable: list[EntryId], copies: int) -> EntryId:
 
 
 @pytest.mark.parametrize("way", ["done", "abandon", "expired"])
-def test_waiters_that_are_answered_leave_nothing_behind(way: str) -> None:
+def test_completed_waiters_leave_no_state(way: str) -> None:
     """P10: ten thousand answered appends with an hour to go must not be remembered."""
     waiters = Waiters()
     waiters.add(waiting(0, 1, 3, None))
@@ -176,7 +176,7 @@ KEYS = st.text('a\0\x1f"\\/\x7f\xe9\u2028\u20ac\U0001f600', max_size=60)
 
 
 @given(st.lists(st.tuples(st.text('a\0"', max_size=40), st.none() | KEYS), min_size=1))
-def test_a_run_never_takes_more_than_it_is_counted_for(
+def test_encoded_size_is_an_upper_bound(
     entries: list[tuple[str, str | None]],
 ) -> None:
     messages = tuple(encode_message(text) for text, _ in entries)
@@ -205,7 +205,7 @@ def test_keys_count_toward_the_size_of_a_batch() -> None:
     assert len(batches.form(EntryId(1))) == len(keys)
 
 
-def test_one_request_stays_one_run_of_ids() -> None:
+def test_one_request_gets_consecutive_ids() -> None:
     batches = queued(*((b"a", b"b", b"c") for _ in range(3)))
     batches.form(EntryId(5))
     runs = [(append.first_id, append.last_id) for append in batches.take_running()]
@@ -264,7 +264,9 @@ SIGNS = {
 
 @pytest.mark.parametrize("before", list(Health))
 @pytest.mark.parametrize("sign", SIGNS)
-def test_only_contact_heals_and_only_silence_kills(before: Health, sign: str) -> None:
+def test_health_improves_only_on_contact_and_fails_only_on_silence(
+    before: Health, sign: str
+) -> None:
     peer = FailureDetector(silent_since=Tick(0), state=before)
     has_changed = SIGNS[sign](peer)
     worst = {"contact": Health.HEALTHY, "silence": Health.UNHEALTHY}.get(sign, Health.SUSPECTED)
@@ -291,7 +293,9 @@ def test_a_span_is_rounded_up_to_whole_ticks(seconds: float, expected: int) -> N
         (5.0, Health.UNHEALTHY),
     ],
 )
-def test_silence_is_measured_in_ticks_since_the_last_sign(silent_s: float, health: Health) -> None:
+def test_silence_is_measured_in_ticks_since_the_last_contact(
+    silent_s: float, health: Health
+) -> None:
     peer = FailureDetector(silent_since=Tick(0))
     assert peer.contact(ticks(10.0))
     peer.tick(Tick(ticks(10.0) + ticks(silent_s)))
@@ -302,7 +306,7 @@ def test_silence_is_measured_in_ticks_since_the_last_sign(silent_s: float, healt
 # --- since when -----------------------------------------------------------------------------------
 
 
-def test_a_secondary_is_known_to_hold_an_entry_since_the_acknowledgement_that_covered_it() -> None:
+def test_held_since_is_the_time_of_the_covering_acknowledgement() -> None:
     peer = new_peer(0, "http://s", Tick(0))
     peer.start_stream(head(2), committed=EntryId(2), now=Tick(10))
     for last_id, now in ((4, 20), (9, 30)):
@@ -314,7 +318,7 @@ def test_a_secondary_is_known_to_hold_an_entry_since_the_acknowledgement_that_co
     assert peer.held_since(EntryId(1)) is None
 
 
-def test_of_long_ago_nothing_is_known_and_nothing_is_kept() -> None:
+def test_old_acknowledgement_times_are_forgotten() -> None:
     peer = new_peer(0, "http://s", Tick(0))
     peer.start_stream(head(0), committed=EntryId(0), now=Tick(0))
     for last_id in range(1, 3 * HISTORY_MAX):

@@ -236,7 +236,7 @@ class FakeNode:
             if expect is not None and expect != len(self.lines):
                 return Refused(
                     RefusalReason.PRECONDITION_FAILED,
-                    f"the append is to follow on entry {expect}",
+                    f"the append must follow entry {expect}",
                     last_id=EntryId(len(self.lines)),
                 )
             self._store(first, messages, keys)

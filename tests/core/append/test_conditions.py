@@ -38,7 +38,7 @@ def stored(entry_id: int, last_id: int | None = None, *, replayed: bool = True) 
 # --- conditional appends -------------------------------------------------------------------------
 
 
-def test_an_append_that_expects_the_end_of_the_log_is_stored_behind_it() -> None:
+def test_conditional_append_is_stored_if_the_log_ends_as_expected() -> None:
     world = serving_world()
     assert outcome(world, world.append("a", expect=0)) == stored(1, replayed=False)
     assert outcome(world, world.append("b", expect=1)) == stored(2, replayed=False)
@@ -48,7 +48,7 @@ def test_an_append_that_expects_the_end_of_the_log_is_stored_behind_it() -> None
         assert (refused.reason, refused.last_id) == (RefusalReason.PRECONDITION_FAILED, 2)
 
 
-def test_of_many_that_expect_the_same_end_one_wins() -> None:
+def test_one_of_many_appends_with_the_same_condition_succeeds() -> None:
     world = serving_world()
     for last in range(5):
         requests = [world.append(f"{last} {number}", expect=last) for number in range(50)]
@@ -58,14 +58,14 @@ def test_of_many_that_expect_the_same_end_one_wins() -> None:
     assert len(world.nodes[0].disk.messages()) == 5
 
 
-def test_an_append_may_expect_one_that_is_still_on_its_way() -> None:
+def test_condition_may_name_an_entry_that_is_still_in_flight() -> None:
     world = serving_world()
     requests = [world.append(str(last), expect=last) for last in range(10)]
     world.settle()
     assert all(isinstance(world.outcome(request), Stored) for request in requests)
 
 
-def test_nobody_is_told_that_the_log_moved_on_to_what_was_never_stored() -> None:
+def test_condition_is_not_refused_because_of_a_batch_that_failed() -> None:
     world = serving_world()
     world.nodes[0].disk.is_full = True
     world.append("never stored")
@@ -76,14 +76,14 @@ def test_nobody_is_told_that_the_log_moved_on_to_what_was_never_stored() -> None
     assert refused.reason is RefusalReason.DISK_FULL
 
 
-def test_a_retry_with_its_key_is_replayed_whatever_it_expected() -> None:
+def test_retry_with_a_key_is_replayed_regardless_of_its_condition() -> None:
     world = serving_world()
     world.append("x", keys=("k",), expect=0)
     world.settle()
     assert outcome(world, world.append("x", keys=("k",), expect=0)) == stored(1)
 
 
-def test_commit_news_go_out_also_where_nothing_that_is_queued_can_be_stored() -> None:
+def test_commit_update_is_sent_when_no_queued_append_can_be_stored() -> None:
     world = serving_world()
     world.append("x", w=1)
     for _ in range(3):
@@ -108,7 +108,7 @@ def take_lookups(world: World) -> list[FindTopic]:
     return taken
 
 
-def test_an_append_that_expects_something_of_a_topic_is_not_refused_for_others() -> None:
+def test_topic_condition_ignores_entries_of_other_topics() -> None:
     world = serving_world()
     for topic, expect, entry_id in [
         ("a", 0, 1),
@@ -129,7 +129,7 @@ def test_an_append_that_expects_something_of_a_topic_is_not_refused_for_others()
     assert outcome(world, to(world, "b", expect=6)) == stored(7, replayed=False)
 
 
-def test_of_many_that_expect_the_same_of_a_topic_one_wins_beside_those_of_others() -> None:
+def test_one_append_per_topic_wins_among_equal_conditions() -> None:
     world = serving_world()
     last_id = dict.fromkeys("abc", 0)
     for _ in range(5):
@@ -145,7 +145,7 @@ def test_of_many_that_expect_the_same_of_a_topic_one_wins_beside_those_of_others
     assert len(world.nodes[0].disk.messages()) == 15
 
 
-def test_what_is_on_its_way_counts_for_who_looks_where_its_topic_ends() -> None:
+def test_topic_lookup_includes_entries_in_flight() -> None:
     world = serving_world()
     world.slow_reads = True
     to(world, "a", "on its way")
@@ -155,7 +155,7 @@ def test_what_is_on_its_way_counts_for_who_looks_where_its_topic_ends() -> None:
     assert len(world.nodes[0].disk.messages()) == 1
 
 
-def test_nobody_else_waits_while_the_log_is_asked_where_a_topic_ends() -> None:
+def test_topic_lookup_does_not_block_other_appends() -> None:
     world = serving_world()
     world.slow_reads = True
     waits = [to(world, "a", f"{number}", expect=0) for number in range(3)]
@@ -169,7 +169,7 @@ def test_nobody_else_waits_while_the_log_is_asked_where_a_topic_ends() -> None:
     assert all(isinstance(world.outcome(request), Refused) for request in waits)
 
 
-def test_only_who_expects_something_of_a_topic_is_refused_where_nobody_knows_its_end() -> None:
+def test_failed_topic_lookup_refuses_only_appends_with_that_condition() -> None:
     world = serving_world()
     world.append("from now on its keys are known", keys=("first",))
     world.settle()
@@ -185,7 +185,7 @@ def test_only_who_expects_something_of_a_topic_is_refused_where_nobody_knows_its
     assert isinstance(outcome(world, to(world, "a", expect=0, keys=("k",))), Stored)
 
 
-def test_who_waits_for_the_end_of_a_topic_may_hang_up_time_out_or_see_the_master_stop() -> None:
+def test_topic_lookup_wait_ends_on_disconnect_timeout_or_stop() -> None:
     world = serving_world()
     world.slow_reads = True
     gone, late, waits = (to(world, "a", expect=0, timeout=wait) for wait in (None, 10, None))
@@ -202,7 +202,7 @@ def test_who_waits_for_the_end_of_a_topic_may_hang_up_time_out_or_see_the_master
     assert world.master.appending.is_idle
 
 
-def test_a_key_stands_for_its_message_in_its_topic() -> None:
+def test_key_covers_both_message_and_topic() -> None:
     world = serving_world()
     assert outcome(world, to(world, "a", keys=("k",))) == stored(1, replayed=False)
     assert outcome(world, to(world, "a", keys=("k",))) == stored(1)
@@ -237,7 +237,7 @@ def test_acks_of_a_stored_entry_can_be_awaited_later() -> None:
     assert world.outcome(waits) == Stored(EntryId(1), EntryId(1), 3, 3)
 
 
-def test_acks_of_an_entry_behind_damage_are_refused_for_the_damage() -> None:
+def test_acks_of_an_entry_after_damage_are_refused_as_damaged() -> None:
     """Simulator seed 95288: it may be there, and even repaired already."""
     world = serving_world()
     for text in ("x", "y", "z"):
@@ -257,7 +257,7 @@ def test_acks_of_an_entry_behind_damage_are_refused_for_the_damage() -> None:
 
 
 @pytest.mark.parametrize("entry_id", [0, 2])
-def test_acks_of_an_entry_that_is_not_there_are_refused(entry_id: int) -> None:
+def test_acks_of_an_unknown_entry_are_refused(entry_id: int) -> None:
     world = serving_world()
     world.append("x")
     world.settle()

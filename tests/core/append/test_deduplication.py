@@ -31,7 +31,7 @@ def stored(entry_id: int, last_id: int | None = None, *, replayed: bool = True) 
     return Stored(EntryId(entry_id), EntryId(last), 3, 3, replayed)
 
 
-def test_a_key_sent_again_gets_the_first_answer_and_stores_nothing() -> None:
+def test_repeated_key_replays_the_first_result_and_stores_nothing() -> None:
     world = serving_world()
     assert outcome(world, world.append("x", keys=("k",))) == stored(1, replayed=False)
     assert outcome(world, world.append("x", keys=("k",))) == stored(1)
@@ -102,7 +102,7 @@ def test_keys_are_known_after_a_restart_and_after_adoption() -> None:
     assert outcome(world, world.append("late", keys=("l",))) == stored(2)
 
 
-def test_several_entries_with_one_key_are_one_run() -> None:
+def test_entries_that_share_a_key_are_replayed_as_a_group() -> None:
     world = serving_world()
     first = world.append("a", "b", "c", keys=("k", None, "k"))
     assert outcome(world, first) == stored(1, 3, replayed=False)
@@ -115,7 +115,7 @@ def test_several_entries_with_one_key_are_one_run() -> None:
     assert len(world.nodes[0].disk.messages()) == 3
 
 
-def test_entries_with_keys_of_their_own_are_replayed_only_as_they_were() -> None:
+def test_entries_with_separate_keys_are_replayed_only_if_unchanged() -> None:
     world = serving_world()
     world.append("zero")
     assert outcome(world, world.append("a", "b", "c", keys=("k1", None, "k3"))) == stored(
@@ -151,7 +151,7 @@ def test_a_refused_batch_frees_its_keys() -> None:
     assert outcome(world, world.append("x", keys=("k",))) == stored(1, replayed=False)
 
 
-def test_what_is_stored_is_replayed_also_while_the_disk_is_full() -> None:
+def test_stored_append_is_replayed_while_the_disk_is_full() -> None:
     """A retry must never be told that it failed when the entry is there."""
     world = serving_world()
     world.append("x", keys=("k",))
@@ -163,7 +163,7 @@ def test_what_is_stored_is_replayed_also_while_the_disk_is_full() -> None:
 
 
 @pytest.mark.parametrize("waits_for", ["the window", "the first", "the log"])
-def test_who_hangs_up_while_a_key_is_looked_at_leaves_nothing(waits_for: str) -> None:
+def test_disconnect_during_a_key_lookup_leaves_no_state(waits_for: str) -> None:
     world = serving_world()
     if waits_for != "the window":
         world.append("x", keys=("k",))
@@ -180,7 +180,7 @@ def test_who_hangs_up_while_a_key_is_looked_at_leaves_nothing(waits_for: str) ->
     assert outcome(world, world.append("x", keys=("k",))) is not None
 
 
-def test_a_stop_answers_who_waits_for_a_key() -> None:
+def test_stop_completes_appends_that_wait_for_a_key() -> None:
     world = serving_world()
     world.slow_reads = True
     request = world.append("x", keys=("k",))
@@ -190,7 +190,7 @@ def test_a_stop_answers_who_waits_for_a_key() -> None:
     assert refused.reason is RefusalReason.STOPPING
 
 
-def test_who_sent_the_same_again_is_told_of_it_when_the_disk_fails() -> None:
+def test_duplicate_append_is_in_doubt_when_the_disk_fails() -> None:
     """What may be stored is never called refused."""
     world = serving_world()
     world.append("warm", keys=("w",))
@@ -247,7 +247,7 @@ def test_a_key_that_arrives_by_adoption_is_not_stored_again(stage: str) -> None:
     assert (told.first_id, told.is_replayed) == (2, True)
 
 
-def test_of_many_who_wait_for_the_key_of_a_run_one_goes_on_when_it_was_refused() -> None:
+def test_one_waiting_duplicate_proceeds_when_the_first_append_is_refused() -> None:
     world = serving_world()
     run = ("k", None, "k")
     world.append("warm", keys=("w",))
@@ -265,7 +265,7 @@ def test_of_many_who_wait_for_the_key_of_a_run_one_goes_on_when_it_was_refused()
     assert len(world.nodes[0].disk.messages()) == 4
 
 
-def test_a_key_that_was_taken_up_again_stays_taken() -> None:
+def test_key_that_is_reused_after_a_refusal_stays_in_flight() -> None:
     window = KeyWindow()
     window.load([])
     keys = ("k", "k")
@@ -286,7 +286,7 @@ def test_a_key_that_was_taken_up_again_stays_taken() -> None:
 # --- the window ---------------------------------------------------------------------------------
 
 
-def test_the_window_holds_the_keys_of_so_many_entries_and_no_more() -> None:
+def test_key_window_is_limited_to_its_size() -> None:
     window = KeyWindow(entries=10)
     window.load([])
     for entry_id in range(1, 1001):
@@ -297,7 +297,7 @@ def test_the_window_holds_the_keys_of_so_many_entries_and_no_more() -> None:
     assert len(window._ids) == 10
 
 
-def test_a_key_that_comes_again_and_again_takes_no_more_room() -> None:
+def test_repeated_key_does_not_grow_the_window() -> None:
     window = KeyWindow(entries=10)
     window.load([])
     for entry_id in range(1, 1001, 11):
@@ -305,7 +305,7 @@ def test_a_key_that_comes_again_and_again_takes_no_more_room() -> None:
     assert list(map(len, window._ids.values())) == [1]
 
 
-def test_two_keys_of_one_hash_are_told_apart_in_the_log() -> None:
+def test_keys_with_the_same_hash_are_distinguished_in_the_log() -> None:
     world = serving_world()
     world.append("x", keys=("k",))
     world.settle()
@@ -329,7 +329,7 @@ def test_an_append_is_refused_while_damage_hides_the_keys(keys: tuple[str, ...])
     assert refused.reason is RefusalReason.DAMAGED
 
 
-def test_an_append_that_waits_for_its_keys_is_refused_where_damage_is_found_meanwhile() -> None:
+def test_append_waiting_for_keys_is_refused_when_damage_is_found() -> None:
     world = serving_world(0)
     world.append("x", w=1)
     world.settle()
@@ -344,7 +344,7 @@ def test_an_append_that_waits_for_its_keys_is_refused_where_damage_is_found_mean
     assert refused.reason is RefusalReason.DAMAGED
 
 
-def test_a_window_that_has_moved_on_for_long_costs_what_a_new_one_costs() -> None:
+def test_key_window_does_not_slow_down_with_age() -> None:
     """The oldest key is found without walking the places of those that left before (P8)."""
     window = KeyWindow(entries=23_000)
 
@@ -359,7 +359,7 @@ def test_a_window_that_has_moved_on_for_long_costs_what_a_new_one_costs() -> Non
     assert sum(costs[-20:]) < 5 * sum(costs[:20])
 
 
-def test_the_window_is_read_with_the_first_key_and_no_further_back_than_it_reaches() -> None:
+def test_key_window_is_loaded_on_first_use_and_only_within_its_range() -> None:
     world = serving_world()
     for number in range(5):
         world.append(str(number))
@@ -376,7 +376,7 @@ def test_the_window_is_read_with_the_first_key_and_no_further_back_than_it_reach
 
 
 @pytest.mark.slow
-def test_a_full_window_takes_what_the_documents_say_for_each_key() -> None:
+def test_full_key_window_uses_the_documented_memory_per_key() -> None:
     """A quarter of the default one: the tables in it are as full."""
     entries = KEY_WINDOW_ENTRIES // 4
     window = KeyWindow(entries=entries)

@@ -33,7 +33,7 @@ def looking_up(world: World) -> tuple[int, int]:
 
 
 @pytest.mark.parametrize("keys", [(), ("k",)])
-def test_an_append_that_waits_behind_a_hung_disk_is_refused_when_its_timeout_has_passed(
+def test_append_queued_behind_a_hung_disk_is_refused_after_its_timeout(
     keys: tuple[str, ...],
 ) -> None:
     world = serving_world()
@@ -57,7 +57,7 @@ def test_an_append_that_waits_behind_a_hung_disk_is_refused_when_its_timeout_has
     assert isinstance(world.outcome(world.append("y", keys=keys, w=1)), Stored | None)
 
 
-def test_an_append_inside_a_hung_disk_is_in_doubt_when_its_timeout_has_passed() -> None:
+def test_append_being_written_to_a_hung_disk_is_in_doubt_after_its_timeout() -> None:
     """It is told so once, and stored all the same when the disk is back."""
     world = serving_world()
     running = world.append("x", keys=("k",), w=1, timeout=100)
@@ -73,7 +73,7 @@ def test_an_append_inside_a_hung_disk_is_in_doubt_when_its_timeout_has_passed() 
     assert world.outcome(again) == Stored(EntryId(1), EntryId(1), 3, 3, is_replayed=True)
 
 
-def test_a_stop_tells_who_waits_for_a_hung_disk_that_nobody_knows() -> None:
+def test_stop_reports_appends_on_a_hung_disk_as_in_doubt() -> None:
     """Also those who sent the same again."""
     world = serving_world()
     world.append("warm", keys=("w",))
@@ -89,7 +89,7 @@ def test_a_stop_tells_who_waits_for_a_hung_disk_that_nobody_knows() -> None:
         assert (outcome.first_id, outcome.doubt) == (2, InDoubtReason.DISK_HANGS)
 
 
-def test_one_that_waits_for_what_becomes_of_its_key_is_refused_then_too() -> None:
+def test_append_waiting_for_its_key_is_refused_after_its_timeout() -> None:
     """Behind a queued one that has it, or while the log is asked whether it is stored."""
     world = serving_world()
     world.append("k", w=1, keys=("k",))
@@ -107,7 +107,7 @@ def test_one_that_waits_for_what_becomes_of_its_key_is_refused_then_too() -> Non
     assert isinstance(world.outcome(first), Stored)
 
 
-def test_one_at_a_master_that_does_not_serve_yet_is_refused_then_too() -> None:
+def test_append_at_a_leader_that_is_not_serving_is_refused_after_its_timeout() -> None:
     world = dormant()
     plain, keyed = (world.append("x", keys=keys, timeout=10) for keys in ((), ("k",)))
     world.tick(130)
@@ -134,7 +134,7 @@ def test_an_append_with_a_key_is_not_ready_while_no_epoch_can_be_stored() -> Non
     assert refusal(world.outcome(world.append("x"))) is RefusalReason.DISK_FULL
 
 
-def test_keys_that_cannot_be_read_refuse_who_waits_and_are_read_for_the_next() -> None:
+def test_failed_key_load_refuses_waiters_and_is_retried_for_the_next_append() -> None:
     world = serving_world()
     world.slow_reads = True
     first = world.append("x", keys=("k",))
@@ -152,7 +152,7 @@ def test_keys_that_cannot_be_read_refuse_who_waits_and_are_read_for_the_next() -
     assert world.outcome(again) == Stored(EntryId(1), EntryId(1), 3, 3)
 
 
-def test_a_key_that_cannot_be_looked_up_is_refused_and_who_waited_for_it_looks_anew() -> None:
+def test_failed_key_lookup_refuses_the_append_and_retries_its_duplicates() -> None:
     world = serving_world()
     first, second = looking_up(world)
     world.nodes[0].reading.clear()
@@ -170,7 +170,7 @@ def test_a_key_that_cannot_be_looked_up_is_refused_and_who_waited_for_it_looks_a
     assert world.nodes[0].disk.messages() == [b"x"]
 
 
-def test_damage_that_hides_a_key_refuses_everybody_who_asks_for_it() -> None:
+def test_damage_that_hides_a_key_refuses_all_appends_with_that_key() -> None:
     world = serving_world(0)
     requests = looking_up(world)
     world.nodes[0].disk.rot(1, 1)
@@ -181,7 +181,7 @@ def test_damage_that_hides_a_key_refuses_everybody_who_asks_for_it() -> None:
     assert world.master.appending.is_idle
 
 
-def test_a_stop_refuses_who_looks_for_a_key_and_who_waits_for_that() -> None:
+def test_stop_refuses_a_key_lookup_and_its_waiting_duplicates() -> None:
     world = serving_world()
     requests = looking_up(world)
     world.step(0, ev.StopRequested())
@@ -191,7 +191,7 @@ def test_a_stop_refuses_who_looks_for_a_key_and_who_waits_for_that() -> None:
     assert world.master.appending.is_idle, "the late answer about the key changes nothing"
 
 
-def test_who_sent_something_else_under_a_key_that_failed_is_told_that_it_is_not_stored() -> None:
+def test_different_message_under_a_failed_key_is_reported_as_not_stored() -> None:
     """Its own messages were never handed to the disk: "unknown" would be the lie here."""
     world = serving_world()
     world.append("warm", keys=("w",))
@@ -208,7 +208,7 @@ def test_who_sent_something_else_under_a_key_that_failed_is_told_that_it_is_not_
 # --- batches ----------------------------------------------------------------------------------
 
 
-def test_appends_that_arrive_together_are_one_batch_but_for_those_that_are_refused() -> None:
+def test_appends_that_arrive_together_form_one_batch_without_the_refused_ones() -> None:
     world = serving_world()
     together = (
         ev.AppendRequested(RequestId(901), (b"a",), 1),
@@ -223,7 +223,7 @@ def test_appends_that_arrive_together_are_one_batch_but_for_those_that_are_refus
     assert [batch.messages for batch in world.nodes[0].disk.log] == [(b"a", b"c", b"d")]
 
 
-def test_an_append_that_expects_another_end_is_judged_when_what_is_before_it_is_durable() -> None:
+def test_failing_condition_is_checked_once_earlier_appends_are_durable() -> None:
     """What would prove it wrong may never be stored: a batch ends before it."""
     world = serving_world()
     world.append("running")
@@ -244,7 +244,7 @@ def test_an_append_that_expects_another_end_is_judged_when_what_is_before_it_is_
     ("is_too_large", "reason"),
     [(True, RefusalReason.TOO_LARGE), (False, RefusalReason.DAMAGED)],
 )
-def test_a_batch_that_the_log_does_not_take_is_refused_and_the_next_one_is_tried_at_once(
+def test_batch_rejected_by_the_log_is_refused_and_the_next_is_tried_at_once(
     is_too_large: bool, reason: RefusalReason
 ) -> None:
     world = serving_world()
@@ -271,7 +271,7 @@ def replayed(world: World, *texts: str, keys: tuple[str, ...]) -> int | None:
     return outcome.first_id if outcome.is_replayed else None
 
 
-def test_a_batch_that_leaves_the_window_is_known_while_one_of_its_keys_is() -> None:
+def test_batch_is_replayed_while_one_of_its_keys_is_in_the_window() -> None:
     world = serving_world()
     world.master.appending._window.entries = 5
     batch, keys = ("a", "b", "c"), ("k1", "k2", "k3")
@@ -285,7 +285,7 @@ def test_a_batch_that_leaves_the_window_is_known_while_one_of_its_keys_is() -> N
     assert replayed(world, *batch, keys=keys) is None
 
 
-def test_a_master_that_was_replaced_tells_nobody_who_holds_what() -> None:
+def test_superseded_leader_refuses_to_report_acks() -> None:
     """It would say "unknown id" of what its successor has, and of the rest who held it once."""
     world = serving_world()
     world.append("x")
@@ -301,7 +301,7 @@ def test_a_master_that_was_replaced_tells_nobody_who_holds_what() -> None:
 # --- one key for everything -------------------------------------------------------------------
 
 
-def test_who_uses_one_key_for_everything_is_told_so_at_once() -> None:
+def test_key_reused_for_different_messages_is_refused_at_once() -> None:
     """All of them wait for the first one; none is looked at again for each of the others."""
     world = serving_world()
     world.append("warm", keys=("w",))
@@ -319,7 +319,7 @@ def test_who_uses_one_key_for_everything_is_told_so_at_once() -> None:
         assert outcome.is_replayed
 
 
-def test_who_has_another_key_beside_it_is_looked_at_again() -> None:
+def test_waiting_append_with_an_additional_key_is_checked_again() -> None:
     world = serving_world()
     world.append("warm", keys=("w",))
     world.settle()

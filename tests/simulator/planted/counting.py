@@ -193,7 +193,7 @@ BUGS = (
         "counting without the master",
         "R10",
         count_without_the_master,
-        test="tests/core/test_leader.py::test_secondaries_alone_are_no_copies_where_the_master_is_damaged",
+        test="tests/core/test_leader.py::test_followers_alone_do_not_meet_a_write_concern_if_the_leader_is_damaged",
         hidden=(
             "an append waits for other nodes only when it is durable on the master (R7). What "
             "is left is a master that learns of damage while appends wait, and in histories "

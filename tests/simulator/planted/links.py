@@ -240,13 +240,13 @@ BUGS = (
         "keeping the queue of an earlier link",
         "R2 †",
         keep_the_queue_of_an_earlier_link,
-        test="tests/core/test_follower.py::test_what_a_delay_holds_back_is_dropped_with_its_link",
+        test="tests/core/test_follower.py::test_delayed_batches_are_dropped_with_their_link",
     ),
     Planted(
         "hearing closed links",
         "R2 †",
         keep_an_earlier_link,
-        test="tests/core/test_follower.py::test_late_words_of_a_dead_link_change_nothing",
+        test="tests/core/test_follower.py::test_late_messages_from_a_closed_link_are_ignored",
     ),
     Planted(
         "linking a node twice",
@@ -266,7 +266,7 @@ BUGS = (
         "believing an old report",
         "R2",
         believe_an_old_report,
-        test="tests/core/test_damage_and_lost_disks.py::test_a_report_that_comes_again_behind_a_later_one_says_nothing",
+        test="tests/core/test_damage_and_lost_disks.py::test_stale_report_after_a_newer_one_is_ignored",
     ),
     Planted("rejoining one entry late", "R3", rejoin_one_entry_late, seed=3),
     Planted(
@@ -281,13 +281,13 @@ BUGS = (
         "cutting what was committed",
         "R3",
         cut_what_was_committed,
-        test="tests/core/test_replication.py::test_a_committed_entry_that_differs_stops_the_link_and_nothing_is_cut",
+        test="tests/core/test_replication.py::test_divergent_committed_entry_stops_the_link_without_truncation",
     ),
     Planted(
         "storing what does not follow",
         "R5",
         store_what_does_not_follow,
-        test="tests/core/test_follower.py::test_what_neither_follows_nor_is_held_closes_the_link",
+        test="tests/core/test_follower.py::test_batch_that_neither_follows_nor_is_a_duplicate_closes_the_link",
         hidden=(
             "the log compares what it is to store with its own end once more, and refuses it whole"
         ),
@@ -308,18 +308,18 @@ BUGS = (
         "waiting for a first word",
         "R11",
         wait_for_a_first_word,
-        test="tests/core/test_replication.py::test_a_link_on_which_nobody_speaks_ends_though_its_secondary_was_unhealthy_before",
+        test="tests/core/test_replication.py::test_silent_new_link_times_out_even_if_the_follower_was_already_unhealthy",
     ),
     Planted(
         "overtaking what is held back",
         "R12",
         overtake_what_is_held,
-        test="tests/core/test_follower.py::test_a_delay_that_is_taken_back_lets_go_of_what_it_held",
+        test="tests/core/test_follower.py::test_removing_the_delay_releases_the_held_batches",
     ),
     Planted(
         "forgetting what a full disk refused",
         "R5",
         drop_what_a_full_disk_refused,
-        test="tests/core/test_follower.py::test_a_full_disk_is_tried_again_in_order_and_said_once",
+        test="tests/core/test_follower.py::test_full_disk_is_retried_in_order_and_logged_once",
     ),
 )

@@ -51,19 +51,19 @@ BUGS = (
         "overlooking ids that were given twice",
         "R8",
         overlook_ids_given_twice,
-        test="tests/core/test_divergence.py::test_so_does_one_that_learns_of_it_late_and_it_remembers_that",
+        test="tests/core/test_divergence.py::test_leader_that_learns_late_of_reused_ids_refuses_appends_across_restarts",
     ),
     Planted(
         "forgetting what an operator decided",
         "R8",
         forget_what_an_operator_decided,
-        test="tests/core/test_divergence.py::test_what_an_operator_decided_holds_across_restarts",
+        test="tests/core/test_divergence.py::test_accepted_loss_persists_across_restarts",
     ),
     Planted(
         "beginning beside a repair",
         "R13",
         begin_beside_a_repair,
-        test="tests/core/test_tail_loss.py::test_what_stands_behind_damage_that_is_being_repaired_is_waited_for",
+        test="tests/core/test_tail_loss.py::test_leader_waits_for_entries_after_damage_that_is_being_repaired",
     ),
     Planted(
         "taking a longer repair for another history",

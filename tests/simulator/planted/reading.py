@@ -190,7 +190,7 @@ BUGS = (
         "reading without waiting for news",
         "R7",
         read_without_waiting,
-        test="tests/core/test_follower.py::test_a_read_waits_for_all_that_was_durable_when_it_came",
+        test="tests/core/test_follower.py::test_read_waits_for_all_entries_that_were_durable_on_its_arrival",
     ),
     Planted("telling no commit news", "R7", forget_to_tell_what_is_committed, seed=4),
     Planted(
@@ -217,7 +217,7 @@ BUGS = (
         "leaving what was cut shown",
         "R13",
         leave_what_was_cut_shown,
-        test="tests/core/test_repair.py::test_what_was_shown_and_lost_from_the_end_is_shown_when_it_is_here_again",
+        test="tests/core/test_repair.py::test_lost_tail_becomes_visible_again_once_it_is_refetched",
     ),
     Planted(
         "showing a part of a batch at the start",
