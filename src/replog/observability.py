@@ -37,8 +37,8 @@ class PlainFormatter(logging.Formatter):
         colour = _COLOURS.get(record.levelno)
         if self._is_coloured and colour:
             level = f"\x1b[{colour}m{level}\x1b[0m"
-        said = printable(record.getMessage())  # It may contain text from a client.
-        line = f"{clock}.{int(record.msecs):03d} {level} {self._node}  {said}"
+        logged_text = printable(record.getMessage())  # It may contain text from a client.
+        line = f"{clock}.{int(record.msecs):03d} {level} {self._node}  {logged_text}"
         return f"{line}\n{trace}" if (trace := _trace(self, record)) else line
 
 

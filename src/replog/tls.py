@@ -94,10 +94,10 @@ def _expires_s(server: ssl.SSLContext, cert: str) -> float:
     client.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN | _NO_CHECK_TIME
     client.load_verify_locations(cert)
     up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
-    asking, answering = client.wrap_bio(down, up), server.wrap_bio(up, down, server_side=True)
-    for side in (asking, answering, asking):
+    client_end, server_end = client.wrap_bio(down, up), server.wrap_bio(up, down, server_side=True)
+    for side in (client_end, server_end, client_end):
         with suppress(ssl.SSLWantReadError):
             side.do_handshake()
-    told = asking.getpeercert()
+    told = client_end.getpeercert()
     assert told is not None, "the handshake is over"
     return float(ssl.cert_time_to_seconds(str(told["notAfter"])))

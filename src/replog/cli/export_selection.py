@@ -1,6 +1,6 @@
 """Find the entries that an export should contain, and the requested ones that it cannot.
 
-NETWORK. Every read names the topic if there is one, so a token limited to that topic is enough.
+Every read names the topic if there is one, so a token limited to that topic is enough.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Help pages whose commands and options are grouped by task.
 
-SHELL. Typer's own help panels require rich, whose import would add 0.15 s to every help page.
+Typer's own help panels require rich, whose import would add 0.15 s to every help page.
 """
 
 from __future__ import annotations

@@ -106,7 +106,7 @@ class NodeClient:
             replog.Client,
             retry_for=0,
             connect_timeout=timeout_s,
-            on_retry=self._goes_on,
+            on_retry=self._report_retry,
             token=token,
         )
         self._timeout_s = timeout_s
@@ -116,7 +116,7 @@ class NodeClient:
             fail(str(error), ExitCode.USAGE)
         self.url = self.client.urls[0]
 
-    def _goes_on(self, error: replog.ClientError) -> None:
+    def _report_retry(self, error: replog.ClientError) -> None:
         tell, self.on_retry = self.on_retry, None
         if tell is not None:
             tell(error)

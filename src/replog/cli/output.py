@@ -204,13 +204,13 @@ class Style:
 
 @dataclass(frozen=True, slots=True)
 class CheckResult:
-    """What is said of one thing that was checked.
+    """The result of one check.
 
     Attributes:
-        cells: of its row in a table, its name first.
-        remarks: a line each, beside the table.
-        members: all of it, as JSON.
-        is_unsure: it is not good only because the check could not be completed.
+        cells: its table row, starting with its name.
+        remarks: lines to print outside the table.
+        members: the whole result as JSON fields.
+        is_unsure: the check did not pass only because it could not be completed.
     """
 
     cells: Sequence[str]

@@ -1,6 +1,6 @@
 """What `replog verify --key` reports about proofs and exports.
 
-DISK. The checks are those of `notary/verify.py`, so both verifiers give the same verdict.
+The checks are those of `notary/verify.py`, so both verifiers give the same verdict.
 """
 
 from __future__ import annotations

@@ -1,7 +1,4 @@
-"""Serve one read that has `by` or `contains`, by scanning the log in steps.
-
-SHELL.
-"""
+"""Serve one read that has `by` or `contains`, by scanning the log in steps."""
 
 from __future__ import annotations
 

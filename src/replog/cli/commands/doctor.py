@@ -309,8 +309,8 @@ def survey(node: NodeClient) -> list[Member]:
         for seen in member.health.secondaries
         if seen.link == "streaming" and seen.health == "HEALTHY"
     }
-    is_any_away = not all(member.is_there for member in known.values())
-    lines = start_lines(asked.health.log_id) if is_any_away else {}
+    is_any_unreachable = not all(member.is_there for member in known.values())
+    lines = start_lines(asked.health.log_id) if is_any_unreachable else {}
     return [
         member
         if member.is_there or member.is_silent

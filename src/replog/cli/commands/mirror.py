@@ -115,7 +115,7 @@ def _copy_until_signal(
     progress = _Progress()
 
     async def copy() -> None:
-        async with connect_to_all(url, on_retry=progress.hear) as client:
+        async with connect_to_all(url, on_retry=progress.report_error) as client:
             copier = progress.copier = Copier(client, servers, stream, terms, progress)
             if metrics is not None:
                 serve_metrics(copier, *metrics)
@@ -151,10 +151,10 @@ class _Progress:
         self.copier: Copier | None = None
         self._line = ProgressLine()
         self._has_caught_up = False
-        self._said_at = self._shown_at = time.monotonic()
+        self._logged_at = self._shown_at = time.monotonic()
         self._before = 0
 
-    def hear(self, error: replog.ClientError) -> None:
+    def report_error(self, error: replog.ClientError) -> None:
         """Report a failed request before it is retried."""
         if self.copier is not None:
             self.copier.report_stall(f"cannot read the log from any node: {error}")
@@ -171,8 +171,8 @@ class _Progress:
         if last_id and not lag and not self._has_caught_up:
             self._has_caught_up = True
             self.say(f"caught up: the stream has entry {stored_id}; waiting for new entries")
-        elif lag and now - self._said_at >= LOG_EVERY_S and not sys.stderr.isatty():
-            self._said_at = now
+        elif lag and now - self._logged_at >= LOG_EVERY_S and not sys.stderr.isatty():
+            self._logged_at = now
             self.say(text)
         else:
             self._line.show(lambda: text)

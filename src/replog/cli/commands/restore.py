@@ -96,10 +96,10 @@ def restore(
     if form.is_json:
         print(json.dumps({"head": {"last_id": head.last_id, "hash": head.hash.hex()}}))
     else:
-        _tell(data_dir, head, form, "the log", "start the master on it")
+        _print_result(data_dir, head, form, "the log", "start the master on it")
 
 
-def _tell(data_dir: str, head: Head, form: Format, what: str, next_step: str) -> None:
+def _print_result(data_dir: str, head: Head, form: Format, what: str, next_step: str) -> None:
     if form is Format.TABLE and sys.stdout.isatty():
         sign = style_of(sys.stdout).green("✓")
         print(f"{sign} {data_dir} holds {what} up to id {head.last_id}: {next_step}")
@@ -218,7 +218,7 @@ def _restore_backup(
         print(json.dumps(members))
     else:
         next_step = "start the master on it, and the other nodes with empty directories"
-        _tell(data_dir, made.head, form, "a new log", next_step)
+        _print_result(data_dir, made.head, form, "a new log", next_step)
         note(f"readers of the old log continue from the cursor {place}")
 
 

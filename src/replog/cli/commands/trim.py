@@ -56,19 +56,19 @@ def trim(
             (_number(row, "first") for row in segments if _number(row, "first") <= to_id), default=1
         )
         gone = [row for row in segments if _number(row, "first") < first]
-        _say(gone, first, segments[0])
+        _print_plan(gone, first, segments[0])
         for one in consumers_of(node) if gone else ():
             if one.handled_id + 1 < first:
                 ids = f"entries {one.handled_id + 1} to {first - 1}"
                 note(f"the consumer {one.name} has not processed {ids}, and would lose them")
         if gone and not yes:
-            _ask()
+            _confirm()
         told = node.ask_object("POST", "/trim", body={"to": to_id})
     done = f"the log begins with entry {told.get('first')}"
     note(f"{style_of(sys.stderr).green('✓')} {done}")
 
 
-def _say(gone: list[Row], first: int, oldest: Row) -> None:
+def _print_plan(gone: list[Row], first: int, oldest: Row) -> None:
     if not gone:
         ids = f"entries {_number(oldest, 'first')} to {_number(oldest, 'last')}"
         note(
@@ -82,7 +82,7 @@ def _say(gone: list[Row], first: int, oldest: Row) -> None:
     note(f"{ids} will be deleted ({files}); the log then begins with entry {first}")
 
 
-def _ask() -> None:
+def _confirm() -> None:
     """Ask the user to confirm. Raises: CommandError, typer.Abort."""
     if not sys.stdin.isatty():
         fail(

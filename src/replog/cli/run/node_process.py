@@ -140,7 +140,7 @@ async def _serve(settings: Settings, parent: Parent) -> bool:
         raise
     stop, told = asyncio.Event(), asyncio.Event()
 
-    async def end_when_told() -> None:
+    async def stop_on_request() -> None:
         await told.wait()
         try:
             await node.hand_over(within_s=HAND_OVER_WITHIN_S)
@@ -156,7 +156,7 @@ async def _serve(settings: Settings, parent: Parent) -> bool:
         loop.add_signal_handler(signal.SIGHUP, changed.set)
     _settle_memory()
     ending = asyncio.create_task(_stop_when_fatal(node.fatal, stop))
-    handing_over = asyncio.create_task(end_when_told())
+    handing_over = asyncio.create_task(stop_on_request())
     watching = asyncio.create_task(_watch(changed, access, certificate))
     for task in (ending, handing_over, watching):
         task.add_done_callback(_log_task_error)
@@ -218,13 +218,15 @@ def _settle_memory() -> None:
     bytes(FREED_AT_START_BYTES)  # never touched, so it costs no memory
 
 
-async def _watch(is_told: asyncio.Event, access: Access, certificate: Certificate | None) -> None:
-    """Reload the tokens and the certificate periodically, and whenever `is_told` is set."""
+async def _watch(
+    reload_requested: asyncio.Event, access: Access, certificate: Certificate | None
+) -> None:
+    """Reload the tokens and the certificate periodically, and when `reload_requested` is set."""
     while True:
         with suppress(TimeoutError):
             async with asyncio.timeout(LOOK_EVERY_S):
-                await is_told.wait()
-        is_told.clear()
+                await reload_requested.wait()
+        reload_requested.clear()
         await asyncio.to_thread(access.reload)
         if certificate is not None:
             await asyncio.to_thread(certificate.look)

@@ -28,17 +28,17 @@ def end_signals() -> list[signal.Signals]:
     return [signal.SIGINT, signal.SIGTERM, *([] if is_under_nohup else [signal.SIGHUP])]
 
 
-def write_in_background(say_left_out: Callable[[int], None]) -> None:
+def write_in_background(report_dropped: Callable[[int], None]) -> None:
     """Route this process's stdout and stderr through background threads.
 
     Args:
-        say_left_out: called in that thread with the number of dropped lines, once the reader
+        report_dropped: called in that thread with the number of dropped lines, once the reader
             resumes.
     """
-    _files.append(BackgroundFile(1, say_left_out))
+    _files.append(BackgroundFile(1, report_dropped))
     # Share one thread for one file, to keep the order.
     if not os.path.samestat(os.fstat(1), os.fstat(2)):
-        _files.append(BackgroundFile(2, say_left_out))
+        _files.append(BackgroundFile(2, report_dropped))
     out, error = _files[0], _files[-1]
     sys.stdout = TextIOWrapper(out, sys.stdout.encoding, "replace", line_buffering=True)
     sys.stderr = TextIOWrapper(error, sys.stderr.encoding, "backslashreplace", line_buffering=True)
@@ -63,10 +63,10 @@ class BackgroundFile(BufferedIOBase):
     `HELD_BYTES_MAX` or the write fails.
     """
 
-    def __init__(self, descriptor: int, say_left_out: Callable[[int], None]) -> None:
+    def __init__(self, descriptor: int, report_dropped: Callable[[int], None]) -> None:
         super().__init__()
         self._descriptor = descriptor
-        self._say_left_out = say_left_out
+        self._report_dropped = report_dropped
         self._changed = Condition()
         self._held = bytearray()
         self._left_out = 0
@@ -116,7 +116,7 @@ class BackgroundFile(BufferedIOBase):
                 left_out += data.count(b"\n")
                 continue
             if left_out:
-                self._say_left_out(left_out)
+                self._report_dropped(left_out)
                 left_out = 0
 
 
