@@ -14,7 +14,7 @@ from tests.support.launching import launch
 from tests.support.waiting import DEADLINE_S, wait_until
 
 END = b"\0"
-"""Written behind what a command shows."""
+"""A marker written after the command's output."""
 
 
 def on_a_terminal(node, *arguments, given=Path(os.devnull), **variables):

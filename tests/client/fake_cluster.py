@@ -100,12 +100,12 @@ class FakeCluster:
 
     master: str = URLS[0]
     urls: tuple[str, ...] = URLS
-    """Of the nodes that a node names."""
+    """The member URLs that each node reports."""
     is_elected: bool = False
-    """Every node takes appends, as the master's."""
+    """Every node accepts appends, as if it forwarded them to the master."""
     messages: list[str] = field(default_factory=list)
     topics: dict[int, str] = field(default_factory=dict)
-    """By the ids of their entries."""
+    """The topic of each entry, by id."""
     id_of_key: dict[str, int] = field(default_factory=dict)
     faults: dict[str, deque[Fault]] = field(default_factory=dict)
     always: dict[str, Fault] = field(default_factory=dict)

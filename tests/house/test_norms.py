@@ -94,7 +94,7 @@ WALL_CLOCKS = {
     "utils": {"formatdate", "localtime"},  # of email
     "uuid": {"uuid1"},
 }
-"""Functions, by what stands before their dot."""
+"""Wall-clock functions, by the module or class that has them."""
 TIMES = {"st_mtime", "st_ctime", "st_atime", "st_mtime_ns", "getmtime", "getctime"}
 TIMES.add("CLOCK_REALTIME")
 LOOKS = TIMES.union(*WALL_CLOCKS.values())

@@ -18,7 +18,7 @@ pytestmark = [needs("nats-server"), pytest.mark.processes]
 
 BATCH = 20
 PAUSE_S = 0.05
-"""Between batches: the mirror, not the speed of appends, is tried here."""
+"""The pause between batches. The tests check the mirror, not append throughput."""
 
 
 @contextmanager

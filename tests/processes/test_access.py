@@ -61,12 +61,12 @@ ASKED = {
     "GET /problems": EVERYBODY,
     "GET /problems/damaged": EVERYBODY,
 }
-"""Which roles may ask what; None is no token."""
+"""The roles that may make each request. None means no token."""
 
 JSON = {"Content-Type": "application/json"}
 
 PAUSE_S = 0.01
-"""Between two appends that go on while something else is done."""
+"""The pause between background appends."""
 
 
 class Guarded:

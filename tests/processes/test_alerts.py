@@ -36,7 +36,7 @@ ALERTS = ROOT / "deploy" / "alerts.yaml"
 DASHBOARD = ROOT / "deploy" / "dashboard.json"
 OPERATIONS = ROOT / "docs/operations/monitoring.md"
 RANGE = "5s"
-"""In place of all ranges in rules and queries."""
+"""Replaces every range in the rules and queries."""
 
 pytestmark = [
     pytest.mark.slow,
@@ -177,7 +177,7 @@ def prometheus(stage: Stage, tmp_path_factory: pytest.TempPathFactory) -> Iterat
 # --- faults, each undone after its `yield` --------------------------------------------------------
 
 Trouble = Callable[[Stage], Iterator[tuple[str, str | None]]]
-"""Yields each alert, and whose it is."""
+"""Yields each expected alert with its instance or peer."""
 
 
 def a_node_is_down(stage: Stage) -> Iterator[tuple[str, str | None]]:

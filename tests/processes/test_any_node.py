@@ -18,10 +18,10 @@ GOES_ON_FOR = 10
 """Appends of each client after the kill."""
 
 PAUSE_S = 0.01
-"""Between two of them: they are to go on, not to load the machine."""
+"""The pause between appends, which keeps the load low."""
 
 LONGEST_S = 8.0
-"""Twice what an election takes where the old master hangs: a client that waits longer missed it."""
+"""Twice the election time after a master hangs. A longer wait means a missed failover."""
 
 
 class Appender(threading.Thread):

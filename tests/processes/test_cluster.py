@@ -14,7 +14,7 @@ from tests.support.waiting import DEADLINE_S, wait_until
 Row = dict[str, object]
 
 PASSING = {"self", "heard_ms_ago", "late_ms"}
-"""Members that differ from one moment, or one asked node, to the next."""
+"""Fields that vary over time or between nodes."""
 
 
 def look(cluster: ProcessCluster, node: str, query: str = "") -> dict[str, list[Row]]:

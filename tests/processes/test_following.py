@@ -23,7 +23,7 @@ from tests.support.load import Load
 from tests.support.waiting import DEADLINE_S, wait_until
 
 EACH = 4
-"""Followers of each node."""
+"""Subscribers per node."""
 
 
 def test_subscribers_get_each_entry_once_and_reconnect_only_for_their_own_node(

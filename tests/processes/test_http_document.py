@@ -29,10 +29,10 @@ from tests.support.waiting import wait_until
 TEXT = "".join((ROOT / "docs/reference" / page).read_text() for page in ("http.md", "errors.md"))
 HEADER = re.compile(r"[A-Z][\w-]*: ")
 FILLED = 1042
-"""Before the first read: the document reads entries above a thousand."""
+"""The log length before the first read. The document reads ids above 1,000."""
 
 OTHER_SPELLINGS = {"write_concern", "writeConcern"}
-"""Of `w`."""
+"""Aliases of `w`."""
 
 
 @dataclass

@@ -78,7 +78,7 @@ REFUSED = (
     (MASTER, "", '[{"message":"1"},{"message":"2","key":2}]', 400, '"key" is a number'),
     (S1, "", '{"message":"x"}', 405, "This node is a secondary"),
 )
-"""To whom, query and body; the status; and what the line names."""
+"""The node, query and body of a request, its status, and the expected log text."""
 
 
 def refusals(cluster: ProcessCluster, node: str) -> list[tuple[str, str]]:

@@ -17,13 +17,13 @@ from tests.support.waiting import DEADLINE_S, wait_until
 
 BATCHES: Final = 6
 ENTRIES: Final = 90
-"""Of one batch, which fills a segment."""
+"""Entries per batch. One batch fills a segment."""
 
 PARTS: Final = (
     "/logs/1", "/logs/170", f"/logs/{BATCHES * ENTRIES}", "/logs?limit=5",
     "/logs?from=85&limit=20", "/logs?from=350&limit=60", "/logs?from=70&limit=1",
 )  # fmt: skip
-"""Parts that never change: within a batch, over batches, over segments."""
+"""Ranges that never change: within a batch, across batches and across segments."""
 
 
 def filled(cluster: ProcessCluster) -> list[str]:

@@ -20,7 +20,7 @@ from tests.support.tools import needs
 from tests.support.waiting import DEADLINE_S, wait_until
 
 MAY_NOT = ("setpriv", "--bounding-set", "-dac_override") if os.geteuid() == 0 else ()
-"""Takes from root what no other user has: to read and write where nobody may."""
+"""Drops root's ability to bypass file permissions."""
 
 
 def error_line(done: subprocess.CompletedProcess[str], *, status: int) -> str:
@@ -130,7 +130,7 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
 print("importing", flush=True)
 time.sleep(600)
 """
-"""In place of a module that takes long to import; Ctrl-C reaches it also in the background."""
+"""Replaces a module that is slow to import. Ctrl-C reaches it even in a background job."""
 
 
 @pytest.mark.parametrize(

@@ -14,7 +14,7 @@ from tests.support.load import Load
 from tests.support.waiting import wait_until
 
 GROWN_MAX = 32 << 20
-"""Less than the log that passes the master by, which it must not hold in memory."""
+"""Less than the data appended, which the master must not keep in memory."""
 
 
 def test_cluster_passes_acceptance_disk_loss_and_shutdown_scenarios(tmp_path: Path) -> None:

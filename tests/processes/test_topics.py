@@ -47,7 +47,7 @@ class Writer(threading.Thread):
         self._random = Random(seed)
         self.is_over = threading.Event()
         self.won: dict[int, int] = {}
-        """What was expected, by the ids of entries."""
+        """The expected id of each successful append, by entry id."""
         self.lost = 0
 
     def run(self) -> None:

@@ -14,7 +14,7 @@ from tests.support.cluster import ProcessCluster, call, clean_environment
 from tests.support.patched import patch
 
 LARGE = "x" * 500_000
-"""So much that a reader who reads nothing cannot be sent 40 of them."""
+"""Large enough that 40 of them do not fit in the buffers of a stalled reader."""
 
 
 def trim_at_a_terminal(*arguments: str, answer: str) -> tuple[int, str]:

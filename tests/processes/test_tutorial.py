@@ -39,7 +39,7 @@ PRINTED = re.compile(r"print\(.*\) +# (.*)$", re.MULTILINE)
 SERVES = re.compile(r"^\.venv/bin/(replog serve .*)$", re.MULTILINE)
 RUNS_ON = re.compile(r"curl -N|replog up")
 WAITING = re.compile(r"^… .*\n", re.MULTILINE)
-"""What a command says that has waited for a second, on a slow machine."""
+"""The notice that a command prints after waiting a second on a slow machine."""
 CELL_WITHIN_S = 90
 
 

@@ -31,7 +31,7 @@ S2 = "secondary-2"
 SOURCE = Path(__file__).parents[2] / "src"
 
 UNUSED_TLS = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-"""Made once: a client that gets none makes one, for longer than a request takes."""
+"""Shared because creating a TLS context takes longer than a request."""
 
 
 class Cluster(Protocol):

@@ -13,10 +13,10 @@ from collections.abc import Callable, Sequence
 from typing import cast
 
 NextRequest = Callable[[], tuple[bytes, str] | None]
-"""Gives the bytes of a request and the label under which its answer is told; None ends it."""
+"""Returns the bytes of a request and a label for its response, or None to stop."""
 
 Answered = Callable[[str, int, bytes, float], None]
-"""Told label, status, body and latency in seconds of each answer."""
+"""Called with the label, status, body and latency in seconds of each response."""
 
 
 def append_request(message: str, *, query: str = "") -> bytes:

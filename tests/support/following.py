@@ -42,7 +42,7 @@ class Stream:
         self._raw = b""
         self._body = b""
         self.is_whole = False
-        """The end of the answer came."""
+        """Whether the response ended properly."""
         fields = "".join(f"{name}: {value}\r\n" for name, value in (headers or {}).items())
         request = f"GET /logs/stream{query} HTTP/{version}\r\nHost: x\r\n{fields}\r\n"
         try:

@@ -34,7 +34,7 @@ Cut = Literal["host", "drive"]
 EXT4_IOC_SHUTDOWN = 0x8004587D
 GOING_FLAGS_NOLOGFLUSH = 2
 SYNC_FILE_RANGE_ALL = 1 | 2 | 4
-"""Wait for what is under way, write, wait for that."""
+"""The flags WAIT_BEFORE, WRITE and WAIT_AFTER."""
 
 PAGE_BYTES = 4096
 DEVICE_BYTES = 16 << 20

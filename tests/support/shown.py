@@ -10,7 +10,7 @@ _VARYING = (
     (r"\s*…\s*", ".*"),
     (r"\s+", r"\s*"),
 )
-"""Times, hashes and ids of nodes, what a document leaves out, and how it breaks its lines."""
+"""Patterns for times, hashes, node ids, omitted text and line breaks."""
 
 
 def is_as_shown(said: str, shown: str) -> bool:

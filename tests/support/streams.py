@@ -12,9 +12,9 @@ import struct
 from collections import deque
 
 QUEUED_BYTES_MAX = 4 * 1024 * 1024
-"""What one direction of a connection takes while nothing passes, as two kernels would."""
+"""The buffer per direction while traffic is held, like two kernel socket buffers."""
 PIECE_BYTES = 1024
-"""A slow line passes so much at once."""
+"""The chunk size on a bandwidth-limited connection."""
 _RESET = struct.pack("ii", 1, 0)
 
 

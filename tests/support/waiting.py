@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable
 
 DEADLINE_S = 30.0
-"""Far beyond what any awaited thing takes: running into it means that it never comes."""
+"""Far longer than any awaited event takes, so reaching it means the event never happens."""
 
 FIRST_PAUSE_S = 0.02
 LAST_PAUSE_S = 0.1

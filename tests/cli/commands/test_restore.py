@@ -22,7 +22,7 @@ from tests.storage.logs import list_of_nodes
 
 OLD = LogId("0" * 32)
 BATCHES = [1, 2, 0, 3, 1, 1, 2, 3, 1, 4, 1, 1]
-"""How many entries each has: one without any brings a list of nodes."""
+"""The number of entries in each batch. The empty batch carries a membership."""
 
 HOUR_MS = 3_600_000
 BEGAN_MS = 1_795_687_200_000
