@@ -63,8 +63,10 @@ def test_bytes_that_are_served_unverified_are_seen(
         segment.verified = segment.stop
 
     monkeypatch.setattr(Segment, "verify_next", believe)
+    log = bits.written(Role.MASTER, is_last=False)
+    in_a_message = log.original.files[log.middle].index(b'"message":"') + len(b'"message":"')
     with pytest.raises(Violation, match="wrong"):
-        bits.flip_bits(SEALED * bits.CASES_EACH + 7, tmp_path)
+        bits._flip(bits.SETTINGS[SEALED], in_a_message, 0)
 
 
 def test_master_that_trusts_its_corrupt_trailer_is_detected(

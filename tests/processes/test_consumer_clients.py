@@ -119,7 +119,9 @@ def test_after_that_returns_none_starts_from_the_beginning(client, name):
     assert [one.message for one in seen] == list("abcabc")
 
 
-def test_failed_entries_are_retried_and_dismissed_while_the_consumer_runs(client, name):
+def test_failed_entries_are_retried_and_dismissed_while_the_consumer_runs(client, name, caplog):
+    # pytest-xdist crashes when it sends a captured log that contains a lone surrogate.
+    caplog.set_level("CRITICAL", "replog.consume")
     seen = []
 
     def handle(entry):
