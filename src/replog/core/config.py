@@ -25,7 +25,7 @@ class RaftConfig:
         is_initial_leader: `--role master`: lead while the log has no membership, and create the
             log if there is none.
         seed_urls: the configured peer URLs, used until the log has a membership.
-        takes_over: `--take-over`: become the only voter, because a majority is gone for good.
+        takes_over: `--take-over`: become the only voter, because a majority is permanently lost.
         accepts_loss: `--accept-loss`: continue with this log, even if others had more.
         single_voter: applies while this node is the only voter.
         key_window: for how many entries an idempotency key is remembered.

@@ -314,7 +314,7 @@ class Handshake:
         state = self._state
         beyond = state.repair.beyond(link, heartbeat.committed_id)
         if link == state.link and heartbeat.epoch == state.epoch and beyond is not None:
-            assert beyond.last_id is not None, "good batches stand behind it"
+            assert beyond.last_id is not None, "intact batches follow the range"
             self._truncate_or_refuse(beyond, EntryId(beyond.last_id + 1), out)
 
     def handle_divergent_repair(self, damage: Damage, out: list[Effect]) -> None:
@@ -322,7 +322,7 @@ class Handshake:
 
         The leader then has a different entry at the end of the damaged range.
         """
-        assert damage.last_id is not None, "good batches stand behind it"
+        assert damage.last_id is not None, "intact batches follow the range"
         self._truncate_or_refuse(damage, damage.last_id, out)
 
     def _truncate_or_refuse(self, damage: Damage, differs_from: EntryId, out: list[Effect]) -> None:

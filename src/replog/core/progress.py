@@ -131,8 +131,8 @@ class Peer:
     @property
     def has_reported(self) -> bool:
         """Whether the follower has reported its log since this leader started (R8)."""
-        tells_now = self.state in {LinkState.AHEAD, LinkState.REPAIRING}
-        is_known = self.reported or self.is_this_master or tells_now
+        is_reporting = self.state in {LinkState.AHEAD, LinkState.REPAIRING}
+        is_known = self.reported or self.is_this_master or is_reporting
         return is_known or self.verdict is LinkState.DIVERGED
 
     @property

@@ -38,7 +38,7 @@ class FollowerReads:
         self._request_number = 0
         self._last_served_at = state.now
         self._asked_at: Tick | None = None
-        self._ask_again_at = state.now
+        self._next_request_at = state.now
         self._leader_commit_at: tuple[EntryId, Tick] | None = None
         self.caught_up_at: Tick | None = None
 
@@ -62,16 +62,16 @@ class FollowerReads:
     def requested(self, event: ReadRequested, out: list[Effect]) -> None:
         """Serve a read, or queue it until all possibly acknowledged entries are visible (R7)."""
         state = self._state
-        asks_more = event.min_id or event.is_linearizable or event.max_lag is not None
-        if not asks_more:
+        has_requirements = event.min_id or event.is_linearizable or event.max_lag is not None
+        if not has_requirements:
             if not self.has_master or self._state.visible >= state.good_id:
                 self._answer(event.request, out)
             else:
                 self._waiting.add(event.request, state.good_id, arrived=state.now)
             return
         is_late = self._exceeds_lag(event.max_lag)
-        asks_master = event.is_linearizable or is_late
-        if asks_master and not self._can_request_read_index:
+        needs_read_index = event.is_linearizable or is_late
+        if needs_read_index and not self._can_request_read_index:
             self._answer(event.request, out, is_met=False)
             return
         target = state.good_id if self.has_master else NO_ENTRY
@@ -80,7 +80,7 @@ class FollowerReads:
             event.request,
             event.min_id,
             max(target, event.min_id),
-            self._request_read_index(out) if asks_master else None,
+            self._request_read_index(out) if needs_read_index else None,
             earliest_deadline(state.now, event.timeout, event.max_lag if is_late else None),
             event.max_lag,
             is_alone=not self.has_master,
@@ -199,7 +199,7 @@ class FollowerReads:
                 self._answer(request, out)
         oldest, now = self._waiting.oldest, self._state.now
         is_due = oldest is not None and now >= max(
-            Tick(oldest + READ_INDEX_AFTER), self._ask_again_at
+            Tick(oldest + READ_INDEX_AFTER), self._next_request_at
         )
         if (
             is_due
@@ -207,7 +207,7 @@ class FollowerReads:
             and self._leader_commit_at is None
             and self._asked_at is None
         ):
-            self._ask_again_at = Tick(now + READ_INDEX_AFTER)
+            self._next_request_at = Tick(now + READ_INDEX_AFTER)
             self._request_read_index(out)
 
     def _fail_read_index_waiters(self, out: list[Effect]) -> None:

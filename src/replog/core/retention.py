@@ -49,16 +49,16 @@ class Retention:
     logged_id: EntryId = NO_ENTRY
     first_id: EntryId = NO_ENTRY
     wanted_id: EntryId | None = None
-    _tells_at: Tick = Tick(0)
+    _next_trim_at: Tick = Tick(0)
 
     def is_due(self, now: Tick) -> bool:
         """Return whether it is time to emit `Trim`, provided that the trim is committed."""
-        return self.logged_id > NO_ENTRY and now >= self._tells_at
+        return self.logged_id > NO_ENTRY and now >= self._next_trim_at
 
     def committed(self, now: Tick) -> Trim:
         """Record that the latest trim is committed, and return the effect that applies it."""
         self.first_id = self.logged_id
-        self._tells_at = Tick(now + TRIM_EVERY)
+        self._next_trim_at = Tick(now + TRIM_EVERY)
         return Trim(self.first_id)
 
     def take_wanted(self, members: Members | None) -> Members:
@@ -68,7 +68,7 @@ class Retention:
         membership without nodes must name a log start, even if the log was never trimmed.
         """
         first_id = max(self.wanted_id or NO_ENTRY, self.logged_id)
-        self.wanted_id, self._tells_at = None, Tick(0)
+        self.wanted_id, self._next_trim_at = None, Tick(0)
         if members is None:
             return Members(0, (), max(first_id, EntryId(1)))
         return structs.replace(members, number=members.number + 1, first_id=first_id)

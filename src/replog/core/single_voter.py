@@ -906,10 +906,10 @@ def describe_rival(why: str, *, is_own_node: bool) -> str:
 
 def describe_foreign_log(found: str, *, has_log: bool) -> str:
     """Return the error text for a leader that found a different log."""
-    go_on = "; to continue with this log instead, start this node with --accept-loss"
+    alternative = "; to continue with this log instead, start this node with --accept-loss"
     return (
         f"{found}; if this master lost its disk, restore the log with: replog restore "
-        f"--from URL DATA_DIR{go_on if has_log else ''}"
+        f"--from URL DATA_DIR{alternative if has_log else ''}"
     )
 
 

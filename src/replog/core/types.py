@@ -66,9 +66,9 @@ def earliest_deadline(now: Tick, *spans: Tick | None) -> Tick | None:
     return min(ends) if ends else None
 
 
-def epoch_owner(node_id: NodeId, reign: Incarnation) -> NodeId:
+def epoch_owner(node_id: NodeId, incarnation: Incarnation) -> NodeId:
     """Return the owner of an epoch that this incarnation of `node_id` opens (R8)."""
-    return NodeId(f"{node_id}/{reign}") if reign else node_id
+    return NodeId(f"{node_id}/{incarnation}") if incarnation else node_id
 
 
 def node_of(owner: NodeId) -> NodeId:
