@@ -55,7 +55,8 @@ async def test_trim_deletes_earlier_segments_on_all_nodes(nodes):
     for name in NAMES:
         await trimmed(nodes.running[name], first_id)
     await are_identical(nodes)
-    assert sorted(master.segments()) == segments[2:]
+    # The batch that records the trim may begin a new segment.
+    assert [name for name in sorted(master.segments()) if name <= segments[-1]] == segments[2:]
     assert (await master.stored("goes on", w="all")).first_id == 31
     with pytest.raises(TrimmedError):
         await anext(master.node.entries(EntryId(1), EntryId(31)))
