@@ -184,7 +184,7 @@ def test_interrupted_append_reports_what_may_be_stored_and_where_to_look(
     three.interrupt()
     assert (three.end(), three.printed()) == (130, "")
     told = without_waiting(three.said())
-    assert told.startswith("stopped: the entry was already sent and may be stored; look before")
+    assert told.startswith("stopped: the entry was already sent and may be stored; check before")
     assert looked_up(told).splitlines()[-1] == "3\tthree"
 
     four = Command(tmp_path, "append", "four", "--url", url)
