@@ -45,7 +45,7 @@ BAD_SIGNS: Final = (
     "cannot reach",
     "is unhealthy",
     "Traceback",
-    "defect",
+    "internal error",
 )
 """What a node says that was disturbed."""
 

@@ -691,8 +691,8 @@ def warning_of_tilde(directory: str) -> str | None:
     if not directory.startswith("./~"):
         return None
     return (
-        f"the log is in {directory}, in a folder named ~, and stays there. To have it in the home "
-        f"directory, stop what runs on it and move it to {os.path.expanduser(directory[2:])}"
+        f"the log is in {directory}, under a directory literally named ~. To keep it in your home "
+        f"directory, stop its nodes and move it to {os.path.expanduser(directory[2:])}"
     )
 
 

@@ -214,7 +214,7 @@ class LocalCluster:
 
     def _signal(self, name: str, number: signal.Signals) -> None:
         if name not in self._processes:
-            raise RuntimeError(f"{name} was not started, or was ended already")
+            raise RuntimeError(f"{name} was not started, or has already been stopped")
         with suppress(ProcessLookupError):
             self._processes[name].send_signal(number)
 

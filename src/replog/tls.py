@@ -59,12 +59,14 @@ class Certificate:
         try:
             context.load_cert_chain(cert, key)
         except (ssl.SSLError, OSError) as error:
-            raise ConfigurationError(f"{cert}: no certificate with its key: {error}") from error
+            raise ConfigurationError(
+                f"{cert}: cannot load the certificate and its private key: {error}"
+            ) from error
         try:
             return context, _expires_s(context, cert)
         except ssl.SSLError as error:
             raise ConfigurationError(
-                f"{cert}: clients refuse such a certificate: {error}"
+                f"{cert}: clients would reject this certificate: {error}"
             ) from error
 
     def look(self) -> None:
@@ -74,13 +76,13 @@ class Certificate:
             if data != self._data:
                 self.context, self.expires_s = self._load()
                 self._data = data
-                log.warning("%s was changed: new connections get it", self._paths[0])
+                log.warning("%s has changed, and new connections now use it", self._paths[0])
         except ConfigurationError as error:
             fault = str(error)
         else:
             fault = ""
         if fault and fault != self._fault:
-            log.error("%s; the certificate of before still counts", fault)
+            log.error("%s; the previous certificate remains in use", fault)
         self._fault = fault
 
 

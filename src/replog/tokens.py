@@ -136,7 +136,7 @@ def parse_tokens(data: bytes, *, path: str) -> Tokens:
         holders[digest] = Holder(before.name, {role: some for role, some in both.items() if some})
     if not holders and not is_open:
         raise ConfigurationError(
-            f"{path}: has no token; add one with: replog token {path} NAME ROLES"
+            f"{path}: contains no token; add one with: replog token {path} NAME ROLES"
         )
     return Tokens(holders, node_token, is_open)
 

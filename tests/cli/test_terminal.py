@@ -130,7 +130,7 @@ def test_ctrl_c_reports_the_last_stored_line_and_exits_130(node, tmp_path):
     command.stdin.write(b"a\nb\n")
     assert [command.stdout.readline() for _ in range(2)] == [b"5\n", b"6\n"]
     command.process.send_signal(signal.SIGINT)  # with more input still to come
-    assert command.end() == (130, "stopped: stored last: line 2, as id 6\n")
+    assert command.end() == (130, "stopped: the last stored line is 2, with id 6\n")
 
 
 def test_ctrl_c_while_an_append_waits_leaves_no_traceback(node, tmp_path):

@@ -194,8 +194,8 @@ def test_unreachable_error_explains_a_connection_closed_by_a_starting_container(
     ("error", "said"),
     [
         (unresolved(), "the name does not resolve: Name or service not known"),
-        (httpx2.ConnectTimeout("timed out"), "no connection in time"),
-        (httpx2.ReadTimeout("timed out"), "no answer in time"),
+        (httpx2.ConnectTimeout("timed out"), "the connection attempt timed out"),
+        (httpx2.ReadTimeout("timed out"), "the request timed out"),
         (httpx2.ReadError("odd"), "ReadError odd"),
     ],
 )

@@ -41,7 +41,7 @@ from tests.client.table import (
 
 NOT_MET = b'{"id":7,"required":2,"met":false,"acks":[]}'
 STORED = Answer(A, 200, {"log-acks": "3/3"}, b'{"status":"success","log":{"id":1,"message":"x"}}')
-SILENT = Failed(A, "no answer in time", has_left=True)
+SILENT = Failed(A, "the request timed out", has_left=True)
 BEHIND = Answer(
     A,
     504,
@@ -177,7 +177,7 @@ def test_append_with_retry_for_outlasts_its_timeout_and_reports_retries():
     step(flow)
     table.now = 11.0
     assert isinstance(step(flow, SILENT), Pause)
-    assert [str(error) for error in table.retries] == ["http://a: no answer in time"]
+    assert [str(error) for error in table.retries] == ["http://a: the request timed out"]
     step(flow)
     again = sent(step(flow, health(1)))
     assert fields(again)["timeout"] == 0

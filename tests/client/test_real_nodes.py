@@ -256,7 +256,7 @@ def test_local_cluster_removes_its_data_on_exit():
         client.append("hello")
         with pytest.raises(RuntimeError, match="runs already"):
             cluster.start("master")
-        with pytest.raises(RuntimeError, match="ended already"):
+        with pytest.raises(RuntimeError, match="already been stopped"):
             cluster.stop("secondary-1")
         assert "master" in cluster.log("master")
     assert not cluster.is_running("master")

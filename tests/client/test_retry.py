@@ -123,7 +123,7 @@ def test_response_from_a_non_node_moves_on_to_another_node(answer):
         (URL, 401, None, "give it in the URL, as https://user:password@host"),
         (URL, 404, None, "the node may be under a path there"),
         (URL, 413, None, "raise its limit .nginx: client_max_body_size 17m., or append smaller"),
-        (URL, 502, None, "does not reach the node: is that running"),
+        (URL, 502, None, "cannot reach the node: is the node running"),
         (URL, 504, None, "nginx: proxy_read_timeout"),
         (URL, 418, None, "is this a node"),
         ("http://a", 301, "https://a/logs?last=1", "use the URL https://a, to which"),
@@ -142,7 +142,7 @@ def test_error_for_a_non_node_response_suggests_a_fix(url, status, location, way
     verdict = judge(Answer(url, status, headers, b"<html>"))
     assert not isinstance(verdict, Answer)
     assert re.search(
-        f"{url} answered {status}, and not as a node does: .*{way_out}", str(verdict.error)
+        f"{url} answered {status}, which is not a replog response: .*{way_out}", str(verdict.error)
     )
 
 

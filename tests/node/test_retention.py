@@ -155,7 +155,8 @@ async def test_retention_explains_a_limit_smaller_than_the_first_segment(nodes, 
     master = await started(nodes, entries=2)
     await until(lambda: master.node.health().trim_paused is not None, "it is said")
     assert (
-        master.node.health().trim_paused == "only whole files go, and the first one ends at 16 MiB"
+        master.node.health().trim_paused
+        == "only whole files are deleted, and the first one ends at 16 MiB"
     )
 
 

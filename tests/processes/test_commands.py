@@ -175,7 +175,8 @@ def test_interrupted_append_reports_what_may_be_stored_and_where_to_look(
         lines.interrupt()
         assert (lines.end(), lines.printed()) == (130, "1\n")
     assert without_waiting(lines.said()).startswith(
-        "stopped: stored last: line 1, as id 1; line 2 was already sent and may be stored: check"
+        "stopped: the last stored line is 1, with id 1; "
+        "line 2 was already sent and may be stored: check"
     )
     assert looked_up(lines.said()) == "2\tb\n"
 
@@ -192,7 +193,8 @@ def test_interrupted_append_reports_what_may_be_stored_and_where_to_look(
     cluster.kill(MASTER)
     assert (four.end(), four.printed()) == (5, "")
     told = four.said()
-    assert "not; the node can tell once it is reachable; check before you append it again:" in told
+    assert "may or may not be stored; the node can tell once it is reachable; check before " in told
+    assert "check before you append it again:" in told
     cluster.start(MASTER)
     wait_until(lambda: answers(f"{url}/livez"), "it is back")
     assert looked_up(told).splitlines()[-1] == "4\tfour"

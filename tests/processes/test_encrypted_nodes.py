@@ -76,7 +76,7 @@ def test_clients_verify_the_certificate_and_rotation_keeps_streams_open(
             take_again(node)
             (authority.directory / "key.pem").write_text("no key")
             node.send(signal.SIGHUP)
-            wait_until(lambda: "still counts" in node.said(), "the fault is logged")
+            wait_until(lambda: "remains in use" in node.said(), "the fault is logged")
             with Client(url, ca=authority.file) as another:
                 another.append("two")
             assert next(entries).message == "two"

@@ -108,7 +108,7 @@ def test_paused_terminal_full_disk_and_other_encoding_do_not_block_the_node(
         _, said = on_a_full_disk(tmp_path, "append", "x", "--url", url)
         assert "entry 2 is stored" in said
         _, said = on_a_full_disk(tmp_path, "append", "-", "--url", url, given="a\nb\n")
-        assert "stored last: line 2, as id 4" in said
+        assert "the last stored line is 2, with id 4" in said
         ascii_only = {"PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0", "LC_ALL": "C"}
         shown = subprocess.run(
             [sys.executable, "-m", "replog", "get", "--url", url],

@@ -96,7 +96,7 @@ async def no_http(reader, writer):
 @each(
     ("answer", "why"),
     [
-        (not_found, "it answers HTTP 404 to a link: is it a replog node?"),
+        (not_found, "it answers HTTP 404 to a replication request: is it a replog node?"),
         (nothing, "no answer within 0.2 s"),
         (no_http, "it does not answer in HTTP: is it a replog node?"),
     ],

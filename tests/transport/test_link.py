@@ -308,7 +308,7 @@ async def test_cancelled_link_aborts_and_reports_that_it_closed():
     await scene.owner.opened.wait()
     scene.running.cancel()
     await asyncio.wait((scene.running,))
-    assert scene.owner.told == ["opened", "closed: the node stops"]
+    assert scene.owner.told == ["opened", "closed: the node is stopping"]
     assert scene.connection.is_aborted
 
 

@@ -145,9 +145,9 @@ WAYS_OUT: Mapping[int, str] = {
     404: "the node may be under a path there, or at another port",
     413: "the body is too large: raise its limit (nginx: client_max_body_size 17m), or append "
     "smaller batches",
-    502: "it does not reach the node: is that running?",
-    503: "it does not reach the node: is that running?",
-    504: "it did not wait for the node: raise its limit (nginx: proxy_read_timeout 310s)",
+    502: "the proxy cannot reach the node: is the node running?",
+    503: "the proxy cannot reach the node: is the node running?",
+    504: "the proxy timed out: raise its limit (nginx: proxy_read_timeout 310s)",
 }
 """Advice for each status that a proxy or an unrelated web server may return."""
 
@@ -170,7 +170,7 @@ def strange(answer: Answer) -> str:
         )
     elif answer.status in {400, 404, 405} and answer.url.endswith("/logs"):
         way = f"use the URL {answer.url.removesuffix('/logs')}, without /logs"
-    return f"{answer.url} answered {answer.status}, and not as a node does: {way}"
+    return f"{answer.url} answered {answer.status}, which is not a replog response: {way}"
 
 
 def problem_in(answer: Answer) -> Problem | None:

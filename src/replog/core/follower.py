@@ -301,7 +301,7 @@ class Follower:
         state = self.state
         close = self._handshake.close
         if link != state.link:
-            close(link, "batches before a welcome", out)
+            close(link, "batches arrived before the handshake finished", out)
         elif batches.epoch != state.epoch:
             close(link, f"batches of epoch {batches.epoch} in epoch {state.epoch}", out)
         elif state.phase is LinkPhase.REPAIRING:
@@ -322,7 +322,9 @@ class Follower:
         if event.present[0] and event.heads[0].last_id <= state.durable.last_id:
             out.append(self._acknowledgement(event.link))
         else:
-            reason = f"batches ending at {event.heads[0]} do not follow on {state.durable}"
+            reason = (
+                f"batches ending at {event.heads[0]} do not continue the log after {state.durable}"
+            )
             self._handshake.close(event.link, reason, out)
 
     def _persisted(self, head: Head, out: list[Effect]) -> None:

@@ -82,7 +82,7 @@ class Handshake:
         state = self._state
         if len(self._idle_deadlines) >= HANDSHAKES_MAX:
             nearest = min(self._idle_deadlines, key=self._idle_deadlines.__getitem__)
-            self.close(nearest, f"{HANDSHAKES_MAX} links wait for a welcome", out)
+            self.close(nearest, f"{HANDSHAKES_MAX} connections are still in their handshake", out)
         self._idle_deadlines[link] = Tick(state.now + GREETING_WITHIN)
         hello = Hello(
             FORMAT,

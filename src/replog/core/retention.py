@@ -92,7 +92,7 @@ CLOCK_APART_MS = 60 * 1000
 CLOCK_JUMP_MS = 60 * 60 * 1000
 
 
-ONLY_WHOLE_FILES = "only whole files go"
+ONLY_WHOLE_FILES = "only whole files are deleted"
 """The prefix of the status text when a limit is exceeded but no whole segment can be deleted."""
 
 

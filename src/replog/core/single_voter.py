@@ -421,7 +421,7 @@ class SingleVoterLeader(Leader):
             self.replicas.drop(peer, refusal.detail, out)
             return
         if refusal.kind is RefusalKind.NOT_A_SECONDARY and refusal.epoch_owner == self.own:
-            detail = f"{peer.url} is this master itself under another name: it is no secondary"
+            detail = f"{peer.url} is this master itself under another name: it is not a secondary"
             refusal = Refusal(RefusalKind.SAME_NODE, detail)
             peer.is_this_master = True
         elif refusal.epoch_owner is not None:
@@ -706,7 +706,9 @@ class SingleVoterLeader(Leader):
         if isinstance(message, Batches):
             self.incomplete, self._fetch_progress_at = "", now
             if message.epoch > self.epoch or message.after != buffer.expected:
-                self.replicas.drop(peer, f"batches do not follow on {buffer.expected}", out)
+                self.replicas.drop(
+                    peer, f"batches do not continue the log after {buffer.expected}", out
+                )
                 self._abandon_fetch(peer, out)
             else:
                 buffer.take(message, now=now, delay=Tick(0))

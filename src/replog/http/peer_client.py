@@ -71,7 +71,7 @@ class PeerClient:
             NoAnswerError: The message gives the reason.
         """
         if partitions.is_cut(url):
-            raise NoConnectionError("the cable is cut")
+            raise NoConnectionError("a simulated network partition blocks the connection")
         connection = self._take_from_pool(url) or await _connect(url, connect_until)
         lines = [f"{method} {target} HTTP/1.1\r\nhost: {connection.host}\r\n".encode("latin-1")]
         lines += [b"%b: %b\r\n" % header for header in headers]
@@ -120,7 +120,7 @@ async def _connect(url: str, until: float) -> _Connection:
             )
     # A member's URL comes from the master and may be malformed.
     except (OSError, ValueError) as error:
-        raise NoConnectionError(str(error) or "no connection in time") from error
+        raise NoConnectionError(str(error) or "the connection attempt timed out") from error
     return connection
 
 

@@ -157,7 +157,7 @@ class EffectExecutor:
                 if self._may_show or effect.committed_id <= self.feed.shown_id:
                     self.clients.answer_read(effect)
                 else:
-                    self.clients.fail_read(effect.request, "what it asks for was not noted")
+                    self.clients.fail_read(effect.request, "the commit mark could not be written")
             case AnswerConsumer(request, told):
                 self.clients.answer_consumer(request, told)
             case Persist() | PersistBatches():
@@ -407,7 +407,7 @@ class EffectExecutor:
             if self._disk_log.damage:
                 self._none_read(effect)
             else:
-                link.close(f"nothing followed on {effect.after}: ask again")
+                link.close(f"no batch was found after {effect.after}: ask again")
             return
         head, payload = batches
         message = Batches(effect.epoch, effect.after, head, effect.committed_id, payload)

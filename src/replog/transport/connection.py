@@ -461,7 +461,7 @@ def _upgrade_refusal(head: bytes) -> str | None:
         return other_version(offered)
     if code in {HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN}:
         return "the peer rejected this node's token: give all nodes the same --tokens"
-    return f"it answers HTTP {code} to a link: is it a replog node?"
+    return f"it answers HTTP {code} to a replication request: is it a replog node?"
 
 
 def other_version(protocol: bytes) -> str:

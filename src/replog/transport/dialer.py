@@ -117,7 +117,9 @@ class Dialler:
     async def _link_once(self) -> bool:
         """Connect and run the link until it closes. Return False if connecting failed."""
         if partitions.is_cut(self._url):
-            self._owner.dial_failed(self._secondary, "the cable is cut")
+            self._owner.dial_failed(
+                self._secondary, "a simulated network partition blocks the connection"
+            )
             return False
         try:
             connection = await dial(self._url, self._names, token=self._token())

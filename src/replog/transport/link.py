@@ -199,7 +199,7 @@ class Link:
             await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
             await self._finish(receiving, sending)
         finally:
-            self.close("the node stops")
+            self.close("the node is stopping")
             for task in tasks:
                 task.cancel()
             self._connection.abort()

@@ -22,7 +22,7 @@ def test_acks_prints_a_row_for_each_node_that_has_the_entry(node):
     result = node.run("acks", "7")
     assert (result.exit_code, result.stderr) == (0, "")
     assert [line.split("\t") for line in result.stdout.splitlines()] == [
-        ["NODE", "HOLDS IT SINCE", "LAST", "HEAD"],
+        ["NODE", "STORED AT", "LAST", "HEAD"],
         ["http://a", "2026-11-22T08:00:00.000Z", "9", "abababababab"],
         ["http://b", "-", "-", "-"],
     ]

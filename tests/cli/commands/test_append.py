@@ -122,7 +122,10 @@ LOOK = (
         (Answer(PROBLEM, status=500), "No quorum: Bring nodes back. (HTTP 500)"),
         (
             Answer(b"<html>", status=502),
-            "answered 502, and not as a node does: it does not reach the node: is that running?",
+            (
+                "answered 502, which is not a replog response: "
+                "the proxy cannot reach the node: is the node running?"
+            ),
         ),
         (Answer(b"<html>"), ": is this a node?"),
         (Answer(b"{}"), ": is this a node?"),

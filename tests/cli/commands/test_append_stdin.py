@@ -130,7 +130,7 @@ def test_failure_names_the_last_stored_line(node):
     assert result.stdout.splitlines()[-1] == "1004"
     assert result.stderr == (
         "replog: lines 1001 to 1003: No: Do this. (HTTP 503)\n"
-        "  stored last: line 1000, as id 1004; to resume after it:\n"
+        "  the last stored line is 1000, with id 1004; to resume after it:\n"
         f"  tail -n +1001 FILE | replog append - --url {node.url}\n"
     )
 
@@ -153,7 +153,8 @@ def test_lines_without_an_answer_are_in_doubt_and_named(node):
         f"replog: lines 1001 to 1003: the connection to {node.url} was lost"
     )
     assert result.stderr.endswith(
-        "\n  stored last: line 1000, as id 1004; lines 1001 to 1003 were already sent and may be "
+        "\n  the last stored line is 1000, with id 1004; "
+        "lines 1001 to 1003 were already sent and may be "
         f"stored: check before you append it again:\n  replog get --from 1005 --url {node.url}\n"
     )
 
@@ -215,7 +216,7 @@ def test_piped_input_is_stored_up_to_the_batch_with_a_bad_line(node):
     assert result.exit_code == 2
     assert result.stderr == (
         "replog: line 1004: is not UTF-8 at byte 0; files from Windows are often WINDOWS-1252\n"
-        "  stored last: line 1000, as id 1004; to resume after it:\n"
+        "  the last stored line is 1000, with id 1004; to resume after it:\n"
         "  tail -n +1001 FILE | iconv -f WINDOWS-1252 -t UTF-8 | "
         f"replog append - --exact --url {node.url}\n"
     )

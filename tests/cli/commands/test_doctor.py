@@ -257,7 +257,9 @@ def test_retention_waiting_for_a_full_segment_is_not_a_failure(examined):
     examined(log)
     result = doctor(log)
     assert result.exit_code == 0
-    assert f"! {log.url}: retention is paused: only whole files go, and …\n" in result.stdout
+    assert (
+        f"! {log.url}: retention is paused: only whole files are deleted, and …\n" in result.stdout
+    )
 
 
 def test_doctor_reports_a_hung_node_as_paused(stack, examined):

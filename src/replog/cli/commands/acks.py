@@ -35,7 +35,7 @@ from replog.cli.output import (
 )
 from replog.config import seconds
 
-HEADER = ("NODE", "HOLDS IT SINCE", "LAST", "HEAD")
+HEADER = ("NODE", "STORED AT", "LAST", "HEAD")
 NUMBERS = frozenset({"LAST"})
 HASH_DIGITS = 12
 

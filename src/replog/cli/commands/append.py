@@ -457,7 +457,7 @@ class Lines:
     def _stored_so_far(self) -> str:
         known = "no line was stored before it"
         if self._lines:
-            known = f"stored last: line {self._lines}, as id {self._last_id}"
+            known = f"the last stored line is {self._lines}, with id {self._last_id}"
         if not self._under_way:
             return known
         verb = "was" if self._under_way == 1 else "were"

@@ -11,7 +11,7 @@ from replog.cli.output import ExitCode, fail
 
 def token(
     file: Annotated[
-        str, typer.Argument(metavar="FILE", help="The file that the nodes get with --tokens.")
+        str, typer.Argument(metavar="FILE", help="The token file, which nodes read with --tokens.")
     ],
     name: Annotated[
         str, typer.Argument(metavar="NAME", help="The token's user. Tokens can share a name.")

@@ -70,7 +70,9 @@ def unread(problem: str) -> Refused:
     """Return the refusal for an append whose idempotency key cannot be looked up."""
     if problem:
         return Refused(RefusalReason.DISK_FULL, f"the log's keys cannot be read: {problem}")
-    return Refused(RefusalReason.DAMAGED, "damage hides whether the key is stored; try again")
+    return Refused(
+        RefusalReason.DAMAGED, "the log is damaged, so the key cannot be looked up; try again"
+    )
 
 
 def too_late(*, is_serving: bool, is_keyed: bool) -> Refused:

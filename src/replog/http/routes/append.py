@@ -399,7 +399,7 @@ class Append:
         except NodeFailedError:  # The node has logged the cause.
             answer = whole_problem(internal_error())
         except Exception:
-            log.exception("a defect in the program: forwarding an append")
+            log.exception("internal error while forwarding an append")
             answer = whole_problem(internal_error())
         self._end()
         route.count(answer)

@@ -98,7 +98,7 @@ _STATUS_LINES: Final = {
     int(status): b"HTTP/1.1 %d %b\r\n" % (status, status.phrase.encode()) for status in HTTPStatus
 }
 _EMPTY_LINES: Final = re.compile(rb"[\r\n]*")
-_DEFECT: Final = "a defect in the program: %s %s"
+_DEFECT: Final = "internal error while handling %s %s"
 _NO_LINGER: Final = struct.pack("ii", 1, 0)
 _CONTINUE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
 
