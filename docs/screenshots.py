@@ -97,8 +97,8 @@ def main(port: int) -> None:
             expect(page.locator("#says")).to_contain_text("same log", timeout=30_000)
             page.keyboard.press("4")
             page.keyboard.press("s")  # slowly: a vote is long on its way
-            for said in ("if it crashes?", "heartbeats stop", "no master", "requests votes"):
-                expect(page.locator("#says")).to_contain_text(said, timeout=30_000)
+            for caption in ("if it crashes?", "heartbeats stop", "no master", "requests votes"):
+                expect(page.locator("#says")).to_contain_text(caption, timeout=30_000)
                 expect(page.locator("[data-do=next][aria-disabled=false]")).to_be_visible()
                 page.keyboard.press(" ")
             expect(page.locator("#says")).to_contain_text("once per epoch")

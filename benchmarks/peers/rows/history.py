@@ -36,7 +36,7 @@ def peak_mb(batch_entries: int) -> Quantity:
 
 
 def short_peak_mb(batch_entries: int) -> Quantity:
-    return Quantity(ROW, f"the same with a tenth of the log, {_came(batch_entries)}", digits=1)
+    return Quantity(ROW, f"{_came(batch_entries)}, peak MB with a tenth of the log", digits=1)
 
 
 def _came(batch_entries: int) -> str:
