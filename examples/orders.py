@@ -14,7 +14,6 @@ reads the topics that it depends on, decides, and appends only if none of them h
 
 import os
 import sys
-from collections.abc import Iterable
 from contextlib import suppress
 
 from replog import Client, Entry, PreconditionFailedError
@@ -29,50 +28,23 @@ NEXT = {
 """The events that are valid in each state. An event is named after the state that it leads to."""
 
 
-def state_after(events: Iterable[Entry]) -> tuple[str, int]:
-    """Return the order's state and last id after `events`. Invalid events are ignored."""
-    state, last_id = "new", 0
-    for entry in events:
-        state = entry.message if entry.message in NEXT[state] else state
-        last_id = entry.id
-    return state, last_id
-
-
-def record(client: Client, order: str, event: str) -> None:
-    """Append an event to an order, or raise SystemExit if its state does not allow the event."""
-    min_id = None
+def record(client: Client, order: str, event: str, product: str | None = None) -> None:
+    """Append an event, and reserve one item of `product` with it: both are stored, or neither."""
     while True:
-        state, last_id = state_after(client.read(topic=order, min_id=min_id))
+        state, last_id = "new", 0
+        for entry in client.read(topic=order, level="master"):  # Invalid events are ignored.
+            state, last_id = entry.message if entry.message in NEXT[state] else state, entry.id
         if event not in NEXT[state]:
             raise SystemExit(f"{order} is {state}, and cannot be {event}")
-        try:
-            client.append(event, topic=order, expect=last_id, w="majority")
-        except PreconditionFailedError as error:
-            min_id = error.last_id  # another writer came first: decide again
-        else:
-            return
-
-
-def place(client: Client, order: str, product: str) -> None:
-    """Reserve one item and place the order in one atomic step: both are stored, or neither."""
-    min_id = None
-    while True:
-        state, order_id = state_after(client.read(topic=order, min_id=min_id))
-        if "placed" not in NEXT[state]:
-            raise SystemExit(f"{order} is {state}, and cannot be placed")
-        changes = list(client.read(topic=product, level="master"))
-        if sum(int(change.message) for change in changes) < 1:
-            raise SystemExit(f"{product} is sold out")
-        try:
-            client.append_many(
-                ["-1", "placed"],
-                topics=[product, order],
-                expect={product: changes[-1].id, order: order_id},
-                w="majority",
-            )
-        except PreconditionFailedError as error:
-            min_id = error.last_id
-        else:
+        new, expect = {order: event}, {order: last_id}
+        if product is not None:
+            changes = list(client.read(topic=product, level="master"))
+            if sum(int(change.message) for change in changes) < 1:
+                raise SystemExit(f"{product} is sold out")
+            new[product], expect[product] = "-1", changes[-1].id
+        with suppress(PreconditionFailedError):  # Another writer came first: decide again.
+            client.append_many(new.values(), topics=new.keys(), expect=expect, w="majority")
+            print(f"{order} is {event}")
             return
 
 
@@ -95,10 +67,8 @@ if __name__ == "__main__":
             case ["restock", product, count]:
                 log.append(f"{int(count):+}", topic=product, w="majority")
             case [order, "placed", product]:
-                place(log, order, product)
-                print(f"{order} is placed")
+                record(log, order, "placed", product)
             case [order, event]:
                 record(log, order, event)
-                print(f"{order} is {event}")
             case _:
                 raise SystemExit(__doc__)

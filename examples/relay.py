@@ -1,4 +1,4 @@
-"""An outbox relay: each paid order in the log becomes a parcel in a database, exactly once.
+"""A consumer with a database: each paid order in the log becomes a parcel, exactly once.
 
     .venv/bin/python examples/relay.py warehouse.db
 
