@@ -36,7 +36,7 @@ FAR_S = HOUR_S / 2
 """No test takes so long: what says more has looked at a wall clock."""
 STALL_S = 1.0
 """Where this process was not run for so long, neither need the nodes have been."""
-CHANGED = re.compile(r"is (?:suspected|unhealthy)|is down:|no sign of life|ended: ")
+CHANGED = re.compile(r"(?:is|may be) unreachable|is down:|no sign of life|ended: ")
 TRAILER_TIME = re.compile(rb'^\{"batch":\{.*?"time":"([^"]+)"', re.MULTILINE)
 
 
