@@ -119,7 +119,7 @@ def test_pending_append_is_resent_when_another_node_has_the_same_url():
     assert isinstance(step(flow, told(is_met=True, node_id="b")), Pause)
     again = sent(step(flow))
     assert (fields(again)["key"], fields(again)["expect"]) == ("key-1", 6)
-    with pytest.raises(InDoubtError, match="it was entry 7 of a master that is gone"):
+    with pytest.raises(InDoubtError, match="stored as entry 7 on a master that is gone"):
         step(flow, lacks_it(7 + KEY_WINDOW))
 
 
@@ -131,7 +131,7 @@ def test_pending_append_is_in_doubt_when_the_new_master_is_past_the_key_window()
     assert sent(step(flow)).url == A
     assert sent(step(flow, REFUSED)).request.path == "/health"
     assert sent(step(flow, replace(health(200_000), url=B))).url == B
-    with pytest.raises(InDoubtError, match="it was entry 7 of a master that is gone"):
+    with pytest.raises(InDoubtError, match="stored as entry 7 on a master that is gone"):
         step(flow, replace(lacks_it(7 + KEY_WINDOW), url=B))
 
 
@@ -149,7 +149,7 @@ def test_pending_append_is_in_doubt_when_the_new_master_lacks_it():
     flow, _ = waiting(Table())
     step(flow, BROKEN)
     step(flow)
-    with pytest.raises(InDoubtError, match="new master does not have it") as caught:
+    with pytest.raises(InDoubtError, match="new master does not have the entry") as caught:
         step(flow, lacks_it(9))
     assert caught.value.key == "key-1"
     assert isinstance(caught.value.__cause__, PreconditionFailedError)

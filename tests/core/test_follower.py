@@ -497,7 +497,7 @@ def test_batches_before_a_welcome_or_of_another_epoch_end_their_link() -> None:
     after, head = LOG[1].head, LOG[2].head
     effects = desk.receive(Batches(Epoch(2), after, head, EntryId(0), b"x"))
     assert is_closed(effects)
-    assert "batches of epoch 2 in epoch 1" in said(effects)[0]
+    assert "batches of epoch 2, but this node is in epoch 1" in said(effects)[0]
 
 
 def test_follower_closes_the_link_on_an_unexpected_message() -> None:
@@ -589,7 +589,7 @@ def test_damage_is_logged_once_and_repaired_in_place_or_as_the_new_tail() -> Non
     assert len(said(desk.step(found))) == 1
     assert said(desk.step(found)) == []
     repaired = desk.step(ev.DamageRepaired(damage(2, 2), LOG[3].head))
-    assert said(repaired) == ["repaired from entry 2 on"]
+    assert said(repaired) == ["the log was repaired from entry 2 on"]
     assert desk.core.state.durable == LOG[3].head
     desk = streaming(2)
     desk.step(ev.DamageFound(damage(2, None)))

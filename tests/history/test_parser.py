@@ -46,7 +46,7 @@ def test_parser_accepts_a_history_saved_on_windows():
         (['{"op":"nodes","format":2,"nodes":["a"]}'], "line 1: the history has format 2"),
         (['{"op":"nodes","nodes":["a","a"]}'], "line 1: the list must name each node exactly once"),
         (['{"op":"nodes","nodes":[]}'], "line 1: the list must name each node exactly once"),
-        ([FIRST, FIRST], "line 2: only the first line names the nodes"),
+        ([FIRST, FIRST], "line 2: a `nodes` record is allowed only on the first line"),
         ([FIRST, "", APPEND], "line 2: is empty"),
         ([FIRST, "{"], "line 2: "),
         ([FIRST, '{"x":' + "[" * 100_000], "line 2: maximum recursion"),
@@ -68,26 +68,35 @@ def test_parser_accepts_a_history_saved_on_windows():
         ),
         (
             [FIRST, APPEND | {"returned": 0}],
-            "line 2: it returned at 0.0, before it was invoked at 1.0",
+            "line 2: the operation returned at 0.0, before it was invoked at 1.0",
         ),
         ([FIRST, APPEND, APPEND], "line 3: 'a' was also appended on line 2"),
-        ([FIRST, READ | {"node": "x"}], "line 2: node x is not in the first line"),
+        (
+            [FIRST, READ | {"node": "x"}],
+            "line 2: node x is not listed in the `nodes` record on the first line",
+        ),
         (
             [FIRST, READ | {"returned": None}],
             'line 2: a read with outcome "ok" must have the field returned',
         ),
-        ([FIRST, READ | {"returned": 0}], "line 2: it returned at 0.0"),
+        ([FIRST, READ | {"returned": 0}], "line 2: the operation returned at 0.0"),
         (
             [FIRST, READ | {"messages": None}],
-            "line 2: the record must have either messages, or sha256 and last",
+            (
+                "line 2: the record must have either the field `messages` "
+                "or the fields `sha256` and `last`"
+            ),
         ),
         (
             [FIRST, READ | {"sha256": "0", "last": 0}],
-            "line 2: the record must have either messages, or sha256 and last",
+            (
+                "line 2: the record must have either the field `messages` "
+                "or the fields `sha256` and `last`"
+            ),
         ),
         (
             [FIRST, READ | {"messages": None, "sha256": "0", "last": 3, "first": 5}],
-            "line 2: last must be 4 or more, got 3",
+            "line 2: the field `last` must be 4 or more, got 3",
         ),
         (
             [FIRST, APPEND, READ | {"messages": None, "sha256": "0", "last": 2}],
@@ -97,15 +106,21 @@ def test_parser_accepts_a_history_saved_on_windows():
             [FIRST, APPEND, DISK | {"messages": None, "sha256": "0", "last": 2}],
             "line 3: sha256 covers id 2, but no other line gives its message",
         ),
-        ([FIRST, DISK | {"node": "x"}], "line 2: node x is not in the first line"),
+        (
+            [FIRST, DISK | {"node": "x"}],
+            "line 2: node x is not listed in the `nodes` record on the first line",
+        ),
         (
             [FIRST, DISK | {"messages": None}],
-            "line 2: the record must have either messages, or sha256 and last",
+            (
+                "line 2: the record must have either the field `messages` "
+                "or the fields `sha256` and `last`"
+            ),
         ),
-        ([FIRST, DISK, DISK], f"line 3: a second disk of {M} in snapshot 'end'"),
+        ([FIRST, DISK, DISK], f"line 3: there is a second disk record for {M} in snapshot 'end'"),
         (
             [FIRST, {"op": "fault", "at": 1, "what": "kill", "node": "x"}],
-            "line 2: node x is not in the first line",
+            "line 2: node x is not listed in the `nodes` record on the first line",
         ),
     ],
 )

@@ -64,7 +64,9 @@ class BatchLimits:
                 f"batch_entries must be 1 to {BATCH_ENTRIES_MAX}, got {self.batch_entries}"
             )
         if self.batch_bytes < 1 or self.buffer_bytes < 1 or self.linger_s < 0:
-            raise ValueError("batch_bytes and buffer_bytes must be above 0, and linger 0 or more")
+            raise ValueError(
+                "batch_bytes and buffer_bytes must be above 0, and linger must be 0 or more"
+            )
 
 
 class QueuedAppend(msgspec.Struct, eq=False, gc=False):

@@ -55,7 +55,10 @@ class InDoubtError(ClientError):
         self.topics = topics
 
     def __str__(self) -> str:
-        return f"it may be stored: append it again with the same key ({self.reason})"
+        return (
+            "the append was not confirmed, but it may be stored: append it again with the same "
+            f"key ({self.reason})"
+        )
 
 
 class NotANodeError(ClientError):

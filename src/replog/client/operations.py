@@ -357,7 +357,7 @@ class Operations:
         """
         prefix = filter_text(prefix, "prefix") or ""
         if "*" in prefix:  # No topic contains it, so the list would always be empty.
-            raise ValueError(f"prefix is the start of a topic, without *, got {prefix!r}")
+            raise ValueError(f"prefix must be the start of a topic name, without *, got {prefix!r}")
         return list_topics(self.asking, prefix)
 
     # --- consumers ------------------------------------------------------------------------------
@@ -601,11 +601,13 @@ class AppendOperation(Generic[A]):
             return await self._store(terms, doubt, is_stored=True)
         except PreconditionFailedError as error:
             if not is_forgotten(ids[-1], error.last_id):
-                raise InDoubtError(f"the new master does not have it: {error}", self.key) from error
+                raise InDoubtError(
+                    f"the new master does not have the entry: {error}", self.key
+                ) from error
             if self._keeper.is_gone or error.problem.url != self._keeper.url:
                 raise InDoubtError(
-                    f"it was entry {ids[-1]} of a master that is gone, and the log has grown "
-                    f"enough to forget its key: check the log first ({error})",
+                    f"the append was stored as entry {ids[-1]} on a master that is gone, and the "
+                    f"log has grown enough to forget its key: check the log first ({error})",
                     self.key,
                 ) from error
             return stored  # The key is forgotten, but the id is still valid.

@@ -114,11 +114,11 @@ class ReadRange:
 
     def __post_init__(self) -> None:
         if sum(value is not None for value in (self.from_, self.last, self.since)) > 1:
-            raise ValueError("give one of from_, last and since")
+            raise ValueError("give at most one of from_, last and since")
         if self.from_ is not None and id_and_log(self.from_)[0] < 1:
             raise ValueError(f"ids begin with 1, got from_={self.from_}")
         if self.page is not None and self.page < 1:
-            raise ValueError(f"a page has at least one entry, got page={self.page}")
+            raise ValueError(f"a page must have at least one entry, got page={self.page}")
 
 
 async def ask(

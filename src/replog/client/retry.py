@@ -394,7 +394,10 @@ class Doubt:
                 return
             self.log_at = node.last_id
         if self.is_there and is_forgotten(self.log_at, node.last_id):
-            went = f"the log went from entry {self.log_at} to {node.last_id} meanwhile"
+            went = (
+                f"the log went from entry {self.log_at} to {node.last_id} while the append was "
+                "being retried"
+            )
             raise InDoubtError(
                 f"{went}, and may have forgotten the key: check the log first", self.key
             )

@@ -303,9 +303,16 @@ class Follower:
         if link != state.link:
             close(link, "batches arrived before the handshake finished", out)
         elif batches.epoch != state.epoch:
-            close(link, f"batches of epoch {batches.epoch} in epoch {state.epoch}", out)
+            close(
+                link,
+                f"received batches of epoch {batches.epoch}, but this node is in epoch "
+                f"{state.epoch}",
+                out,
+            )
         elif state.phase is LinkPhase.REPAIRING:
-            close(link, f"batches after {batches.after} were not asked for", out)
+            close(
+                link, f"received batches after {batches.after} that this node did not request", out
+            )
         elif state.phase is LinkPhase.STREAMING:
             state.leader_commit = max(state.leader_commit, batches.committed_id)
             if batches.after == state.receive_buffer.expected:
@@ -370,7 +377,11 @@ class Follower:
         state.repair.repaired(event.damage)
         if not state.repair.damage or event.head.last_id > state.durable.last_id:
             state.durable = event.head  # with no damage left, this is the true end of the log
-        out.append(LogMessage(LogLevel.WARNING, f"repaired from entry {event.damage.first_id} on"))
+        out.append(
+            LogMessage(
+                LogLevel.WARNING, f"the log was repaired from entry {event.damage.first_id} on"
+            )
+        )
         self._handshake.rejoin(out)
         out.append(MakeVisible(self.visible))
 

@@ -198,7 +198,10 @@ class Handshake:
     def _refusal(self, welcome: Welcome) -> Refusal | None:
         state = self._state
         if welcome.node_id == state.node_id:
-            return Refusal(RefusalKind.SAME_NODE, "this is the master's own data directory")
+            return Refusal(
+                RefusalKind.SAME_NODE,
+                "this node uses the master's own data directory, or a copy of it",
+            )
         if state.log_id is not None and welcome.log_id != state.log_id:
             detail = f"this node holds log {state.log_id}, not {welcome.log_id}"
             return Refusal(RefusalKind.OTHER_LOG, detail)
@@ -208,7 +211,10 @@ class Handshake:
             welcome.node_id, welcome.incarnation
         )
         if welcome.epoch < state.epoch or (welcome.epoch == state.epoch and has_other_owner):
-            detail = f"epoch {state.epoch} of node {state.epoch_owner} is known here"
+            detail = (
+                f"this node has already seen epoch {state.epoch}, opened by node "
+                f"{state.epoch_owner}"
+            )
             return Refusal(RefusalKind.STALE_EPOCH, detail, state.epoch, state.epoch_owner)
         return None
 
@@ -260,12 +266,17 @@ class Handshake:
             return
         if state.phase in {LinkPhase.STREAMING, LinkPhase.REPAIRING}:
             # The leader used a stale report, and may wait for a repair that is already done.
-            self.close(link, "the stream began twice", out)
+            self.close(link, "the master started the replication stream twice", out)
             return
         if state.phase is not LinkPhase.PROVING:
             return
         if after != state.good_head:
-            self.close(link, f"a stream after {after} does not fit {state.good_head}", out)
+            self.close(
+                link,
+                f"the replication stream starts after {after}, but this node's intact log ends "
+                f"at {state.good_head}",
+                out,
+            )
             return
         if not state.repair.damage:
             self._logged.clear()

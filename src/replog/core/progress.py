@@ -258,7 +258,7 @@ class Peer:
                 self.last_known = head
                 self.history.append((head.last_id, now))
                 return
-        raise ChainMismatchError(f"acknowledged {head}, which was never sent")
+        raise ChainMismatchError(f"acknowledged {head}, but this master never sent that batch")
 
 
 def new_peer(index: int, url: str, now: Tick) -> Peer:

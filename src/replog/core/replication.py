@@ -145,7 +145,9 @@ class Replicator:
         """Validate a `Hello`. Return False if the link was refused (R2, R3)."""
         state = self._state
         if hello.format != FORMAT:
-            detail = f"{peer.url} writes format {hello.format}, this node format {FORMAT}"
+            detail = (
+                f"{peer.url} writes format {hello.format}, but this node writes format {FORMAT}"
+            )
             self.refuse(peer, Refusal(RefusalKind.FORMAT, detail), out, verdict=LinkState.REFUSED)
             return False
         same = [other.url for other in self.peers if other.node_id == hello.node_id]
@@ -158,7 +160,9 @@ class Replicator:
             )
             return False
         if hello.log_id is not None and hello.log_id != state.log_id:
-            detail = f"{peer.url} holds log {hello.log_id}, this master log {state.log_id}"
+            detail = (
+                f"{peer.url} holds log {hello.log_id}, but this master holds log {state.log_id}"
+            )
             self.refuse(
                 peer, Refusal(RefusalKind.OTHER_LOG, detail), out, verdict=LinkState.DIVERGED
             )
@@ -396,7 +400,7 @@ class Replicator:
         try:
             peer.acknowledge(ack.head, now=self._state.now)
         except ChainMismatchError as mismatch:
-            detail = f"{peer.url} diverged: it {mismatch}; the master's head is "
+            detail = f"{peer.url} diverged: the secondary {mismatch}; the master's head is "
             detail += str(self._state.written)
             self.refuse(
                 peer, Refusal(RefusalKind.DIVERGED, detail), out, verdict=LinkState.DIVERGED

@@ -238,7 +238,9 @@ class SingleVoterLeader(Leader):
         self._started_at = self._wait_until = state.now
         self._receive_buffer = ReceiveBuffer(expected=state.durable)
         if has_other_owner and not self._replaces_leader:
-            self.superseded = f"this directory follows epoch {self.epoch} of another master"
+            self.superseded = (
+                f"this data directory was last used in epoch {self.epoch} of another master"
+            )
 
     def start_single_voter(self, out: list[Effect]) -> None:
         """Start up. Must be called before the first event."""
@@ -472,7 +474,10 @@ class SingleVoterLeader(Leader):
             self._mark_tail_lost(out)
             if not is_gathering:
                 self._outbid_peers.add(peer.index)
-                text = f"epoch {epoch} was opened by another run of a master: opening one above it"
+                text = (
+                    f"epoch {epoch} was opened by another run of a master: this node is opening "
+                    "a higher epoch"
+                )
                 self._replaces_leader |= not is_own
                 self._reopen_epoch(text, out)
             return
@@ -542,7 +547,7 @@ class SingleVoterLeader(Leader):
         for peer in self.replicas.peers:
             peer.reported = False
             if peer.state in WELCOMED:
-                self.replicas.drop(peer, "a new epoch is opened", out)
+                self.replicas.drop(peer, "the master is opening a new epoch", out)
         self.state.has_first_batch = False
         self._open_epoch(out)
 
@@ -715,7 +720,7 @@ class SingleVoterLeader(Leader):
                 self._persist_fetched(out)
             return
         if not message.found:
-            self.replicas.drop(peer, f"it no longer holds {buffer.expected}", out)
+            self.replicas.drop(peer, f"the secondary no longer holds {buffer.expected}", out)
         if not message.found or buffer.expected == self._fetch_start:
             self._abandon_fetch(peer, out)
             return

@@ -39,7 +39,7 @@ def _snapshots(history: History) -> dict[str, dict[str, Disk]]:
     for disk in history.disks:
         if found.setdefault(disk.snapshot, {}).setdefault(disk.node, disk) is not disk:
             raise HistoryError(
-                f"line {history.number(disk)}: a second disk of {disk.node} in "
+                f"line {history.number(disk)}: there is a second disk record for {disk.node} in "
                 f"snapshot {disk.snapshot!r}"
             )
     return dict(sorted(found.items(), key=lambda each: _snapshot_time(each[1])))
@@ -72,11 +72,11 @@ def _check_contents(
         if is_end:
             last, number = last_of(disk), history.number(disk)
             if finding is not None:
-                yield Finding(Kind.DIVERGED, number, f"at the end {finding.text}")
+                yield Finding(Kind.DIVERGED, number, f"at the end of the history, {finding.text}")
             elif last < len(log):
                 text = (
-                    f"at the end {disk.node} held entries up to id {last}, but the log ends at "
-                    f"{len(log)}"
+                    f"at the end of the history, {disk.node} held entries up to id {last}, but "
+                    f"the log ends at {len(log)}"
                 )
                 yield Finding(Kind.DIVERGED, number, text)
         elif finding is not None and (

@@ -191,7 +191,10 @@ def check_freshness(
             continue
         last = last_of(read)
         if floor.shown > last and floor.shown_since == shown.since(read.node, read.returned):
-            text = f"{read.node} returned entries up to id {last}, but earlier up to {floor.shown}"
+            text = (
+                f"{read.node} returned entries up to id {last}, but an earlier read returned "
+                f"entries up to id {floor.shown}"
+            )
             yield Finding(Kind.WENT_BACKWARDS, history.number(read), text)
         elif floor.answered > last and (
             (read.has_master or read.node == history.nodes[0])

@@ -97,7 +97,10 @@ def _record_errors(history: History, lines: Sequence[Line]) -> Iterator[tuple[Li
         elif returned is None and append.outcome != "unknown":
             yield append, f'an append with outcome "{append.outcome}" must have the field returned'
         elif returned is not None and returned < append.invoked:
-            yield append, f"it returned at {returned}, before it was invoked at {append.invoked}"
+            yield (
+                append,
+                f"the operation returned at {returned}, before it was invoked at {append.invoked}",
+            )
         elif len(append.messages) > 1 and len(set(append.messages)) < len(append.messages):
             yield append, "the messages of an append must all be different"
     for read in history.reads:
@@ -105,7 +108,10 @@ def _record_errors(history: History, lines: Sequence[Line]) -> Iterator[tuple[Li
         if read.outcome == "ok" and returned is None:
             yield read, 'a read with outcome "ok" must have the field returned'
         elif returned is not None and returned < read.invoked:
-            yield read, f"it returned at {returned}, before it was invoked at {read.invoked}"
+            yield (
+                read,
+                f"the operation returned at {returned}, before it was invoked at {read.invoked}",
+            )
         elif (fault := _observation_error(read, read.first, known)) is not None:
             yield read, fault
     for disk in history.disks:
@@ -113,22 +119,27 @@ def _record_errors(history: History, lines: Sequence[Line]) -> Iterator[tuple[Li
             yield disk, fault
     for one in history.faults:
         if one.node is not None and one.node not in known:
-            yield one, f"node {one.node} is not in the first line"
+            yield one, f"node {one.node} is not listed in the `nodes` record on the first line"
     for line in lines[1:]:
         if type(line) is Nodes:
-            yield line, "only the first line names the nodes"
+            yield line, "a `nodes` record is allowed only on the first line"
 
 
 def _observation_error(observation: Disk | Read, first: int, known: frozenset[str]) -> str | None:
     last, messages = observation.last, observation.messages
     if observation.node not in known:
-        return f"node {observation.node} is not in the first line"
+        return f"node {observation.node} is not listed in the `nodes` record on the first line"
     if messages is None:
         is_needed = isinstance(observation, Disk) or observation.outcome == "ok"
         if is_needed and (observation.sha256 is None or last is None):
-            return "the record must have either messages, or sha256 and last"
+            return (
+                "the record must have either the field `messages` or the fields `sha256` and `last`"
+            )
         if last is not None and last < first - 1:
-            return f"last must be {first - 1} or more, got {last}"
+            return f"the field `last` must be {first - 1} or more, got {last}"
     elif observation.sha256 is not None or last not in {None, first - 1 + len(messages)}:
-        return "the record must have either messages, or sha256 and last, not both"
+        return (
+            "the record must have either the field `messages` or the fields `sha256` and "
+            "`last`, not both"
+        )
     return None

@@ -197,7 +197,10 @@ class Copier:
         else:
             self.log.seek(listing, end.id)
             while not (entries := await self.log.read()):
-                self.report_stall(f"the stream has entry {end.id}, which no node serves yet")
+                self.report_stall(
+                    f"the stream has entry {end.id}, but no node of the cluster can return "
+                    "that entry yet"
+                )
                 await self.log.wait()
             if (entries[0].message, entries[0].time) != (end.message, end.time):
                 raise UselessStreamError(

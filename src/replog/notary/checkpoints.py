@@ -32,7 +32,7 @@ class Signature:
         """Raises: ValueError: the line is not a signature line."""
         dash, name, encoded = line.split(" ")
         if dash != "\N{EM DASH}":
-            raise ValueError("a signature line starts with an em dash")
+            raise ValueError("a signature line must start with an em dash")
         data = a2b_base64(encoded, strict_mode=True)
         return cls(name, data[:4], data[4:])
 

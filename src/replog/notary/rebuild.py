@@ -91,7 +91,7 @@ async def rebuild_tiles(
             )
         else:
             raise TamperingError(
-                f"the first {signed.size} entries do not give the signed root hash"
+                f"the first {signed.size} entries do not match the signed root hash"
             )
     finally:
         directory.remove_tree(STAGING)

@@ -41,10 +41,18 @@ class NotaryService:
         self.metrics = CollectorRegistry()
         ProcessCollector(registry=self.metrics)
         gauges: list[tuple[str, str, Callable[[], float]]] = [
-            ("signed_id", "The last signed entry.", lambda: store.newest.size),
-            ("committed_id", "The last entry that the nodes report.", lambda: notary.committed_id),
-            ("up", "0 while the notary cannot follow the log.", lambda: self._is_up),
-            ("forked", "1 if the log is not the one that was signed.", lambda: self._is_forked),
+            ("signed_id", "The id of the last signed entry.", lambda: store.newest.size),
+            (
+                "committed_id",
+                "The highest committed id that the cluster has reported.",
+                lambda: notary.committed_id,
+            ),
+            ("up", "1 while the notary can follow the log, otherwise 0.", lambda: self._is_up),
+            (
+                "forked",
+                "1 if the log differs from what the notary signed, otherwise 0.",
+                lambda: self._is_forked,
+            ),
         ]
         for name, text, read in gauges:
             Gauge(f"replog_notary_{name}", text, registry=self.metrics).set_function(read)

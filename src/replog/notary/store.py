@@ -63,7 +63,10 @@ class CheckpointStore:
         archived = map(self._read_own, [*directory.archived()[-2:], NEWEST_COSIGNED])
         self.newest = max([stored, *filter(None, archived)], key=lambda each: each.size)
         if self.newest != stored:
-            warn(f"{directory.path(CHECKPOINT)} is outdated: continuing from an archived one")
+            warn(
+                f"{directory.path(CHECKPOINT)} is outdated: continuing from a newer, "
+                "archived checkpoint"
+            )
             directory.write(CHECKPOINT, self.newest.note.encode())
         key_line = f"{self.verifier.key}\n".encode()
         if directory.read(VERIFIER_KEY) != key_line:

@@ -165,7 +165,9 @@ def check_export(path: str, key: str, *witnesses: str) -> str:
                 with suppress(ValueError, TypeError, RecursionError):  # the hashes will not match
                     found = table.read(len(row := csv_row(leaf, formula)))
             if count & (count - 1) or position % count:
-                raise MismatchError(f"{where}: {count} entries cannot share one hash here")
+                raise MismatchError(
+                    f"{where}: one hash cannot cover {count} entries at this position"
+                )
             lefts, position = extend(lefts, position // count, digest), position + count
         rest = table.read(len(row) + 1024)
     if position != end + 1 or lefts != expected:

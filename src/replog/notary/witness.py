@@ -68,7 +68,10 @@ class Witness:
                     f"{checkpoint.size} are signed here. Is this an old copy of the directory?"
                 )
         else:
-            raise TransientError(f"the witness {self.name} keeps reporting another tree size")
+            raise TransientError(
+                f"the witness {self.name} keeps changing the number of entries that it "
+                "says it has seen"
+            )
         has_other_root = status == HTTPStatus.CONFLICT and old_size == checkpoint.size
         if has_other_root or (status == HTTPStatus.UNPROCESSABLE_ENTITY and old_size):
             raise TamperingError(f"the witness {self.name} has cosigned a different tree")

@@ -93,7 +93,9 @@ class _LazyTrailer:
                 return [found[entry_id] for entry_id in ids]
         fields = self._parsed_fields(ids)
         if not all(field.startswith(beginning) for field in fields):
-            raise TopicsNotReadyError(f"an entry from {ids[0]} on does not have the topic {topic}")
+            raise TopicsNotReadyError(
+                f"an entry at or after id {ids[0]} does not have the topic {topic}"
+            )
         return fields
 
     def _search_fields(self, name_beginning: bytes) -> dict[int, bytes]:
@@ -261,7 +263,7 @@ def _lines_of_large_batch(
     size = (ids[-1] + 1 - ids[0]) * line_bytes + PROBE_BYTES
     while not (lines := _pick_lines(opened.read(start, min(start + size, bounds.stop)), ids)):
         if start + size >= bounds.stop:
-            raise ValueError(f"the line of entry {ids[0]} does not end")
+            raise ValueError(f"the line of entry {ids[0]} is incomplete")
         size *= 4
     return lines
 

@@ -661,7 +661,9 @@ def _stored_ids(database: sqlite3.Connection, topic: str, piece: EntryId) -> Seq
     """Return the ascending ids of the filter `topic` in one of its `_stored_pieces`."""
     blobs = [blob for (blob,) in database.execute(_MATCHING_ROWS, (piece, *_name_range(topic)))]
     if not blobs or any(type(blob) is not bytes or len(blob) % _ID_BYTES for blob in blobs):
-        raise sqlite3.DatabaseError(f"the piece {piece} of {topic} is incomplete")
+        raise sqlite3.DatabaseError(
+            f"the index data for topic {topic} is incomplete in piece {piece}"
+        )
     ids = _id_array(b"".join(blobs))
     return ids if len(blobs) == 1 else _id_array(sorted(ids))
 

@@ -136,9 +136,9 @@ async def _external_offset(options: ConsumeOptions) -> dict[str, int]:
     if value is None:
         return {"handled_id": 0}
     if isinstance(value, bool) or not isinstance(value, SupportsIndex):
-        raise TypeError(f"after must return an entry id or None, got {value!r}")
+        raise TypeError(f"the function `after` must return an entry id or None, got {value!r}")
     if operator.index(value) < 0:
-        raise ValueError(f"after must return 0 or more, got {value!r}")
+        raise ValueError(f"the function `after` must return 0 or more, got {value!r}")
     return {"handled_id": operator.index(value)}
 
 
@@ -276,7 +276,9 @@ class LeaseKeeper:
                 if not (has_progress or self.progress.count_uncommitted(commit.offset)):
                     return  # No entry would repeat, and the lease expires by itself.
                 if isinstance(error, PERMANENT_ERRORS) or self._clock() >= gives_up_at:
-                    text = "%s could not commit its final offset, so entries may repeat: %s"
+                    text = (
+                        "consumer %s could not commit its final offset, so entries may repeat: %s"
+                    )
                     log.warning(text, self._options.name, error)
                     return
                 await self.wakeup.wait()

@@ -59,7 +59,7 @@ class ConsumeOptions:
         if self.after is not None:
             self._check_function(self.after, "after")
             if self.workers > 1:
-                raise ValueError("after stores a single offset, so it requires one worker")
+                raise ValueError("`after` tracks a single offset, so it requires one worker")
         if self.stop is not None and not hasattr(self.stop, "is_set"):
             raise TypeError(f"stop must be an event with is_set(), got {self.stop!r}")
 
@@ -107,4 +107,6 @@ def refuse_unfinished(result: object, name: str) -> None:
     if inspect.isawaitable(result):
         raise TypeError(f"{name} returned an awaitable: use AsyncClient.consume")
     if inspect.isgenerator(result) or inspect.isasyncgen(result):
-        raise TypeError(f"{name} returned a generator, which nothing would run")
+        raise TypeError(
+            f"{name} returned a generator, which nothing would run: use a function without yield"
+        )

@@ -72,7 +72,7 @@ async def consume(runtime: Runtime, options: ConsumeOptions) -> None:
                 await _Session(
                     runtime, options, source, grant, end=end, check_stop=check_stop
                 ).run()
-            log.warning("the lease of %s has ended; asking for it again", options.name)
+            log.warning("the lease of consumer %s has ended; asking for it again", options.name)
             grant = await acquire(retrier, options)
 
 
@@ -139,7 +139,11 @@ class _Session:
             self._progress.schedule_retries(grant.lease.failed)
         elif any(entry_id <= grant.lease.handled_id for entry_id in grant.lease.failed):
             # A handler that skips ids below its offset would report them as processed.
-            log.warning("%s has failed entries, which are not retried with after", options.name)
+            log.warning(
+                "consumer %s has failed entries, which are not retried while the `after` "
+                "option is set",
+                options.name,
+            )
 
     async def run(self) -> None:
         """Process entries, and raise the reason for ending once no handler is running."""
@@ -230,7 +234,7 @@ class _Session:
             self._source.retrier.nodes.failed_reads(error.problem.url)
         if type(error).__name__ not in reported:
             reported.add(type(error).__name__)
-            log.warning("%s cannot read, and keeps trying: %s", self._options.name, error)
+            log.warning("consumer %s cannot read, and keeps trying: %s", self._options.name, error)
 
     def _explain(self, error: TrimmedError, next_id: int) -> TrimmedError:
         name = self._options.name
@@ -293,7 +297,9 @@ class _Session:
             try:
                 chunk = await self._source.page(entry_id, 1, Freshness(entry_id))
             except TrimmedError:
-                log.error("%s cannot retry entry %d, because it was deleted", name, entry_id)
+                log.error(
+                    "consumer %s cannot retry entry %d, because it was deleted", name, entry_id
+                )
                 self._progress.succeed(entry_id)
                 return None
             except ClientError as error:
@@ -302,7 +308,11 @@ class _Session:
             else:
                 if chunk.entries and chunk.entries[0].id == entry_id:
                     return chunk.entries[0]
-                log.warning("%s does not retry entry %d, which has another topic", name, entry_id)
+                log.warning(
+                    "consumer %s cannot retry entry %d: the entry does not match its topic filter",
+                    name,
+                    entry_id,
+                )
                 return None
 
     # --- processing -----------------------------------------------------------------------------
@@ -328,7 +338,9 @@ class _Session:
             if (error := await self._attempt(entry)) is None:
                 return
             if tries is not None and attempt >= tries and progress.fail(entry.id, error):
-                log.error("%s marks entry %d as failed, and moves on", options.name, entry.id)
+                log.error(
+                    "consumer %s marks entry %d as failed, and moves on", options.name, entry.id
+                )
                 return
             ends_at = self._transport.clock() + 2 ** min(attempt - 1, BACKOFF_DOUBLINGS_MAX)
             while (left_s := ends_at - self._transport.clock()) > 0:
@@ -352,7 +364,7 @@ class _Session:
                 return None
         finally:
             keeper.running.discard(entry.id)
-        log.error("%s failed at entry %d", self._options.name, entry.id, exc_info=error)
+        log.error("consumer %s failed at entry %d", self._options.name, entry.id, exc_info=error)
         self._check()  # The shutdown may be what made the handler fail, so this attempt is void.
         return _describe(error)
 

@@ -103,7 +103,7 @@ def reused(entry_id: EntryId, append: Append) -> Refused:
     several = len(append.asked.messages) > 1
     what = "these entries together" if several else "this message"
     detail = (
-        f"entry {entry_id} already has this idempotency key, and was not stored for "
+        f"entry {entry_id} already has this idempotency key, but its append differs from "
         f"{what}; nothing was stored. Send a new request under a new key"
     )
     return Refused(RefusalReason.KEY_REUSED, detail, id=entry_id)
