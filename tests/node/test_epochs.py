@@ -234,7 +234,9 @@ async def test_restore_refuses_to_merge_different_logs(nodes, tmp_path):
             first = batch(GENESIS, "x", log_id=log_id)
             await master.send(first)
             await master.acknowledged(first.head)
-    with pytest.raises(RestoreError, match=r"different logs: .* holds b, and not a"):
+    with pytest.raises(
+        RestoreError, match=r"different logs: .* holds b, but the log to restore is a"
+    ):
         await restore(nodes.url("s1"), str(tmp_path / "restored"))
     await restore(nodes.url("s1"), str(tmp_path / "forced"), force=True)
     log = (tmp_path / "forced" / "node.json").read_text()
@@ -326,7 +328,7 @@ async def test_restore_drops_entries_hidden_by_damage_only_when_forced(nodes, tm
         rot(directories[name], message)
         await nodes.secondary(name)
     target = str(tmp_path / "restored")
-    with pytest.raises(RestoreError, match=r"went to entry 8, but the entries after 5 are damaged"):
+    with pytest.raises(RestoreError, match=r"entries up to 8, but the entries after 5 are damaged"):
         await restore(nodes.url("s1"), target)
     assert (await restore(nodes.url("s1"), target, force=True)).last_id == 5
     master = await nodes.master("s1", "s2", name="restored", accept_loss=True)

@@ -76,5 +76,5 @@ def test_a_bad_batch_at_the_end_of_a_long_frame_is_refused(long):
 
 def test_frame_with_a_mismatched_head_is_refused():
     good = _frame(*[HALF] * 10)
-    with pytest.raises(BadBatch, match="it leads to"):
+    with pytest.raises(BadBatch, match="but the sender declared"):
         asyncio.run(_verify(replace(good, head=GENESIS)))

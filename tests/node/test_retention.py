@@ -156,7 +156,8 @@ async def test_retention_explains_a_limit_smaller_than_the_first_segment(nodes, 
     await until(lambda: master.node.health().trim_paused is not None, "it is said")
     assert (
         master.node.health().trim_paused
-        == "only whole files are deleted, and the first one ends at 16 MiB"
+        == "only whole files are deleted, and the first segment file is not complete until it "
+        "reaches 16 MiB"
     )
 
 

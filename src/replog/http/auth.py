@@ -243,7 +243,7 @@ def refused_for(holder: Holder, right: Right) -> TokenRefusedError:
 def refused_topic(holder: Holder, topic: str | None) -> TokenRefusedError:
     """Return the error for an append to a topic, or without one, that the token does not cover."""
     error = refused_for(holder, Right.APPEND)
-    refused = "An entry has no topic." if topic is None else f"{quoted(topic)} does not."
+    refused = "An entry has no topic." if topic is None else f"The topic {quoted(topic)} does not."
     detail, members = f"{error.problem.detail} {refused}", {"role": "append", "topic": topic}
     return TokenRefusedError(Problem(PROBLEMS["forbidden"], detail, members), error.reason)
 

@@ -39,8 +39,8 @@ from replog.node.status import Role
 
 PASS_ON: Final = Parameter(
     "Replog-Pass-On",
-    "`1` lets this node forward the request to the cluster member that must serve it. Any other "
-    "value is ignored.",
+    "The value `1` lets this node forward the request to the cluster member that must serve it. "
+    "Any other value is ignored.",
     {"type": "string"},
     str,
     place="header",

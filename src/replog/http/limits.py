@@ -82,7 +82,8 @@ class Limits:
             )
         if self.followers_max < 1:
             raise ConfigurationError(
-                f"The limit of followers is {self.followers_max}, and must be at least 1."
+                f"The limit of followers (open streams and long polls) is {self.followers_max}, "
+                "and must be at least 1."
             )
         self._check_batches()
 

@@ -256,9 +256,9 @@ _TYPES = (
         "too-many-consumers",
         409,
         "Too many consumers",
-        "There are already 1,000 consumers, or their failed entries use 1 MiB, and none can be "
-        "evicted. A consumer is evicted only if it is not running and its next entry has waited "
-        "for 30 days.",
+        "There are already 1,000 consumers, or their failed entries use 1 MiB, and no consumer "
+        "can be evicted. A consumer is evicted only if it is not running and its next entry has "
+        "waited for 30 days.",
         "Delete the consumers that you no longer need. `replog consumers` lists them.",
         members=("limit",),
     ),
@@ -298,8 +298,9 @@ _TYPES = (
         415,
         "Unsupported content type",
         "The route does not accept this content type, or the body is compressed. A missing "
-        "content type and the default type of `curl -d` are treated as JSON. Those two and "
-        "text/plain are rejected from browser pages, to prevent cross-site request forgery.",
+        "content type and the default type of `curl -d` are treated as JSON. A request from a "
+        "browser page must not use either of those or text/plain, to prevent cross-site request "
+        "forgery.",
         "Send Content-Type: application/json. Use application/x-ndjson for a batch with one entry "
         "per line, or text/plain for a plain-text message.",
     ),
@@ -560,7 +561,10 @@ _MEMBERS: Mapping[str, tuple[object, str]] = MappingProxyType(
         "role": ("string", "The role that the token lacks."),
         "topic": (["string", "null"], "The first topic that the token may not append to."),
         "limit": ("integer", "The limit that was exceeded: a size in bytes, or a count."),
-        "holder": (["string", "null"], "The lease holder, or null if there is none."),
+        "holder": (
+            ["string", "null"],
+            "The name of the process that holds the lease, or null if there is none.",
+        ),
         "heard_s": ("number", "Seconds since the holder last renewed its lease."),
         "master": (
             ["string", "null"],
@@ -571,10 +575,10 @@ _MEMBERS: Mapping[str, tuple[object, str]] = MappingProxyType(
             "integer",
             "The number of the invalid line or array element of the batch, starting at 1.",
         ),
-        "id": ("integer", "The entry that has the key."),
+        "id": ("integer", "The id of the entry that already has the idempotency key."),
         "log": ("string", "The id of this node's log."),
         "first": ("integer", "The id of the first entry on this node."),
-        "last_id": ("integer", "The id of the last entry of the log; 0 is an empty log."),
+        "last_id": ("integer", "The id of the last entry of the log, or 0 if the log is empty."),
         "topics": ("object", "The last id of each topic whose `expect=TOPIC:ID` failed."),
         "committed": ("integer", "The last id that is visible on this node."),
         "lag_ms": (

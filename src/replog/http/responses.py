@@ -37,14 +37,24 @@ class Entry(msgspec.Struct, frozen=True, gc=False, forbid_unknown_fields=True):
         str | UnsetType, says("The entry's topic. Reads include it only with `topic` or `with`.")
     ] = UNSET
     time: Annotated[
-        str | UnsetType, says("With `with=time`, when the entry was stored.", format="date-time")
+        str | UnsetType,
+        says(
+            "The time when the entry was stored. Reads include it only with `with=time`.",
+            format="date-time",
+        ),
     ] = UNSET
     by: Annotated[
-        str | UnsetType, says("With `with=by`, the name of the token that appended the entry.")
+        str | UnsetType,
+        says(
+            "The name of the token that appended the entry. Reads include it only with `with=by`."
+        ),
     ] = UNSET
     salt: Annotated[
         str | UnsetType,
-        says("With `with=leaf`, the salt that keeps the message from being guessed from its hash."),
+        says(
+            "The salt that prevents guessing the message from its hash. Reads include it only "
+            "with `with=leaf`."
+        ),
     ] = UNSET
 
 

@@ -58,7 +58,7 @@ def new_core(settings: Settings, directory: DataDirectory, *, now: Tick) -> Raft
         for flag in directory.left_in_place:
             _log.warning(
                 "--%s was applied at an earlier start and has no effect now: remove it. To apply "
-                "it again, start once without it, and then with it",
+                "it again, start the node once without the flag, and then again with it",
                 flag,
             )
     config = RaftConfig(

@@ -510,4 +510,4 @@ class DiskWorker:
         try:  # This inlines `_call`, because it runs for every batch.
             self._loop.call_soon_threadsafe(self._post, *events)
         except RuntimeError:
-            _log.debug("the event loop was closed before the disk was done")
+            _log.debug("the event loop was closed before the disk thread finished")

@@ -407,7 +407,9 @@ class EffectExecutor:
             if self._disk_log.damage:
                 self._none_read(effect)
             else:
-                link.close(f"no batch was found after {effect.after}: ask again")
+                link.close(
+                    f"no batch was found after {effect.after}: the peer must request it again"
+                )
             return
         head, payload = batches
         message = Batches(effect.epoch, effect.after, head, effect.committed_id, payload)

@@ -277,7 +277,7 @@ class BatchVerifier:
 
     def _walk(self, batches: Batches, log_id: LogId | None) -> BatchWalker:
         if log_id is None:
-            raise BadBatch(0, "this node has no log yet to which it could belong")
+            raise BadBatch(0, "this node has no log yet, so it cannot verify the batch")
         after = batches.after
         if after == GENESIS:
             after = beginning_in(batches.payload).head  # The sender may lack older batches.
@@ -293,5 +293,9 @@ class BatchVerifier:
     def _keep(self, walk: BatchWalker, batches: Batches) -> None:
         run = walk.run().whole()
         if run.stop.head != batches.head:
-            raise BadBatch(0, f"it leads to {run.stop.head}, not to {batches.head}")
+            raise BadBatch(
+                0,
+                f"the received batches end at {run.stop.head}, but the sender declared "
+                f"{batches.head}",
+            )
         self._last = run

@@ -72,7 +72,9 @@ def new_log(
         if renewal.is_at_point and not log.head.last_id:
             raise StorageError(f"{backup} has no entries at or before the restore point")
         if not renewal.is_at_point and renewal.end != end:
-            raise StorageError(f"{backup} has changed meanwhile, or cannot be read: try again")
+            raise StorageError(
+                f"{backup} has changed during the restore, or cannot be read: try again"
+            )
         log.note_durable()
         state = state or NodeState(node_id=new_node_id())
         made = replace(

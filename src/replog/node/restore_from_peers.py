@@ -366,8 +366,9 @@ def _other_logs(met: list[Donor], of_log: list[Donor], log_id: LogId) -> str:
     if not others:
         return ""
     return (
-        f"the members hold different logs: {', '.join(others)}, and not {log_id}; use --force to "
-        f"restore {log_id} without them, or use --from with a node of the other log"
+        f"the members hold different logs: {', '.join(others)}, but the log to restore is "
+        f"{log_id}; use --force to restore {log_id} without them, or use --from with a node of "
+        "the other log"
     )
 
 
@@ -391,10 +392,11 @@ def _hidden_entries_error(met: list[Donor]) -> str:
     last_id = max(donor.hello.lost_id for donor in hidden)
     urls = ", ".join(donor.url for donor in hidden)
     return (
-        f"the log went to entry {last_id}, but the entries after {end} are damaged on {urls}. "
+        f"the log had entries up to {last_id}, but the entries after {end} are damaged on {urls}. "
         f"Start a node that has them, or restore up to {end} with --force and start the master as "
         "usual: it recovers the intact entries once the damage is repaired. The rest is lost "
-        "only if the master stays read-only; --accept-loss then reuses those ids"
+        "only if the master stays read-only; in that case, start it with --accept-loss, which "
+        "reuses the ids of the lost entries"
     )
 
 

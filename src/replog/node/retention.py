@@ -104,7 +104,10 @@ class RetentionTask:
         if not (why or segments) and limits.are_exceeded(
             entries=log.durable.last_id, size=log.size
         ):
-            return f"{ONLY_WHOLE_FILES}, and the first one ends at {SEGMENT_BYTES_MAX >> 20} MiB"
+            return (
+                f"{ONLY_WHOLE_FILES}, and the first segment file is not complete until it reaches "
+                f"{SEGMENT_BYTES_MAX >> 20} MiB"
+            )
         return why
 
     def _difference(self, heard: dict[str, Link]) -> str:

@@ -229,7 +229,7 @@ def test_duplicate_key_or_entry_key_with_a_batch_key_is_refused():
     assert 'is "k", which entry 1 has already' in problem.detail
     beside = refused(b'[{"message":"a"},{"message":"b","key":"k"}]', query=b"key=k").problem
     assert (beside.kind.name, beside.members["line"]) == ("bad-field", 2)
-    assert "one for the whole batch too" in beside.detail
+    assert "the whole batch also has an idempotency key" in beside.detail
 
 
 # --- size in the storage format -------------------------------------------------------------

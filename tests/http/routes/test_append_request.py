@@ -147,7 +147,7 @@ MUST_BE = "must be a whole number from 1 to the number of nodes"
         ("0", b"", f'"w" is 0, and {MUST_BE}, "majority" or "all".'),
         (None, b"w=%222%22", f'w is ""2"", and {MUST_BE}, majority or all: 2 without quotes.'),
         (None, b"w=020", f'w is "020", and {MUST_BE}, majority or all.'),
-        ("2", b"w=3", "The body says w 2, and the query w 3. Give it once."),
+        ("2", b"w=3", "The body says w 2, but the query says w 3. Give it once."),
         ("2", b"writeConcern=2", "is given as w and as writeConcern. Give it once, as w."),
     ],
 )

@@ -183,7 +183,7 @@ BAD_KEYS = [
     (Asked(X, "?key=l", key("k")), "bad-header", 'is "k", and "key" is "l"'),
     (Asked(b'{"message":"x","key":"l"}', headers=key("k")), "bad-header", 'is "k", and "key"'),
     (Asked(b"[%b]" % X, "?key=l", key("k")), "bad-header", 'is "k", and "key"'),
-    (Asked(b'[{"message":"x","key":"l"}]', headers=key("k")), "bad-field", "whole batch too"),
+    (Asked(b'[{"message":"x","key":"l"}]', headers=key("k")), "bad-field", "whole batch also"),
 ]
 
 BAD_EXPECTED = [

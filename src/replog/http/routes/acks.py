@@ -62,9 +62,9 @@ _EXAMPLE = Receipt(
 ACKS = operation(
     "read_acks",
     "Get the acknowledgements of an entry",
-    "With `wait`, responds as soon as `w` nodes have the entry on disk or the time is up, and "
-    "`met` tells which happened. A client that received 202 can use this to wait for its entry "
-    "without appending it again.",
+    "With `wait`, the response is sent as soon as `w` nodes have the entry on disk or the wait "
+    "times out. The `met` field says whether `w` was reached. A client that received 202 can use "
+    "this to wait for its entry without appending it again.",
     takes=PARAMETERS,
     answers=responses(
         answer(

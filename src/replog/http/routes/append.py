@@ -155,7 +155,7 @@ class AppendRoute:
         headers = scope["headers"]
         if self.node.role is not Role.MASTER and not self.forwarder.takes(headers):
             if self.node.log_id is None:
-                text = "This node is empty, and waits for its master. Nothing was stored."
+                text = "This node has no log yet and is waiting for its master. Nothing was stored."
                 raise refusal("not-ready", f"{text} Send it again in a moment.")
             raise ProblemError(_not_the_master(self.node.master_url))
         fields = dict(headers)
@@ -579,7 +579,7 @@ LOG_MASTER = {
 _HEADERS = {
     **LOG_MASTER,
     "Idempotency-Replayed": (
-        "`true` if an earlier append with the same key had already stored this."
+        "`true` if an earlier append with the same key had already stored these entries."
     ),
 }
 
@@ -620,7 +620,7 @@ _BODY: Schema = {
 
 _RESPONSES = responses(
     answer(
-        "Stored on w nodes.",
+        "The append is stored on `w` nodes.",
         either(Appended, AppendedBatch),
         {
             "Log-Acks": (
@@ -672,7 +672,7 @@ APPEND = operation(
     answers={
         **_RESPONSES,
         202: answer(
-            "Stored, not yet on w nodes.",
+            "The append is stored, but is not yet on `w` nodes.",
             either(Pending, PendingBatch),
             _HEADERS,
             {"one message": Pending(_ENTRY, 3, _URLS), "a batch": PendingBatch(4, 5, 2, 3, _URLS)},

@@ -249,8 +249,8 @@ def _parse_batch(
     if isinstance(options.expect, int) and len(set(topics)) > 1:
         raise refusal(
             "bad-parameter",
-            "An expect without a topic name requires all entries of a batch to have one topic, or "
-            "none. For several topics, give expect=TOPIC:ID for each.",
+            "With expect=ID, all entries of a batch must have the same topic, or all must have "
+            "no topic. For several topics, give expect=TOPIC:ID for each.",
             parameter="expect",
         )
     return AppendRequest(
@@ -324,7 +324,9 @@ def _keys(batch: BatchBody, own: list[str | None], of_batch: str | None) -> tupl
             continue
         fault = key_fault(key)
         if fault is None and of_batch is not None:
-            fault = "is given, and one for the whole batch too; give one or the other"
+            fault = (
+                "is given, but the whole batch also has an idempotency key; give one or the other"
+            )
         if fault is None and key in lines:
             fault = f"is {quoted(key)}, which {batch.noun} {lines[key]} has already"
         if fault is not None:

@@ -83,7 +83,7 @@ class _Option(Generic[_Value]):
         if name in fields:
             value = self.of_field(fields[name])
             if in_query is not None and in_query != value:
-                differ = f"{self.shown(value)}, and the query {self.shown(in_query)}"
+                differ = f"{self.shown(value)}, but the query says {self.shown(in_query)}"
                 text = f"The body says {name} {differ}. Give it once."
                 raise refusal("bad-parameter", text, parameter=name)
         in_header = None if self.header is None else self.header.in_headers(headers)
@@ -180,7 +180,7 @@ def agreed_concern(fields: Mapping[str, object], given: Mapping[str, str]) -> Wr
     in_body = _concern_of_field(fields[name], name)
     if in_query is not None and in_query != in_body:
         raise _bad_concern(
-            f"The body says {name} {in_body}, and the query {name} {in_query}. Give it once."
+            f"The body says {name} {in_body}, but the query says {name} {in_query}. Give it once."
         )
     return in_body
 
@@ -336,9 +336,9 @@ def is_of_another_log(condition: bytes, log_id: LogId | None) -> bool:
 
 _EXPECT = whole_number(
     "expect",
-    "Append only if this is the last id of the log, where 0 is an empty log. Otherwise nothing is "
-    "stored and the response is 412. With a topic, the condition is that the topic has no entry "
-    "after this id.",
+    "Append only if the last id of the log equals this value; use 0 for an empty log. Otherwise "
+    "nothing is stored and the response is 412. With a topic, the condition is that the topic "
+    "has no entry after this id.",
 )
 
 EXPECT_HEADER = Parameter(
@@ -419,8 +419,8 @@ _TOPIC_OPTION = _Option(TOPIC, _topic_of_field, shown=quoted)
 
 EXPECT_IN_QUERY = Parameter(
     _EXPECT.name,
-    f"{_EXPECT.meaning} The form `TOPIC:ID` may be repeated: each sets that condition on one "
-    "topic, which the append does not have to write.",
+    f"{_EXPECT.meaning} The form `TOPIC:ID` may be repeated: each value sets that condition on "
+    "one topic, even a topic that this append does not write to.",
     {"type": "array", "items": {"type": "string", "pattern": r"^(.+:)?(0|[1-9][0-9]{0,14})$"}},
     str,
 )

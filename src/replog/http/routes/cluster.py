@@ -53,7 +53,7 @@ _CUT = whole_number(
 )
 _AFTER = whole_number("after", "Return only events with a higher `seq`.", default=0)
 _AFTER_T = whole_number(
-    "after_t", "Return only the per-second statistics after this time.", default=0
+    "after_t", "Return only the per-second statistics after this Unix time, in seconds.", default=0
 )
 _SELF = one_word("self", "Report only on the node that receives the request.", ("1",))
 _PARAMETERS = Parameters(_LAST, _FROM, _CUT, _AFTER, _AFTER_T, _SELF)
@@ -99,7 +99,8 @@ class NodeView(msgspec.Struct, frozen=True, rename={"is_self": "self"}):
         str | None, says("The node_id that this node voted for, or follows, in its epoch.")
     ] = None
     votes: Annotated[
-        int | None, says("The votes received by a candidate or an elected master.")
+        int | None,
+        says("The votes that this node received, if it is a candidate or an elected master."),
     ] = None
     voters: Annotated[
         int | None, says("The number of voters, or null if failover is disabled.")
@@ -107,9 +108,9 @@ class NodeView(msgspec.Struct, frozen=True, rename={"is_self": "self"}):
     first_id: Annotated[int | None, says("The id of the first entry on the node.")] = None
     last_id: Annotated[int | None, says("The last id on the node's disk.")] = None
     committed_id: Annotated[int | None, says("The last id that is visible to readers.")] = None
-    head: Annotated[str | None, says("Hash of its log: equal heads mean byte-identical logs.")] = (
-        None
-    )
+    head: Annotated[
+        str | None, says("The hash of the node's log. Equal hashes mean byte-identical logs.")
+    ] = None
     link: Annotated[
         str | None, says("For a secondary, the state of its replication connection.")
     ] = None

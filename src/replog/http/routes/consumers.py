@@ -95,10 +95,17 @@ class LeaseAsked(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     ]
     if_new: Annotated[
         str | _Id,
-        says("Where a new consumer starts: `start`, `now` or an id. Ignored if it exists."),
+        says(
+            "Where a new consumer starts: `start`, `now` or an id. Ignored if the consumer "
+            "already exists."
+        ),
     ] = "start"
     handled_id: Annotated[
-        _Id | UnsetType, says("Replaces the offset, if you store the offset yourself.")
+        _Id | UnsetType,
+        says(
+            "The id of the last processed entry, which replaces the stored offset. Send it if "
+            "your application keeps track of the offset itself."
+        ),
     ] = UNSET
 
 
@@ -127,7 +134,11 @@ class ConsumerView(msgspec.Struct, frozen=True, kw_only=True):
     lag: Annotated[int, says("The number of entries after the offset.")]
     holder: Annotated[str | None, says("The process that runs the consumer, or null.")]
     heard_s: Annotated[
-        float | None, says("Seconds since the holder was last heard. Only the master knows this.")
+        float | None,
+        says(
+            "Seconds since the process in `holder` last renewed its lease. Only the master knows "
+            "this."
+        ),
     ]
     failed: Annotated[
         dict[str, str],
@@ -432,8 +443,9 @@ def _problem(name: str, denied: Denied, node: Node) -> Problem:
             fields = {"role": Right.CONSUME.value}
         case DeniedReason.HELD:
             detail = (
-                f"{holder} runs {name} and was last heard {heard_s:.1f} s ago. Another process "
-                f"can take over after {LEASE_TIMEOUT * TICK_S:.0f} s of silence."
+                f"The process {holder} runs {name} and last renewed its lease {heard_s:.1f} s "
+                f"ago. Another process can take over after {LEASE_TIMEOUT * TICK_S:.0f} s without "
+                "a renewal."
             )
             fields = {"holder": holder, "heard_s": heard_s}
         case DeniedReason.LEASE_OVER:
@@ -450,6 +462,9 @@ def _problem(name: str, denied: Denied, node: Node) -> Problem:
         case DeniedReason.NOT_FAILED:
             detail = f"That entry is not among the failed entries of {name}."
         case DeniedReason.TOO_MANY:
-            detail = f"The cluster has no capacity for {name} or for more of its failed entries."
+            detail = (
+                f"The cluster has no capacity for the consumer {name} or for more of its failed "
+                "entries."
+            )
             fields = {"limit": CONSUMERS_MAX}
     return Problem(PROBLEMS[denied.reason.value], detail, fields)

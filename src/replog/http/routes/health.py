@@ -152,8 +152,8 @@ class DelayChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True, renam
     for_s: Annotated[
         _Seconds | UnsetType,
         says(
-            "Seconds until the previous delay is restored. Without it, the new delay stays. "
-            "Repeating the request restarts the timer.",
+            "Seconds until the previous delay is restored. If this field is omitted, the new "
+            "delay stays until it is changed. Repeating the request restarts the timer.",
             type=["number", "null"],
         ),
     ] = UNSET

@@ -66,16 +66,23 @@ INLINE_BYTES_MAX: Final = 32 * 1024
 _MEMBER_NAME = r'[^"\\\x00-\x1f]+'
 _SPLIT = Parameter(
     "split",
-    "An object with an array of this name becomes one entry for each element. Its other members "
-    "are dropped.",
+    "The name of a JSON field that holds an array. Each element of that array is stored as one "
+    "entry, and the other fields of the object are dropped.",
     {"type": "string", "pattern": f"^{_MEMBER_NAME}$"},
     lambda text: text if re.fullmatch(_MEMBER_NAME, text) else None,
     "the name of a JSON member, without quotes or backslashes",
 )
 _DEDUPE = one_word("dedupe", "Stores requests with identical bodies only once.", ("body",))
-_TIMEOUT = Parameter("timeout", "Ignored; kube-apiserver adds it.", {"type": "string"}, str)
+_TIMEOUT = Parameter(
+    "timeout",
+    "This parameter is ignored. It is accepted because kube-apiserver adds it.",
+    {"type": "string"},
+    str,
+)
 _TOPIC = replace(
-    TOPIC, meaning=f"The topic of all entries. Append `{OTLP_SUFFIX}` for OTLP.", place="path"
+    TOPIC,
+    meaning=f"The topic of all entries. For OTLP, add `{OTLP_SUFFIX}` to the path after the topic.",
+    place="path",
 )
 _PARAMETERS = Parameters(_TOPIC, _SPLIT, _DEDUPE, _TIMEOUT)
 
@@ -243,7 +250,9 @@ class IngestRoute:
             except ProblemError as error:
                 problem = error.problem
         else:
-            problem = Problem(PROBLEMS["not-ready"], "This node cannot forward to a master.")
+            problem = Problem(
+                PROBLEMS["not-ready"], "This node cannot forward the request to a master."
+            )
         self._appends.outcomes[problem.kind.name] += 1
         return whole_problem(problem)
 
@@ -325,7 +334,11 @@ INGEST = operation(
     },
     answers={
         **responses(
-            answer("All records are committed. OTLP gets its empty response instead.", Ingested),
+            answer(
+                "All records are committed. An OTLP request gets an empty OTLP response instead "
+                "of this body.",
+                Ingested,
+            ),
             *("malformed-json", "malformed-text", "too-large", "unsupported-media-type"),
         ),
         503: problem_response([_as_503(PROBLEMS[name]) for name in _TRANSIENT]),

@@ -128,7 +128,7 @@ def _inflate_deflate(body: bytes, size_max: int) -> bytes:
     stream = zlib.decompressobj(zlib.MAX_WBITS if has_header else -zlib.MAX_WBITS)
     inflated = stream.decompress(body, size_max + 1)
     if body and len(inflated) <= size_max and (not stream.eof or stream.unused_data):
-        raise zlib.error("the stream does not end where the body does")
+        raise zlib.error("the compressed data is truncated or is followed by extra bytes")
     return inflated
 
 

@@ -116,7 +116,9 @@ def _gauges(snapshot: MetricsSnapshot) -> Iterator[Metric]:
 
     health = snapshot.health
     version = GaugeMetricFamily(
-        "replog_build_info", "The version of replog, in the label.", labels=["version"]
+        "replog_build_info",
+        "Always 1. The `version` label gives the version of replog.",
+        labels=["version"],
     )
     version.add_metric([__version__], 1)
     yield version
@@ -172,7 +174,7 @@ def _secondary_metrics(health: Health) -> Iterator[Metric]:
     )
     lag = GaugeMetricFamily(
         "replog_peer_lag_entries",
-        "Entries by which this secondary is behind the master.",
+        "The number of entries that this secondary is behind the master.",
         labels=["peer"],
     )
     for seen in health.secondaries:

@@ -571,4 +571,6 @@ async def _pieces(
             if handed_on[0] or is_last:
                 yield handed_on.pop(), is_last
     if not is_last:
-        raise DamagedLogError(f"expected entries up to {part.last}, but they end at {seen}")
+        raise DamagedLogError(
+            f"expected entries up to id {part.last}, but the data read ends at id {seen}"
+        )

@@ -21,7 +21,7 @@ _HEADERS = {
         "The last id on this node's disk and the hash of the log at that id, as in `1042;9c2a…`. "
         "It may be ahead of the last committed id."
     ),
-    "Log-First": "The first id of the log: `1`.",
+    "Log-First": "The id of the oldest entry that is still stored; `1` unless the log was trimmed.",
     "Log-Next": (
         "The cursor for the next read, such as `1043-1f3a9c2b`. Save it and pass it as `from`. A "
         "different log rejects it."
@@ -42,7 +42,10 @@ _HEADERS = {
         "It identifies the log, the id range, the hash, the format and the content coding."
     ),
 }
-_LINK = {"Link": 'The next page, if `limit` left entries out: `<logs?from=…&limit=…>; rel="next"`.'}
+_LINK = {
+    "Link": "A link to the next page, sent if there are more entries than `limit`: "
+    '`<logs?from=…&limit=…>; rel="next"`.'
+}
 _CODING = {
     "Content-Encoding": ("`gzip` if the client accepts it and the body is large enough to benefit.")
 }

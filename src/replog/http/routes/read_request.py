@@ -142,9 +142,9 @@ def _topic_filter(text: str) -> str | None:
 
 TOPIC = Parameter(
     "topic",
-    "Return only the entries of this topic, or with `order-*` of all topics with that prefix. "
-    "`limit` and `last` count matching entries, and `wait` waits for one. `*` returns all entries. "
-    "Each entry includes its topic.",
+    "Return only the entries of this topic. A pattern such as `order-*` matches all topics with "
+    "that prefix. `limit` and `last` count matching entries, and `wait` waits for one. `*` "
+    "returns all entries. Each entry includes its topic.",
     {"type": "string", "minLength": 1, "maxLength": TOPIC_BYTES_MAX + 1},
     _topic_filter,
     f"the name of a topic (at most {TOPIC_BYTES_MAX} bytes of UTF-8 without control characters), "
@@ -155,7 +155,7 @@ TOPIC = Parameter(
 def _search_parameter(name: str, meaning: str) -> Parameter[str]:
     return Parameter(
         name,
-        f"{meaning} `limit` and `last` count matching entries. Not together with `wait`.",
+        f"{meaning} `limit` and `last` count matching entries. Cannot be combined with `wait`.",
         {"type": "string", "minLength": 1, "maxLength": SEARCH_BYTES_MAX},
         lambda text: text if 0 < len(text.encode()) <= SEARCH_BYTES_MAX else None,
         f"text of 1 to {SEARCH_BYTES_MAX} bytes of UTF-8",
@@ -168,7 +168,7 @@ _CONTAINS = _search_parameter(
 )
 _CASE = one_word(
     "case",
-    "With `ignore`, `contains` ignores upper and lower case.",
+    "Set this to `ignore` to make `contains` case-insensitive.",
     ("match", "ignore"),
     default="match",
 )

@@ -104,7 +104,7 @@ def segments_router(node: Node) -> APIRouter:
         refuse_trimmed(first_id, node.first_id)
         found = [one for one in await _committed(node) if one.first_id == first_id]
         if not found:
-            text = f"No segment with committed entries begins with {first_id}"
+            text = f"No segment with committed entries begins with entry {first_id}"
             raise refusal("not-found", f"{text}. GET {SEGMENTS_PATH} lists the segments.")
         size = found[0].end.offset
         start, stop = range_of(request.headers.get("range", ""), size)
@@ -173,7 +173,8 @@ def range_of(header: str, size: int) -> tuple[int, int]:
         raise ProblemError(
             Problem(
                 PROBLEMS["range-not-satisfiable"],
-                f"So far {size} bytes of this segment are committed.",
+                f"The requested range is not available: only {size} bytes of this segment are "
+                "committed so far.",
                 headers=((b"content-range", b"bytes */%d" % size),),
             )
         )
@@ -210,7 +211,7 @@ _BYTES: Schema = {
     "application/x-ndjson": {
         "schema": {
             "type": "string",
-            "description": "Lines of the storage format.",
+            "description": "The contents of the segment file, in the line-based storage format.",
             "contentMediaType": "application/x-ndjson",
         }
     }

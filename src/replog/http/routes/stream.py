@@ -57,7 +57,7 @@ _LAST_EVENT_ID = replace(
         "overriding `from`. Browsers send this header automatically when they reconnect.",
         place="header",
     ),
-    must_be="the id of the last entry that was received; 0 is none",
+    must_be="the id of the last entry that was received, or 0 if none was received",
 )
 PARAMETERS = Parameters(_FROM, TOPIC, WITH, _LAST_EVENT_ID)
 
@@ -602,7 +602,7 @@ _SUCCESS: Schema = {
         {
             "Log-Committed": "The last visible id when the stream started, such as `1042`.",
             "Vary": "`Accept`.",
-            "X-Accel-Buffering": "`no`, which tells a proxy not to buffer the stream.",
+            "X-Accel-Buffering": "Always `no`, which tells a proxy not to buffer the stream.",
         }
     ),
 }

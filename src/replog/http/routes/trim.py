@@ -72,7 +72,10 @@ def trim_router(node: Node, forwarder: Forwarder) -> APIRouter:
         to = EntryId(read_object(body, TrimTo, _EXAMPLE).to)
         if node.role is not Role.MASTER:
             if node.master_url is None or not can_forward(dict(headers)):
-                raise refusal("not-ready", "This node currently knows no master. Retry later.")
+                raise refusal(
+                    "not-ready",
+                    "This node does not currently know which node is the master. Retry later.",
+                )
             forwarded = await forwarder.to(
                 node.master_url,
                 "POST",
@@ -84,7 +87,10 @@ def trim_router(node: Node, forwarder: Forwarder) -> APIRouter:
             return response_of(forwarded)
         last_id = node.feed.shown_id
         if to > max(1, last_id):
-            text = f"The log ends with entry {last_id}, before {to}, so nothing was deleted."
+            text = (
+                f"The log ends with entry {last_id}, before the requested id {to}, so nothing was "
+                "deleted."
+            )
             raise refusal("unknown-id", text, committed=last_id)
         first_id = node.trim(to)
         for _ in range(round(DONE_WITHIN_S / PAUSE_S)):

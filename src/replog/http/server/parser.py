@@ -151,8 +151,8 @@ def parse_head(data: bytes) -> RequestHead:
 def too_large() -> ProblemError:
     return refusal(
         "headers-too-large",
-        f"There are more than {HEADERS_MAX} headers, or, with the request line, more than "
-        f"{HEAD_BYTES_MAX} bytes; send fewer.",
+        f"The request has more than {HEADERS_MAX} headers, or its request line and headers exceed "
+        f"{HEAD_BYTES_MAX} bytes; send fewer or shorter headers.",
     )
 
 
@@ -293,4 +293,7 @@ class ChunkedDecoder:
         else:
             self._part = _ChunkState.NOTHING
         if self._framing_bytes > HEAD_BYTES_MAX + FRAMING_FACTOR * self._size:
-            raise refusal("bad-request", "The body is nearly all framing; use larger chunks.")
+            raise refusal(
+                "bad-request",
+                "The chunked body is nearly all framing, with very little data; use larger chunks.",
+            )
