@@ -24,11 +24,12 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-from replog.http.local_client import HOST, can_fail_over
+from replog.http.readiness import can_fail_over
 from replog.storage.files import PosixFilesystem
 from replog.storage.node_state import load_node_state
 from replog.tokens import TokensFile
 
+HOST = "127.0.0.1"
 PORTS = range(15_000, 32_000)
 """This range is below the ephemeral ports, so an outgoing connection cannot take a node's port
 while the node restarts."""

@@ -157,7 +157,7 @@ def test_urls_may_be_separated_by_commas_and_a_password_may_contain_one():
         assert client.urls == ("http://a:1", "http://b:2", "https://c")
     assert logins_in(given) == {"http://b:2": "Basic dTpwLHc="}
     for wrong in ("http://a,b", "http://a:1,b:2", ","):
-        with pytest.raises(ValueError, match="URL of a node"):
+        with pytest.raises(ValueError, match="expected a node URL"):
             Client(wrong)
 
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Sequence
 from typing import Final
 
 HOST: Final = "127.0.0.1"
@@ -45,20 +44,3 @@ def request_bytes(method: str, path: str, body: object) -> bytes:
     sent = b"" if body is None else json.dumps(body).encode()
     fields = f"Host: {HOST}\r\nContent-Type: application/json\r\nContent-Length: {len(sent)}\r\n"
     return f"{method} {path} HTTP/1.0\r\n{fields}\r\n".encode() + sent
-
-
-def can_fail_over(healths: Sequence[object]) -> bool:
-    """Return whether every node knows that all nodes are voters, given each one's `GET /health`.
-
-    A new cluster accepts appends before its secondaries have become voters. If the master fails
-    during that time, no other node can be elected.
-    """
-
-    def voters(health: object) -> int:
-        match health:
-            case {"voting": {"voters": int(number)}}:
-                return number
-            case _:
-                return 0
-
-    return all(voters(health) >= len(healths) for health in healths)

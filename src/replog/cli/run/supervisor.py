@@ -45,7 +45,8 @@ from replog.config import ENVIRONMENT_PREFIX
 from replog.core.effects import LogEvent
 from replog.core.errors import DirectoryLockedError
 from replog.core.text import printable
-from replog.http.local_client import HOST, can_fail_over, request
+from replog.http.local_client import HOST, request
+from replog.http.readiness import can_fail_over
 from replog.observability import START_FAILED
 from replog.storage.files import PosixFilesystem
 
