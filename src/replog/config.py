@@ -367,8 +367,8 @@ REQUEST_BYTES_IN_FLIGHT_MAX = Setting(
     parse=bytes_of(MIB, 1024 * MIB),
     expects=f"bytes from {MIB} to {1024 * MIB}, like 64000000, 64MB or 64MiB",
     default=64 * MIB,
-    help="The maximum total size of request bodies being received, and of waiting appends "
-    "per write concern. Further requests get 503.",
+    help="The maximum total size of request bodies being received. The same limit applies to "
+    "the waiting appends of each write concern. Further requests get 503.",
 )
 BATCH_ENTRIES_MAX = Setting(
     name="batch_entries_max",

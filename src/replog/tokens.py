@@ -177,7 +177,8 @@ def rights_in(roles: str) -> Rights:
             raise ValueError(f"the roles are {', '.join(Right)}; separate them with commas only")
         if colon and (name not in _LIMITABLE or not prefix or "*" in prefix):
             raise ValueError(
-                "only read, append and consume take a topic prefix, without *, as in append:order-"
+                "only read, append and consume take a topic prefix; write the prefix without *, "
+                "as in append:order-"
             )
         for right in _IMPLIED.get(Right(name), {Right(name), Right.MONITOR}):
             rights[right] = (*rights.get(right, ()), prefix if right == name else "")

@@ -193,7 +193,10 @@ def test_interrupted_append_reports_what_may_be_stored_and_where_to_look(
     cluster.kill(MASTER)
     assert (four.end(), four.printed()) == (5, "")
     told = four.said()
-    assert "may or may not be stored; the node can tell once it is reachable; check before " in told
+    assert (
+        "may or may not be stored; the outcome is known once the node is back; check before "
+        in told
+    )
     assert "check before you append it again:" in told
     cluster.start(MASTER)
     wait_until(lambda: answers(f"{url}/livez"), "it is back")

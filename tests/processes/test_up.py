@@ -145,7 +145,10 @@ def test_up_prints_its_nodes_ignores_node_settings_and_leaves_no_orphans(
             ["master", f"http://127.0.0.1:{port}", "replog-data/master"],
             ["secondary", f"http://127.0.0.1:{port + 1}", "replog-data/secondary-1"],
             ["secondary", f"http://127.0.0.1:{port + 2}", "replog-data/secondary-2"],
-            ["while the master is down, appends are refused; failover:  " + with_failover],
+            [
+                "while the master is down, appends are refused; to enable failover:  "
+                + with_failover
+            ],
             [f"see it:  http://127.0.0.1:{port}/console"],
         ]
         greeting = re.fullmatch(r"ready in \d+\.\d s · try:  (curl .*)", running.lines[-1])
@@ -214,7 +217,9 @@ def test_lab_starts_without_the_lesson_on_a_log_without_failover(tmp_path: Path)
     with up(tmp_path) as running:
         end(running, signal.SIGTERM)
     with up(tmp_path, "--lab") as running:
-        assert "without the lesson: this log began without failover" in running.complaints()
+        assert (
+            "the lesson is skipped: this log was created without failover" in running.complaints()
+        )
         assert "the lesson:  http" not in running.said()
         assert not answers(f"http://127.0.0.1:{running.port + 90}/")
         end(running, signal.SIGTERM)

@@ -177,7 +177,7 @@ def _find_damage(
     is_unchained = found.tail is not None and not found.tail.follows
     if not (is_short or is_unchained or may_have_counted(tail, after=end)):
         return damage, len(tail)
-    reason = f"the log ends here, and was durable up to id {known}"
+    reason = f"the log ends here, but was durable up to id {known}"
     if found.tail is not None:
         reason = found.tail.reason
     where = (found.next_name, found.next_offset)
@@ -399,11 +399,11 @@ class DirectoryReport:
             lines.append(f"1 to {trimmed - 1} trimmed")
         if self.found.first_id > max(trimmed, 1):
             missing = f"{max(trimmed, 1)} to {self.found.first_id - 1}"
-            lines.append(f"{missing} are missing; the log is valid without them")
+            lines.append(f"entries {missing} are missing; the log is valid without them")
         if not self.found.is_end_known:
             lines.append(
-                "marks was lost or cannot be read: how far the log was durable is not known, and "
-                "its end may be missing"
+                "the file marks was lost or cannot be read: how far the log was durable is not "
+                "known, so entries may be missing from its end"
             )
         if self.found.remainder:
             size = count(self.found.remainder, "byte")

@@ -34,11 +34,11 @@ def verify_signed(paths: Sequence[str], key: str, witnesses: Sequence[str]) -> E
         try:
             lines = _report(path, key, witnesses)
         except verify.MismatchError as error:
-            note(printable(f"replog: does not match the signature: {error}"))
+            note(printable(f"replog: the data does not match the signature: {error}"))
             code = ExitCode.VERIFICATION_FAILED
         except (ValueError, OSError) as error:
             cause = f"{error.filename}: {error.strerror}" if isinstance(error, OSError) else error
-            note(printable(f"replog: could not be checked: {cause}"))
+            note(printable(f"replog: the data could not be checked: {cause}"))
             code = code or ExitCode.ENVIRONMENT
         else:
             print("\n".join(map(printable, lines)))

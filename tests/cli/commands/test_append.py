@@ -104,7 +104,7 @@ def test_broken_connection_reports_an_unknown_outcome(node):
     assert result.exit_code == 5
     assert "was lost" in result.stderr
     assert result.stderr.endswith(
-        "the entry may or may not be stored; the node can tell once it is reachable; check "
+        "the entry may or may not be stored; the outcome is known once the node is back; check "
         "before you append "
         f"it again:\n  replog get --last 10 --url {node.url}\n"
     )

@@ -126,10 +126,13 @@ def test_doctor_reports_consumers_that_need_attention(monkeypatch):
         result = invoke("doctor", "--url", log.url)
     assert result.exit_code == 1
     for said in (
-        "the consumer mailer is making no progress, with 3 entries to go",
+        "the consumer mailer is making no progress, with 3 entries left to process",
         "the consumer archive has marked 1 entry as failed: 2: bad",
-        "the consumer nightly is not running, with 3 entries to go",
-        "the consumer killed is not running since web1:7 stopped responding, with 3 entries to go",
+        "the consumer nightly is not running, with 3 entries left to process",
+        (
+            "the consumer killed is not running since web1:7 stopped responding, "
+            "with 3 entries left to process"
+        ),
         "the consumer late has not processed entries 2 to 3, which have been deleted\n  to skip",
         "to skip them: replog consumers set late --from start",
     ):

@@ -170,7 +170,11 @@ def test_long_logs_are_compared_by_bisection(examined):
     ("members", "words", "code"),
     [
         ({"link": "diverged"}, "its link to the master is diverged\n  keep both", 1),
-        ({"link": "down"}, "it answers here, and its link to the master is down\n  if this", 1),
+        (
+            {"link": "down"},
+            "it responds to this command, but its link to the master is down\n  if this",
+            1,
+        ),
         ({"lag": 3}, "3 entries behind\n  it catches up automatically", 0),
         ({"delay_s": 2.0}, "an injected delay of 2.0 s\n  curl -X PUT", 1),
         ({"unreached": ["http://c"]}, "does not reach http://c\n  make sure", 1),
@@ -449,7 +453,7 @@ def test_doctor_shows_why_a_repair_failed(stack):
     said = ["damage in segment 1.ndjson", "repair failed: no space left on device; trying on"]
     log = ShownLog(ONE, health={"status": "damaged", "damage": [damage], "reasons": said})
     stack.enter_context(log_server(log))
-    assert f"it is not repaired yet\n  {said[1]}\n" in doctor(log).stdout
+    assert f"the damage is not repaired yet\n  {said[1]}\n" in doctor(log).stdout
 
 
 def test_missing_older_entries_are_reported_but_do_not_fail(examined):

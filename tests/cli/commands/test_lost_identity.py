@@ -48,8 +48,8 @@ def test_secondary_is_told_that_it_can_refill_from_the_master(data):
 def test_master_is_told_to_restore_from_its_secondaries(data):
     line = last_line(data, "--role", "master", "--secondary", "http://b:1")
     assert line.endswith(
-        "Move the directory away, restore the log from the secondaries with: "
-        f"replog restore --from http://b:1 {data}  and start this node again. Keep the old "
+        "Move the directory away, restore the log from the secondaries with "
+        f"`replog restore --from http://b:1 {data}`, and start this node again. Keep the old "
         "directory: its segments hold, as text, the only copy of entries that were not yet "
         "replicated"
     )

@@ -180,7 +180,7 @@ def test_restore_names_a_damaged_segment_and_offers_the_intact_prefix(backup, tm
 @pytest.mark.parametrize(
     ("given", "code", "said"),
     [
-        (["--to-id", "21"], 3, "holds entries 1 to 20, and not 21"),
+        (["--to-id", "21"], 3, "holds entries 1 to 20, which do not include entry 21"),
         (["--to-time", "2026-11-26"], 1, "has no entries at or before the restore point"),
         (["--to-time", "yesterday"], 2, "expected a time"),
         (["--to-time", "2026-11-26T10:00:00"], 2, "expected a time"),

@@ -59,7 +59,7 @@ def acks(
             "--wait",
             metavar="SECONDS",
             parser=taking(seconds(0, inf), "seconds like 1.5 or 500ms"),
-            help="The longest time to wait. [no limit]",
+            help="The longest time to wait. Default: no limit.",
         ),
     ] = None,
     url: UrlOption = DEFAULT_URL,

@@ -62,7 +62,7 @@ ExpectOption = Annotated[
         "--expect",
         metavar="ID",
         parser=entry_from(0),
-        help="Append only if this is the last id; 0 means no entries.",
+        help="Append only if this is the last id; use 0 if there must be no entries yet.",
     ),
 ]
 
@@ -169,7 +169,7 @@ def _failed(node: NodeClient, error: replog.ClientError, *, doubt: str) -> Comma
     if isinstance(cause, replog.UnreachableError) and cause.reason is not None:
         text = f"the connection to {cause.url} was lost ({cause.reason}): {doubt}"
         return InDoubtError(
-            f"{text}; the node can tell once it is reachable", ExitCode.NO_NODE_REACHABLE
+            f"{text}; the outcome is known once the node is back", ExitCode.NO_NODE_REACHABLE
         )
     if not isinstance(cause, replog.ClientError):
         return InDoubtError(f"{error.reason}; {doubt}", ExitCode.NO_NODE_REACHABLE)

@@ -74,7 +74,7 @@ def bench(
             metavar="N",
             min=1,
             max=10_000,
-            help="Entries per request. [1; 1000 for read]",
+            help="Entries per request. Default: 1, or 1000 in read mode.",
         ),
     ] = None,
     clients: Annotated[
@@ -86,7 +86,10 @@ def bench(
     concern: Annotated[
         str | None,
         typer.Option(
-            "-w", "--write-concern", metavar="W", help="The write concern of the appends. [all]"
+            "-w",
+            "--write-concern",
+            metavar="W",
+            help="The write concern of the appends. Default: all.",
         ),
     ] = None,
     url: UrlOption = DEFAULT_URL,

@@ -54,7 +54,9 @@ class Action(StrEnum):
 def consumers(
     action: Annotated[
         Action | None,
-        typer.Argument(metavar="set|delete|retry|dismiss", help="Omit it to list the consumers."),
+        typer.Argument(
+            metavar="set|delete|retry|dismiss", help="The action. Omit it to list the consumers."
+        ),
     ] = None,
     name: Annotated[str | None, typer.Argument(metavar="NAME", help="The consumer.")] = None,
     entry_id: Annotated[
@@ -84,9 +86,16 @@ def consumers(
     if action is not None and name is None:
         fail(f"name the consumer: replog consumers {action} NAME", ExitCode.USAGE)
     if (action is Action.SET) is (first is None):
-        fail("set and --from go together: replog consumers set NAME --from ID", ExitCode.USAGE)
+        fail(
+            "set needs --from, and only set accepts it: replog consumers set NAME --from ID",
+            ExitCode.USAGE,
+        )
     if (action in {Action.RETRY, Action.DISMISS}) is (entry_id is None):
-        fail("give an entry id to retry and dismiss only: consumers retry NAME ID", ExitCode.USAGE)
+        fail(
+            "retry and dismiss need an entry id, and only they accept one: "
+            "replog consumers retry NAME ID",
+            ExitCode.USAGE,
+        )
     if name is not None:
         _check_name(name)
     with NodeClient(url) as node:
@@ -188,7 +197,9 @@ def consume(
     name: Annotated[str, typer.Argument(metavar="NAME", help="The consumer.")],
     command: Annotated[
         list[str] | None,
-        typer.Argument(metavar="-- COMMAND …", help="Receives the message on standard input."),
+        typer.Argument(
+            metavar="-- COMMAND …", help="The command to run per entry, with the message on stdin."
+        ),
     ] = None,
     post: Annotated[
         str | None,
@@ -212,7 +223,7 @@ def consume(
             metavar="N",
             min=0,
             help="Attempts per entry before it is marked as failed; 0 retries forever. "
-            f"[{COMMAND_TRIES}, or 0 with --post]",
+            f"Default: {COMMAND_TRIES}, or 0 with --post.",
         ),
     ] = None,
     *,

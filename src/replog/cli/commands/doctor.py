@@ -390,11 +390,10 @@ def _with_the_only_log(members: list[Member]) -> Finding | None:
     voting = last.health.voting
     if voting is not None and len(holding) >= (voting.required or 0):
         return None  # The nodes can elect a master.
-    text = f"it has the log, and {' and '.join(empty)} lost theirs, so no master can be elected"
-    advice = (
-        "restart this node, from which the others will then copy the log, with "
-        "--role master --take-over"
+    text = (
+        f"this node has the log, but {' and '.join(empty)} lost theirs, so no master can be elected"
     )
+    advice = "restart this node with --role master --take-over; the others will then copy its log"
     return Finding(last.url, text, advice)
 
 
@@ -512,7 +511,7 @@ def _findings(member: Member, there: set[str], *, is_master: bool) -> Iterator[F
             is_damage=True,
         )
     if health.damage and len(health.reasons) > len(health.damage):
-        yield Finding(url, "it is not repaired yet", health.reasons[-1])
+        yield Finding(url, "the damage is not repaired yet", health.reasons[-1])
     if health.missing_id:
         yield Finding(
             url,
@@ -528,7 +527,9 @@ def _findings(member: Member, there: set[str], *, is_master: bool) -> Iterator[F
 
         is_well = health.trim_paused.startswith(ONLY_WHOLE_FILES)
         advice = "fix the cause; the node retries every few seconds"
-        advice = "no action needed: they are deleted once their file is full" if is_well else advice
+        advice = (
+            "no action needed: entries are deleted once their file is full" if is_well else advice
+        )
         text = f"retention is paused: {health.trim_paused}"
         yield Finding(url, text, advice, is_passing=is_well)
     if health.status not in _DEPOSED:
@@ -543,7 +544,7 @@ def _seen(seen: replog.SecondaryStatus, *, is_there: bool) -> Iterator[Finding]:
         problem = f": {seen.problem}" if seen.problem else ""
         yield Finding(url, f"its link to the master is {link}{problem}", _ADVICE_OF_LINK[link])
     elif link != "streaming" and is_there:
-        text = f"it answers here, and its link to the master is {seen.link}"
+        text = f"it responds to this command, but its link to the master is {seen.link}"
         advice = "if this persists, check the network between the nodes and the master's log"
         yield Finding(url, text, advice)
     elif link == "streaming" and seen.lag:
@@ -611,7 +612,7 @@ def examine_consumers(member: Member) -> Iterator[Finding]:
         time.sleep(MOVES_WITHIN_S)
     for one in _consumers_at(member).values():
         found = partial(Finding, member.url)
-        name, lacks = f"the consumer {one.name}", f"{count(one.lag, 'entry')} to go"
+        name, lacks = f"the consumer {one.name}", f"{count(one.lag, 'entry')} left to process"
         if one.handled_id + 1 < member.health.first_id:
             ids = f"entries {one.handled_id + 1} to {member.health.first_id - 1}"
             advice = f"to skip them: replog consumers set {one.name} --from start"

@@ -125,7 +125,7 @@ def _copy_until_signal(
             try:
                 await copying
             except asyncio.CancelledError:
-                progress.say(f"ended: the stream {stream} has entry {copier.stored_id}")
+                progress.say(f"stopped: the stream {stream} has entries up to {copier.stored_id}")
 
     asyncio.run(copy())
 
@@ -188,12 +188,16 @@ def serve_metrics(copier: Copier, host: str, port: int) -> None:
         def collect(self) -> Iterator[Metric]:
             stored, last = copier.stored_id, copier.log.last_id
             for name, meaning, value in (
-                ("last_id", "The last entry that the stream has acknowledged.", stored),
-                ("committed_id", "The last entry that the nodes report.", last),
-                ("lag_entries", "How many entries the stream lacks.", max(0, last - stored)),
+                ("last_id", "The id of the last entry that the stream has acknowledged.", stored),
+                ("committed_id", "The highest committed id that the cluster has reported.", last),
+                (
+                    "lag_entries",
+                    "The number of entries not yet copied to the stream.",
+                    max(0, last - stored),
+                ),
                 (
                     "up",
-                    "0 while the nodes or NATS are unreachable, or the stream is full.",
+                    "1 normally; 0 while the nodes or NATS are unreachable, or the stream is full.",
                     not copier.is_stalled,
                 ),
             ):

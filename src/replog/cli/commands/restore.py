@@ -36,7 +36,9 @@ _UNIX_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 def restore(
-    data_dir: Annotated[str, typer.Argument(metavar="DATA_DIR", help="An empty directory.")],
+    data_dir: Annotated[
+        str, typer.Argument(metavar="DATA_DIR", help="The empty directory to restore into.")
+    ],
     source: Annotated[
         str,
         typer.Option(
@@ -182,7 +184,7 @@ def _restore_backup(
     _refuse_damage(found, point)
     assert found.log_id is not None, "a directory with entries has a log id"
     if not found.log_id.startswith(of_log):
-        fail(f"{source} holds another log than {of_log}", ExitCode.NOT_FOUND)
+        fail(f"{source} holds a log whose id does not start with {of_log}", ExitCode.NOT_FOUND)
     line = ProgressLine()
     try:
         made = new_log(
@@ -236,4 +238,4 @@ def _refuse_damage(found: VerifiedDirectory, point: RestorePoint) -> None:
         fail(f"{found.path} holds no entries", ExitCode.ENVIRONMENT)
     if point.last_id is not None and not found.first_id <= point.last_id <= last_id:
         text = f"{found.path} holds entries {found.first_id} to {last_id}"
-        fail(f"{text}, and not {point.last_id}", ExitCode.NOT_FOUND)
+        fail(f"{text}, which do not include entry {point.last_id}", ExitCode.NOT_FOUND)

@@ -271,7 +271,7 @@ def _has_roles(secondaries: int) -> bool:
     """Return whether the lesson supports this many secondaries, and print a note if not."""
     if 2 <= secondaries <= 6:
         return True
-    note("without the lesson: it requires three to seven nodes (--secondaries 2 to 6)")
+    note("the lesson is skipped: it requires three to seven nodes (--secondaries 2 to 6)")
     return False
 
 

@@ -44,7 +44,10 @@ def trim(
     with NodeClient(url) as node:
         held = node.or_beside(lambda: node.ask_object("GET", "/segments"))
         if not str(held.get("log_id")).startswith(of_log):
-            fail(f"{node.url} holds another log than {of_log}", ExitCode.ENVIRONMENT)
+            fail(
+                f"{node.url} holds a log whose id does not start with {of_log}",
+                ExitCode.ENVIRONMENT,
+            )
         rows = held.get("segments")
         segments = [row for row in rows if isinstance(row, dict)] if isinstance(rows, list) else []
         if not segments:

@@ -341,8 +341,8 @@ def _recovery_advice(settings: Settings) -> str:
     if settings.secondaries:
         words = ["replog", "restore", "--from", settings.secondaries[0], settings.data_dir]
         return (
-            "Move the directory away, restore the log from the secondaries with: "
-            f"{shlex.join(words)}  and start this node again. Keep the old directory: its "
+            "Move the directory away, restore the log from the secondaries with "
+            f"`{shlex.join(words)}`, and start this node again. Keep the old directory: its "
             "segments hold, as text, the only copy of entries that were not yet replicated"
         )
     return (

@@ -411,7 +411,7 @@ class Supervisor:
                 return ExitCode.ENVIRONMENT  # A node could not start, and has logged why.
             self._is_ready = True
             if self._pages and not self._has_failover:
-                note("without the lesson: this log began without failover")
+                note("the lesson is skipped: this log was created without failover")
                 for page in self._pages:
                     page.close()
                 self._pages = []
@@ -591,7 +591,10 @@ class Supervisor:
                 return roles
             if time.monotonic() > deadline:
                 if is_waiting:
-                    note("not all nodes are voters yet, so failover may not work: replog members")
+                    note(
+                        "not all nodes are voters yet, so failover may not work; "
+                        "check with `replog members`"
+                    )
                 return roles
             await asyncio.sleep(POLL_INTERVAL_S)
 
@@ -630,7 +633,7 @@ class Supervisor:
         print_table(("ROLE", "URL", "DATA"), rows)
         if not self._has_failover and len(nodes) >= FAILOVER_NODES_MIN:
             again = self._command(failover="on")
-            print(f"while the master is down, appends are refused; failover:  {again}")
+            print(f"while the master is down, appends are refused; to enable failover:  {again}")
         page = f"{url}/console"
         print(f"see it:  {page}")
         for server in self._pages:
