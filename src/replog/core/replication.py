@@ -284,9 +284,9 @@ class Replicator:
         if report.held_id > shared.last_id:
             peer.parted_at = report.parting(shared.last_id)
             detail = (
-                f"{peer.url} diverged: it knows entry {report.committed_id} to be committed, "
-                f"but the logs are equal only up to {shared}; its head is {report.head}, "
-                f"the master's {state.durable}"
+                f"{peer.url} diverged: it reports entry {report.committed_id} as committed, "
+                f"but the logs are equal only up to {shared}; its log ends at {report.head}, "
+                f"and the master's ends at {state.durable}"
             )
             refusal = Refusal(RefusalKind.DIVERGED, detail)
             self.refuse(peer, refusal, out, verdict=LinkState.DIVERGED)

@@ -229,7 +229,8 @@ class Copier:
         edit = f"`nats stream edit {self._name}"
         if config.sealed or config.mirror or config.sources:
             raise RefusedError(
-                f"the stream {self._name} is sealed or has a source: use a new stream"
+                f"the stream {self._name} is sealed, or is configured to copy another stream, "
+                "so nothing can be published to it: use a new stream"
             )
         if config.retention not in {None, RetentionPolicy.LIMITS}:
             raise RefusedError(

@@ -348,7 +348,9 @@ async def _end_below(donor: Donor, id: EntryId) -> Head:
             f"the connection to {donor.url} was lost during the query: {error}"
         ) from error
     if not isinstance(answer, ProbeAnswer):
-        raise RestoreError(f"{donor.url} does not respond like a secondary")
+        raise RestoreError(
+            f"cannot restore from {donor.url}: its response about its log is invalid"
+        )
     return answer.below
 
 

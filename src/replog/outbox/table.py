@@ -108,8 +108,9 @@ class OutboxTable:
             raise
         except DatabaseError as error:
             raise DatabaseError(
-                f"{error}; the relay must select, update and delete rows in {self.name} "
-                "(id, topic, message, batch), and --init creates that table"
+                f"{error}; the relay needs the table {self.name} with the columns id, topic, "
+                "message and batch, and permission to select, update and delete its rows. "
+                "To create the table, use --init"
             ) from error
         self.database.check_column_types(self.name)
 

@@ -422,8 +422,9 @@ def _with_epoch_gap(members: list[Member]) -> Finding | None:
     if best.health.voting is None or len(voters) - len(stuck) >= (best.health.voting.required or 0):
         return None
     text = (
-        f"there is no master, and no vote from {' and '.join(stuck)}: the epoch is "
-        f"{TAKE_OVER_STEP} or more ahead of the log, after a take-over or many failed elections"
+        f"there is no master, and no vote from {' and '.join(stuck)}. A node does not vote while "
+        f"its epoch is {TAKE_OVER_STEP} or more above the epoch of its last entry, which happens "
+        "after a take-over or many failed elections"
     )
     advice = (
         "if this lasts for a minute, stop this node, which has the latest log, and start it once "
