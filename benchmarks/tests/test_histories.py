@@ -38,6 +38,6 @@ def test_every_benchmark_starts_its_nodes_with_measured_nodes():
     makers = {
         path.relative_to(ROOT).as_posix()
         for path in (ROOT / "benchmarks").rglob("*.py")
-        if "ProcessCluster(" in path.read_text()
+        if path.parent.name != "tests" and "ProcessCluster(" in path.read_text()
     }
     assert makers == {"benchmarks/nodes.py"}

@@ -76,7 +76,7 @@ SOMETIMES = (
     "node gave up",
     "adopted by the master",
     "message: Fetch",
-    "message: Cut",
+    "message: Truncate",
     "message: Probe",
     "answer: Stored",
     "answer: Pending",
