@@ -100,8 +100,8 @@ def _bad_concerns():
         Bad(b'{"message":"x","w":1,"writeConcern":2}', 400, "bad-write-concern", "w and as"),
         Bad(b'{"message":"x"}', 400, "bad-write-concern", "as", query="?w=1&write_concern=1"),
         Bad(b'{"message":"x","w":1}', 400, "bad-write-concern", "as", query="?writeConcern=1"),
-        Bad(b'{"message":"x","w":1}', 400, "bad-write-concern", "query w 2", query="?w=2"),
-        Bad(b'{"message":"x","w":3}', 400, "bad-write-concern", "query w all", query="?w=all"),
+        Bad(b'{"message":"x","w":1}', 400, "bad-write-concern", "query says w 2", query="?w=2"),
+        Bad(b'{"message":"x","w":3}', 400, "bad-write-concern", "query says w all", query="?w=all"),
     ]
     return bad
 
