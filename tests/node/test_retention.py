@@ -9,6 +9,7 @@ from replog.core.types import EntryId, ticks
 from replog.node import node as node_module
 from replog.node.directory import open_directory
 from replog.node.restore_from_peers import restore
+from replog.node.retention import RetentionTask
 from tests.support.nodes import until
 
 NAMES = ("master", "s1", "s2")
@@ -161,14 +162,19 @@ async def test_retention_explains_a_limit_smaller_than_the_first_segment(nodes, 
     )
 
 
-async def test_retention_waits_until_all_nodes_have_the_same_limits(nodes, clock):
+async def test_retention_waits_until_all_nodes_have_the_same_limits(nodes, clock, monkeypatch):
     await started(nodes, entries=30)
     await stop_all(nodes)
-    clock.ahead_ns = 86_400 * 10**9
     await nodes.secondary("s1")
     nodes.keep_entries = 10
     master = await started(nodes)
     await until(lambda: "limits" in (master.node.health().trim_paused or ""), "it pauses")
+    # The segments become old enough only now. Before s1's first heartbeat, the master does not
+    # know that its limits differ, and could trim.
+    clock.ahead_ns = 86_400 * 10**9
+    checks, look = [], RetentionTask.look
+    monkeypatch.setattr(RetentionTask, "look", lambda *given: checks.append(look(*given)))
+    await until(lambda: len(checks) >= 3, "the master checks its limits again")
     assert master.node.first_id == 1
     await nodes.stop("s1")
     await nodes.secondary("s1")
