@@ -13,9 +13,9 @@ from pathlib import Path
 from reliability.harness import Harness
 from reliability.journal import ROOT, Journal
 from reliability.progress import Progress
+from reliability.registry import HARNESS_BY_NAME, HARNESSES
 from reliability.report import document, met
-from reliability.run import cases_left, run_case, run_cases
-from reliability.table import HARNESS_BY_NAME, HARNESSES
+from reliability.runner import cases_left, run_case, run_cases
 from tests.support.needs import lacking
 
 DOCUMENT = ROOT / "docs/internals/testing.md"

@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from random import Random
 
-from reliability.program import when_input_ends
+from reliability.subprogram import when_input_ends
 
 READ_WHOLE = b"GET /logs HTTP/1.1\r\nHost: x\r\n\r\n"
 READ_PAGE = b"GET /logs?from=1&limit=240 HTTP/1.1\r\nHost: x\r\n\r\n"

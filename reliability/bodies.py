@@ -31,7 +31,7 @@ class Request:
 
     Attributes:
         stores: The messages that it must store, or empty if it must be refused. With None,
-            `reliability.strict` decides, or the node if that cannot tell either.
+            `reliability.strict_json` decides, or the node if that cannot tell either.
     """
 
     body: bytes

@@ -12,7 +12,7 @@ from random import Random
 
 import httpx2
 
-from reliability.ending import note_disks
+from reliability.convergence import note_disks
 from reliability.recording import Recording
 from tests.support.cluster import MASTER, ProcessCluster, call, wait_live
 from tests.support.waiting import wait_until

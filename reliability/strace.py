@@ -10,7 +10,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-from reliability.calls import Trace, parse_trace
+from reliability.strace_parser import Trace, parse_trace
 from tests.support.waiting import wait_until
 
 ON_DISK = (

@@ -10,7 +10,7 @@ from random import Random
 
 from reliability.bodies import JSON, LINES, Request, all_requests, is_large, mutated, some_requests
 from reliability.harness import Counts, Harness, Violation
-from reliability.strict import NotStrict, messages_in, messages_in_lines, parse
+from reliability.strict_json import NotStrict, messages_in, messages_in_lines, parse
 from tests.http.raw import Answer, Connection
 from tests.support import stories
 from tests.support.cluster import MASTER, ProcessCluster, verify, wait_live

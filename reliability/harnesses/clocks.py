@@ -18,7 +18,7 @@ from pathlib import Path
 from random import Random
 from typing import Self
 
-from reliability.ending import settle_and_judge
+from reliability.convergence import settle_and_judge
 from reliability.harness import Counts, Harness, Violation
 from reliability.recording import Clients, Recording, RecordingClient
 from replog.history.records import Append

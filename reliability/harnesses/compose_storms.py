@@ -11,7 +11,7 @@ from pathlib import Path
 from random import Random
 from tempfile import mkdtemp
 
-from reliability.ending import settle_and_judge, wait_equal
+from reliability.convergence import settle_and_judge, wait_equal
 from reliability.harness import Counts, Harness
 from reliability.recording import Clients, Recording
 from tests.support.cluster import wait_live

@@ -9,9 +9,9 @@ from collections.abc import Sequence
 from pathlib import Path
 from random import Random
 
-from reliability.fuzzing.asked import ASKED
 from reliability.fuzzing.mutation import mutated
-from reliability.fuzzing.stored import STORED
+from reliability.fuzzing.request_targets import ASKED
+from reliability.fuzzing.storage_targets import STORED
 from reliability.fuzzing.target import Target
 from reliability.harness import Counts, Harness, Violation
 

@@ -14,7 +14,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from random import Random
 
-from reliability.ending import look_at_disks, settle_and_judge
+from reliability.convergence import look_at_disks, settle_and_judge
 from reliability.harness import Counts, Harness, Violation
 from reliability.recording import Clients, Recording, RecordingClient
 from tests.support.beating import wait_beats

@@ -15,7 +15,7 @@ from statistics import median
 from typing import Final
 
 from reliability.harness import Counts, Harness, Violation
-from reliability.honest import CLIENTS, NEWCOMERS, Appended
+from reliability.normal_clients import CLIENTS, NEWCOMERS, Appended
 from tests.http.raw import Connection
 from tests.support import stories
 from tests.support.cluster import MASTER, ProcessCluster, call, clean_environment, verify
@@ -138,7 +138,7 @@ def _program(*command: str, is_elsewhere: bool = False) -> Iterator[subprocess.P
 def honest_clients(port: int) -> Iterator[Appended]:
     """Run well-behaved clients against `port`. Their results are available on exit."""
     appended = Appended()
-    with _program("reliability.honest", str(port)) as process:
+    with _program("reliability.normal_clients", str(port)) as process:
         assert process.stdout is not None
         process.stdout.readline()
         yield appended

@@ -9,7 +9,7 @@ import time
 from pathlib import Path
 from random import Random
 
-from reliability.ending import settle_and_judge
+from reliability.convergence import settle_and_judge
 from reliability.harness import Counts, Harness
 from reliability.recording import Clients, Recording
 from reliability.storm import SUSPECTED_S, UNHEALTHY_S, Storm

@@ -16,7 +16,7 @@ from random import Random
 
 import httpx2
 
-from reliability.ending import look_at_disks, settle_and_judge
+from reliability.convergence import look_at_disks, settle_and_judge
 from reliability.harness import Counts, Harness, Violation
 from reliability.recording import Clients, Recording, RecordingClient
 from tests.support.cluster import MASTER, S1, S2, Node, ProcessCluster, call

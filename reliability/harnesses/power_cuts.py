@@ -14,10 +14,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from random import Random
 
+from reliability.convergence import settle_and_judge
 from reliability.disks import held_on_disk
-from reliability.ending import settle_and_judge
 from reliability.harness import Counts, Harness, Violation
-from reliability.judging import assert_holds
+from reliability.history_check import assert_holds
 from reliability.recording import Clients, Recording, RecordingClient
 from tests.support.cluster import MASTER, S1, S2, ProcessCluster, wait_live
 from tests.support.needs import LOOP_MOUNTS

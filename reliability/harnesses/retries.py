@@ -12,10 +12,10 @@ from functools import partial
 from pathlib import Path
 from random import Random
 
-from reliability.ending import settle_and_judge, wait_equal
+from reliability.convergence import settle_and_judge, wait_equal
 from reliability.harness import Counts, Harness, Violation
+from reliability.pending_appends import Sent
 from reliability.recording import Clients, Recording, RecordingClient, brief
-from reliability.sent import Sent
 from reliability.storm import Storm
 from replog.history.records import Append
 from tests.support.cluster import MASTER, ProcessCluster, call, wait_live

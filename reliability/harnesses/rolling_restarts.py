@@ -9,11 +9,11 @@ from functools import partial
 from pathlib import Path
 from random import Random
 
+from reliability.convergence import settle_and_judge
 from reliability.disks import held_on_disk
-from reliability.ending import settle_and_judge
 from reliability.harness import Counts, Harness, Violation
+from reliability.pending_appends import Sent
 from reliability.recording import Clients, Recording, RecordingClient, brief
-from reliability.sent import Sent
 from reliability.storm import Storm
 from replog import Client, ClientError
 from replog.history.records import Append

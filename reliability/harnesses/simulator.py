@@ -14,7 +14,7 @@ from pathlib import Path
 from reliability.harness import Counts, Harness
 from tests.core.test_raft_histories import hold
 from tests.simulator.history import run_mixed
-from tests.simulator.stored import StoredWorld
+from tests.simulator.raft_storage import StoredWorld
 
 SEEDS = 1000
 

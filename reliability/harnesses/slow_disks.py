@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from reliability.ending import settle_and_judge
+from reliability.convergence import settle_and_judge
 from reliability.harness import Counts, Harness, Violation
 from reliability.recording import Clients, Recording, RecordingClient
 from tests.support.cluster import MASTER, S1, Cluster, ProcessCluster, call

@@ -12,11 +12,11 @@ from functools import partial
 from pathlib import Path
 from random import Random
 
-from reliability.ending import settle_and_judge
+from reliability.convergence import settle_and_judge
 from reliability.harness import Counts, Harness
 from reliability.recording import Clients, Life, Recording, RecordingClient
+from reliability.resource_usage import Usage, Watch, assert_flat, thirds
 from reliability.storm import Storm
-from reliability.usage import Usage, Watch, assert_flat, thirds
 from tests.support.cluster import MASTER, ProcessCluster
 from tests.support.needs import PROC
 from tests.support.waiting import wait_until

@@ -9,8 +9,8 @@ import pytest
 
 from reliability.fuzzing import grow
 from reliability.fuzzing.mutation import mutated
-from reliability.fuzzing.resealed import resealed
-from reliability.fuzzing.stored import MUST, SEGMENT, UNUSUAL
+from reliability.fuzzing.rehashing import resealed
+from reliability.fuzzing.storage_targets import MUST, SEGMENT, UNUSUAL
 from reliability.fuzzing.target import Target
 from reliability.harness import Harness, Violation
 from reliability.harnesses import decoders

@@ -7,14 +7,14 @@ from pathlib import Path
 
 import pytest
 
-from reliability.calls import Call, Left, Trace
-from reliability.harnesses.syscalls.full_loop import loop_disk
-from reliability.harnesses.syscalls.last_calls import (
+from reliability.harnesses.syscalls.after_failure import (
     Failure,
     first_failure,
     refused_though_written,
     syncs_after,
 )
+from reliability.harnesses.syscalls.loop_device import loop_disk
+from reliability.strace_parser import Call, Left, Trace
 from tests.support.needed import need
 from tests.support.needs import LOOP_MOUNTS
 

@@ -8,13 +8,13 @@ from pathlib import Path
 
 import pytest
 
-from reliability import run
+from reliability import runner
 from reliability.__main__ import DOCUMENT, parse
 from reliability.harness import Harness, Violation
 from reliability.journal import Journal
+from reliability.registry import HARNESSES
 from reliability.report import BEGIN, END, document
-from reliability.run import cases_left, run_case
-from reliability.table import HARNESSES
+from reliability.runner import cases_left, run_case
 from tests.support.needed import need
 from tests.support.needs import LOOP_MOUNTS, NAMESPACES
 
@@ -40,7 +40,7 @@ FAKE = Harness(
 
 @pytest.fixture
 def journal(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Journal:
-    monkeypatch.setattr(run, "HARNESS_BY_NAME", {FAKE.name: FAKE})
+    monkeypatch.setattr(runner, "HARNESS_BY_NAME", {FAKE.name: FAKE})
     journal = Journal(FAKE, tmp_path / "results")
     for case in cases_left(FAKE, journal):
         journal.add(run_case(FAKE.name, case, tmp_path))
@@ -65,7 +65,9 @@ def test_long_failure_message_keeps_its_start_and_end(
     def broken(_: int, at: Path) -> dict[str, int]:
         raise Violation(f"{at.name}: begin {'x' * 65536} end")
 
-    monkeypatch.setattr(run, "HARNESS_BY_NAME", {FAKE.name: dataclasses.replace(FAKE, run=broken)})
+    monkeypatch.setattr(
+        runner, "HARNESS_BY_NAME", {FAKE.name: dataclasses.replace(FAKE, run=broken)}
+    )
     violation = run_case(FAKE.name, 0, tmp_path).violation
     assert violation is not None
     assert "begin xxx" in violation

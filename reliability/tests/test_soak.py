@@ -9,7 +9,7 @@ import pytest
 
 from reliability.harness import Violation
 from reliability.harnesses.soak import soak
-from reliability.usage import MIB, Usage, Watch, assert_flat, thirds
+from reliability.resource_usage import MIB, Usage, Watch, assert_flat, thirds
 from tests.support.needs import PROC, lacking
 from tests.support.waiting import wait_until
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from reliability.bodies import all_requests
-from reliability.strict import NotStrict, messages_in, messages_in_lines, parse
+from reliability.strict_json import NotStrict, messages_in, messages_in_lines, parse
 
 
 @pytest.mark.parametrize(

@@ -8,9 +8,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from tests.simulator import backups, reigns, uncapped
+from tests.simulator import backups, takeovers, uncapped_faults
 from tests.simulator.clock import seconds
-from tests.simulator.wishes import terms
+from tests.simulator.keyed_appends import terms
 
 if TYPE_CHECKING:
     from tests.simulator.shell import SimNode
@@ -183,7 +183,7 @@ _DO: dict[str, Callable[[World, SimNode], None]] = {
     "lose tail": lambda world, node: world.faults.lose_tail(node),
     "lose beginning": lambda world, node: world.faults.lose_beginning(node),
     "lose tail, one lags": lambda world, node: world.faults.lose_tail_with_a_laggard(),
-    "hand over": lambda world, node: reigns.hand_over(world),
+    "hand over": lambda world, node: takeovers.hand_over(world),
     "fill disk": fill_disk,
     "free disk": free_disk,
     "fail sync": fail_sync,
@@ -200,9 +200,9 @@ _DO: dict[str, Callable[[World, SimNode], None]] = {
     "put a backup back": backups.put_back,
     "restore": backups.restore,
     "hang reads": backups.hang_reads,
-    "rot anywhere": uncapped.rot,
-    "lose any end": uncapped.lose_end,
-    "lie": uncapped.lie,
-    "lose writes": uncapped.lose_writes,
-    "wipe any": uncapped.wipe,
+    "rot anywhere": uncapped_faults.rot,
+    "lose any end": uncapped_faults.lose_end,
+    "lie": uncapped_faults.lie,
+    "lose writes": uncapped_faults.lose_writes,
+    "wipe any": uncapped_faults.wipe,
 }

@@ -10,13 +10,13 @@ from dataclasses import dataclass
 from replog.core.effects import Refused
 from tests.simulator.actions import act
 from tests.simulator.clock import seconds
-from tests.simulator.dice import Dice
 from tests.simulator.invariants import SEGMENTS
 from tests.simulator.profile import draw
-from tests.simulator.promise import Violation, broken
+from tests.simulator.reader_threads import read_lines
 from tests.simulator.requests import Append, Read
-from tests.simulator.serving import read_lines
+from tests.simulator.rng import Dice
 from tests.simulator.shell import SimNode
+from tests.simulator.violation import Violation, broken
 from tests.simulator.world import Trace, World
 
 PEACE = seconds(60.0)

@@ -18,13 +18,13 @@ from operator import attrgetter
 
 from replog.core.effects import AppendOutcome, Pending, RefusalReason, Refused, Stored
 from tests.simulator.disk import SimFilesystem
-from tests.simulator.fresh import FreshJudge
-from tests.simulator.keyed import KeyJudge
-from tests.simulator.promise import broken
+from tests.simulator.freshness import FreshJudge
+from tests.simulator.idempotency import KeyJudge
+from tests.simulator.node_record import NodeRecord
+from tests.simulator.payloads import COMMON, CommonWords
 from tests.simulator.reader import GENESIS_HASH, DurableView, FoundBatch, scan
-from tests.simulator.record import NodeRecord
 from tests.simulator.requests import Append, Receipt
-from tests.simulator.words import COMMON, CommonWords
+from tests.simulator.violation import broken
 
 SEGMENTS = "/data/segments"
 QUARANTINE = "/data/quarantine"

@@ -13,12 +13,12 @@ from collections import defaultdict
 from dataclasses import dataclass, field
 
 from replog.core.effects import AnswerRead, AppendOutcome, Pending, Refused, Stored
-from tests.simulator.fresh import FreshJudge
+from tests.simulator.freshness import FreshJudge
+from tests.simulator.idempotency import KeyJudge
 from tests.simulator.invariants import SEGMENTS, Judge
-from tests.simulator.keyed import KeyJudge
-from tests.simulator.promise import broken
 from tests.simulator.reader import GENESIS_HASH, FoundBatch, last_batch, scan
 from tests.simulator.requests import Append, Read, Receipt
+from tests.simulator.violation import broken
 
 
 class _AnyKeys(KeyJudge):

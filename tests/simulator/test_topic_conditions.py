@@ -9,9 +9,9 @@ from replog.core.effects import Refused, Stored
 from replog.core.topics import TopicEnds
 from tests.simulator import actions
 from tests.simulator.history import run
-from tests.simulator.promise import Violation
-from tests.simulator.wishes import terms
-from tests.simulator.words import new_words
+from tests.simulator.keyed_appends import terms
+from tests.simulator.payloads import new_words
+from tests.simulator.violation import Violation
 
 TOPICS = ("order:1", "order:2", "stock", "price")
 SEEDS = range(8)

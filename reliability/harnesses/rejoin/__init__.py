@@ -8,28 +8,28 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import Final
 
-from reliability.ending import settle_and_judge, wait_equal
+from reliability.convergence import settle_and_judge, wait_equal
 from reliability.harness import Counts, Harness, Violation
-from reliability.harnesses.rejoin import latency, stories
-from reliability.harnesses.rejoin.stage import Stage
-from reliability.harnesses.rejoin.stories import Story
+from reliability.harnesses.rejoin import latency, scenarios
+from reliability.harnesses.rejoin.fixture import Stage
+from reliability.harnesses.rejoin.scenarios import Story
 from reliability.recording import Recording, RecordingClient
 from tests.support.cluster import MASTER, S2, ProcessCluster
 
 STORIES: Final[Mapping[str, Story]] = MappingProxyType(
     {
-        "wiped": stories.wiped,
-        "away for 0": stories.away(0),
-        "away for 1": stories.away(1),
-        "away for 1,000": stories.away(1000),
-        "tail cut": stories.tail_is_cut,
-        "tail adopted": stories.tail_is_adopted,
-        "tail diverged": stories.tail_has_diverged,
-        "stale backup": stories.stale_backup,
-        "hole": stories.hole,
-        "killed": stories.killed_while_catching_up(S2),
-        "master killed": stories.killed_while_catching_up(MASTER),
-        "wiped again": stories.wiped,
+        "wiped": scenarios.wiped,
+        "away for 0": scenarios.away(0),
+        "away for 1": scenarios.away(1),
+        "away for 1,000": scenarios.away(1000),
+        "tail cut": scenarios.tail_is_cut,
+        "tail adopted": scenarios.tail_is_adopted,
+        "tail diverged": scenarios.tail_has_diverged,
+        "stale backup": scenarios.stale_backup,
+        "hole": scenarios.hole,
+        "killed": scenarios.killed_while_catching_up(S2),
+        "master killed": scenarios.killed_while_catching_up(MASTER),
+        "wiped again": scenarios.wiped,
     }
 )
 MILLION: Final = 1_000_000
@@ -45,7 +45,7 @@ def rejoin(case: int, directory: Path) -> Counts:
 
 def rejoin_far_behind(case: int, directory: Path) -> Counts:
     """A secondary misses a million entries; in every other case its disk is wiped as well."""
-    return _play(case, directory, {"away for 1,000,000": stories.far_behind(MILLION)})
+    return _play(case, directory, {"away for 1,000,000": scenarios.far_behind(MILLION)})
 
 
 def _play(
@@ -58,7 +58,7 @@ def _play(
     ):
         stage = Stage(cluster, recording, case)
         if is_grown:
-            stories.grown(stage)
+            scenarios.grown(stage)
         cluster.start_all()
         story(stage)
         stage.close()

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Final
 
 from reliability.harness import Counts, Harness, Violation
-from reliability.harnesses.rejoin.stage import FILLING
+from reliability.harnesses.rejoin.fixture import FILLING
 from tests.support.cluster import MASTER, S1, S2, ProcessCluster, wait_live
 from tests.support.stories import append as append_one
 from tests.support.stories import last_id, wait_equal

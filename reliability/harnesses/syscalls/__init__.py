@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 from reliability.harness import Harness
-from reliability.harnesses.syscalls import answers, boundaries, full_loop, short_writes
-from reliability.harnesses.syscalls.columns import (
+from reliability.harnesses.syscalls import crash_points, loop_device, response_order, short_writes
+from reliability.harnesses.syscalls.call_plan import (
     FAILING,
     KILLING,
     case_of,
     run_failing,
     run_killing,
 )
-from reliability.harnesses.syscalls.stories import STORIES
+from reliability.harnesses.syscalls.programs import STORIES
 from tests.support.needs import LOOP_MOUNTS, ROOT, STRACE
 
 HARNESSES = (
@@ -48,7 +48,7 @@ HARNESSES = (
         "that after the first sync or write that failed it syncs no more, and is gone within 1 s",
         unit="disks",
         cases=100,
-        run=full_loop.run_case,
+        run=loop_device.run_case,
         sample=(),  # reliability/tests/test_planted.py runs one with a bug
         needs=(LOOP_MOUNTS, STRACE),
     ),
@@ -59,8 +59,8 @@ HARNESSES = (
         how="a program that opens, appends, rolls, cuts, stores epochs, adopts or repairs is "
         "killed by strace at each call that it makes, and the order of its calls is checked",
         unit="parts of its calls",
-        cases=len(STORIES) * boundaries.PARTS,
-        run=boundaries.run_part,
+        cases=len(STORIES) * crash_points.PARTS,
+        run=crash_points.run_part,
         sample=(50,),
         needs=(STRACE,),
     ),
@@ -72,7 +72,7 @@ HARNESSES = (
         "leaves before the sync that it rests on has returned",
         unit="runs",
         cases=50,
-        run=answers.run_case,
+        run=response_order.run_case,
         sample=(0,),
         needs=(STRACE,),
     ),

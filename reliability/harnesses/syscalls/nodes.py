@@ -16,12 +16,12 @@ from pathlib import Path
 
 import httpx2
 
-from reliability.ending import settle_and_judge
+from reliability.convergence import settle_and_judge
 from reliability.harness import Counts, Violation
-from reliability.harnesses.syscalls.held import HeldNode, Thread
-from reliability.harnesses.syscalls.scripts import Script
-from reliability.order import broken_orders
+from reliability.harnesses.syscalls.setups import Script
+from reliability.harnesses.syscalls.traced_node import HeldNode, Thread
 from reliability.recording import Recording, RecordingClient
+from reliability.syscall_order import broken_orders
 from tests.support.cluster import MASTER, S1, S2, ProcessCluster, answers, call, wait_live
 from tests.support.waiting import wait_until
 

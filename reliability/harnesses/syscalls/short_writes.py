@@ -10,7 +10,7 @@ import resource
 from collections import Counter
 from pathlib import Path
 
-from reliability.ending import settle_and_judge
+from reliability.convergence import settle_and_judge
 from reliability.harness import Counts, Violation
 from reliability.recording import Recording, RecordingClient
 from tests.support.cluster import MASTER, S1, Node, ProcessCluster

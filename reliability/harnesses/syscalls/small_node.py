@@ -11,7 +11,7 @@ import threading
 from functools import partial
 from pathlib import Path
 
-from reliability.harnesses.syscalls.stories import SMALL_BYTES
+from reliability.harnesses.syscalls.programs import SMALL_BYTES
 from reliability.strace import hold
 from replog.__main__ import main as run_command_line
 from replog.node import node

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-from reliability.harnesses.syscalls.stories import (
+from reliability.harnesses.syscalls.programs import (
     COMMON,
     SIZES,
     end_amid_a_write,

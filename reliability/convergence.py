@@ -11,7 +11,7 @@ import httpx2
 
 from reliability.disks import held_on_disk
 from reliability.harness import Counts, Violation
-from reliability.judging import assert_holds, assert_no_defects
+from reliability.history_check import assert_holds, assert_no_defects
 from reliability.recording import Recording, RecordingClient
 from tests.support.cluster import Cluster, Node, ProcessCluster, call, verify
 from tests.support.waiting import wait_until

@@ -10,7 +10,6 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from reliability.harness import Counts
-from reliability.harnesses.syscalls.held import Thread
 from reliability.harnesses.syscalls.nodes import (
     EIO,
     KILL,
@@ -19,7 +18,8 @@ from reliability.harnesses.syscalls.nodes import (
     place,
     run_column,
 )
-from reliability.harnesses.syscalls.scripts import SCRIPTS
+from reliability.harnesses.syscalls.setups import SCRIPTS
+from reliability.harnesses.syscalls.traced_node import Thread
 
 _MAIN: Mapping[str, Sequence[int]] = {
     "fdatasync": (5, 5, 4, 4, 4, 3, 6, 6),

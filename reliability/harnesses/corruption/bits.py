@@ -13,8 +13,8 @@ from random import Random
 from typing import Final
 
 from reliability.harness import Counts, Harness, Violation
-from reliability.harnesses.rot.serving import expect_damage, expect_whole, repair, serve
-from reliability.harnesses.rot.written import SEGMENT_BYTES, Written, opened, written
+from reliability.harnesses.corruption.read_paths import expect_damage, expect_whole, repair, serve
+from reliability.harnesses.corruption.sample_log import SEGMENT_BYTES, Written, opened, written
 from replog.core.types import EntryId, Head
 from replog.node.status import Role
 from replog.storage.log import Log

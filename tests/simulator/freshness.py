@@ -12,8 +12,8 @@ from dataclasses import dataclass, field
 
 from replog.core.effects import AnswerRead
 from tests.simulator.clock import UNITS_PER_TICK
-from tests.simulator.promise import broken
 from tests.simulator.requests import Read
+from tests.simulator.violation import broken
 
 
 @dataclass(slots=True)

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING
 
 from replog.core.effects import AppendOutcome, Pending, Refused
 from replog.core.write_concern import WriteConcern
+from tests.simulator.payloads import draw_words, new_words
 from tests.simulator.requests import CONCERNS, Append, Wish
-from tests.simulator.words import draw_words, new_words
 
 if TYPE_CHECKING:
     from random import Random

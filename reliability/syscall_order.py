@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from posixpath import basename, dirname
 
-from reliability.calls import Call
+from reliability.strace_parser import Call
 
 _BATCH = re.compile(r'\{"batch":\{"first":(\d+),"last":(\d+)')
 _EPOCH = re.compile(r'"epoch": (\d+)')

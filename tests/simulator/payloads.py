@@ -11,9 +11,9 @@ from collections import Counter, defaultdict
 from dataclasses import dataclass, field
 from random import Random
 
-from tests.simulator.promise import broken
 from tests.simulator.reader import FoundBatch
 from tests.simulator.requests import Append
+from tests.simulator.violation import broken
 
 COMMON = frozenset({b'"tick"', b'"tock"'})
 

@@ -3,6 +3,6 @@
 PURE.
 """
 
-from reliability.harnesses.rot import bits, clusters, files
+from reliability.harnesses.corruption import bits, clusters, files
 
 HARNESSES = (*bits.HARNESSES, *files.HARNESSES, *clusters.HARNESSES)

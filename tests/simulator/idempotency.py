@@ -11,10 +11,10 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 
 from replog.core.effects import Pending, RefusalReason, Refused, Stored
-from tests.simulator.promise import broken
+from tests.simulator.payloads import COMMON
 from tests.simulator.reader import FoundBatch
 from tests.simulator.requests import Append
-from tests.simulator.words import COMMON
+from tests.simulator.violation import broken
 
 LOOKED_UP = frozenset(
     {RefusalReason.PRECONDITION_FAILED, RefusalReason.DISK_FULL, RefusalReason.NO_QUORUM}

@@ -11,7 +11,7 @@ from itertools import pairwise
 from zlib import crc32
 
 from reliability.fuzzing.in_memory import disk_of, file_of
-from reliability.fuzzing.resealed import resealed
+from reliability.fuzzing.rehashing import resealed
 from reliability.fuzzing.target import Target, Wrong
 from replog.core.errors import FormatError, StorageError, WireError
 from replog.core.messages import (

@@ -10,7 +10,7 @@ import re
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 
-from reliability.calls import Call, Trace
+from reliability.strace_parser import Call, Trace
 
 _SYNCS = frozenset({"fsync", "fdatasync", "sync_file_range", "syncfs"})
 _GONE = frozenset({"EIO", "EROFS"})

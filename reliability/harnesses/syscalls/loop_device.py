@@ -19,10 +19,9 @@ from pathlib import Path
 from random import Random
 from typing import Self
 
-from reliability.calls import Trace
-from reliability.ending import settle_and_judge
+from reliability.convergence import settle_and_judge
 from reliability.harness import Counts, Violation
-from reliability.harnesses.syscalls.last_calls import (
+from reliability.harnesses.syscalls.after_failure import (
     first_failure,
     refused_though_written,
     syncs_after,
@@ -30,6 +29,7 @@ from reliability.harnesses.syscalls.last_calls import (
 from reliability.harnesses.syscalls.nodes import assert_left_soon
 from reliability.recording import Clients, Recording, RecordingClient
 from reliability.strace import Strace
+from reliability.strace_parser import Trace
 from replog.history.parser import read_history
 from tests.support.cluster import MASTER, S1, S2, ProcessCluster, wait_live
 from tests.support.patched import patch

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from reliability.harness import Violation
-from reliability.judging import SHOWN, assert_holds, assert_no_defects
+from reliability.history_check import SHOWN, assert_holds, assert_no_defects
 from reliability.recording import Recording, answered
 from replog.history.records import Append
 from tests.history.made import Made

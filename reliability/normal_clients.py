@@ -1,7 +1,7 @@
 """Well-behaved clients that run during an attack, in their own process to isolate timing.
 
-Run it as `python -m reliability.honest PORT`. It appends until its standard input closes. It prints
-one line when it starts, and an `Appended` as JSON when it ends.
+Run it as `python -m reliability.normal_clients PORT`. It appends until its standard input closes.
+It prints one line when it starts, and an `Appended` as JSON when it ends.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ import threading
 import time
 from dataclasses import asdict, dataclass, field
 
-from reliability.program import when_input_ends
+from reliability.subprogram import when_input_ends
 from tests.http.raw import Answer, Connection
 
 CLIENTS = 4

@@ -7,8 +7,8 @@ import time
 from collections.abc import Callable
 
 from reliability.harness import Violation
-from reliability.harnesses.rejoin.stage import FILLING, Stage
-from reliability.harnesses.rot.written import copies
+from reliability.harnesses.corruption.sample_log import copies
+from reliability.harnesses.rejoin.fixture import FILLING, Stage
 from reliability.recording import Clients
 from replog.core.types import EntryId
 from replog.history.records import Append

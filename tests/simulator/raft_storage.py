@@ -29,7 +29,7 @@ from tests.simulator.disk import SimFilesystem
 from tests.simulator.images import Directory
 from tests.simulator.invariants import SEGMENTS
 from tests.simulator.reader import scan
-from tests.simulator.serving import last_of
+from tests.simulator.reader_threads import last_of
 
 DATA = "/data"
 SEGMENT_BYTES = 900

@@ -6,7 +6,7 @@ import pytest
 
 from tests.core.test_raft import lose_ends, reigning, with_an_unsure_end
 from tests.core.test_raft_histories import hold
-from tests.simulator.stored import StoredWorld
+from tests.simulator.raft_storage import StoredWorld
 
 
 @pytest.mark.parametrize("seed", range(12))

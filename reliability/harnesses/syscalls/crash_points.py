@@ -13,10 +13,9 @@ from collections import Counter
 from dataclasses import dataclass
 from pathlib import Path
 
-from reliability.calls import Call
 from reliability.disks import held_on_disk
 from reliability.harness import Counts, Violation
-from reliability.harnesses.syscalls.stories import (
+from reliability.harnesses.syscalls.programs import (
     STORIES,
     Story,
     messages_of,
@@ -25,15 +24,16 @@ from reliability.harnesses.syscalls.stories import (
     say_nothing,
     segments_of,
 )
-from reliability.order import Told, broken_orders
 from reliability.strace import Strace, wait_held
+from reliability.strace_parser import Call
+from reliability.syscall_order import Told, broken_orders
 from tests.support.cluster import clean_environment
 from tests.support.launching import launch
 
 PARTS = 24
 """A case is every 24th boundary of one story: so many can be counted before they are known."""
 
-PROGRAM = "reliability.harnesses.syscalls.stories"
+PROGRAM = "reliability.harnesses.syscalls.programs"
 _SAID = re.compile(r"(entry|another's|epoch|closed) (\d+)")
 
 

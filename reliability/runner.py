@@ -13,7 +13,7 @@ from pathlib import Path
 
 from reliability.harness import Harness
 from reliability.journal import Journal, Result
-from reliability.table import HARNESS_BY_NAME
+from reliability.registry import HARNESS_BY_NAME
 
 TOLD_FIRST = 1500
 TOLD_LAST = 500

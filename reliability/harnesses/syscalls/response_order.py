@@ -11,12 +11,12 @@ import signal
 from collections import Counter
 from pathlib import Path
 
-from reliability.calls import Call
-from reliability.ending import settle_and_judge
+from reliability.convergence import settle_and_judge
 from reliability.harness import Counts, Violation
-from reliability.order import Told, broken_orders
 from reliability.recording import Clients, Recording, RecordingClient
 from reliability.strace import Strace
+from reliability.strace_parser import Call
+from reliability.syscall_order import Told, broken_orders
 from tests.support.cluster import MASTER, S1, S2, ProcessCluster
 from tests.support.waiting import wait_until
 

@@ -10,9 +10,9 @@ from pathlib import Path
 from types import TracebackType
 from typing import Literal, Self
 
-from reliability.calls import Call, Trace, merged
 from reliability.harnesses.syscalls.small_node import HOLDS, thread_file
 from reliability.strace import Strace, wait_held
+from reliability.strace_parser import Call, Trace, merged
 from tests.support.cluster import Node, answers
 from tests.support.waiting import wait_until
 

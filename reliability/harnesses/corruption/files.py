@@ -14,9 +14,16 @@ from random import Random
 from typing import Final
 
 from reliability.harness import Counts, Harness, Violation
-from reliability.harnesses.rot.bits import good_log
-from reliability.harnesses.rot.serving import expect_whole, repair, serve
-from reliability.harnesses.rot.written import LOCK, MARKS, NODE_JSON, Written, opened, written
+from reliability.harnesses.corruption.bits import good_log
+from reliability.harnesses.corruption.read_paths import expect_whole, repair, serve
+from reliability.harnesses.corruption.sample_log import (
+    LOCK,
+    MARKS,
+    NODE_JSON,
+    Written,
+    opened,
+    written,
+)
 from replog.core.errors import StorageError
 from replog.node.status import Role
 from tests.simulator.disk import SimFilesystem
