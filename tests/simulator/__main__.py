@@ -15,12 +15,14 @@ from tests.simulator.world import Trace
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.simulator")
     parser.add_argument("--seed", type=int, default=0, help="the first seed")
-    parser.add_argument("--seeds", type=int, default=1, help="how many seeds from there on")
-    parser.add_argument("--steps", type=int, help="actions of the world before peace")
-    parser.add_argument("--focus", help="an action that is taken more than any other")
-    parser.add_argument("--uncapped", action="store_true", help="faults may take the last copy")
+    parser.add_argument(
+        "--seeds", type=int, default=1, help="the number of consecutive seeds to run"
+    )
+    parser.add_argument("--steps", type=int, help="the number of actions before faults stop")
+    parser.add_argument("--focus", help="an action to perform more often than any other")
+    parser.add_argument("--uncapped", action="store_true", help="let faults destroy the last copy")
     parser.add_argument("--trace", action="store_true", help="print everything that happens")
-    parser.add_argument("--counts", action="store_true", help="print what was reached")
+    parser.add_argument("--counts", action="store_true", help="print how often each event occurred")
     arguments = parser.parse_args()
     counts: collections.Counter[str] = collections.Counter()
     failed = []
@@ -48,7 +50,7 @@ def main() -> int:
     if arguments.counts:
         for what, count in sorted(counts.items()):
             print(f"{count:>8}  {what}")
-    print(f"{arguments.seeds} seeds, {steps} steps, {took:.1f} ms a seed, failed: {failed}")
+    print(f"{arguments.seeds} seeds, {steps} steps, {took:.1f} ms per seed, failed: {failed}")
     return 1 if failed else 0
 
 

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from tests.simulator.shell import SimNode
     from tests.simulator.world import World
 
-QUIET = frozenset({"append", "burst", "read", "ask again", "receipt"})
+QUIET = frozenset({"append", "burst", "read", "retry", "receipt"})
 """Not noted in the trace: what comes of them is."""
 
 
@@ -164,7 +164,7 @@ _DO: dict[str, Callable[[World, SimNode], None]] = {
     "append": append,
     "burst": burst,
     "read": read,
-    "ask again": lambda world, node: world.clients.wishes.ask_again(),
+    "retry": lambda world, node: world.clients.wishes.ask_again(),
     "receipt": receipt,
     "abandon": lambda world, node: world.clients.abandon(),
     "kill": lambda world, node: world.faults.kill(node),
@@ -173,17 +173,19 @@ _DO: dict[str, Callable[[World, SimNode], None]] = {
     "lose power in a sync": lose_power_in_sync,
     "stop": lambda world, node: world.faults.stop(node),
     "restart": restart,
-    "cut": cut,
+    "cut connection": cut,
     "pause": pause,
     "isolate master": isolate,
     "slow network": slow_network,
     "resume": resume,
     "wipe": lambda world, node: world.faults.wipe(node),
-    "rot": lambda world, node: world.faults.rot(node),
+    "corrupt disk": lambda world, node: world.faults.rot(node),
     "lose tail": lambda world, node: world.faults.lose_tail(node),
-    "lose beginning": lambda world, node: world.faults.lose_beginning(node),
-    "lose tail, one lags": lambda world, node: world.faults.lose_tail_with_a_laggard(),
-    "hand over": lambda world, node: takeovers.hand_over(world),
+    "lose oldest segments": lambda world, node: world.faults.lose_beginning(node),
+    "lose tail with a lagging secondary": lambda world, node: (
+        world.faults.lose_tail_with_a_laggard()
+    ),
+    "take over": lambda world, node: takeovers.hand_over(world),
     "fill disk": fill_disk,
     "free disk": free_disk,
     "fail sync": fail_sync,
@@ -192,17 +194,17 @@ _DO: dict[str, Callable[[World, SimNode], None]] = {
     "write back": lambda world, node: node.disk.write_back(),
     "drop clean pages": lambda world, node: node.disk.drop_clean_pages(),
     "corrupt a batch": corrupt,
-    "repeat a message": repeat,
+    "duplicate a message": repeat,
     "jump clock": jump_clock,
     "change delay": lambda world, node: world.faults.change_delay(node),
     "scrub": scrub,
     "back up": backups.back_up,
-    "put a backup back": backups.put_back,
-    "restore": backups.restore,
+    "roll back to a backup": backups.put_back,
+    "restore from a secondary": backups.restore,
     "hang reads": backups.hang_reads,
-    "rot anywhere": uncapped_faults.rot,
-    "lose any end": uncapped_faults.lose_end,
-    "lie": uncapped_faults.lie,
+    "corrupt any file": uncapped_faults.rot,
+    "lose any tail": uncapped_faults.lose_end,
+    "ignore syncs": uncapped_faults.lie,
     "lose writes": uncapped_faults.lose_writes,
     "wipe any": uncapped_faults.wipe,
 }

@@ -44,4 +44,6 @@ class Clock:
         self.now, _, callback = heappop(self._due)
         callback()
         self._done += 1
-        assert self._done < CALLBACKS_MAX, "the history does not end"
+        assert self._done < CALLBACKS_MAX, (
+            "the history exceeded CALLBACKS_MAX and is probably in a loop"
+        )

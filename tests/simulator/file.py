@@ -66,5 +66,7 @@ class SimFile:
     def _check(self, *, writing: bool = False) -> None:
         if not self._is_open:
             raise os_error(errno.EBADF, self._path)
-        assert self._process == self._filesystem.process, f"{self._path}: of a dead process"
+        assert self._process == self._filesystem.process, (
+            f"{self._path} was opened by a process that has ended"
+        )
         assert self._writable or not writing, f"{self._path} is open for reading only"

@@ -68,30 +68,42 @@ class FreshJudge:
         if answer.lag is not None:
             then = self.committed_at(now, ticks_ago=answer.lag)
             if shown < then:
-                broken("P4", f"{read} was told {answer} at {now}; {then} was committed by then")
+                broken(
+                    "P4",
+                    f"{read} received {answer} at {now}, but id {then} was committed before the "
+                    "reported lag",
+                )
         if read.timeout is not None and read.asks_more:
             until = read.asked_at + self._at_most((read.timeout + 2) * UNITS_PER_TICK) + tick_max
             if now > until:
-                broken("P4", f"{read} was told {answer} at {now}: after its timeout")
+                broken("P4", f"{read} received {answer} at {now}: after its timeout")
         if answer.is_met:
             if shown < read.min_id:
-                broken("P4", f"{read} was told {answer} at {now}")
+                broken("P4", f"{read} received {answer} at {now}")
             is_fresh = not read.is_linearizable or shown >= read.committed_id
             if not is_fresh:
-                broken("P4", f"{read} was told {answer} at {now}: older than the question")
+                broken(
+                    "P4",
+                    f"{read} received {answer} at {now}, which lacks entries committed before the "
+                    "request",
+                )
             if read.max_lag is not None:
                 then = self.committed_at(now, ticks_ago=read.max_lag)
                 if shown < then:
                     broken(
-                        "P4", f"{read} was told {answer} at {now}; {then} was committed so long ago"
+                        "P4",
+                        f"{read} received {answer} at {now}, but id {then} was committed more "
+                        "than max_lag ago",
                     )
             return
         if not read.asks_more:
-            broken("P4", f"{read} was told {answer} at {now}: a plain read is never refused")
+            broken(
+                "P4", f"{read} received {answer} at {now}, but a plain read must never be refused"
+            )
         if not read.is_linearizable and read.max_lag is None:
             waited = now - read.asked_at
             is_late = (
                 read.timeout is not None and self._at_most(waited) >= read.timeout * UNITS_PER_TICK
             )
             if not is_late and not is_ending:
-                broken("P4", f"{read} was told {answer} at {now}: before its timeout")
+                broken("P4", f"{read} received {answer} at {now}: before its timeout")

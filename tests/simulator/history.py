@@ -55,7 +55,7 @@ def run(
         given += "" if focus is None else f' --focus "{focus}"'
         given += "" if is_capped else " --uncapped"
         error.add_note(
-            f"repeat it with: .venv/bin/python -m tests.simulator --seed {seed}{given} --trace"
+            f"reproduce with: .venv/bin/python -m tests.simulator --seed {seed}{given} --trace"
         )
         raise
     return Outcome(
@@ -107,10 +107,10 @@ def _reckon(world: World) -> None:
         if append is None or append.request not in world.clients.waiting:
             world.run_until(world.clock.now + RETRY)
             append = world.clients.append(concern="all")
-        _go_on(world, deadline, f"{append} is not answered")
+        _go_on(world, deadline, f"{append} has no response")
     _ask_again(world)
     while not _is_equal(world) or world.clients.waiting_now():
-        _go_on(world, deadline, "the nodes are not equal, or somebody waits")
+        _go_on(world, deadline, "the logs differ or a request is still waiting")
     _read_fresh(world, deadline)
     _check_end(world)
 
@@ -133,7 +133,7 @@ def _read_fresh(world: World, deadline: int) -> None:
             world.run_until(world.clock.now + RETRY)
         for name in is_late:
             reads[name] = world.clients.read(world.node(name), is_linearizable=True, timeout=300)
-        _go_on(world, deadline, f"not all of {reads} are met")
+        _go_on(world, deadline, f"not all of {reads} succeeded")
 
 
 def _is_met(read: Read) -> bool:
@@ -151,7 +151,7 @@ def _go_on(world: World, deadline: int, complaint: str) -> None:
     if world.clock.now >= deadline:
         states = "; ".join(_state(world, node) for node in world.nodes)
         states += f"; waiting: {world.clients.waiting_now()}"
-        raise Violation(f"P9: after {PEACE / 10_000} s of peace {complaint}: {states}")
+        raise Violation(f"P9: {PEACE / 10_000} s after the last fault, {complaint}: {states}")
     world.clock.run_next()
 
 
@@ -159,7 +159,7 @@ def _state(world: World, node: SimNode) -> str:
     if node.directory is None:
         return f"{node.name} is down"
     log, shown = node.directory.log, world.judge.nodes[node.name].shown
-    return f"{node.name} holds {log.durable}, shows {shown}, damage {log.damage}"
+    return f"{node.name} holds {log.durable}, visible id {shown}, damage {log.damage}"
 
 
 def _is_equal(world: World) -> bool:
@@ -186,15 +186,15 @@ def _check_end(world: World) -> None:
     for node in world.nodes:
         judge.check_disk(node.name)
         if judge.nodes[node.name].is_rotten:
-            broken("P9", f"{node.name} is not whole again")
+            broken("P9", f"{node.name} has not repaired its log")
         if not judge.is_text(read_lines(node, judge.committed_id), judge.committed_id):
-            broken("P5", f"{node.name} differs")
+            broken("P5", f"the log of {node.name} differs from the committed log")
         files = node.disk.durable_files(SEGMENTS)
         contents.add(tuple((name, bytes(inode.durable)) for name, inode in files))
     if len(contents) != 1:
-        broken("P7", "equal heads, other files")
+        broken("P7", "the nodes have equal heads but different files")
     for append in world.clients.stored:
         assert append.first_id is not None
         found = tuple(judge.messages[append.first_id - 1 : append.last_id])
         if found != append.messages:
-            broken("P2", f"{append} was stored, the log has {found}")
+            broken("P2", f"{append} was acknowledged, but the log has {found}")

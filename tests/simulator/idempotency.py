@@ -75,14 +75,14 @@ class KeyJudge:
             self.made_at[entry_id] = now
             wanted, found = self.key_of.get(message), stored.get(entry_id)
             if message not in COMMON and wanted != found:
-                broken("P6", f"entry {entry_id} has key {found}, wanted was {wanted}")
+                broken("P6", f"entry {entry_id} has key {found} instead of {wanted}")
         for key, ids in in_batch.items():
             if len(ids) != 1 and (len(ids) != 2 or not self._is_run(key, ids[0], ids[1])):
-                broken("P6", f"key {key} stands at {ids} in one batch")
+                broken("P6", f"key {key} occurs at ids {ids} in one batch")
             before = self.ids_of.setdefault(key, [])
             if before and ids[0] - before[-1] <= self.window:
                 broken(
-                    "P6", f"key {key} stands at {before} and at {ids}; the window is {self.window}"
+                    "P6", f"key {key} occurs at ids {before} and {ids}; the window is {self.window}"
                 )
             before += ids
             self.key_at.update((entry_id, key) for entry_id in ids)
@@ -143,38 +143,41 @@ class KeyJudge:
         first_id, last_id = outcome.first_id, outcome.last_id
         append.first_id = first_id
         if append.last_id != last_id:
-            broken("P6", f"{append} was told {outcome}")
+            broken("P6", f"{append} received {outcome}")
         if last_id > len(self.messages):
             is_unknown = isinstance(outcome, Pending)  # the disk failed in between
             if not is_unknown:
-                broken("P6", f"{append} was told {outcome}, which is not committed")
+                broken("P6", f"{append} received {outcome}, which is not committed")
             return
         if not self.holds(append, first_id):
-            broken("P6", f"{append} was told {outcome}, is not there")
+            broken("P6", f"{append} received {outcome}, but the log does not have it at those ids")
         if outcome.is_replayed:
             others = self.attempts[append.messages[0]]
             if len(others) <= 1:
-                broken("P6", f"{append} was told {outcome} at its first try")
+                broken("P6", f"{append} received {outcome}, a replay, on its first attempt")
             return
         other = self._claims.setdefault(first_id, append.request)
         if other != append.request:
             broken("P6", f"{append} and {other} both stored {first_id}")
         if self.made_at[first_id] < append.asked_at:
-            broken("P6", f"{append} was told {outcome}, which stood there before it asked")
+            broken(
+                "P6",
+                f"{append} received {outcome}, but that entry was committed before the request",
+            )
 
     def refused(self, append: Append, outcome: Refused) -> None:
         """Check that the contents of the log justify the refusal of a keyed append."""
         if outcome.reason is RefusalReason.KEY_REUSED:
             key = self.key_at.get(outcome.id or 0)
             if key not in append.keys:
-                broken("P6", f"{append} was told {outcome}: it has key {key}")
+                broken("P6", f"{append} received {outcome}, but that entry has key {key}")
             is_same = self._stands_last(append)
             if is_same:
-                broken("P6", f"{append} was told {outcome}, and is what stands there")
+                broken("P6", f"{append} received {outcome}, but it equals the stored append")
         elif outcome.reason in LOOKED_UP:
             ids = list(self.ids_in_window(append))
             if ids:
-                broken("P6", f"{append} was told {outcome}, its keys stand at {ids}")
+                broken("P6", f"{append} received {outcome}, but its keys are stored at ids {ids}")
 
     def _stands_last(self, append: Append) -> bool:
         """Whether the append's keys refer to exactly this append within the window."""
@@ -202,17 +205,18 @@ class KeyJudge:
             if is_refused and outcome.reason is RefusalReason.PRECONDITION_FAILED:
                 unmet = self._unmet(append, ends_at)
                 if not unmet or outcome.topics != unmet:
-                    broken("P6", f"{append} was told {outcome}, but the unmet topics are {unmet}")
+                    broken("P6", f"{append} received {outcome}, but the unmet topics are {unmet}")
         elif is_refused:
             if outcome.reason is RefusalReason.PRECONDITION_FAILED:
                 if expect is None:
-                    broken("P6", f"{append} was told {outcome}")
+                    broken("P6", f"{append} received {outcome}")
                 if outcome.last_id == expect:
-                    broken("P6", f"{append} was told {outcome}")
+                    broken("P6", f"{append} received {outcome}")
                 if outcome.last_id != ends_at:
                     broken(
                         "P6",
-                        f"{append} was told {outcome}, the master's log ends durably at {ends_at}",
+                        f"{append} received {outcome}, but the master's durable log ends at "
+                        f"{ends_at}",
                     )
         elif expect is not None and not outcome.is_replayed and outcome.first_id != expect + 1:
-            broken("P6", f"{append} was told {outcome}")
+            broken("P6", f"{append} received {outcome}")

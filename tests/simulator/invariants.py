@@ -80,10 +80,10 @@ class Judge:
         """A master wrote a batch of its own."""
         other = self.epoch_owner.setdefault(epoch, owner)
         if other != owner:
-            broken("R8", f"epoch {epoch} belongs to {other}, {owner} makes batches")
+            broken("R8", f"epoch {epoch} belongs to {other}, but {owner} wrote a batch in it")
         found = scan(payload, prev=prev, last_id=after)
         if len(found) != 1:
-            broken("P1", f"an append wrote {len(found)} good batches")
+            broken("P1", f"an append wrote {len(found)} valid batches instead of one")
         self._register(found[0])
 
     def _register(self, batch: FoundBatch) -> None:
@@ -97,7 +97,7 @@ class Judge:
         for number, message in enumerate(batch.messages, batch.first_id):
             other = self.made_at.setdefault((batch.epoch, number), batch.hash)
             if other != batch.hash:
-                broken("section 3", f"epoch {batch.epoch} made two batches for id {number}")
+                broken("P1", f"epoch {batch.epoch} has two batches for id {number}")
             homes = self.message_in.setdefault(message, [])
             homes.append(batch)
             if message in COMMON:
@@ -108,7 +108,7 @@ class Judge:
                 broken("P1", f"{message!r} is in two batches")
             is_wanted = self.keys.may_be_stored(message)
             if not is_wanted:
-                broken("P3", f"{message!r} was refused, and is stored")
+                broken("P3", f"{message!r} was refused but is stored")
         self.words.written(batch)
 
     def check_disk(self, name: str) -> None:
@@ -139,7 +139,7 @@ class Judge:
         kept = [bytes(file.durable) for _, file in record.disk.durable_files(QUARANTINE)]
         for each in gone if not record.is_rotten else ():
             if not any(each.hex().encode() in file for file in kept):
-                broken("R14", f"{name} cut {self.batches[each]} without a copy")
+                broken("R14", f"{name} truncated {self.batches[each]} without quarantining it")
 
     def _is_kept(self, record: NodeRecord) -> bool:
         return record.view.ends.get(record.kept, GENESIS_HASH) == self.truth_ends[record.kept]
@@ -149,7 +149,7 @@ class Judge:
             broken(
                 "P2",
                 f"{record.name} held the committed entries up to {record.kept} durably, "
-                f"its disk now proves {record.view.last_id}",
+                f"but its valid log now ends at {record.view.last_id}",
             )
 
     def chain(self, head: bytes, down_to: int) -> list[FoundBatch]:
@@ -158,7 +158,7 @@ class Judge:
         while head != GENESIS_HASH:
             batch = self.batches.get(head)
             if batch is None:
-                broken("P7", f"a head {head.hex()[:12]} that nobody ever made")
+                broken("P7", f"no master wrote a batch with hash {head.hex()[:12]}")
             assert batch is not None
             if batch.last_id <= down_to:
                 break
@@ -173,7 +173,7 @@ class Judge:
         while head != GENESIS_HASH:
             batch = self.batches.get(head)
             if batch is None:
-                broken("P7", f"a head {head.hex()[:12]} that nobody ever made")
+                broken("P7", f"no master wrote a batch with hash {head.hex()[:12]}")
             if self.truth_ends.get(batch.last_id) == head:
                 break
             found.append(batch)
@@ -197,18 +197,18 @@ class Judge:
         durable_id = own[-1].last_id if own else met_id
         at = bisect_right(self.truth, durable_id, key=_last_id)
         if met_id != (self.truth[at - 1].last_id if at else 0):
-            broken("P3", f"{name} shows another entry above {met_id} than was shown before")
+            broken("P3", f"{name} replaced a visible entry after id {met_id}")
         for batch in own:
             if batch.first_id != self.committed_id + 1:
-                broken("P1", f"{batch} comes after {self.committed_id}")
+                broken("P1", f"{batch} does not directly follow id {self.committed_id}")
             self._commit(batch, now)
         if shown_id > durable_id or shown_id not in self.truth_ends:
-            broken("P5", f"{name} shows half a batch")
+            broken("P5", f"{name} made part of a batch visible")
         self.check_disk(name)
         if not record.is_rotten and record.view.last_id < durable_id:
             broken(
                 "P2",
-                f"{name} takes {durable_id} for committed, its disk holds {record.view.last_id}",
+                f"{name} committed id {durable_id}, but its disk ends at {record.view.last_id}",
             )
         self._shows(record, shown_id)
 
@@ -225,10 +225,13 @@ class Judge:
     def secondary_shows(self, name: str, committed_id: int, head: bytes) -> None:
         record = self.nodes[name]
         if committed_id > self.committed_id:
-            broken("P3", f"{name} shows {committed_id}, only {self.committed_id} is committed")
+            broken(
+                "P3",
+                f"{name} made id {committed_id} visible, but only {self.committed_id} is committed",
+            )
         if record.is_rotten:  # it shows what is below the damage, as far as it knows of it
             if committed_id not in self.truth_ends:
-                broken("P5", f"{name} shows half a batch")
+                broken("P5", f"{name} made part of a batch visible")
             record.shown = committed_id
             return
         head = self.entries_end.get(head, head)
@@ -236,14 +239,20 @@ class Judge:
         below = above[0].prev if above else head
         batch = self.batches.get(below)
         if (batch.last_id if batch else 0) != committed_id:
-            broken("P5", f"{name} shows {committed_id}, its log has no batch that ends there")
+            broken("P5", f"{name} made ids up to {committed_id} visible, but no batch ends there")
         if below != self.truth_ends.get(committed_id):
-            broken("P3", f"{name} shows other entries up to {committed_id} than were committed")
+            broken(
+                "P3",
+                f"{name} made entries up to {committed_id} visible that differ from the committed "
+                "ones",
+            )
         self._shows(record, committed_id)
 
     def _shows(self, record: NodeRecord, committed_id: int) -> None:
         if not record.is_rotten and committed_id < record.shown:
-            broken("P3", f"{record.name} showed {record.shown} and shows {committed_id} now")
+            broken(
+                "P3", f"the visible id of {record.name} fell from {record.shown} to {committed_id}"
+            )
         record.shown = committed_id
 
     def read_answered(
@@ -253,17 +262,21 @@ class Judge:
         record = self.nodes[name]
         if committed_id > record.shown:
             broken(
-                "P3", f"{name} answers a read up to {committed_id}, but showed {record.shown} only"
+                "P3",
+                f"{name} served a read up to {committed_id}, but its visible id is {record.shown}",
             )
         if not record.is_rotten and has_master and committed_id < floor:
-            broken("P4", f"{name} was counted for an answer up to {floor} and shows {committed_id}")
+            broken(
+                "P4", f"{name} acknowledged id {floor}, but served a read only up to {committed_id}"
+            )
         if committed_id < record.shown_before:
             broken(
                 "P3",
-                f"{name} showed {record.shown_before} before it was killed, {committed_id} now",
+                f"the visible id of {name} fell from {record.shown_before} to {committed_id} "
+                "after a kill",
             )
         if lines is not None and not self.is_text(lines, committed_id):
-            broken("P5", f"a read of {name} up to {committed_id} differs")
+            broken("P5", f"a read of {name} up to {committed_id} differs from the committed log")
 
     def asked(self, append: Append) -> None:
         """Record an append request, which may be a retry."""
@@ -281,39 +294,41 @@ class Judge:
         link was gone. Their acknowledgements were true when they were sent.
         """
         if append.outcome is not None:
-            broken("P3", f"request {append.request} is answered twice")
+            broken("P3", f"request {append.request} received two responses")
         append.outcome = outcome
         if isinstance(outcome, Refused):
             self._check_refused(append, outcome)
             return
         if append.required is None:
-            broken("P3", f"{append.concern} of {nodes} was taken")
+            broken(
+                "P3", f"the invalid write concern {append.concern} was accepted by {nodes} nodes"
+            )
         assert append.required is not None
         if append.keys:
             self.keys.answered(append, outcome)
         if (outcome.first_id, outcome.last_id) != (append.first_id, append.last_id):
-            broken("P1", f"{append} was told ids {outcome.first_id}..{outcome.last_id}")
+            broken("P1", f"{append} received ids {outcome.first_id}..{outcome.last_id}")
         if isinstance(outcome, Stored):
             self._check_copies(append, outcome, self.holders(append) | excused)
 
     def _check_copies(self, asked: Append | Receipt, outcome: Stored, holders: set[str]) -> None:
         is_enough = asked.required is not None and outcome.acks >= asked.required
         if not is_enough:
-            broken("P2", f"{asked} was told {outcome}")
+            broken("P2", f"{asked} received {outcome}")
         if len(holders) < outcome.acks:
-            broken("P2", f"{asked} was told {outcome}, but only {sorted(holders)} hold it durably")
+            broken("P2", f"{asked} received {outcome}, but only {sorted(holders)} hold it durably")
 
     def _check_refused(self, append: Append, outcome: Refused) -> None:
         self.words.refused(append)
         for message in (each for each in append.messages if each not in COMMON):
             is_refused = message not in self.message_in or self.keys.may_be_stored(message)
             if not is_refused:
-                broken("P3", f"{message!r} is stored and was refused")
+                broken("P3", f"{message!r} was refused but is stored")
         if append.keys:
             self.keys.refused(append, outcome)
         is_bad = outcome.reason is RefusalReason.BAD_WRITE_CONCERN
         if is_bad and append.required is not None:
-            broken("R10", f"{append.concern} was refused")
+            broken("R10", f"the valid write concern {append.concern} was refused")
 
     def receipt_answered(
         self, receipt: Receipt, outcome: AppendOutcome, *, master: str, excused: set[str]
@@ -328,7 +343,10 @@ class Judge:
                 outcome.reason is RefusalReason.BAD_WRITE_CONCERN and is_bad
             )
             if not is_right:
-                broken("P2", f"{receipt} was told {outcome}; kept is {record.kept}")
+                broken(
+                    "P2",
+                    f"{receipt} received {outcome}, but the master holds ids up to {record.kept}",
+                )
             return
         if (outcome.first_id, outcome.last_id) != (receipt.id, receipt.id):
             broken("P2", f"{receipt}: {outcome}")
@@ -369,10 +387,10 @@ class Judge:
 
     def ids_given(self, append: Append, first_id: int) -> None:
         if append.first_id not in (None, first_id):
-            broken("P1", f"{append} gets id {first_id}")
+            broken("P1", f"{append} was assigned id {first_id}")
         is_behind = append.expect in (None, first_id - 1)
         if not is_behind:
-            broken("P6", f"{append} gets id {first_id}")
+            broken("P6", f"{append} was assigned id {first_id}")
         append.first_id = first_id
 
     def counts(self, name: str, last_id: int) -> None:
@@ -391,7 +409,10 @@ class Judge:
         content = (last[0], bytes(last[1].cached) if last[1] is not None else b"")
         other = self.equal_heads.setdefault(head, content)
         if other != content:
-            broken("P7", f"{name}: equal heads, other bytes in {last[0]}")
+            broken(
+                "P7",
+                f"{name} has the same head as an earlier log, but different bytes in {last[0]}",
+            )
 
     # --- faults -------------------------------------------------------------------------
 

@@ -123,7 +123,7 @@ class Wishes:
             return
         last = wish.attempts[-1]
         if not last.is_heard:
-            kind = "without an answer"
+            kind = "without a response"
         elif last.outcome is None:
             kind = "in flight"
         else:

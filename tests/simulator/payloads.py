@@ -70,10 +70,15 @@ class CommonWords:
             if key is None:
                 self.made[message] += 1
             elif key not in self.keys_of[message]:
-                broken("P6", f"entry {entry_id} has key {key}, which nobody gave to {message!r}")
+                broken(
+                    "P6", f"entry {entry_id} has key {key}, which no client sent with {message!r}"
+                )
         self._check()
 
     def _check(self) -> None:
         for message, count in self.made.items():
             if count > self.asked[message]:
-                broken("P1", f"{message!r} was asked for {self.asked[message]} times, and {count}")
+                broken(
+                    "P1",
+                    f"{message!r} was sent {self.asked[message]} times but written {count} times",
+                )

@@ -236,12 +236,12 @@ class StoredNode(Node):
             case effects.SendBatches(link, after, through, _, epoch, committed):
                 run = log.read_batches(after, through=through, size_max=WINDOW)
                 if run is None:
-                    assert log.damage, f"no batch follows on {after}"
+                    assert log.damage, f"no batch follows {after}"
                     return [events.BatchesSent(link, after, 0, committed, after)]
                 head, payload = run
                 told = events.BatchesSent(link, head, len(payload), committed, after)
                 return [effects.Send(link, Batches(epoch, after, head, committed, payload)), told]
-        raise AssertionError(f"nobody reads for {effect}")
+        raise AssertionError(f"{effect} is not a read effect")
 
     def _fetch(self, effect: effects.AnswerFetch) -> list[effects.Send | events.Event]:
         log, link = self.directory.log, effect.link

@@ -199,7 +199,7 @@ class SimReader:
         except DamagedLogError:
             run = None
         if run is None:  # damaged, as this process has found meanwhile (R13)
-            assert self._log.damage, f"no batch follows on {effect.after}"
+            assert self._log.damage, f"no batch follows {effect.after}"
             self.tell_damage()
             sent = BatchesSent(effect.link, effect.after, 0, effect.committed_id, effect.after)
             self._node.deliver(sent)

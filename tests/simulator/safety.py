@@ -56,7 +56,7 @@ class SafetyJudge(Judge):
     ) -> None:
         found = scan(payload, prev=prev, last_id=after)
         if len(found) != 1:
-            broken("P1", f"an append wrote {len(found)} good batches")
+            broken("P1", f"an append wrote {len(found)} valid batches instead of one")
         self._register(found[0])
 
     def _register(self, batch: FoundBatch) -> None:
@@ -65,7 +65,7 @@ class SafetyJudge(Judge):
         self.batches[batch.hash] = batch
         for message in batch.messages:
             if message not in self.keys.attempts:
-                broken("P5", f"nobody ever sent {message!r}")
+                broken("P5", f"no client sent {message!r}")
             self.message_in.setdefault(message, []).append(batch)
 
     def check_disk(self, name: str) -> None:
@@ -100,7 +100,7 @@ class SafetyJudge(Judge):
         """Check that a node shows only complete batches that some master wrote."""
         ends = {batch.last_id for batch in self.chain(head, 0)}
         if shown_id and shown_id not in ends:
-            broken("P5", f"{name} shows {shown_id}, its log has no batch that ends there")
+            broken("P5", f"{name} made ids up to {shown_id} visible, but no batch ends there")
         self.heads[name] = head
         self.nodes[name].shown = shown_id
 
@@ -114,13 +114,17 @@ class SafetyJudge(Judge):
             b'{"id":%d,"message":%b}\n' % pair for pair in enumerate(messages[:committed_id], 1)
         )
         if lines != expected:
-            broken("P5", f"a read of {name} up to {committed_id} gives what nobody stored there")
+            broken(
+                "P5",
+                f"a read of {name} up to {committed_id} returned entries that were not stored at "
+                "those ids",
+            )
 
     def append_answered(
         self, append: Append, outcome: AppendOutcome, *, nodes: int, excused: set[str]
     ) -> None:
         if append.outcome is not None:
-            broken("P3", f"request {append.request} is answered twice")
+            broken("P3", f"request {append.request} received two responses")
         append.outcome = outcome
 
     def receipt_answered(

@@ -30,7 +30,7 @@ def rot(world: World, node: SimNode) -> None:
         path = world.random.choice(paths)
         offset = world.random.randrange(node.disk.size(path))
         node.disk.flip_bit(path, offset, world.random.randrange(8))
-        world.count("rot anywhere")
+        world.count("corrupt any file")
     world.judge.rotted(node.name)
 
 
@@ -42,7 +42,7 @@ def lose_end(world: World, node: SimNode) -> None:
     if files:
         name, inode = world.random.choice(files[-2:])
         node.disk.lose_end(SEGMENTS, name, world.random.randint(0, len(inode.cached)))
-        world.count("lost end anywhere")
+        world.count("lost any tail")
     world.judge.rotted(node.name)
 
 

@@ -223,7 +223,7 @@ class SimWriter:
                 self._node.deliver(StoreDelayed("no space"))
                 yield seconds(1.0)
         except DamagedLogError:
-            self._world.count("cut refused for damage below it")
+            self._world.count("truncation refused because of earlier damage")
         else:
             self._world.cut(self._node)
             told = LogTruncated(self._directory.log.head)
@@ -240,7 +240,7 @@ class SimWriter:
         except (OSError, StorageError) as error:
             if not is_full(error):
                 raise
-            self._world.count("change put off by a full disk")
+            self._world.count("change delayed by a full disk")
             return False
         return True
 

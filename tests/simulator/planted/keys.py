@@ -182,7 +182,7 @@ BUGS = (
         "answering a retry before it is durable",
         "P6",
         answer_a_retry_before_it_is_durable,
-        focus="ask again",
+        focus="retry",
         seed=24,
     ),
     Planted("believing the hash of a key", "P6", believe_the_hash_of_a_key, seed=9),
@@ -192,13 +192,11 @@ BUGS = (
         "storing what is in flight twice",
         "P6",
         store_what_is_in_flight_twice,
-        focus="ask again",
+        focus="retry",
         seed=5,
     ),
     Planted("writing no keys", "P6", write_no_keys),
-    Planted(
-        "a window of keys one too short", "P6", window_one_too_short, focus="ask again", seed=9
-    ),
+    Planted("a window of keys one too short", "P6", window_one_too_short, focus="retry", seed=9),
     Planted("checking no condition", "P6", check_no_condition),
     Planted(
         "keeping the keys of who hung up",
@@ -208,5 +206,5 @@ BUGS = (
         focus="abandon",
         seed=13,
     ),
-    Planted("letting time go back", "Trailer", let_time_go_back, focus="jump clock", seed=2),
+    Planted("letting time go back", "timestamps", let_time_go_back, focus="jump clock", seed=2),
 )
