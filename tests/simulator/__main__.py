@@ -26,7 +26,7 @@ def main() -> int:
     arguments = parser.parse_args()
     counts: collections.Counter[str] = collections.Counter()
     failed = []
-    began = time.perf_counter()
+    started_at = time.perf_counter()
     steps = 0
     for seed in range(arguments.seed, arguments.seed + arguments.seeds):
         trace = Trace(echo=True) if arguments.trace else None
@@ -38,7 +38,7 @@ def main() -> int:
                 is_capped=not arguments.uncapped,
                 trace=trace,
             )
-        except Exception:  # noqa: BLE001 - whatever a seed dies of is its finding
+        except Exception:  # noqa: BLE001 - any exception fails the seed
             failed.append(seed)
             traceback.print_exc(limit=-4)
             continue
@@ -46,11 +46,13 @@ def main() -> int:
         steps += outcome.steps
         if trace is not None:
             print(f"trace {trace.hash()}")
-    took = (time.perf_counter() - began) * 1000 / arguments.seeds
+    ms_per_seed = (time.perf_counter() - started_at) * 1000 / arguments.seeds
     if arguments.counts:
-        for what, count in sorted(counts.items()):
-            print(f"{count:>8}  {what}")
-    print(f"{arguments.seeds} seeds, {steps} steps, {took:.1f} ms per seed, failed: {failed}")
+        for event, count in sorted(counts.items()):
+            print(f"{count:>8}  {event}")
+    print(
+        f"{arguments.seeds} seeds, {steps} steps, {ms_per_seed:.1f} ms per seed, failed: {failed}"
+    )
     return 1 if failed else 0
 
 

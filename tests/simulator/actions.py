@@ -10,55 +10,55 @@ from typing import TYPE_CHECKING
 
 from tests.simulator import backups, takeovers, uncapped_faults
 from tests.simulator.clock import seconds
-from tests.simulator.keyed_appends import terms
+from tests.simulator.keyed_appends import draw_write_options
 
 if TYPE_CHECKING:
     from tests.simulator.shell import SimNode
     from tests.simulator.world import World
 
-QUIET = frozenset({"append", "burst", "read", "retry", "receipt"})
-"""Not noted in the trace: what comes of them is."""
+UNTRACED = frozenset({"append", "burst", "read", "retry", "receipt"})
+"""The actions that the trace omits, because it shows the events that they cause."""
 
 
 def act(world: World) -> None:
     """Perform one random action, chosen by the profile's weights."""
     [name] = world.random.choices(world.action_names, cum_weights=world.action_weights)
     node = world.random.choice(world.nodes)
-    if name not in QUIET:
-        world.note(node, f"* {name}")
-    _DO[name](world, node)
+    if name not in UNTRACED:
+        world.add_trace(node, f"* {name}")
+    HANDLERS[name](world, node)
 
 
 def append(world: World, _: SimNode) -> None:
-    """Send an append, usually without a key. Sometimes several race for the same position."""
+    """Send an append, usually without a key. Sometimes several race with one condition."""
     random = world.random
     clients = world.clients
-    concern, timeout = terms(random)
+    concern, timeout = draw_write_options(random)
     entries = random.choice((1, 1, 1, 2, 5))
     size = random.choice((1, 8, 8, 60, 400))
     kind = random.random()
-    expect = expected_end(world) if kind > 0.85 else None
+    expect = draw_expected_id(world) if kind > 0.85 else None
     if kind < 0.6:
         clients.append(concern=concern, timeout=timeout, entries=entries, size=size)
     elif kind < 0.92:
-        wish = clients.wishes.make(entries=entries, size=size, expect=expect)
-        clients.wishes.ask(wish, concern=concern, timeout=timeout)
+        keyed_append = clients.keyed_appends.create(entries=entries, size=size, expect=expect)
+        clients.keyed_appends.send(keyed_append, concern=concern, timeout=timeout)
     else:
         for _number in range(random.choice((1, 2, 3))):
             clients.append(concern=concern, timeout=timeout, size=size, expect=expect)
 
 
-def expected_end(world: World) -> int:
+def draw_expected_id(world: World) -> int:
     """Return the last id that a client expects, which is usually one that it could have read."""
-    committed = world.judge.committed_id
+    committed = world.checker.committed_id
     return world.random.choice((committed, committed, committed, committed + 1, committed // 2))
 
 
-def receipt(world: World, _: SimNode) -> None:
+def request_receipt(world: World, _: SimNode) -> None:
     random = world.random
-    concern, timeout = terms(random)
-    entry_id = random.randint(1, world.judge.committed_id + 2)
-    world.clients.ask_for_receipt(entry_id, concern=concern, timeout=timeout)
+    concern, timeout = draw_write_options(random)
+    entry_id = random.randint(1, world.checker.committed_id + 2)
+    world.clients.request_receipt(entry_id, concern=concern, timeout=timeout)
 
 
 def read(world: World, node: SimNode) -> None:
@@ -67,7 +67,7 @@ def read(world: World, node: SimNode) -> None:
     if random.random() < 0.5:
         world.clients.read(node)
         return
-    committed = world.judge.committed_id
+    committed = world.checker.committed_id
     min_id = random.choice((0, committed, committed, committed + 1, committed + 3))
     is_linearizable = random.random() < 0.4
     max_lag = random.choice((0, 1, 5, 40, 300)) if random.random() < 0.5 else None
@@ -90,7 +90,7 @@ def restart(world: World, node: SimNode) -> None:
         world.start(world.random.choice(down))
 
 
-def cut(world: World, node: SimNode) -> None:
+def cut_connection(world: World, node: SimNode) -> None:
     if world.network.cut(world.master, world.random.choice(world.secondaries)):
         world.count("cut connection")
 
@@ -124,11 +124,11 @@ def fail_write(world: World, node: SimNode) -> None:
     node.disk.writes_to_fail = 1
 
 
-def corrupt(world: World, node: SimNode) -> None:
+def corrupt_batch(world: World, node: SimNode) -> None:
     world.network.corrupts += 1
 
 
-def repeat(world: World, node: SimNode) -> None:
+def duplicate_message(world: World, node: SimNode) -> None:
     world.network.duplicates += world.random.choice((1, 1, 5))
 
 
@@ -157,15 +157,15 @@ def jump_clock(world: World, node: SimNode) -> None:
 
 def scrub(world: World, node: SimNode) -> None:
     if node.reader is not None:
-        world.at(node, node.reader.scrub)
+        world.deliver_soon(node, node.reader.scrub)
 
 
-_DO: dict[str, Callable[[World, SimNode], None]] = {
+HANDLERS: dict[str, Callable[[World, SimNode], None]] = {
     "append": append,
     "burst": burst,
     "read": read,
-    "retry": lambda world, node: world.clients.wishes.ask_again(),
-    "receipt": receipt,
+    "retry": lambda world, node: world.clients.keyed_appends.retry(),
+    "receipt": request_receipt,
     "abandon": lambda world, node: world.clients.abandon(),
     "kill": lambda world, node: world.faults.kill(node),
     "lose power": lambda world, node: world.faults.lose_power(node),
@@ -173,19 +173,19 @@ _DO: dict[str, Callable[[World, SimNode], None]] = {
     "lose power in a sync": lose_power_in_sync,
     "stop": lambda world, node: world.faults.stop(node),
     "restart": restart,
-    "cut connection": cut,
+    "cut connection": cut_connection,
     "pause": pause,
     "isolate master": isolate,
     "slow network": slow_network,
     "resume": resume,
     "wipe": lambda world, node: world.faults.wipe(node),
-    "corrupt disk": lambda world, node: world.faults.rot(node),
+    "corrupt disk": lambda world, node: world.faults.corrupt(node),
     "lose tail": lambda world, node: world.faults.lose_tail(node),
-    "lose oldest segments": lambda world, node: world.faults.lose_beginning(node),
+    "lose oldest segments": lambda world, node: world.faults.lose_oldest_segments(node),
     "lose tail with a lagging secondary": lambda world, node: (
-        world.faults.lose_tail_with_a_laggard()
+        world.faults.lose_tail_with_lagging_secondary()
     ),
-    "take over": lambda world, node: takeovers.hand_over(world),
+    "take over": lambda world, node: takeovers.take_over(world),
     "fill disk": fill_disk,
     "free disk": free_disk,
     "fail sync": fail_sync,
@@ -193,18 +193,18 @@ _DO: dict[str, Callable[[World, SimNode], None]] = {
     "die in a call": lambda world, node: world.faults.die_in_a_call(node),
     "write back": lambda world, node: node.disk.write_back(),
     "drop clean pages": lambda world, node: node.disk.drop_clean_pages(),
-    "corrupt a batch": corrupt,
-    "duplicate a message": repeat,
+    "corrupt a batch": corrupt_batch,
+    "duplicate a message": duplicate_message,
     "jump clock": jump_clock,
     "change delay": lambda world, node: world.faults.change_delay(node),
     "scrub": scrub,
     "back up": backups.back_up,
-    "roll back to a backup": backups.put_back,
+    "roll back to a backup": backups.roll_back,
     "restore from a secondary": backups.restore,
     "hang reads": backups.hang_reads,
-    "corrupt any file": uncapped_faults.rot,
-    "lose any tail": uncapped_faults.lose_end,
-    "ignore syncs": uncapped_faults.lie,
+    "corrupt any file": uncapped_faults.corrupt,
+    "lose any tail": uncapped_faults.lose_tail,
+    "ignore syncs": uncapped_faults.ignore_syncs,
     "lose writes": uncapped_faults.lose_writes,
     "wipe any": uncapped_faults.wipe,
 }

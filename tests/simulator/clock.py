@@ -9,10 +9,10 @@ from collections.abc import Callable
 from heapq import heappop, heappush
 
 UNITS_PER_TICK = 100
-"""One unit is 0.1 ms: fine enough for a disk, and a tick of the core is 10 ms."""
+"""One clock unit is 0.1 ms, and one tick of the core is 10 ms."""
 UNITS_PER_SECOND = 10_000
 CALLBACKS_MAX = 200_000
-"""More than any history needs."""
+"""A limit that stops endless loops. No correct history needs this many callbacks."""
 
 
 def seconds(value: float) -> int:
@@ -21,29 +21,32 @@ def seconds(value: float) -> int:
 
 
 class Clock:
-    """Callbacks at points of virtual time; equal times run in the order they were set."""
+    """A queue of callbacks in virtual time. Ties run in the order of their scheduling."""
 
     def __init__(self) -> None:
         self.now = 0
-        self._due: list[tuple[int, int, Callable[[], None]]] = []
-        self._set = 0
-        self._done = 0
+        self._queue: list[tuple[int, int, Callable[[], None]]] = []
+        self._scheduled_count = 0
+        self._run_count = 0
 
     def after(self, delay: int, callback: Callable[[], None]) -> None:
-        self._set += 1
-        heappush(self._due, (self.now + delay if delay > 0 else self.now, self._set, callback))
+        self._scheduled_count += 1
+        heappush(
+            self._queue,
+            (self.now + delay if delay > 0 else self.now, self._scheduled_count, callback),
+        )
 
     def run_until(self, time: int) -> None:
         """Run every callback that is due by `time`, then set the clock to `time`."""
-        due = self._due
+        due = self._queue
         while due and due[0][0] <= time:
             self.run_next()
         self.now = max(self.now, time)
 
     def run_next(self) -> None:
-        self.now, _, callback = heappop(self._due)
+        self.now, _, callback = heappop(self._queue)
         callback()
-        self._done += 1
-        assert self._done < CALLBACKS_MAX, (
+        self._run_count += 1
+        assert self._run_count < CALLBACKS_MAX, (
             "the history exceeded CALLBACKS_MAX and is probably in a loop"
         )

@@ -21,7 +21,7 @@ def os_error(number: int, path: str) -> OSError:
 
 
 class SimFile:
-    """An open file of a `SimFilesystem`; unusable once its process ended."""
+    """An open file of a `SimFilesystem`. It cannot be used after its process has ended."""
 
     def __init__(self, filesystem: SimFilesystem, inode: Inode, path: str, writable: bool) -> None:
         self._filesystem = filesystem

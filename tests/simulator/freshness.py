@@ -13,22 +13,22 @@ from dataclasses import dataclass, field
 from replog.core.effects import AnswerRead
 from tests.simulator.clock import UNITS_PER_TICK
 from tests.simulator.requests import Read
-from tests.simulator.violation import broken
+from tests.simulator.violation import raise_violation
 
 
 @dataclass(slots=True)
-class FreshJudge:
+class FreshnessChecker:
     """Records commit times and checks the freshness of responses against them.
 
     Attributes:
-        drift: how far a node's clock may be from the world's, per mille.
+        drift: How far a node's clock rate may differ from the simulator's, per mille.
     """
 
     drift: int = 0
     _times: list[int] = field(default_factory=lambda: [-1])
     _ids: list[int] = field(default_factory=lambda: [0])
 
-    def committed(self, committed_id: int, *, now: int) -> None:
+    def record_commit(self, committed_id: int, *, now: int) -> None:
         self._times.append(now)
         self._ids.append(committed_id)
 
@@ -47,63 +47,70 @@ class FreshJudge:
         self._times[first:] = [now] * (len(self._times) - first)
 
     def committed_at(self, now: int, *, ticks_ago: int) -> int:
-        """Return what was committed that long ago, allowing one tick for clock granularity."""
-        time = now - self._at_most((ticks_ago + 1) * UNITS_PER_TICK)
+        """Return the commit id of `ticks_ago` ticks ago, allowing for drift and one extra tick."""
+        time = now - self._longest_real_duration((ticks_ago + 1) * UNITS_PER_TICK)
         return self._ids[max(bisect_right(self._times, time) - 1, 0)]
 
-    def _at_most(self, units: int) -> int:
+    def _longest_real_duration(self, units: int) -> int:
         """Return the longest real duration that a node may measure as `units`."""
         return units + units * self.drift // 990
 
-    def answered(
-        self, read: Read, answer: AnswerRead, *, now: int, is_ending: bool, tick_max: int
+    def check_response(
+        self, read: Read, answer: AnswerRead, *, now: int, is_stopping: bool, tick_max: int
     ) -> None:
-        """Check an answer.
+        """Check that a response meets the read's freshness requirement and timeout.
 
         Args:
-            is_ending: the node stops, or its disk failed.
-            tick_max: units between two ticks of a node, at the most.
+            is_stopping: Whether the node is stopping or its disk has failed.
+            tick_max: The longest time between two ticks of a node, in clock units.
         """
-        shown = answer.committed_id
+        visible_id = answer.committed_id
         if answer.lag is not None:
-            then = self.committed_at(now, ticks_ago=answer.lag)
-            if shown < then:
-                broken(
+            required_id = self.committed_at(now, ticks_ago=answer.lag)
+            if visible_id < required_id:
+                raise_violation(
                     "P4",
-                    f"{read} received {answer} at {now}, but id {then} was committed before the "
+                    f"{read} received {answer} at {now}, but id {required_id} was committed "
+                    "before the "
                     "reported lag",
                 )
-        if read.timeout is not None and read.asks_more:
-            until = read.asked_at + self._at_most((read.timeout + 2) * UNITS_PER_TICK) + tick_max
+        if read.timeout is not None and read.requires_freshness:
+            until = (
+                read.sent_at
+                + self._longest_real_duration((read.timeout + 2) * UNITS_PER_TICK)
+                + tick_max
+            )
             if now > until:
-                broken("P4", f"{read} received {answer} at {now}: after its timeout")
+                raise_violation("P4", f"{read} received {answer} at {now}: after its timeout")
         if answer.is_met:
-            if shown < read.min_id:
-                broken("P4", f"{read} received {answer} at {now}")
-            is_fresh = not read.is_linearizable or shown >= read.committed_id
+            if visible_id < read.min_id:
+                raise_violation("P4", f"{read} received {answer} at {now}")
+            is_fresh = not read.is_linearizable or visible_id >= read.committed_id
             if not is_fresh:
-                broken(
+                raise_violation(
                     "P4",
                     f"{read} received {answer} at {now}, which lacks entries committed before the "
                     "request",
                 )
             if read.max_lag is not None:
-                then = self.committed_at(now, ticks_ago=read.max_lag)
-                if shown < then:
-                    broken(
+                required_id = self.committed_at(now, ticks_ago=read.max_lag)
+                if visible_id < required_id:
+                    raise_violation(
                         "P4",
-                        f"{read} received {answer} at {now}, but id {then} was committed more "
+                        f"{read} received {answer} at {now}, but id {required_id} was committed "
+                        "more "
                         "than max_lag ago",
                     )
             return
-        if not read.asks_more:
-            broken(
+        if not read.requires_freshness:
+            raise_violation(
                 "P4", f"{read} received {answer} at {now}, but a plain read must never be refused"
             )
         if not read.is_linearizable and read.max_lag is None:
-            waited = now - read.asked_at
+            waited = now - read.sent_at
             is_late = (
-                read.timeout is not None and self._at_most(waited) >= read.timeout * UNITS_PER_TICK
+                read.timeout is not None
+                and self._longest_real_duration(waited) >= read.timeout * UNITS_PER_TICK
             )
-            if not is_late and not is_ending:
-                broken("P4", f"{read} received {answer} at {now}: before its timeout")
+            if not is_late and not is_stopping:
+                raise_violation("P4", f"{read} received {answer} at {now}: before its timeout")

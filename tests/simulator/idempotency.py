@@ -11,19 +11,19 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 
 from replog.core.effects import Pending, RefusalReason, Refused, Stored
-from tests.simulator.payloads import COMMON
-from tests.simulator.reader import FoundBatch
+from tests.simulator.payloads import COMMON_PAYLOADS
+from tests.simulator.reader import ParsedBatch
 from tests.simulator.requests import Append
-from tests.simulator.violation import broken
+from tests.simulator.violation import raise_violation
 
-LOOKED_UP = frozenset(
+REFUSALS_AFTER_KEY_LOOKUP = frozenset(
     {RefusalReason.PRECONDITION_FAILED, RefusalReason.DISK_FULL, RefusalReason.NO_QUORUM}
 )
-"""Refusals that a client with a key gets only where the key is not stored."""
+"""The refusals that a keyed append may receive only if none of its keys is stored."""
 
 
 @dataclass(slots=True)
-class KeyJudge:
+class IdempotencyChecker:
     """Tracks the key of each requested message and the position of each key in the log.
 
     Attributes:
@@ -40,11 +40,11 @@ class KeyJudge:
     key_of: dict[bytes, str] = field(default_factory=dict)
     ids_of: dict[str, list[int]] = field(default_factory=dict)
     key_at: dict[int, str] = field(default_factory=dict)
-    made_at: dict[int, int] = field(default_factory=dict)
+    committed_at: dict[int, int] = field(default_factory=dict)
     topic_ids: dict[str, list[int]] = field(default_factory=dict)
-    _claims: dict[int, int] = field(default_factory=dict)
+    _request_by_first_id: dict[int, int] = field(default_factory=dict)
 
-    def asked(self, append: Append) -> None:
+    def record_request(self, append: Append) -> None:
         """Record an append request, which may be a retry."""
         for message in append.messages:
             self.attempts.setdefault(message, []).append(append)
@@ -64,7 +64,7 @@ class KeyJudge:
 
     # --- the log ------------------------------------------------------------------------
 
-    def committed(self, batch: FoundBatch, *, now: int) -> None:
+    def record_commit(self, batch: ParsedBatch, *, now: int) -> None:
         """Record a committed batch, and check that each key occurs once in its window."""
         in_batch: dict[str, list[int]] = {}
         for entry_id, key in batch.keys:
@@ -72,16 +72,16 @@ class KeyJudge:
         self._check_conditions(batch)
         stored = dict(batch.keys)
         for entry_id, message in enumerate(batch.messages, batch.first_id):
-            self.made_at[entry_id] = now
-            wanted, found = self.key_of.get(message), stored.get(entry_id)
-            if message not in COMMON and wanted != found:
-                broken("P6", f"entry {entry_id} has key {found} instead of {wanted}")
+            self.committed_at[entry_id] = now
+            expected, actual = self.key_of.get(message), stored.get(entry_id)
+            if message not in COMMON_PAYLOADS and expected != actual:
+                raise_violation("P6", f"entry {entry_id} has key {actual} instead of {expected}")
         for key, ids in in_batch.items():
-            if len(ids) != 1 and (len(ids) != 2 or not self._is_run(key, ids[0], ids[1])):
-                broken("P6", f"key {key} occurs at ids {ids} in one batch")
+            if len(ids) != 1 and (len(ids) != 2 or not self._share_one_key(key, ids[0], ids[1])):
+                raise_violation("P6", f"key {key} occurs at ids {ids} in one batch")
             before = self.ids_of.setdefault(key, [])
             if before and ids[0] - before[-1] <= self.window:
-                broken(
+                raise_violation(
                     "P6", f"key {key} occurs at ids {before} and {ids}; the window is {self.window}"
                 )
             before += ids
@@ -91,7 +91,7 @@ class KeyJudge:
         """Return the last entry of a topic up to `last_id`, or 0."""
         return max((one for one in self.topic_ids.get(topic, ()) if one <= last_id), default=0)
 
-    def _unmet(self, append: Append, last_id: int) -> dict[str, int]:
+    def _unmet_conditions(self, append: Append, last_id: int) -> dict[str, int]:
         """Return the end of each topic whose condition fails in the log up to `last_id`."""
         ends = {topic: self.topic_end(topic, last_id) for topic in append.conditions}
         return {
@@ -100,16 +100,20 @@ class KeyJudge:
             if not end <= append.conditions[topic] <= last_id
         }
 
-    def _check_conditions(self, batch: FoundBatch) -> None:
-        """Every append in the log met all its conditions on topics at its position."""
+    def _check_conditions(self, batch: ParsedBatch) -> None:
+        """Record the batch's topics, and check that each append in it met its topic conditions."""
         for entry_id, topic in batch.topics:
             self.topic_ids.setdefault(topic, []).append(entry_id)
         for entry_id, message in enumerate(batch.messages, batch.first_id):
             for append in self.attempts.get(message, ())[:1]:
-                if message == append.messages[0] and (unmet := self._unmet(append, entry_id - 1)):
-                    broken("P6", f"{append} is stored at {entry_id}, but topics end at {unmet}")
+                if message == append.messages[0] and (
+                    unmet := self._unmet_conditions(append, entry_id - 1)
+                ):
+                    raise_violation(
+                        "P6", f"{append} is stored at {entry_id}, but topics end at {unmet}"
+                    )
 
-    def _is_run(self, key: str, first_id: int, last_id: int) -> bool:
+    def _share_one_key(self, key: str, first_id: int, last_id: int) -> bool:
         """Whether a client sent these entries together under this key."""
         messages = tuple(self.messages[first_id - 1 : last_id])
         return any(
@@ -118,105 +122,119 @@ class KeyJudge:
         )
 
     def holds(self, append: Append, first_id: int) -> bool:
-        """Whether the log has this append from `first_id` on, keys included."""
+        """Whether the committed log contains the append and its keys, starting at `first_id`."""
         stop = first_id - 1 + len(append.messages)
         return first_id >= 1 and (
             tuple(self.messages[first_id - 1 : stop]) == append.messages
             and all(
-                key is None or self.key_at.get(first_id + place) == key
-                for place, key in enumerate(append.keys)
+                key is None or self.key_at.get(first_id + index) == key
+                for index, key in enumerate(append.keys)
             )
         )
 
     def ids_in_window(self, append: Append) -> Iterable[int]:
         """Return the id of the latest use in the window of each of the append's keys."""
-        begins_at = len(self.messages) - self.window + 1
+        window_start = len(self.messages) - self.window + 1
         for key in append.keys:
             ids = self.ids_of.get(key) if key is not None else None
-            if ids and ids[-1] >= begins_at:
+            if ids and ids[-1] >= window_start:
                 yield ids[-1]
 
-    # --- answers ------------------------------------------------------------------------
+    # --- responses ----------------------------------------------------------------------
 
-    def answered(self, append: Append, outcome: Stored | Pending) -> None:
+    def check_response(self, append: Append, outcome: Stored | Pending) -> None:
         """Check that a keyed append is stored, with its keys, at the ids in its response."""
         first_id, last_id = outcome.first_id, outcome.last_id
         append.first_id = first_id
         if append.last_id != last_id:
-            broken("P6", f"{append} received {outcome}")
+            raise_violation("P6", f"{append} received {outcome}")
         if last_id > len(self.messages):
-            is_unknown = isinstance(outcome, Pending)  # the disk failed in between
+            is_unknown = isinstance(outcome, Pending)  # the disk failed before the commit
             if not is_unknown:
-                broken("P6", f"{append} received {outcome}, which is not committed")
+                raise_violation("P6", f"{append} received {outcome}, which is not committed")
             return
         if not self.holds(append, first_id):
-            broken("P6", f"{append} received {outcome}, but the log does not have it at those ids")
+            raise_violation(
+                "P6", f"{append} received {outcome}, but the log does not have it at those ids"
+            )
         if outcome.is_replayed:
             others = self.attempts[append.messages[0]]
             if len(others) <= 1:
-                broken("P6", f"{append} received {outcome}, a replay, on its first attempt")
+                raise_violation(
+                    "P6", f"{append} received {outcome}, a replay, on its first attempt"
+                )
             return
-        other = self._claims.setdefault(first_id, append.request)
+        other = self._request_by_first_id.setdefault(first_id, append.request)
         if other != append.request:
-            broken("P6", f"{append} and {other} both stored {first_id}")
-        if self.made_at[first_id] < append.asked_at:
-            broken(
+            raise_violation("P6", f"{append} and {other} both stored {first_id}")
+        if self.committed_at[first_id] < append.sent_at:
+            raise_violation(
                 "P6",
                 f"{append} received {outcome}, but that entry was committed before the request",
             )
 
-    def refused(self, append: Append, outcome: Refused) -> None:
+    def check_refusal(self, append: Append, outcome: Refused) -> None:
         """Check that the contents of the log justify the refusal of a keyed append."""
         if outcome.reason is RefusalReason.KEY_REUSED:
             key = self.key_at.get(outcome.id or 0)
             if key not in append.keys:
-                broken("P6", f"{append} received {outcome}, but that entry has key {key}")
-            is_same = self._stands_last(append)
+                raise_violation("P6", f"{append} received {outcome}, but that entry has key {key}")
+            is_same = self._matches_stored_append(append)
             if is_same:
-                broken("P6", f"{append} received {outcome}, but it equals the stored append")
-        elif outcome.reason in LOOKED_UP:
+                raise_violation(
+                    "P6", f"{append} received {outcome}, but it equals the stored append"
+                )
+        elif outcome.reason in REFUSALS_AFTER_KEY_LOOKUP:
             ids = list(self.ids_in_window(append))
             if ids:
-                broken("P6", f"{append} received {outcome}, but its keys are stored at ids {ids}")
+                raise_violation(
+                    "P6", f"{append} received {outcome}, but its keys are stored at ids {ids}"
+                )
 
-    def _stands_last(self, append: Append) -> bool:
+    def _matches_stored_append(self, append: Append) -> bool:
         """Whether the append's keys refer to exactly this append within the window."""
-        places: dict[str, list[int]] = {}
-        for place, key in enumerate(append.keys):
+        indexes: dict[str, list[int]] = {}
+        for index, key in enumerate(append.keys):
             if key is not None:
-                places.setdefault(key, []).append(place)
-        begins_at = len(self.messages) - self.window + 1
-        firsts: set[int] = set()
+                indexes.setdefault(key, []).append(index)
+        window_start = len(self.messages) - self.window + 1
+        first_ids: set[int] = set()
         is_known = False
-        for key, wanted in places.items():
+        for key, expected in indexes.items():
             ids = self.ids_of.get(key, [])
-            older, last = ids[: -len(wanted)], ids[-len(wanted) :]
-            if len(last) != len(wanted) or (older and older[-1] >= begins_at):
+            older, last = ids[: -len(expected)], ids[-len(expected) :]
+            if len(last) != len(expected) or (older and older[-1] >= window_start):
                 return False
-            is_known |= last[-1] >= begins_at  # one of its keys tells where it stands
-            firsts.update(entry_id - place for entry_id, place in zip(last, wanted, strict=True))
-        return is_known and len(firsts) == 1 and self.holds(append, firsts.pop())
+            is_known |= last[-1] >= window_start  # at least one key is still in the window
+            first_ids.update(
+                entry_id - index for entry_id, index in zip(last, expected, strict=True)
+            )
+        return is_known and len(first_ids) == 1 and self.holds(append, first_ids.pop())
 
-    def expected(self, append: Append, outcome: Stored | Pending | Refused, ends_at: int) -> None:
+    def check_condition_response(
+        self, append: Append, outcome: Stored | Pending | Refused, ends_at: int
+    ) -> None:
         """Check the response to a conditional append. The durable log ends at `ends_at`."""
         expect = append.expect
         is_refused = isinstance(outcome, Refused)
         if append.conditions:
             if is_refused and outcome.reason is RefusalReason.PRECONDITION_FAILED:
-                unmet = self._unmet(append, ends_at)
+                unmet = self._unmet_conditions(append, ends_at)
                 if not unmet or outcome.topics != unmet:
-                    broken("P6", f"{append} received {outcome}, but the unmet topics are {unmet}")
+                    raise_violation(
+                        "P6", f"{append} received {outcome}, but the unmet topics are {unmet}"
+                    )
         elif is_refused:
             if outcome.reason is RefusalReason.PRECONDITION_FAILED:
                 if expect is None:
-                    broken("P6", f"{append} received {outcome}")
+                    raise_violation("P6", f"{append} received {outcome}")
                 if outcome.last_id == expect:
-                    broken("P6", f"{append} received {outcome}")
+                    raise_violation("P6", f"{append} received {outcome}")
                 if outcome.last_id != ends_at:
-                    broken(
+                    raise_violation(
                         "P6",
                         f"{append} received {outcome}, but the master's durable log ends at "
                         f"{ends_at}",
                     )
         elif expect is not None and not outcome.is_replayed and outcome.first_id != expect + 1:
-            broken("P6", f"{append} received {outcome}")
+            raise_violation("P6", f"{append} received {outcome}")

@@ -10,12 +10,12 @@ from dataclasses import dataclass, field
 from random import Random
 
 SECTOR_BYTES = 512
-"""What a disk writes whole or not at all, in an order of its own."""
+"""The unit that a disk writes atomically. Sectors may be written in any order."""
 
 
 @dataclass(slots=True, eq=False)
 class Change:
-    """One write or truncation of a file that no sync has covered; `data` None truncates."""
+    """An unsynced write at `offset`, or a truncation to `offset` if `data` is None."""
 
     offset: int
     data: bytes | None
@@ -66,15 +66,15 @@ class Directory:
         self.unsynced.setdefault(name, []).append(change)
 
     def keep(self, name: str, count: int) -> None:
-        """Make the first `count` unsynced changes of `name` durable, with what they need."""
+        """Make the first `count` unsynced changes of `name` durable, with their prerequisites."""
         changes = self.unsynced.get(name, [])[:count]
         del self.unsynced.get(name, [])[:count]
         for change in changes:
             if change.needs is not None:
                 other, other_name, needed = change.needs
-                waiting = other.unsynced.get(other_name, [])
-                if needed in waiting:
-                    other.keep(other_name, waiting.index(needed) + 1)
+                unsynced = other.unsynced.get(other_name, [])
+                if needed in unsynced:
+                    other.keep(other_name, unsynced.index(needed) + 1)
             if change.target is None:
                 self.durable.pop(name, None)
             else:
@@ -93,17 +93,17 @@ def apply(image: bytearray, change: Change) -> None:
     image[change.offset : change.offset + len(change.data)] = change.data
 
 
-def torn(random: Random, offset: int, data: bytes) -> Sequence[Change]:
+def tear_write(random: Random, offset: int, data: bytes) -> Sequence[Change]:
     """Tear a write, so that only a prefix or a subset of its sectors reaches the disk."""
     if random.random() < 0.7:
         return [Change(offset, data[: random.randint(0, len(data))])]
     parts = []
-    at = offset
-    while at < offset + len(data):
-        stop = min(offset + len(data), (at // SECTOR_BYTES + 1) * SECTOR_BYTES)
+    start = offset
+    while start < offset + len(data):
+        stop = min(offset + len(data), (start // SECTOR_BYTES + 1) * SECTOR_BYTES)
         if random.random() < 0.5:
-            parts.append(Change(at, data[at - offset : stop - offset]))
-        at = stop
+            parts.append(Change(start, data[start - offset : stop - offset]))
+        start = stop
     return parts
 
 
@@ -121,7 +121,7 @@ def durable_copy(directory: Directory) -> Directory:
 
 
 def directories(directory: Directory) -> Sequence[Directory]:
-    """Return a directory and all below it, as calls see them."""
+    """Return a directory and all its descendants in the page cache."""
     found = [directory]
     for entry in directory.cached.values():
         if isinstance(entry, Directory):
@@ -130,7 +130,7 @@ def directories(directory: Directory) -> Sequence[Directory]:
 
 
 def inodes(directory: Directory) -> Sequence[Inode]:
-    """Return the files in a directory and below it, as calls see them."""
+    """Return all files under a directory in the page cache, recursively."""
     found: list[Inode] = []
     for entry in directory.cached.values():
         if isinstance(entry, Inode):

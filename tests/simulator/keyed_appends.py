@@ -12,95 +12,105 @@ from typing import TYPE_CHECKING
 
 from replog.core.effects import AppendOutcome, Pending, Refused
 from replog.core.write_concern import WriteConcern
-from tests.simulator.payloads import draw_words, new_words
-from tests.simulator.requests import CONCERNS, Append, Wish
+from tests.simulator.payloads import draw_payloads, unique_payloads
+from tests.simulator.requests import CONCERNS, Append, KeyedAppend
 
 if TYPE_CHECKING:
     from random import Random
 
     from tests.simulator.clients import Clients
 
-REMEMBERED = 24
-AT_ONCE = 4
-"""Wishes without an answer that are asked for again when a master starts."""
+REMEMBERED_MAX = 24
+RETRIES_AT_START_MAX = 4
+"""The maximum number of unconfirmed appends that are retried when a master starts."""
 
 
 @dataclass(slots=True)
-class Wishes:
+class KeyedAppends:
     """The keyed appends and their retries."""
 
     clients: Clients
-    all: deque[Wish] = field(default_factory=lambda: deque(maxlen=REMEMBERED))
+    recent: deque[KeyedAppend] = field(default_factory=lambda: deque(maxlen=REMEMBERED_MAX))
 
-    def make(self, *, entries: int, size: int, expect: int | None) -> Wish:
+    def create(self, *, entries: int, size: int, expect: int | None) -> KeyedAppend:
         """Create a keyed append: one entry, several with a key each, or several under one key."""
         random = self.clients.world.random
         number = self.clients.next_number()
         key = f"k{number}"
         keys: tuple[str | None, ...] = (key,)
-        is_run = entries > 1 and random.random() < 0.5
-        if is_run:
+        shares_key = entries > 1 and random.random() < 0.5
+        if shares_key:
             keys = (key, *(None,) * (entries - 2), key)
-            messages = new_words(number, entries=entries, size=size)
+            messages = unique_payloads(number, entries=entries, size=size)
         else:
-            keys = (key, *(f"{key}.{place}" for place in range(1, entries)))
-            messages = draw_words(random, number=number, entries=entries, size=size)
-        wish = Wish(messages, keys, expect)
-        self.all.append(wish)
-        return wish
+            keys = (key, *(f"{key}.{index}" for index in range(1, entries)))
+            messages = draw_payloads(random, number=number, entries=entries, size=size)
+        keyed_append = KeyedAppend(messages, keys, expect)
+        self.recent.append(keyed_append)
+        return keyed_append
 
-    def ask(self, wish: Wish, *, concern: WriteConcern | None, timeout: int | None) -> None:
+    def send(
+        self, keyed_append: KeyedAppend, *, concern: WriteConcern | None, timeout: int | None
+    ) -> None:
         """Send a keyed append, which may be a retry."""
-        self._count(wish)
+        self._count_retry(keyed_append)
         append = self.clients.send(
-            wish.messages, concern=concern, timeout=timeout, keys=wish.keys, expect=wish.expect
+            keyed_append.messages,
+            concern=concern,
+            timeout=timeout,
+            keys=keyed_append.keys,
+            expect=keyed_append.expect,
         )
         if append is not None:
-            wish.attempts.append(append)
+            keyed_append.attempts.append(append)
 
-    def ask_again(self) -> None:
-        """Retry a keyed append, usually one without a satisfactory response."""
+    def retry(self) -> None:
+        """Retry a keyed append, preferring one that has no response or a pending one."""
         random = self.clients.world.random
-        if not self.all:
+        if not self.recent:
             return
-        unmet = [wish for wish in self.all if is_unmet(wish)]
-        wish = random.choice(unmet if unmet and random.random() < 0.6 else self.all)
+        unconfirmed = [keyed_append for keyed_append in self.recent if is_unconfirmed(keyed_append)]
+        keyed_append = random.choice(
+            unconfirmed if unconfirmed and random.random() < 0.6 else self.recent
+        )
         if random.random() < 0.12:
-            wish = self._mistaken(wish)
-        concern, timeout = terms(random)
-        self.ask(wish, concern=concern, timeout=timeout)
+            keyed_append = self._with_misused_key(keyed_append)
+        concern, timeout = draw_write_options(random)
+        self.send(keyed_append, concern=concern, timeout=timeout)
 
-    def ask_at_start(self) -> None:
-        """Retry the unanswered appends as soon as a master is available again."""
+    def retry_at_start(self) -> None:
+        """Retry some unconfirmed appends shortly after a master starts."""
         world = self.clients.world
-        unmet = [wish for wish in self.all if is_unmet(wish)]
-        for wish in unmet[-AT_ONCE:]:
+        unconfirmed = [keyed_append for keyed_append in self.recent if is_unconfirmed(keyed_append)]
+        for keyed_append in unconfirmed[-RETRIES_AT_START_MAX:]:
             if world.random.random() < 0.7:
-                concern, timeout = terms(world.random)
-                ask = partial(self.ask, wish, concern=concern, timeout=timeout)
-                world.master.after(world.random.randint(0, world.random.choice((50, 3000))), ask)
+                concern, timeout = draw_write_options(world.random)
+                retry = partial(self.send, keyed_append, concern=concern, timeout=timeout)
+                world.master.after(world.random.randint(0, world.random.choice((50, 3000))), retry)
 
-    def is_adopted(self, wish: Wish) -> bool:
-        """Whether a master took over what it stored before from a secondary (R8)."""
-        ids_of = self.clients.world.judge.keys.ids_of
+    def is_adopted(self, keyed_append: KeyedAppend) -> bool:
+        """Whether the master adopted this append from a secondary's log (R8)."""
+        ids_of = self.clients.world.checker.keys.ids_of
         return any(
             not self.clients.adopted.isdisjoint(ids_of.get(key, ()))
-            for key in wish.keys
+            for key in keyed_append.keys
             if key is not None
         )
 
-    def _mistaken(self, wish: Wish) -> Wish:
+    def _with_misused_key(self, keyed_append: KeyedAppend) -> KeyedAppend:
         """Misuse a key by sending it with a different message or with only part of the append."""
         clients = self.clients
         clients.world.count("key reused")
-        part = clients.world.random.randint(1, len(wish.messages))
-        keys = wish.keys[:part]
-        if part == len(wish.messages) or not any(keys):
-            messages = new_words(clients.next_number(), entries=len(wish.messages), size=8)
-            return Wish(messages, wish.keys, None)
-        return Wish(wish.messages[:part], keys, None)
+        part = clients.world.random.randint(1, len(keyed_append.messages))
+        keys = keyed_append.keys[:part]
+        if part == len(keyed_append.messages) or not any(keys):
+            messages = unique_payloads(
+                clients.next_number(), entries=len(keyed_append.messages), size=8
+            )
+            return KeyedAppend(messages, keyed_append.keys, None)
+        return KeyedAppend(keyed_append.messages[:part], keys, None)
 
-    def answered(self, append: Append, outcome: AppendOutcome) -> None:
+    def count_response(self, append: Append, outcome: AppendOutcome) -> None:
         """Count the special cases among the responses."""
         world = self.clients.world
         if isinstance(outcome, Refused):
@@ -114,15 +124,17 @@ class Wishes:
                 world.count("replayed from an adopted batch")
             if isinstance(outcome, Pending):
                 world.count("replayed: Pending")
-        elif append.keys and len(world.judge.keys.ids_of.get(_key(append), ())) > _often(append):
+        elif append.keys and len(
+            world.checker.keys.ids_of.get(_first_key(append), ())
+        ) > _first_key_count(append):
             world.count("stored again beyond the window")
 
-    def _count(self, wish: Wish) -> None:
-        """Classify a retry."""
-        if not wish.attempts:
+    def _count_retry(self, keyed_append: KeyedAppend) -> None:
+        """Count a retry under the outcome of its previous attempt."""
+        if not keyed_append.attempts:
             return
-        last = wish.attempts[-1]
-        if not last.is_heard:
+        last = keyed_append.attempts[-1]
+        if not last.is_connected:
             kind = "without a response"
         elif last.outcome is None:
             kind = "in flight"
@@ -131,23 +143,23 @@ class Wishes:
         self.clients.world.count(f"retry {kind}")
 
 
-def is_unmet(wish: Wish) -> bool:
+def is_unconfirmed(keyed_append: KeyedAppend) -> bool:
     """Whether the client still lacks confirmation that its write concern was met."""
-    if not wish.attempts:
+    if not keyed_append.attempts:
         return True
-    outcome = wish.attempts[-1].outcome
+    outcome = keyed_append.attempts[-1].outcome
     return outcome is None or isinstance(outcome, Pending)
 
 
-def terms(random: Random) -> tuple[WriteConcern | None, int | None]:
+def draw_write_options(random: Random) -> tuple[WriteConcern | None, int | None]:
     """Draw a random write concern and timeout."""
     timeout = random.choice((0, 1, 20, 200)) if random.random() < 0.4 else None
     return random.choice(CONCERNS), timeout
 
 
-def _key(append: Append) -> str:
+def _first_key(append: Append) -> str:
     return next(key for key in append.keys if key is not None)
 
 
-def _often(append: Append) -> int:
-    return append.keys.count(_key(append))
+def _first_key_count(append: Append) -> int:
+    return append.keys.count(_first_key(append))

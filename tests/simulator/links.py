@@ -9,19 +9,19 @@ from dataclasses import dataclass
 
 from replog.core.events import PeerIndex
 from replog.node.links import BatchVerifier
-from tests.simulator.network import End
+from tests.simulator.network import Endpoint
 
 
 @dataclass(slots=True)
-class LinkSeen:
+class SimLink:
     """The state that a simulated node keeps for one link.
 
     Attributes:
         acknowledged: On a master, the last id that currently counts for this link.
-        is_known: Whether the core was told of the link. A master is not told of inbound links.
+        is_known: Whether the core knows the link. Inbound links never reach a master's core.
     """
 
-    end: End
+    end: Endpoint
     verifier: BatchVerifier
     opened_at: int
     secondary: PeerIndex | None

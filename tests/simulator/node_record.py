@@ -16,18 +16,19 @@ class NodeRecord:
     """The state that the checker keeps for one node.
 
     Attributes:
-        kept: The last committed id that this disk held durably and must still hold.
-        floor: The lowest id that a read here must reach while a master is live (P4).
-        shown: The last id that is visible in the current process.
-        shown_before: The last visible id before a `kill -9`, which must become visible again.
-        is_rotten: Whether the disk was corrupted and has not been seen intact since.
+        retained_id: The last committed id that this disk held durably and must still hold.
+        read_floor_id: The lowest id that a read here must reach while a master is live (P4).
+        visible_id: The last id that is visible in the current process.
+        visible_id_before_kill: The last visible id before a `kill -9`, which must become visible
+            again.
+        is_corrupt: Whether the disk was corrupted and has not been seen intact since.
     """
 
     name: str
     disk: SimFilesystem
     view: DurableView
-    kept: int = 0
-    floor: int = 0
-    shown: int = 0
-    shown_before: int = 0
-    is_rotten: bool = False
+    retained_id: int = 0
+    read_floor_id: int = 0
+    visible_id: int = 0
+    visible_id_before_kill: int = 0
+    is_corrupt: bool = False

@@ -55,9 +55,9 @@ ACTIONS: dict[str, float] = {
     "restore from a secondary": 0.5,
     "hang reads": 0.7,
 }
-"""How often each action is taken beside the others."""
+"""The relative weight of each action."""
 
-UNCAPPED: dict[str, float] = {
+UNCAPPED_ACTIONS: dict[str, float] = {
     "corrupt any file": 2.0,
     "lose any tail": 1.0,
     "ignore syncs": 3.0,
@@ -66,18 +66,18 @@ UNCAPPED: dict[str, float] = {
     "corrupt a batch": 2.0,
     "lose power everywhere": 2.0,
 }
-"""What happens beside the others where the last copy may go as well: safety alone is judged."""
+"""Additional weights for histories that may destroy the last copy and check only safety."""
 
-ALWAYS = frozenset({"append", "read", "restart", "resume", "free disk"})
-"""Without these a history would be empty, or end early."""
+REQUIRED_ACTIONS = frozenset({"append", "read", "restart", "resume", "free disk"})
+"""The actions that every profile includes, because a history cannot progress without them."""
 
 
-TICKS = ((100, 500), (500, 3000), (1000, 5000))
-"""Bounds between two ticks of a core; the first costs too much where a history is long."""
+TICK_RANGES = ((100, 500), (500, 3000), (1000, 5000))
+"""Ranges for the time between two ticks of a core. Long histories skip the costly first one."""
 LONG_GAP = 2000
 STEPS = (30, 90)
 STEPS_LONG = (20, 60)
-PEACE_TICK = (500, 3000)
+RECOVERY_TICK = (500, 3000)
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,7 +89,7 @@ class Profile:
         gap: The bounds of the time between two actions, in clock units.
         latency, write, sync, event, read: The bounds of each operation's duration.
         tick: The bounds of the time between two ticks of a core.
-        restart: The bounds of how long a node stays down by default.
+        restart: The bounds of how long a node stays down by default. Only the upper one is used.
         key_window: The number of recent entries whose keys a master remembers (P6).
         window: The maximum number of bytes that a node returns for one `Fetch`.
         drift: How far a node's clock rate may differ from the simulator's, per mille.
@@ -119,19 +119,20 @@ class Profile:
     is_capped: bool
 
 
-def draw(
+def draw_profile(
     random: Random, *, steps: int | None, focus: str | None = None, is_capped: bool = True
 ) -> Profile:
-    """Draw a kind of history; `focus` names an action that is taken more than any other."""
+    """Draw a random profile. `focus` names an action that gets a high, fixed weight."""
     secondaries = random.choice((1, 2, 2, 2, 2, 3))
     actions = {
         name: weight * random.choice((0.3, 1.0, 1.0, 3.0))
         for name, weight in ACTIONS.items()
-        if name in ALWAYS or random.random() < 0.6
+        if name in REQUIRED_ACTIONS or random.random() < 0.6
     }
     if not is_capped:
         actions |= {
-            name: weight * random.choice((0.3, 1.0, 3.0)) for name, weight in UNCAPPED.items()
+            name: weight * random.choice((0.3, 1.0, 3.0))
+            for name, weight in UNCAPPED_ACTIONS.items()
         }
     if focus is not None:
         actions[focus] = 30.0
@@ -149,7 +150,7 @@ def draw(
         sync=(0, 3000) if is_slow_disk else (1, random.choice((10, 60))),
         event=(0, random.choice((1, 10, 60))),
         read=(0, random.choice((1, 10, 100))),
-        tick=random.choice(TICKS[gap[1] > LONG_GAP :]),
+        tick=random.choice(TICK_RANGES[gap[1] > LONG_GAP :]),
         restart=random.choice(((10, 300), (100, seconds(1.0)), (100, seconds(8.0)))),
         segment_bytes_max=random.choice((700, 1500, 4000, 100_000)),
         default_concern=random.choice(("all", "all", "majority", 1)),
@@ -167,10 +168,10 @@ def draw(
     )
 
 
-def quiet(*, secondaries: int) -> Profile:
+def quiet_profile(*, secondaries: int) -> Profile:
     """Return a profile for scripted scenarios, with short delays and no random actions."""
     return replace(
-        draw(Random(0), steps=0),
+        draw_profile(Random(0), steps=0),
         secondaries=secondaries,
         actions={},
         latency=(1, 30),

@@ -29,28 +29,29 @@ from tests.simulator.disk import SimFilesystem
 from tests.simulator.images import Directory
 from tests.simulator.invariants import SEGMENTS
 from tests.simulator.reader import scan
-from tests.simulator.reader_threads import last_of
+from tests.simulator.reader_threads import last_id_of_topic
 
 DATA = "/data"
 SEGMENT_BYTES = 900
-WINDOW = 1000
-"""Most bytes of one frame: a node that lags needs several."""
+FRAME_BYTES_MAX = 1000
+"""The maximum size of a frame in bytes. It is small, so that a lagging node needs several."""
 
 
 class StoredDisk:
     """A data directory that is inspected with the tests' independent reader.
 
     Attributes:
-        lost_end: it lost something, and nobody has opened it since.
-        is_rotten: a bit turned over, which each start finds, as a scrub does.
-        trimmed_id: nobody trims these logs.
+        lost_end: Whether the tail was truncated after the directory was last opened.
+        is_corrupt: Whether a bit was flipped. If so, each start verifies the log, like the
+            scrubber.
+        trimmed_id: Always 0, because these logs are never trimmed.
     """
 
     trimmed_id = 0
 
     def __init__(self, filesystem: SimFilesystem) -> None:
         self.files = filesystem
-        self.lost_end = self.is_rotten = False
+        self.lost_end = self.is_corrupt = False
 
     @property
     def log(self) -> list[Batch]:
@@ -60,7 +61,7 @@ class StoredDisk:
 
     @property
     def durable(self) -> list[tuple[Batch, str, int]]:
-        """What a power cut leaves: each batch with its file and the offset of its first byte."""
+        """The batches that survive a power loss, each with its file name and start offset."""
         files = self.files.durable_files(SEGMENTS)
         return [*_batches((name, file.durable) for name, file in files)]
 
@@ -95,8 +96,8 @@ def _batches(files: Iterable[tuple[str, bytearray]]) -> Iterator[tuple[Batch, st
         for one in scan(bytes(data), prev=after.hash, last_id=after.last_id):
             head = Head(Epoch(one.epoch), EntryId(one.last_id), one.hash)
             texts = tuple(text[1:-1] for text in one.messages)
-            made = Batch(after, head, texts, dict(one.keys), None, dict(one.topics))
-            yield made, name, start
+            batch = Batch(after, head, texts, dict(one.keys), None, dict(one.topics))
+            yield batch, name, start
             after, start = head, one.stop
 
 
@@ -104,7 +105,7 @@ class StoredNode(Node):
     """A node with a data directory on a disk that may fail.
 
     Attributes:
-        marked: where the log ended when its durable mark was noted last.
+        marked: The head of the log at the last update of the durable mark.
     """
 
     disk: StoredDisk
@@ -116,8 +117,8 @@ class StoredNode(Node):
         self.marked = GENESIS
         self.time_ms = 1_800_000_000_000
         self.verifiers: dict[int, BatchVerifier] = {}
-        self._told_damage: tuple[Damage, ...] = ()
-        self._told_missing: Damage | None = None
+        self._reported_damage: tuple[Damage, ...] = ()
+        self._reported_missing: Damage | None = None
 
     def new_core(self, draw, *, takes_over: bool) -> Raft:
         self.directory = open_directory(
@@ -130,10 +131,10 @@ class StoredNode(Node):
             segment_bytes_max=SEGMENT_BYTES,
         )
         state, log = self.directory.state, self.directory.log
-        if self.disk.is_rotten:
+        if self.disk.is_corrupt:
             self._verify(log)
-            self.disk.is_rotten = bool(log.damage)
-        self._told_damage, self._told_missing = log.damage, None
+            self.disk.is_corrupt = bool(log.damage)
+        self._reported_damage, self._reported_missing = log.damage, None
         self.disk.lost_end = False
         config = RaftConfig(
             incarnation=Incarnation(str(self.runs)),
@@ -193,24 +194,24 @@ class StoredNode(Node):
 
     def look(self, effect: effects.Effect) -> list[effects.Send | events.Event]:
         try:
-            found = self._look(effect)
+            found = self._read(effect)
         except DamagedLogError as error:
-            found = self._unread(effect, error)
-        return [*self._new_damage(), *found]
+            found = self._handle_read_error(effect, error)
+        return [*self._new_damage_events(), *found]
 
-    def _new_damage(self) -> list[events.Event]:
-        """Return what any read has found since this was asked last (R13)."""
-        told: list[events.Event] = []
+    def _new_damage_events(self) -> list[events.Event]:
+        """Return events for the damage that was found since the previous call (R13)."""
+        results: list[events.Event] = []
         log = self.directory.log
-        if log.missing != self._told_missing:
-            self._told_missing = log.missing
-            told.append(events.LogStartChanged(log.missing))
-        if log.damage is not self._told_damage:
-            self._told_damage = log.damage
-            told += [events.DamageFound(each) for each in log.damage]
-        return told
+        if log.missing != self._reported_missing:
+            self._reported_missing = log.missing
+            results.append(events.LogStartChanged(log.missing))
+        if log.damage is not self._reported_damage:
+            self._reported_damage = log.damage
+            results += [events.DamageFound(each) for each in log.damage]
+        return results
 
-    def _look(self, effect: effects.Effect) -> list[effects.Send | events.Event]:
+    def _read(self, effect: effects.Effect) -> list[effects.Send | events.Event]:
         log = self.directory.log
         match effect:
             case effects.FindHeads(link, heads):
@@ -221,26 +222,26 @@ class StoredNode(Node):
             case effects.LoadKeys(first, last, number):
                 return [events.KeysLoaded(log.keys.between(first, last), number)]
             case effects.ConfirmKeys(request, messages, keys, candidates, number, topics):
-                wanted = _quoted(messages)
+                encoded = _as_json(messages)
                 found = log.keys.confirm(
-                    keys=keys, messages=wanted, candidates=candidates, topics=topics
+                    keys=keys, messages=encoded, candidates=candidates, topics=topics
                 )
                 return [events.KeysConfirmed(request, *found, number)]
             case effects.FindTopic(topic, last_id, number):
-                return [events.TopicFound(topic, last_of(log, topic, last_id), number)]
+                return [events.TopicFound(topic, last_id_of_topic(log, topic, last_id), number)]
             case effects.VerifySent():
                 self._verify(log)
                 return []
             case effects.AnswerFetch():
                 return self._fetch(effect)
             case effects.SendBatches(link, after, through, _, epoch, committed):
-                run = log.read_batches(after, through=through, size_max=WINDOW)
+                run = log.read_batches(after, through=through, size_max=FRAME_BYTES_MAX)
                 if run is None:
                     assert log.damage, f"no batch follows {after}"
                     return [events.BatchesSent(link, after, 0, committed, after)]
                 head, payload = run
-                told = events.BatchesSent(link, head, len(payload), committed, after)
-                return [effects.Send(link, Batches(epoch, after, head, committed, payload)), told]
+                sent = events.BatchesSent(link, head, len(payload), committed, after)
+                return [effects.Send(link, Batches(epoch, after, head, committed, payload)), sent]
         raise AssertionError(f"{effect} is not a read effect")
 
     def _fetch(self, effect: effects.AnswerFetch) -> list[effects.Send | events.Event]:
@@ -248,14 +249,14 @@ class StoredNode(Node):
         after = effect.after or log.start_of_segment(effect.through)
         if after is None or not log.contains(after):
             return [effects.Send(link, FetchEnd(after or GENESIS, found=False))]
-        run = log.read_batches(after, through=effect.through, size_max=WINDOW)
+        run = log.read_batches(after, through=effect.through, size_max=FRAME_BYTES_MAX)
         if run is None:
             return [effects.Send(link, FetchEnd(after, found=True))]
         head, payload = run
         sent = Batches(effect.epoch, after, head, effect.committed_id, payload)
         return [effects.Send(link, sent), effects.Send(link, FetchEnd(head, found=True))]
 
-    def _unread(self, effect: effects.Effect, error: DamagedLogError) -> list:
+    def _handle_read_error(self, effect: effects.Effect, error: DamagedLogError) -> list:
         match effect:
             case effects.AnswerFetch(link, after) if isinstance(error, TrimmedError):
                 return [effects.Send(link, FetchEnd(after or GENESIS, found=False))]
@@ -279,14 +280,14 @@ class StoredNode(Node):
         if self.is_half_done:
             self._begin(job)
             is_batch = isinstance(job, effects.Persist | effects.PersistBatches)
-            told = [events.Written(log.head, 1)] if is_batch else []
+            results = [events.Written(log.head, 1)] if is_batch else []
         else:
             self.jobs.popleft()
-            told = self._finish(job)
+            results = self._finish(job)
         if log.members != members:
-            told.insert(0, events.MembersChanged(log.members))
+            results.insert(0, events.MembersChanged(log.members))
         kept = {batch.head.hash for batch in self.disk.log}
-        for event in [*self._new_damage(), *told]:
+        for event in [*self._new_damage_events(), *results]:
             self.step(event)
         return [batch for batch in before if batch.head.hash not in kept]
 
@@ -296,7 +297,7 @@ class StoredNode(Node):
             case effects.Persist():
                 self.time_ms += 1
                 log.append(
-                    _quoted(job.messages),
+                    _as_json(job.messages),
                     epoch=job.epoch,
                     committed_id=job.committed_id,
                     time_ms=self.time_ms,
@@ -336,17 +337,17 @@ class StoredNode(Node):
 
     def _repair(self, damage: Damage, payload: bytes) -> events.Event:
         log = self.directory.log
-        reason, is_other = "the repaired data cannot be read either", False
+        reason, has_diverged = "the repaired data cannot be read either", False
         try:
             log.repair(damage, payload)
         except BadBatch as error:
-            reason, is_other = str(error), isinstance(error, ChainDiverged)
+            reason, has_diverged = str(error), isinstance(error, ChainDiverged)
         if log.lacks(damage):
-            return events.RepairFailed(damage, reason, is_other)
+            return events.RepairFailed(damage, reason, has_diverged)
         return events.DamageRepaired(damage, log.head)
 
     def note_durable(self) -> None:
-        """Note the durable mark, as a node does about once a second."""
+        """Update the durable mark, as a real node does about once a second."""
         if self.directory is not None and not self.is_half_done:
             self.directory.log.note_durable()
             self.marked = self.directory.log.durable
@@ -363,29 +364,29 @@ class StoredNode(Node):
 
     def lose_end(self, batches: int) -> bool:
         """Truncate a file below the durable mark, because a loss above it is undetectable."""
-        if (place := self._marked(batches)) is None:
+        if (position := self._locate_marked_batch(batches)) is None:
             return False
-        self.disk.files.lose_end(SEGMENTS, place[0], place[1] + 1)
+        self.disk.files.lose_end(SEGMENTS, position[0], position[1] + 1)
         self.disk.lost_end = True
         return True
 
     def rot(self, batches: int) -> bool:
         """Flip a bit in one of the last batches, but not in the very last one."""
-        if (place := self._marked(batches + 1)) is None:
+        if (position := self._locate_marked_batch(batches + 1)) is None:
             return False
-        self.disk.files.flip_bit(f"{SEGMENTS}/{place[0]}", place[1] + 20, 0)
-        self.disk.is_rotten = True
+        self.disk.files.flip_bit(f"{SEGMENTS}/{position[0]}", position[1] + 20, 0)
+        self.disk.is_corrupt = True
         return True
 
-    def _marked(self, batches: int) -> tuple[str, int] | None:
-        """Return file and offset of one of the last batches below the mark, if it has so many."""
+    def _locate_marked_batch(self, batches: int) -> tuple[str, int] | None:
+        """Return the file and offset of the nth batch back from the durable mark, or None."""
         durable = self.disk.durable
         heads = [batch.head for batch, _, _ in durable]
         count = heads.index(self.marked) + 1 if self.marked in heads else 0
         return durable[count - batches][1:] if count > batches else None
 
 
-def _quoted(messages: tuple[bytes, ...]) -> tuple[bytes, ...]:
+def _as_json(messages: tuple[bytes, ...]) -> tuple[bytes, ...]:
     """Encode a test client's message as JSON, which is how a log stores it."""
     return tuple(b'"%b"' % message for message in messages)
 
@@ -408,7 +409,7 @@ class StoredWorld(World):
 
     def rot(self, name: str, batches: int) -> bool:
         """Corrupt a batch in the middle of a log while its node is down."""
-        is_rotten = self.nodes[name].rot(batches)
-        if is_rotten:
+        is_corrupt = self.nodes[name].rot(batches)
+        if is_corrupt:
             self._forget(name)
-        return is_rotten
+        return is_corrupt

@@ -27,7 +27,7 @@ _ENTRY = re.compile(rb'^\{"id":(\d+),"message":("[^\n]*")\}$', re.MULTILINE)
 
 
 @dataclass(frozen=True, slots=True)
-class FoundBatch:
+class ParsedBatch:
     """A batch whose hash is correct and chains to the previous batch."""
 
     first_id: int
@@ -42,14 +42,14 @@ class FoundBatch:
 
 
 @lru_cache(1024)
-def scan(data: bytes, *, prev: bytes, last_id: int) -> tuple[FoundBatch, ...]:
+def scan(data: bytes, *, prev: bytes, last_id: int) -> tuple[ParsedBatch, ...]:
     """Return the result of `scan_once`, cached because all nodes hold the same bytes."""
     return scan_once(data, prev=prev, last_id=last_id)
 
 
-def scan_once(data: bytes, *, prev: bytes, last_id: int) -> tuple[FoundBatch, ...]:
+def scan_once(data: bytes, *, prev: bytes, last_id: int) -> tuple[ParsedBatch, ...]:
     """Return the valid batches from the start of the data up to the first invalid one."""
-    found: list[FoundBatch] = []
+    found: list[ParsedBatch] = []
     start = 0
     for match in _TRAILER.finditer(data):
         hashed = data[start : match.start(4)]
@@ -62,14 +62,16 @@ def scan_once(data: bytes, *, prev: bytes, last_id: int) -> tuple[FoundBatch, ..
         if ids != list(range(first, last + 1)):
             break
         messages = tuple(message for _, message in entries)
-        terms = _keys(match.group()), _topics(match.group())
-        found.append(FoundBatch(first, last, epoch, prev, own_hash, messages, match.end(), *terms))
+        keys_and_topics = _keys(match.group()), _topics(match.group())
+        found.append(
+            ParsedBatch(first, last, epoch, prev, own_hash, messages, match.end(), *keys_and_topics)
+        )
         prev, last_id, start = own_hash, last, match.end()
     return tuple(found)
 
 
-def last_batch(data: bytes, heads: Mapping[int, Collection[bytes]]) -> FoundBatch | None:
-    """Return the last batch of a file that follows on one of `heads`, hashes by last id."""
+def last_batch(data: bytes, heads: Mapping[int, Collection[bytes]]) -> ParsedBatch | None:
+    """Return a file's last batch if it follows one of `heads`, which maps last ids to hashes."""
     trailers = list(_TRAILER.finditer(data))
     if not trailers:
         return None
@@ -98,7 +100,7 @@ def _topics(trailer: bytes) -> tuple[tuple[int, str], ...]:
 
 
 @dataclass(slots=True)
-class _FileSeen:
+class _ScannedFile:
     name: str
     inode: Inode
     rewrites: int
@@ -110,9 +112,10 @@ class DurableView:
     """An incrementally updated view of the batches that would survive a power loss now.
 
     Attributes:
-        ends: last id to hash of each good batch with entries, from the first file on, without a
-            gap; and of the one before, where that file says that older ones were removed.
-        missing_id: up to there they were.
+        ends: Maps the last id of each valid, non-empty batch to its hash, up to the first invalid
+            batch. If older segments were removed, it also has the head that precedes the first
+            file.
+        missing_id: The last id of the removed segments, or 0.
     """
 
     disk: SimFilesystem
@@ -121,22 +124,22 @@ class DurableView:
     last_id: int = 0
     hash: bytes = GENESIS_HASH
     missing_id: int = 0
-    _files: list[_FileSeen] = field(default_factory=list)
+    _files: list[_ScannedFile] = field(default_factory=list)
     _durable_changes: int = -1
 
     @property
     def is_readable(self) -> bool:
-        """Whether a process reads what is durable: a truncation may have failed to sync."""
+        """Whether all durable batches are also in the page cache, which a rollback may truncate."""
         last = self._files[-1] if self._files else None
         return last is None or len(last.inode.cached) >= last.stop
 
-    def refresh(self) -> list[FoundBatch]:
+    def refresh(self) -> list[ParsedBatch]:
         """Update the view from the disk, and return the newly found batches."""
         if self._durable_changes == self.disk.durable_changes:
             return []
         files = self.disk.durable_files(self.directory)
-        seen = len(self._files)
-        is_same = seen <= len(files) and all(
+        scanned_count = len(self._files)
+        is_same = scanned_count <= len(files) and all(
             old.name == name
             and old.inode is inode
             and old.rewrites == inode.rewrites
@@ -146,31 +149,35 @@ class DurableView:
         if not is_same:
             self._files.clear()
             self.ends.clear()
-            self.last_id, self.hash, seen = 0, GENESIS_HASH, 0
-        if seen == 0:
+            self.last_id, self.hash, scanned_count = 0, GENESIS_HASH, 0
+        if scanned_count == 0:
             header = _HEADER.match(files[0][1].durable) if files else None
             if header is not None and 1 < int(header[1]) == int(files[0][0][:20]):
                 self.last_id, self.hash = int(header[1]) - 1, bytes.fromhex(header[2].decode())
                 self.ends[self.last_id] = self.hash
             self.missing_id = self.last_id
         self._durable_changes = self.disk.durable_changes
-        found: list[FoundBatch] = []
-        for at, (name, inode) in enumerate(files):
-            if at < seen - 1:
+        found: list[ParsedBatch] = []
+        for index, (name, inode) in enumerate(files):
+            if index < scanned_count - 1:
                 continue
-            if at == seen:
-                self._files.append(_FileSeen(name, inode, inode.rewrites, 0))
-                seen += 1
-            here = self._files[at]
-            if here.stop == len(inode.durable):
+            if index == scanned_count:
+                self._files.append(_ScannedFile(name, inode, inode.rewrites, 0))
+                scanned_count += 1
+            scanned = self._files[index]
+            if scanned.stop == len(inode.durable):
                 continue
-            begin = here.stop
+            begin = scanned.stop
             batches = scan(bytes(inode.durable[begin:]), prev=self.hash, last_id=self.last_id)
             for batch in batches:
                 if batch.messages:
                     self.ends[batch.last_id] = batch.hash
-                self.last_id, self.hash, here.stop = batch.last_id, batch.hash, begin + batch.stop
+                self.last_id, self.hash, scanned.stop = (
+                    batch.last_id,
+                    batch.hash,
+                    begin + batch.stop,
+                )
             found += batches
-            if here.stop != len(inode.durable):
+            if scanned.stop != len(inode.durable):
                 break
         return found

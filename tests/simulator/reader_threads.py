@@ -50,11 +50,11 @@ ReadEffect = (
 )
 
 
-HANG_STEP = seconds(0.1)
+HANG_POLL_INTERVAL = seconds(0.1)
 
 
-def last_of(log: Log, topic: str, last_id: EntryId) -> EntryId:
-    """Return the last entry of a topic up to `last_id` as the trailers say, without an index."""
+def last_id_of_topic(log: Log, topic: str, last_id: EntryId) -> EntryId:
+    """Return a topic's last id up to `last_id`, or 0, by scanning the batch trailers."""
     while last_id >= log.first_id:
         batch = log.batch_of(last_id)
         if topic in batch.topics:
@@ -64,30 +64,30 @@ def last_of(log: Log, topic: str, last_id: EntryId) -> EntryId:
 
 
 class SimReader:
-    """The reads of one process, and what the scrubber does in the same threads.
+    """The reader threads of one process, which also run the scrubber.
 
     Attributes:
-        hangs_until: when the disk gives anything again.
+        hangs_until: The time until which all reads block.
     """
 
     def __init__(self, node: SimNode, log: Log) -> None:
         self._node = node
         self._log = log
         self.hangs_until = 0
-        self._told_damage = log.damage
-        self._told_missing: Damage | None = None
+        self._reported_damage = log.damage
+        self._reported_missing: Damage | None = None
 
     @property
     def hangs(self) -> bool:
         return self._node.world.clock.now < self.hangs_until
 
     def read_later(self, effect: ReadEffect) -> None:
-        """Hand a read to the threads."""
-        self._node.after(self._node.world.read_time(), partial(self._once_it_gives, effect))
+        """Schedule a read after a random delay."""
+        self._node.after(self._node.world.read_time(), partial(self._read_when_unblocked, effect))
 
-    def _once_it_gives(self, effect: ReadEffect) -> None:
+    def _read_when_unblocked(self, effect: ReadEffect) -> None:
         if self.hangs:
-            self._node.after(HANG_STEP, partial(self._once_it_gives, effect))
+            self._node.after(HANG_POLL_INTERVAL, partial(self._read_when_unblocked, effect))
         else:
             self.read(effect)
 
@@ -98,13 +98,15 @@ class SimReader:
                 case FindHeads():
                     present = tuple(map(self._log.contains, effect.heads))
                     self._node.after(
-                        self._node.world.event_time(), partial(self._looked_up, effect, present)
+                        self._node.world.event_time(), partial(self._report_heads, effect, present)
                     )
                 case AnswerProbe():
                     below, above = self._log.around(effect.id)
-                    self.tell_damage()
-                    level = self._log.level_with(below)
-                    self._node.send(effect.link, ProbeAnswer(effect.id, below, above, level))
+                    self.report_damage()
+                    equivalent_heads = self._log.level_with(below)
+                    self._node.send(
+                        effect.link, ProbeAnswer(effect.id, below, above, equivalent_heads)
+                    )
                 case AnswerFetch():
                     self._answer_fetch(effect)
                 case SendBatches():
@@ -115,13 +117,13 @@ class SimReader:
                 case ConfirmKeys():
                     self._confirm_keys(effect)
                 case FindTopic(topic, last_id, number):
-                    found = last_of(self._log, topic, last_id)
+                    found = last_id_of_topic(self._log, topic, last_id)
                     self._node.deliver(TopicFound(topic, found, number))
                 case VerifySent():
                     self._log.verify_again(list(map(EntryId, range(1, self._log.head.last_id + 1))))
-                    self.tell_damage()
+                    self.report_damage()
         except DamagedLogError as error:
-            self.tell_damage()
+            self.report_damage()
             if isinstance(error, TrimmedError) and isinstance(effect, AnswerFetch):
                 self._node.send(effect.link, FetchEnd(effect.after or GENESIS, found=False))
             elif isinstance(effect, LoadKeys):
@@ -135,9 +137,9 @@ class SimReader:
             elif not isinstance(effect, SendBatches):
                 self._node.close_link(effect.link, f"the log cannot be read: {error}")
 
-    def _looked_up(self, effect: FindHeads, present: tuple[bool, ...]) -> None:
+    def _report_heads(self, effect: FindHeads, present: tuple[bool, ...]) -> None:
         """Report any new damage and then a lookup's result to the core."""
-        self.tell_damage()
+        self.report_damage()
         self._node.deliver(HeadsFound(effect.link, effect.heads, present))
 
     def _confirm_keys(self, effect: ConfirmKeys) -> None:
@@ -149,15 +151,15 @@ class SimReader:
         )
         self._node.deliver(KeysConfirmed(effect.request, found, is_same, effect.number))
 
-    def tell_damage(self) -> None:
+    def report_damage(self) -> None:
         """Report newly found damage to the core (R13)."""
         missing = self._log.missing
-        if missing != self._told_missing:
-            self._told_missing = missing
+        if missing != self._reported_missing:
+            self._reported_missing = missing
             self._node.deliver(LogStartChanged(missing))
         damage = self._log.damage
-        if damage is not self._told_damage:
-            self._told_damage = damage
+        if damage is not self._reported_damage:
+            self._reported_damage = damage
             for each in damage:
                 self._node.deliver(DamageFound(each))
 
@@ -169,25 +171,25 @@ class SimReader:
         log = self._log
         after = effect.after or log.start_of_segment(effect.through)
         if after is None or not log.contains(after):
-            self.tell_damage()
+            self.report_damage()
             self._node.send(effect.link, FetchEnd(after or GENESIS, found=False))
             return
-        room = min(effect.size_max, self._node.world.profile.window)
-        while room > 0:
-            run = log.read_batches(after, through=effect.through, size_max=room)
+        bytes_left = min(effect.size_max, self._node.world.profile.window)
+        while bytes_left > 0:
+            run = log.read_batches(after, through=effect.through, size_max=bytes_left)
             if run is None:
                 break
             head, payload = run
             self._node.send(
                 effect.link, Batches(effect.epoch, after, head, effect.committed_id, payload)
             )
-            room -= len(payload)
+            bytes_left -= len(payload)
             after = head
         self._node.send(effect.link, FetchEnd(after, found=True))
 
     def _send_batches(self, effect: SendBatches) -> None:
-        seen = self._node.links.get(effect.link)
-        if seen is None or not seen.end.is_open:
+        sim_link = self._node.links.get(effect.link)
+        if sim_link is None or not sim_link.end.is_open:
             return
         try:
             run = self._log.read_batches(
@@ -198,9 +200,9 @@ class SimReader:
             return
         except DamagedLogError:
             run = None
-        if run is None:  # damaged, as this process has found meanwhile (R13)
+        if run is None:  # damage was found after the effect was issued (R13)
             assert self._log.damage, f"no batch follows {effect.after}"
-            self.tell_damage()
+            self.report_damage()
             sent = BatchesSent(effect.link, effect.after, 0, effect.committed_id, effect.after)
             self._node.deliver(sent)
             return
@@ -215,7 +217,7 @@ class SimReader:
 
 
 def read_lines(node: SimNode, last_id: int) -> bytes | None:
-    """Return what a read of the whole log shows; None where it broke off at damage."""
+    """Return the lines of a read up to `last_id`, or None if the read hits damage."""
     assert node.directory is not None
     if last_id == 0:
         return b""
@@ -225,7 +227,7 @@ def read_lines(node: SimNode, last_id: int) -> bytes | None:
         while (chunk := reader.next_chunk()) is not None:
             chunks.append(chunk)
     except DamagedLogError:
-        return None  # who asked may have hung up: the next tick tells the core
+        return None  # the next tick reports the damage to the core
     finally:
         reader.close()
     return b"".join(chunks)

@@ -15,14 +15,14 @@ CONCERNS: tuple[WriteConcern | None, ...] = (None, None, 1, 1, 2, 3, "majority",
 
 @dataclass(slots=True)
 class Append:
-    """One client append and its outcome.
+    """One attempt of a client to append, and its outcome.
 
     Attributes:
         keys: As in `AppendRequested`. A retry is another `Append` with the same keys.
         expect: The last id that the log must have for the append to be stored (P6).
         conditions: For each topic, the id after which it must have no entry.
         first_id: The id of its first entry, once that is known.
-        is_heard: Whether the client is still waiting for the response or has received it.
+        is_connected: Whether the client is still waiting for the response or has received it.
     """
 
     request: int
@@ -30,12 +30,12 @@ class Append:
     concern: WriteConcern | None
     required: int | None
     deadline: int | None
-    asked_at: int
+    sent_at: int
     keys: tuple[str | None, ...] = ()
     expect: int | None = None
     first_id: int | None = None
     outcome: AppendOutcome | None = None
-    is_heard: bool = True
+    is_connected: bool = True
     conditions: dict[str, int] = field(default_factory=dict)
 
     @property
@@ -55,7 +55,7 @@ class Receipt:
 
 @dataclass(slots=True)
 class Read:
-    """A read that is waiting for its response.
+    """One client read and, once it has arrived, its response.
 
     Attributes:
         floor: The lowest id that the read must reach if there is a master (P4).
@@ -66,7 +66,7 @@ class Read:
     node: str
     floor: int
     committed_id: int
-    asked_at: int
+    sent_at: int
     min_id: int = 0
     is_linearizable: bool = False
     max_lag: int | None = None
@@ -74,12 +74,12 @@ class Read:
     answer: AnswerRead | None = None
 
     @property
-    def asks_more(self) -> bool:
+    def requires_freshness(self) -> bool:
         return bool(self.min_id) or self.is_linearizable or self.max_lag is not None
 
 
 @dataclass(slots=True)
-class Wish:
+class KeyedAppend:
     """A keyed append that its client retries until it is stored exactly once (P6)."""
 
     messages: tuple[bytes, ...]

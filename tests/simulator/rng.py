@@ -8,8 +8,8 @@ from __future__ import annotations
 from random import Random
 
 
-class Dice(Random):
-    """A faster `Random` that produces the same numbers."""
+class FastRandom(Random):
+    """A `Random` with a faster `randint` that produces the same numbers."""
 
     def randint(self, a: int, b: int) -> int:
         width = b - a + 1

@@ -13,60 +13,60 @@ from collections import defaultdict
 from dataclasses import dataclass, field
 
 from replog.core.effects import AnswerRead, AppendOutcome, Pending, Refused, Stored
-from tests.simulator.freshness import FreshJudge
-from tests.simulator.idempotency import KeyJudge
-from tests.simulator.invariants import SEGMENTS, Judge
-from tests.simulator.reader import GENESIS_HASH, FoundBatch, last_batch, scan
+from tests.simulator.freshness import FreshnessChecker
+from tests.simulator.idempotency import IdempotencyChecker
+from tests.simulator.invariants import SEGMENTS, Checker
+from tests.simulator.reader import GENESIS_HASH, ParsedBatch, last_batch, scan
 from tests.simulator.requests import Append, Read, Receipt
-from tests.simulator.violation import broken
+from tests.simulator.violation import raise_violation
 
 
-class _AnyKeys(KeyJudge):
+class _LenientIdempotencyChecker(IdempotencyChecker):
     """A key checker that records requests but allows a key at any position."""
 
-    def answered(self, append: Append, outcome: Stored | Pending) -> None: ...
-    def refused(self, append: Append, outcome: Refused) -> None: ...
-    def expected(
+    def check_response(self, append: Append, outcome: Stored | Pending) -> None: ...
+    def check_refusal(self, append: Append, outcome: Refused) -> None: ...
+    def check_condition_response(
         self, append: Append, outcome: Stored | Pending | Refused, ends_at: int
     ) -> None: ...
 
 
-class _AnyAge(FreshJudge):
-    def answered(
-        self, read: Read, answer: AnswerRead, *, now: int, is_ending: bool, tick_max: int
+class _LenientFreshnessChecker(FreshnessChecker):
+    def check_response(
+        self, read: Read, answer: AnswerRead, *, now: int, is_stopping: bool, tick_max: int
     ) -> None: ...
 
 
 @dataclass(slots=True)
-class SafetyJudge(Judge):
+class SafetyChecker(Checker):
     """A checker that verifies visible data but does not require any copy to survive.
 
     Attributes:
-        heads: the head of what each node shows.
+        heads: The head hash of each node's log when its visible id last changed.
     """
 
     heads: dict[str, bytes] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
-        self.keys = _AnyKeys(self.messages)
-        self.fresh = _AnyAge()
+        self.keys = _LenientIdempotencyChecker(self.messages)
+        self.freshness = _LenientFreshnessChecker()
 
-    def batch_made(
+    def batch_written(
         self, epoch: int, owner: str, payload: bytes, *, prev: bytes, after: int
     ) -> None:
         found = scan(payload, prev=prev, last_id=after)
         if len(found) != 1:
-            broken("P1", f"an append wrote {len(found)} valid batches instead of one")
+            raise_violation("P1", f"an append wrote {len(found)} valid batches instead of one")
         self._register(found[0])
 
-    def _register(self, batch: FoundBatch) -> None:
+    def _register(self, batch: ParsedBatch) -> None:
         if batch.hash in self.batches:
             return
         self.batches[batch.hash] = batch
         for message in batch.messages:
             if message not in self.keys.attempts:
-                broken("P5", f"no client sent {message!r}")
-            self.message_in.setdefault(message, []).append(batch)
+                raise_violation("P5", f"no client sent {message!r}")
+            self.batches_by_message.setdefault(message, []).append(batch)
 
     def check_disk(self, name: str) -> None:
         for batch in self.nodes[name].view.refresh():
@@ -78,7 +78,7 @@ class SafetyJudge(Judge):
         On a lying disk the batch may never reach the durable image, which the base checker
         inspects.
         """
-        Judge.process_ended(self, name, lost_power=lost_power)
+        Checker.process_ended(self, name, lost_power=lost_power)
         heads: defaultdict[int, list[bytes]] = defaultdict(list, {0: [GENESIS_HASH]})
         for known in self.batches.values():
             heads[known.last_id].append(known.hash)
@@ -87,22 +87,24 @@ class SafetyJudge(Judge):
             if batch is not None:
                 self._register(batch)
 
-    def cut(self, name: str) -> None:
+    def check_truncation(self, name: str) -> None:
         self.check_disk(name)
 
-    def master_shows(self, name: str, shown_id: int, head: bytes, now: int) -> None:
-        self._shows_genuine(name, shown_id, head)
+    def check_master_visibility(self, name: str, visible_id: int, head: bytes, now: int) -> None:
+        self._check_visible_batches(name, visible_id, head)
 
-    def secondary_shows(self, name: str, committed_id: int, head: bytes) -> None:
-        self._shows_genuine(name, committed_id, head)
+    def check_secondary_visibility(self, name: str, committed_id: int, head: bytes) -> None:
+        self._check_visible_batches(name, committed_id, head)
 
-    def _shows_genuine(self, name: str, shown_id: int, head: bytes) -> None:
-        """Check that a node shows only complete batches that some master wrote."""
+    def _check_visible_batches(self, name: str, visible_id: int, head: bytes) -> None:
+        """Check that a node makes visible only complete batches that some master wrote."""
         ends = {batch.last_id for batch in self.chain(head, 0)}
-        if shown_id and shown_id not in ends:
-            broken("P5", f"{name} made ids up to {shown_id} visible, but no batch ends there")
+        if visible_id and visible_id not in ends:
+            raise_violation(
+                "P5", f"{name} made ids up to {visible_id} visible, but no batch ends there"
+            )
         self.heads[name] = head
-        self.nodes[name].shown = shown_id
+        self.nodes[name].visible_id = visible_id
 
     def read_answered(
         self, name: str, *, committed_id: int, has_master: bool, floor: int, lines: bytes | None
@@ -114,7 +116,7 @@ class SafetyJudge(Judge):
             b'{"id":%d,"message":%b}\n' % pair for pair in enumerate(messages[:committed_id], 1)
         )
         if lines != expected:
-            broken(
+            raise_violation(
                 "P5",
                 f"a read of {name} up to {committed_id} returned entries that were not stored at "
                 "those ids",
@@ -124,7 +126,7 @@ class SafetyJudge(Judge):
         self, append: Append, outcome: AppendOutcome, *, nodes: int, excused: set[str]
     ) -> None:
         if append.outcome is not None:
-            broken("P3", f"request {append.request} received two responses")
+            raise_violation("P3", f"request {append.request} received two responses")
         append.outcome = outcome
 
     def receipt_answered(
@@ -133,7 +135,7 @@ class SafetyJudge(Judge):
     def pending_answered(
         self, outcome: Pending, urls: dict[str, str], holders: set[str]
     ) -> None: ...
-    def head_is(self, name: str, head: bytes) -> None: ...
+    def check_identical_files(self, name: str, head: bytes) -> None: ...
 
-    def ids_given(self, append: Append, first_id: int) -> None:
+    def ids_assigned(self, append: Append, first_id: int) -> None:
         append.first_id = first_id

@@ -63,9 +63,9 @@ def test_create_fails_for_an_existing_name_and_open_fails_for_a_missing_one(
 ) -> None:
     filesystem, root = disk
     filesystem.open(f"{root}/a", writable=True, create=True).close()
-    with pytest.raises(FileExistsError) as taken:
+    with pytest.raises(FileExistsError) as raised:
         filesystem.open(f"{root}/a", writable=True, create=True)
-    assert taken.value.errno == errno.EEXIST
+    assert raised.value.errno == errno.EEXIST
     with pytest.raises(FileNotFoundError):
         filesystem.open(f"{root}/b", writable=False)
     with pytest.raises(FileNotFoundError):
@@ -78,11 +78,11 @@ def test_names_are_listed_renamed_over_others_and_removed(disk: tuple[Filesystem
         file = filesystem.open(f"{root}/{name}", writable=True, create=True)
         file.write_at(0, name.encode())
         file.close()
-    kept = filesystem.open(f"{root}/c", writable=False)
+    replaced = filesystem.open(f"{root}/c", writable=False)
     filesystem.rename(f"{root}/a", f"{root}/c")
     assert filesystem.list(root) == ["b", "c"]
-    assert kept.read_at(0, 9) == b"c", "an open file outlives its name"
-    kept.close()
+    assert replaced.read_at(0, 9) == b"c", "an open file outlives its name"
+    replaced.close()
     renamed = filesystem.open(f"{root}/c", writable=False)
     assert renamed.read_at(0, 9) == b"a"
     renamed.close()

@@ -1,6 +1,6 @@
-"""A healthy majority gets a leader, quickly, and a healthy leader stays.
+"""A healthy majority elects a leader quickly, and a healthy leader is not replaced.
 
-The cores are real; disks, links and time are those of `raft_world`.
+The cores are real. Disks, links and time are simulated by `raft_world`.
 """
 
 from __future__ import annotations
@@ -38,15 +38,15 @@ def highest_epoch(world: World) -> int:
 
 def await_successor(world: World, old: Node, *, within_s: float) -> float:
     """Run until another node serves appends, and return how many seconds that took."""
-    began = world.now
+    started_at = world.now
     world.run_until(
         lambda: world.master not in {None, old} and world.master.core.leader.is_serving,
         within_s=within_s,
     )
-    return (world.now - began) * TICK_S
+    return (world.now - started_at) * TICK_S
 
 
-def lead_with(world: World, name: str) -> None:
+def transfer_leadership(world: World, name: str) -> None:
     world.deliver(world.master, LeaderTransferRequested(to=name))
     world.run_until(lambda: world.master is world.nodes[name] and voters(world))
     world.run(2.0)
@@ -62,27 +62,27 @@ def restart_all(world: World) -> None:
 @pytest.mark.parametrize("seed", range(12))
 def test_a_healthy_majority_gets_a_leader_after_disk_faults_and_outages(seed: int) -> None:
     world = cluster(seed, nodes=3 if seed % 3 else 5)
-    dice, first, epoch = world.random, world.master, highest_epoch(world)
+    random, first, epoch = world.random, world.master, highest_epoch(world)
 
-    world.disk_faults = {name: dice.choice((*DiskFault, None)) for name in world.nodes}
+    world.disk_faults = {name: random.choice((*DiskFault, None)) for name in world.nodes}
     world.append(first.name, b"during the fault")
-    if dice.random() < 0.5:
-        world.deliver(first, MemberChangeRequested(leaves=dice.choice(followers(world))))
-    if dice.random() < 0.5:
-        world.stop(first.name, power=dice.random() < 0.5)
-    world.run(dice.choice((5.0, 60.0)))
+    if random.random() < 0.5:
+        world.deliver(first, MemberChangeRequested(leaves=random.choice(followers(world))))
+    if random.random() < 0.5:
+        world.stop(first.name, power=random.random() < 0.5)
+    world.run(random.choice((5.0, 60.0)))
     assert highest_epoch(world) - epoch <= 15, "failed elections use few epochs"
 
     world.check_end()
     world.run(2.0)
     agreed = voters(world)
     for name in agreed:
-        lead_with(world, name)
+        transfer_leadership(world, name)
         assert voters(world) == agreed, "a change does not outlive its leadership"
 
     if len(agreed) > 2:
         old = world.master
-        world.slow_disk = ticks(dice.choice((0.6, 1.2, 2.4)))
+        world.slow_disk = ticks(random.choice((0.6, 1.2, 2.4)))
         world.disk_faults = dict.fromkeys(world.nodes, DiskFault.SLOW)
         world.stop(old.name, power=False)
         await_successor(world, old, within_s=5.0 + 8 * world.slow_disk * TICK_S)
@@ -152,9 +152,9 @@ def test_a_join_ends_with_the_leadership_that_accepted_it() -> None:
     first = world.master.name
     world.add("d")
     world.deliver(world.master, MemberChangeRequested(joins="d"))
-    lead_with(world, followers(world)[0])
+    transfer_leadership(world, followers(world)[0])
     world.start("d")
-    lead_with(world, first)
+    transfer_leadership(world, first)
     assert len(world.master.core.members.nodes) == 3
 
 
@@ -187,7 +187,7 @@ def test_a_membership_is_committed_only_once_a_majority_has_stored_it() -> None:
 @pytest.mark.parametrize("nodes", [3, 5])
 @pytest.mark.parametrize(("fault", "median_s"), [("kill", 0.5), ("hang", 2.0), ("partition", 2.0)])
 def test_failover_is_quick_and_rarely_splits_the_vote(fault, median_s, nodes) -> None:
-    """Simulated nodes look at their timers only every 0.2 s or so, and real ones every 0.05 s."""
+    """Simulated nodes check their timers about every 0.2 s, and real ones every 0.05 s."""
     pauses, epochs = [], 0
     for seed in range(15):
         world = cluster(seed, nodes)

@@ -8,33 +8,33 @@ from replog.core.events import LinkId, PeerIndex
 from replog.core.messages import Heartbeat, Message
 from replog.core.types import Epoch
 from tests.simulator.clock import Clock, seconds
-from tests.simulator.network import End, Network
+from tests.simulator.network import Endpoint, Network
 
 
-class Host:
+class RecordingHost:
     """A network station that records what it receives."""
 
     def __init__(self, name: str) -> None:
         self.name = name
         self.process: int | None = 1
-        self.ends: list[End] = []
-        self.heard: list[float] = []
-        self.told: list[str] = []
+        self.ends: list[Endpoint] = []
+        self.received: list[float] = []
+        self.close_reasons: list[str] = []
         self.late: list[float] = []
 
-    def link_opened(self, end: End, secondary: PeerIndex | None) -> LinkId:
+    def link_opened(self, end: Endpoint, secondary: PeerIndex | None) -> LinkId:
         self.ends.append(end)
         return LinkId(len(self.ends))
 
-    def link_closed(self, end: End, reason: str) -> None:
-        self.told.append(reason)
+    def link_closed(self, end: Endpoint, reason: str) -> None:
+        self.close_reasons.append(reason)
 
-    def message_came(self, end: End, message: Message) -> None:
+    def message_received(self, end: Endpoint, message: Message) -> None:
         assert isinstance(message, Heartbeat)
-        (self.heard if end.is_open else self.late).append(message.delay_s)
+        (self.received if end.is_open else self.late).append(message.delay_s)
 
     def dial_failed(self, secondary: PeerIndex, reason: str) -> None:
-        self.told.append(reason)
+        self.close_reasons.append(reason)
 
 
 class Pair:
@@ -43,7 +43,7 @@ class Pair:
     def __init__(self, seed: int) -> None:
         self.clock = Clock()
         self.network = Network(self.clock, Random(seed))
-        self.master, self.secondary = Host("m"), Host("s")
+        self.master, self.secondary = RecordingHost("m"), RecordingHost("s")
 
     def dial(self) -> None:
         self.network.dial(self.master, self.secondary, PeerIndex(0))
@@ -64,7 +64,7 @@ def test_messages_of_a_connection_arrive_once_and_in_order() -> None:
         pair.settle()
         pair.send(10)
         pair.settle()
-        assert pair.secondary.heard == [float(number) for number in range(10)]
+        assert pair.secondary.received == [float(number) for number in range(10)]
 
 
 def test_cut_drops_a_suffix_of_the_messages_in_flight_and_notifies_both_ends() -> None:
@@ -76,14 +76,14 @@ def test_cut_drops_a_suffix_of_the_messages_in_flight_and_notifies_both_ends() -
         pair.send(10)
         assert pair.network.cut(pair.master, pair.secondary)
         pair.settle()
-        came = pair.secondary.heard + pair.secondary.late
-        assert came == [float(number) for number in range(len(came))]
-        assert pair.master.told == pair.secondary.told == ["connection reset"]
-        lost += 10 - len(came)
+        arrived = pair.secondary.received + pair.secondary.late
+        assert arrived == [float(number) for number in range(len(arrived))]
+        assert pair.master.close_reasons == pair.secondary.close_reasons == ["connection reset"]
+        lost += 10 - len(arrived)
     assert lost > 0
 
 
-def test_bytes_of_a_dead_link_may_come_in_late() -> None:
+def test_messages_may_arrive_after_their_connection_is_closed() -> None:
     late = 0
     for seed in range(20):
         pair = Pair(seed)
@@ -104,11 +104,11 @@ def test_pause_silently_holds_all_messages_in_one_direction() -> None:
     pair.send(3)
     pair.network.send(pair.secondary.ends[0], Heartbeat(Epoch(1), 7.0))
     pair.settle()
-    assert (pair.secondary.heard, pair.master.heard) == ([], [7.0])
-    assert (pair.master.told, pair.secondary.told) == ([], [])
+    assert (pair.secondary.received, pair.master.received) == ([], [7.0])
+    assert (pair.master.close_reasons, pair.secondary.close_reasons) == ([], [])
     pair.network.resume()
     pair.settle()
-    assert pair.secondary.heard == [0.0, 1.0, 2.0]
+    assert pair.secondary.received == [0.0, 1.0, 2.0]
 
 
 def test_a_dial_is_refused_by_a_node_that_is_down_and_unanswered_behind_a_pause() -> None:
@@ -120,9 +120,9 @@ def test_a_dial_is_refused_by_a_node_that_is_down_and_unanswered_behind_a_pause(
     pair.secondary.process = 2
     pair.dial()
     pair.settle(within=seconds(1.0))
-    assert pair.master.told == ["refused"]
+    assert pair.master.close_reasons == ["refused"]
     pair.settle()
-    assert pair.master.told == ["refused", "no answer"]
+    assert pair.master.close_reasons == ["refused", "no answer"]
 
 
 def test_close_notifies_both_ends_after_earlier_messages_are_delivered() -> None:
@@ -133,9 +133,9 @@ def test_close_notifies_both_ends_after_earlier_messages_are_delivered() -> None
     pair.network.close(pair.master.ends[0], "enough")
     pair.send(3)
     pair.settle()
-    assert pair.secondary.heard == [0.0, 1.0, 2.0]
-    assert pair.master.told == ["enough"]
-    assert pair.secondary.told == ["closed by the peer: enough"]
+    assert pair.secondary.received == [0.0, 1.0, 2.0]
+    assert pair.master.close_reasons == ["enough"]
+    assert pair.secondary.close_reasons == ["closed by the peer: enough"]
 
 
 def test_silent_machine_failure_is_detected_by_a_send_after_its_restart() -> None:
@@ -146,9 +146,9 @@ def test_silent_machine_failure_is_detected_by_a_send_after_its_restart() -> Non
     pair.network.process_ended(pair.secondary, silently=True)
     pair.send(1)
     pair.settle()
-    assert pair.master.told == []
+    assert pair.master.close_reasons == []
     pair.secondary.process = 2
     pair.send(1)
     pair.settle()
-    assert pair.master.told == ["connection reset"]
-    assert pair.secondary.heard == []
+    assert pair.master.close_reasons == ["connection reset"]
+    assert pair.secondary.received == []

@@ -15,7 +15,7 @@ def test_guarantees_hold_with_real_logs(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(2))
-def test_logs_that_rotted_at_different_places_mend_each_other_without_a_master(seed: int) -> None:
+def test_logs_corrupted_at_different_offsets_repair_each_other_without_a_master(seed: int) -> None:
     world = reigning(StoredWorld(seed))
     for number in range(12):
         world.append(world.master.name, b"%d" % number, concern="all")

@@ -1,4 +1,4 @@
-"""The simulator's own reader agrees with the codec and sees every flipped bit."""
+"""The simulator's independent reader agrees with the codec and detects flipped bits."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def three_batches() -> tuple[bytes, Head]:
     return data, head
 
 
-def test_the_reader_finds_what_the_codec_made() -> None:
+def test_the_reader_parses_the_batches_that_the_codec_encoded() -> None:
     data, head = three_batches()
     found = scan(data, prev=GENESIS_HASH, last_id=0)
     assert [(b.first_id, b.last_id, b.epoch) for b in found] == [(1, 2, 1), (3, 4, 2), (5, 6, 3)]
@@ -54,9 +54,9 @@ def test_the_reader_stops_before_a_flipped_bit() -> None:
     data, _ = three_batches()
     stops = [batch.stop for batch in scan(data, prev=GENESIS_HASH, last_id=0)]
     for offset in range(0, len(data), 7):
-        rotten = bytearray(data)
-        rotten[offset] ^= 1
-        good = scan(bytes(rotten), prev=GENESIS_HASH, last_id=0)
+        corrupt = bytearray(data)
+        corrupt[offset] ^= 1
+        good = scan(bytes(corrupt), prev=GENESIS_HASH, last_id=0)
         assert len(good) == sum(stop <= offset for stop in stops)
 
 

@@ -9,8 +9,8 @@ from replog.core.effects import Refused, Stored
 from replog.core.topics import TopicEnds
 from tests.simulator import actions
 from tests.simulator.history import run
-from tests.simulator.keyed_appends import terms
-from tests.simulator.payloads import new_words
+from tests.simulator.keyed_appends import draw_write_options
+from tests.simulator.payloads import unique_payloads
 from tests.simulator.violation import Violation
 
 TOPICS = ("order:1", "order:2", "stock", "price")
@@ -23,23 +23,23 @@ def sent(monkeypatch):
     appends = []
 
     def race(world, _):
-        random, judge = world.random, world.judge
+        random, checker = world.random, world.checker
         for _ in range(random.randint(1, 3)):
             number = world.clients.next_number()
             topics = tuple(random.choices(TOPICS, k=random.randint(1, 2)))
             conditions = {
-                topic: judge.keys.topic_end(topic, judge.committed_id) + (random.random() < 0.1)
+                topic: checker.keys.topic_end(topic, checker.committed_id) + (random.random() < 0.1)
                 for topic in random.sample(TOPICS, random.randint(1, 3))
             }
-            messages = new_words(number, entries=len(topics), size=8)
+            messages = unique_payloads(number, entries=len(topics), size=8)
             keys = (f"k{number}",) * len(topics) if random.random() < 0.5 else ()
-            concern, timeout = terms(random)
+            concern, timeout = draw_write_options(random)
             options = {"keys": keys, "topics": topics, "conditions": conditions}
             for _ in range(2 if keys else 1):
                 append = world.clients.send(messages, concern=concern, timeout=timeout, **options)
                 appends.extend([append] if append else [])
 
-    monkeypatch.setitem(actions._DO, "append", race)
+    monkeypatch.setitem(actions.HANDLERS, "append", race)
     return appends
 
 
@@ -48,8 +48,12 @@ def test_append_is_stored_exactly_when_all_its_conditions_hold(sent):
         run(seed)
     outcomes = [append.outcome for append in sent]
     stored = Counter(one.is_replayed for one in outcomes if isinstance(one, Stored))
-    moved = Counter(len(one.topics or ()) for one in outcomes if isinstance(one, Refused))
-    assert min(stored[False], stored[True], moved[1], moved[2]) > 0
+    refused_by_topic_count = Counter(
+        len(one.topics or ()) for one in outcomes if isinstance(one, Refused)
+    )
+    assert (
+        min(stored[False], stored[True], refused_by_topic_count[1], refused_by_topic_count[2]) > 0
+    )
 
 
 def first_condition(append):

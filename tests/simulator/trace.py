@@ -12,8 +12,8 @@ import msgspec
 from replog.core.types import Head
 
 
-def brief(value: object) -> str:
-    """Return a short form of an event, an effect or a message, the same in each run."""
+def describe(value: object) -> str:
+    """Return a short, deterministic description of an event, effect or message."""
     match value:
         case Head():
             return f"<{value.last_id} e{value.epoch} {value.hash.hex()[:6]}>"
@@ -24,10 +24,10 @@ def brief(value: object) -> str:
         case str() | int() | float() | None:
             return str(value)
         case tuple() | list():
-            return "[" + ", ".join(brief(each) for each in value) + "]"
+            return "[" + ", ".join(describe(each) for each in value) + "]"
         case msgspec.Struct():
             names = value.__struct_fields__
-            inner = " ".join(f"{name}={brief(getattr(value, name))}" for name in names)
+            inner = " ".join(f"{name}={describe(getattr(value, name))}" for name in names)
             return f"{type(value).__name__}({inner})"
         case _:
             return repr(value)

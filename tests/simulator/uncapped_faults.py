@@ -19,8 +19,8 @@ if TYPE_CHECKING:
 OTHER_FILES = ("/data/marks", "/data/node.json")
 
 
-def rot(world: World, node: SimNode) -> None:
-    """Flip bits in any file, even if it holds the only copy."""
+def corrupt(world: World, node: SimNode) -> None:
+    """Flip bits in a segment or metadata file, even if it holds the only copy."""
     if node.process is not None:
         world.faults.kill(node)
     paths = [f"{SEGMENTS}/{name}" for name, _ in node.disk.cached_files(SEGMENTS)] * 3
@@ -31,10 +31,10 @@ def rot(world: World, node: SimNode) -> None:
         offset = world.random.randrange(node.disk.size(path))
         node.disk.flip_bit(path, offset, world.random.randrange(8))
         world.count("corrupt any file")
-    world.judge.rotted(node.name)
+    world.checker.mark_corrupt(node.name)
 
 
-def lose_end(world: World, node: SimNode) -> None:
+def lose_tail(world: World, node: SimNode) -> None:
     """Truncate one of the last two segments at a random offset, even in the only copy."""
     if node.process is not None:
         world.faults.kill(node)
@@ -43,21 +43,21 @@ def lose_end(world: World, node: SimNode) -> None:
         name, inode = world.random.choice(files[-2:])
         node.disk.lose_end(SEGMENTS, name, world.random.randint(0, len(inode.cached)))
         world.count("lost any tail")
-    world.judge.rotted(node.name)
+    world.checker.mark_corrupt(node.name)
 
 
-def lie(world: World, node: SimNode) -> None:
+def ignore_syncs(world: World, node: SimNode) -> None:
     """Make a disk ignore syncs and report success once, several times or permanently."""
-    node.disk.syncs_to_lie = world.random.choice((1, 3, 1000))
-    world.judge.rotted(node.name)
+    node.disk.syncs_to_ignore = world.random.choice((1, 3, 1000))
+    world.checker.mark_corrupt(node.name)
 
 
 def lose_writes(world: World, node: SimNode) -> None:
     node.disk.writes_to_lose = world.random.choice((1, 2, 5))
-    world.judge.rotted(node.name)
+    world.checker.mark_corrupt(node.name)
 
 
 def wipe(world: World, node: SimNode) -> None:
-    """Any node gets a new, empty disk, the master too (R9)."""
-    world.faults.empty(node)
+    """Give any node an empty disk, even the master (R9)."""
+    world.faults.install_empty_disk(node)
     world.count("wiped master" if node is world.master else "wiped disk")

@@ -12,6 +12,6 @@ class Violation(AssertionError):
     """A guarantee was violated."""
 
 
-def broken(name: str, text: str) -> NoReturn:
-    """Raise `Violation`. `text` states what was expected and what was found."""
+def raise_violation(name: str, text: str) -> NoReturn:
+    """Raise `Violation` for the guarantee or rule `name`, with `text` as the explanation."""
     raise Violation(f"{name}: {text}")

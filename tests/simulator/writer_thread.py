@@ -62,7 +62,7 @@ DiskEffect = Persist | PersistBatches | StoreEffect | TruncateLog | Repair
 
 
 class SimWriter:
-    """The disk work of one process."""
+    """The writer thread of one process, with its queue of disk jobs."""
 
     def __init__(self, node: SimNode, directory: DataDirectory) -> None:
         self._node = node
@@ -81,10 +81,10 @@ class SimWriter:
         self._jobs.append(job)
         if not self._is_writing:
             self._is_writing = True
-            self._node.after(self._world.write_time(), self._write_on)
+            self._node.after(self._world.write_time(), self._run_next_step)
 
     def when_written(self, callback: Callable[[], None]) -> None:
-        """Call back when the writing thread has done what is queued."""
+        """Run a callback once the jobs that are already queued have finished."""
 
         def job() -> Job:
             yield 0
@@ -92,7 +92,7 @@ class SimWriter:
 
         self.submit(job())
 
-    def _write_on(self) -> None:
+    def _run_next_step(self) -> None:
         """Run the next step of the oldest job. No job runs after a failure."""
         if self._has_failed:
             return
@@ -108,20 +108,20 @@ class SimWriter:
             self._has_failed = True
             reason = str(error)
             self._node.after(
-                self._world.write_time(), lambda: self._world.gave_up(self._node, reason)
+                self._world.write_time(), lambda: self._world.exit_after_failure(self._node, reason)
             )
             return
-        self._node.after(wait, self._write_on)
+        self._node.after(wait, self._run_next_step)
 
     def perform(self, effect: DiskEffect) -> None:
-        """Queue what a core wants done on the disk."""
+        """Queue the job that performs a disk effect."""
         match effect:
             case Persist() | PersistBatches():
                 self.submit(self._do_persist(effect))
             case StoreEpoch() | StoreLogId() | StoreMembers() | StoreTailLoss():
                 self.submit(self._do_store(effect))
             case TruncateLog():
-                self.submit(self._do_cut(effect))
+                self.submit(self._do_truncate(effect))
             case Repair():
                 self.submit(self._do_repair(effect))
 
@@ -147,10 +147,10 @@ class SimWriter:
         except (ReplogError, OSError) as error:
             self._node.deliver(PersistFailed(str(error)))
             raise
-        is_told_first = self._world.random.random() < 0.5
-        if is_told_first:
+        reports_before_sync = self._world.random.random() < 0.5
+        if reports_before_sync:
             yield self._world.event_time()
-            self._tell(written)
+            self._report(written)
         yield self._world.sync_time(self._node)
         try:
             durable = log.sync()
@@ -158,12 +158,12 @@ class SimWriter:
             self._node.deliver(PersistFailed(str(error)))
             raise
         yield self._world.event_time()
-        if not is_told_first:
-            self._tell(written)
+        if not reports_before_sync:
+            self._report(written)
         self._world.synced(self._node)
         self._node.deliver(Persisted(durable))
 
-    def _tell(self, event: Event) -> None:
+    def _report(self, event: Event) -> None:
         """Deliver any membership change that a job made, and then its completion event."""
         members = self._directory.log.members
         if members != self._members:
@@ -190,11 +190,11 @@ class SimWriter:
             topics=effect.topics,
             members=effect.members,
         )
-        self._world.batch_made(self._node, effect.epoch, encoded.payload, before)
+        self._world.batch_written(self._node, effect.epoch, encoded.payload, before)
         return Written(encoded.head, len(encoded.payload), encoded.payload)
 
     def _do_store(self, effect: StoreEffect) -> Job:
-        while not self._has_room(partial(self._store, effect)):
+        while not self._try_change(partial(self._store, effect)):
             if isinstance(effect, StoreEpoch | StoreLogId):
                 self._node.deliver(StoreDelayed("no space"))
             yield seconds(1.0)
@@ -214,10 +214,10 @@ class SimWriter:
             case StoreTailLoss():
                 self._directory.store_loss(effect)
 
-    def _do_cut(self, effect: TruncateLog) -> Job:
-        told: Event = TruncateRefused()
+    def _do_truncate(self, effect: TruncateLog) -> Job:
+        result: Event = TruncateRefused()
         try:
-            while not self._has_room(
+            while not self._try_change(
                 lambda: self._directory.log.cut(effect.to, is_spare=effect.is_spare)
             ):
                 self._node.deliver(StoreDelayed("no space"))
@@ -226,14 +226,14 @@ class SimWriter:
             self._world.count("truncation refused because of earlier damage")
         else:
             self._world.cut(self._node)
-            told = LogTruncated(self._directory.log.head)
+            result = LogTruncated(self._directory.log.head)
         yield self._world.event_time()
-        if isinstance(told, TruncateRefused):
+        if isinstance(result, TruncateRefused):
             for damage in self._directory.log.damage:
                 self._node.deliver(DamageFound(damage))
-        self._tell(told)
+        self._report(result)
 
-    def _has_room(self, change: Callable[[], object]) -> bool:
+    def _try_change(self, change: Callable[[], object]) -> bool:
         """Attempt a change, and return False if a full disk refused it without side effects."""
         try:
             change()
@@ -246,21 +246,21 @@ class SimWriter:
 
     def _do_repair(self, effect: Repair) -> Job:
         log, payload = self._directory.log, b"".join(batches.payload for batches in effect.batches)
-        reason, is_other = "the repaired data cannot be read either", False
+        reason, has_diverged = "the repaired data cannot be read either", False
         try:
             log.repair(effect.damage, payload)
         except SyncFailedError:
             raise
         except (BadBatch, StorageError) as error:
-            reason, is_other = str(error), isinstance(error, ChainDiverged)
-        told: Event = RepairFailed(effect.damage, reason, is_other)
+            reason, has_diverged = str(error), isinstance(error, ChainDiverged)
+        result: Event = RepairFailed(effect.damage, reason, has_diverged)
         if not log.lacks(effect.damage):
             self._world.repaired(self._node)
-            told = DamageRepaired(effect.damage, log.head)
+            result = DamageRepaired(effect.damage, log.head)
         yield self._world.event_time()
         for damage in self._directory.log.damage:
             self._node.deliver(DamageFound(damage))
-        self._tell(told)
+        self._report(result)
 
     def note_durable(self) -> None:
         """Update the durable mark if it has moved."""

@@ -27,47 +27,47 @@ from replog.storage import log
 from replog.storage.batches import EncodedBatch
 from replog.storage.idempotency_keys import StoredKeys
 from replog.storage.log import Log
-from tests.simulator.planted.bug import Planted
+from tests.simulator.planted.bug import PlantedBug
 
 
 def forget_the_keys_at_a_restart(patch: pytest.MonkeyPatch) -> None:
-    """The window of keys is empty after a start."""
-    patch.setattr(StoredKeys, "between", lambda *given: ())
+    """The idempotency key window is empty after a restart."""
+    patch.setattr(StoredKeys, "between", lambda *args: ())
 
 
-def keep_the_window_over_an_adoption(patch: pytest.MonkeyPatch) -> None:
+def keep_a_stale_key_window_after_adoption(patch: pytest.MonkeyPatch) -> None:
     """The key window is loaded on first use and not reloaded after an adoption."""
 
-    def early(self: AppendPipeline, out: list[Effect]) -> None:
+    def buggy(self: AppendPipeline, out: list[Effect]) -> None:
         window, last_id = self._window, self._state.durable.last_id
         if self._lookups[AppendLookup.ALL_KEYS] and not window.is_loading:
             window.is_loading = True
             out.append(LoadKeys(window.first_id(last_id), last_id, window.number))
 
-    patch.setattr(AppendPipeline, "_maybe_load", early)
-    patch.setattr(AppendPipeline, "adopted", lambda *given: None)
+    patch.setattr(AppendPipeline, "_maybe_load", buggy)
+    patch.setattr(AppendPipeline, "adopted", lambda *args: None)
 
 
 def answer_a_retry_before_it_is_durable(patch: pytest.MonkeyPatch) -> None:
     """A retry is answered with its ids before the original batch is durable."""
-    take_in = AppendPipeline._admit_keyed
+    original = AppendPipeline._admit_keyed
 
-    def hasty(self: AppendPipeline, append: Append, out: list[Effect]) -> None:
+    def buggy(self: AppendPipeline, append: Append, out: list[Effect]) -> None:
         for first in self._batches.running.values():
             if first.is_same(append):
                 ids = first.first_id, first.last_id
                 stored = Stored(*ids, append.copies, self._leader.nodes, is_replayed=True)
                 out.append(AnswerAppend(append.asked.request, stored))
                 return
-        take_in(self, append, out)
+        original(self, append, out)
 
-    patch.setattr(AppendPipeline, "_admit_keyed", hasty)
+    patch.setattr(AppendPipeline, "_admit_keyed", buggy)
 
 
-def believe_the_hash_of_a_key(patch: pytest.MonkeyPatch) -> None:
+def trust_the_hash_of_a_key(patch: pytest.MonkeyPatch) -> None:
     """A key found in the window counts as a replay without a check against the log."""
 
-    def confirm(
+    def buggy(
         self: StoredKeys,
         *,
         keys: Sequence[str | None],
@@ -77,14 +77,14 @@ def believe_the_hash_of_a_key(patch: pytest.MonkeyPatch) -> None:
     ) -> tuple[tuple[EntryId, ...], bool]:
         return tuple(ids[-1] if ids else NO_ENTRY for ids in candidates), True
 
-    patch.setattr(StoredKeys, "confirm", confirm)
+    patch.setattr(StoredKeys, "confirm", buggy)
 
 
-def take_every_retry_for_a_mistake(patch: pytest.MonkeyPatch) -> None:
+def reject_every_retry(patch: pytest.MonkeyPatch) -> None:
     """Every retry of a stored key is rejected as a conflicting use of the key."""
-    confirm = StoredKeys.confirm
+    original = StoredKeys.confirm
 
-    def strict(
+    def buggy(
         self: StoredKeys,
         *,
         keys: Sequence[str | None],
@@ -92,119 +92,131 @@ def take_every_retry_for_a_mistake(patch: pytest.MonkeyPatch) -> None:
         candidates: Sequence[Sequence[EntryId]],
         topics: Sequence[str | None] = (),
     ) -> tuple[tuple[EntryId, ...], bool]:
-        found, _ = confirm(self, keys=keys, messages=messages, candidates=candidates, topics=topics)
+        found, _ = original(
+            self, keys=keys, messages=messages, candidates=candidates, topics=topics
+        )
         return found, False
 
-    patch.setattr(StoredKeys, "confirm", strict)
+    patch.setattr(StoredKeys, "confirm", buggy)
 
 
-def expect_what_is_not_durable(patch: pytest.MonkeyPatch) -> None:
+def check_conditions_against_unsynced_data(patch: pytest.MonkeyPatch) -> None:
     """A condition is checked against the end of a batch that is not yet durable."""
-    requested = AppendPipeline.requested
+    original = AppendPipeline.requested
 
-    def one(self: AppendPipeline, event: AppendRequested, out: list[Effect]) -> None:
+    def handle_one(self: AppendPipeline, event: AppendRequested, out: list[Effect]) -> None:
         running = [*self._batches.running.values()]
         if event.expect is None or not running or event.expect == running[-1].last_id:
-            requested(self, (event,), out)
+            original(self, (event,), out)
             return
         reason = RefusalReason.PRECONDITION_FAILED
         out.append(
             AnswerAppend(event.request, Refused(reason, "moved on", last_id=running[-1].last_id))
         )
 
-    def hasty(self: AppendPipeline, appends: Iterable[AppendRequested], out: list[Effect]) -> None:
+    def buggy(self: AppendPipeline, appends: Iterable[AppendRequested], out: list[Effect]) -> None:
         for event in appends:
-            one(self, event, out)
+            handle_one(self, event, out)
 
-    patch.setattr(AppendPipeline, "requested", hasty)
+    patch.setattr(AppendPipeline, "requested", buggy)
 
 
-def store_what_is_in_flight_twice(patch: pytest.MonkeyPatch) -> None:
-    """A key that is on its way to the disk is stored again."""
+def store_an_in_flight_key_twice(patch: pytest.MonkeyPatch) -> None:
+    """A retry is stored again if its first attempt is still being written."""
     patch.setattr(KeyWindow, "holder_of", lambda self, keys: None)
 
 
 def write_no_keys(patch: pytest.MonkeyPatch) -> None:
-    """Keys are known to the process and not written into trailers."""
-    append = Log.append
+    """Idempotency keys are kept in memory but not written to batch trailers."""
+    original = Log.append
 
-    def lazy(self: Log, messages: Sequence[bytes], **given: object) -> EncodedBatch:
-        return append(self, messages, **{**given, "keys": {}})  # type: ignore[arg-type]
+    def buggy(self: Log, messages: Sequence[bytes], **kwargs: object) -> EncodedBatch:
+        return original(self, messages, **{**kwargs, "keys": {}})  # type: ignore[arg-type]
 
-    patch.setattr(Log, "append", lazy)
-
-
-def window_one_too_short(patch: pytest.MonkeyPatch) -> None:
-    """The oldest entry of the window is forgotten."""
-    first_id = KeyWindow.first_id
-
-    def off_by_one(self: KeyWindow, last_id: EntryId) -> EntryId:
-        return EntryId(first_id(self, last_id) + 1)
-
-    patch.setattr(KeyWindow, "first_id", off_by_one)
+    patch.setattr(Log, "append", buggy)
 
 
-def check_no_condition(patch: pytest.MonkeyPatch) -> None:
-    """An append is stored wherever the log ends, whatever it expects."""
-    requested = AppendPipeline.requested
+def shorten_the_key_window_by_one(patch: pytest.MonkeyPatch) -> None:
+    """The key window omits its oldest entry."""
+    original = KeyWindow.first_id
 
-    def deaf(self: AppendPipeline, appends: Iterable[AppendRequested], out: list[Effect]) -> None:
-        requested(self, [replace(event, expect=None) for event in appends], out)
+    def buggy(self: KeyWindow, last_id: EntryId) -> EntryId:
+        return EntryId(original(self, last_id) + 1)
 
-    patch.setattr(AppendPipeline, "requested", deaf)
+    patch.setattr(KeyWindow, "first_id", buggy)
 
 
-def store_what_was_abandoned(patch: pytest.MonkeyPatch) -> None:
+def ignore_conditions(patch: pytest.MonkeyPatch) -> None:
+    """The condition of an append is ignored."""
+    original = AppendPipeline.requested
+
+    def buggy(self: AppendPipeline, appends: Iterable[AppendRequested], out: list[Effect]) -> None:
+        original(self, [replace(event, expect=None) for event in appends], out)
+
+    patch.setattr(AppendPipeline, "requested", buggy)
+
+
+def keep_abandoned_keys_reserved(patch: pytest.MonkeyPatch) -> None:
     """The keys of an append that was abandoned before it was written stay reserved forever."""
 
-    def forgetful(self: AppendPipeline, request: RequestId, out: list[Effect]) -> None:
+    def buggy(self: AppendPipeline, request: RequestId, out: list[Effect]) -> None:
         self._batches.abandon(request)
 
-    patch.setattr(AppendPipeline, "abandon", forgetful)
+    patch.setattr(AppendPipeline, "abandon", buggy)
 
 
-def let_time_go_back(patch: pytest.MonkeyPatch) -> None:
+def let_timestamps_go_backwards(patch: pytest.MonkeyPatch) -> None:
     """Batch timestamps go backwards when the clock is set back."""
     patch.setattr(log, "parse_time", lambda time: 0)
 
 
 BUGS = (
-    Planted("forgetting the keys at a restart", "P6", forget_the_keys_at_a_restart, seed=9),
-    Planted(
+    PlantedBug("forgetting the keys at a restart", "P6", forget_the_keys_at_a_restart, seed=9),
+    PlantedBug(
         "keeping the window of keys over an adoption",
         "P6",
-        keep_the_window_over_an_adoption,
-        within=200,
+        keep_a_stale_key_window_after_adoption,
+        seeds_max=200,
         focus="lose power in a sync",
         seed=1,
     ),
-    Planted(
+    PlantedBug(
         "answering a retry before it is durable",
         "P6",
         answer_a_retry_before_it_is_durable,
         focus="retry",
         seed=24,
     ),
-    Planted("believing the hash of a key", "P6", believe_the_hash_of_a_key, seed=9),
-    Planted("taking every retry for a mistake", "P6", take_every_retry_for_a_mistake, seed=1),
-    Planted("expecting what is not durable", "P6", expect_what_is_not_durable, seed=1),
-    Planted(
+    PlantedBug("believing the hash of a key", "P6", trust_the_hash_of_a_key, seed=9),
+    PlantedBug("taking every retry for a mistake", "P6", reject_every_retry, seed=1),
+    PlantedBug(
+        "expecting what is not durable", "P6", check_conditions_against_unsynced_data, seed=1
+    ),
+    PlantedBug(
         "storing what is in flight twice",
         "P6",
-        store_what_is_in_flight_twice,
+        store_an_in_flight_key_twice,
         focus="retry",
         seed=5,
     ),
-    Planted("writing no keys", "P6", write_no_keys),
-    Planted("a window of keys one too short", "P6", window_one_too_short, focus="retry", seed=9),
-    Planted("checking no condition", "P6", check_no_condition),
-    Planted(
+    PlantedBug("writing no keys", "P6", write_no_keys),
+    PlantedBug(
+        "a window of keys one too short", "P6", shorten_the_key_window_by_one, focus="retry", seed=9
+    ),
+    PlantedBug("checking no condition", "P6", ignore_conditions),
+    PlantedBug(
         "keeping the keys of who hung up",
         "P6",
-        store_what_was_abandoned,
-        within=400,
+        keep_abandoned_keys_reserved,
+        seeds_max=400,
         focus="abandon",
         seed=13,
     ),
-    Planted("letting time go back", "timestamps", let_time_go_back, focus="jump clock", seed=2),
+    PlantedBug(
+        "letting time go back",
+        "timestamps",
+        let_timestamps_go_backwards,
+        focus="jump clock",
+        seed=2,
+    ),
 )
