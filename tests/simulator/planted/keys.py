@@ -171,9 +171,9 @@ def let_timestamps_go_backwards(patch: pytest.MonkeyPatch) -> None:
 
 
 BUGS = (
-    PlantedBug("forgetting the keys at a restart", "P6", forget_the_keys_at_a_restart, seed=9),
+    PlantedBug("forget the keys at a restart", "P6", forget_the_keys_at_a_restart, seed=9),
     PlantedBug(
-        "keeping the window of keys over an adoption",
+        "keep a stale key window after adoption",
         "P6",
         keep_a_stale_key_window_after_adoption,
         seeds_max=200,
@@ -181,31 +181,34 @@ BUGS = (
         seed=1,
     ),
     PlantedBug(
-        "answering a retry before it is durable",
+        "answer a retry before it is durable",
         "P6",
         answer_a_retry_before_it_is_durable,
         focus="retry",
         seed=24,
     ),
-    PlantedBug("believing the hash of a key", "P6", trust_the_hash_of_a_key, seed=9),
-    PlantedBug("taking every retry for a mistake", "P6", reject_every_retry, seed=1),
+    PlantedBug("trust the hash of a key", "P6", trust_the_hash_of_a_key, seed=9),
+    PlantedBug("reject every retry", "P6", reject_every_retry, seed=1),
     PlantedBug(
-        "expecting what is not durable", "P6", check_conditions_against_unsynced_data, seed=1
+        "check conditions against unsynced data",
+        "P6",
+        check_conditions_against_unsynced_data,
+        seed=1,
     ),
     PlantedBug(
-        "storing what is in flight twice",
+        "store an in flight key twice",
         "P6",
         store_an_in_flight_key_twice,
         focus="retry",
         seed=5,
     ),
-    PlantedBug("writing no keys", "P6", write_no_keys),
+    PlantedBug("write no keys", "P6", write_no_keys),
     PlantedBug(
-        "a window of keys one too short", "P6", shorten_the_key_window_by_one, focus="retry", seed=9
+        "shorten the key window by one", "P6", shorten_the_key_window_by_one, focus="retry", seed=9
     ),
-    PlantedBug("checking no condition", "P6", ignore_conditions),
+    PlantedBug("ignore conditions", "P6", ignore_conditions),
     PlantedBug(
-        "keeping the keys of who hung up",
+        "keep abandoned keys reserved",
         "P6",
         keep_abandoned_keys_reserved,
         seeds_max=400,
@@ -213,7 +216,7 @@ BUGS = (
         seed=13,
     ),
     PlantedBug(
-        "letting time go back",
+        "let timestamps go backwards",
         "timestamps",
         let_timestamps_go_backwards,
         focus="jump clock",
