@@ -14,7 +14,7 @@ from random import Random
 
 import msgspec
 
-from replog.history.records import Append, Disk, Line, Nodes, Read
+from replog.history.records import AppendRecord, DiskRecord, HistoryRecord, NodesRecord, ReadRecord
 
 NODES = ("http://127.0.0.1:8000", "http://127.0.0.1:8001", "http://127.0.0.1:8002")
 CLIENTS = 8
@@ -48,8 +48,8 @@ class _Making:
         self._hashed = [0 for _ in NODES]
         self._shown = dict[tuple[int, int], int]()
 
-    def lines(self, operations: int) -> Iterator[Line]:
-        yield Nodes(list(NODES))
+    def lines(self, operations: int) -> Iterator[HistoryRecord]:
+        yield NodesRecord(list(NODES))
         for number in range(operations):
             if number % READ_EVERY == READ_EVERY - 1:
                 yield self._read(number)
@@ -57,13 +57,13 @@ class _Making:
                 yield self._append(number)
             self._ends.append(len(self._log))
         for node in NODES:
-            yield Disk((operations + CLIENTS) * STEP_S, "end", node, self._log)
+            yield DiskRecord((operations + CLIENTS) * STEP_S, "end", node, self._log)
 
-    def _append(self, number: int) -> Append:
+    def _append(self, number: int) -> AppendRecord:
         random = self._random
         w = random.choice((1, 2, 3))
         messages = [f"{number}-{place}" for place in range(random.choice((1, 1, 1, 5)))]
-        line = Append(number % CLIENTS, number * STEP_S, "ok", messages, w)
+        line = AppendRecord(number % CLIENTS, number * STEP_S, "ok", messages, w)
         ended = (number + random.uniform(_LAGS[w - 1], _STEPS_MAX)) * STEP_S
         line.outcome = random.choices(("ok", "pending", "refused", "unknown"), (97, 1, 1, 1))[0]
         if line.outcome == "unknown":
@@ -76,11 +76,11 @@ class _Making:
             self._log += messages
         return line
 
-    def _read(self, number: int) -> Read:
+    def _read(self, number: int) -> ReadRecord:
         self._reads += 1
         client, place = number % CLIENTS, self._random.randrange(len(NODES))
         last = self._ends[max(0, number - _LAGS[place])]
-        line = Read(client, number * STEP_S, NODES[place], "ok")
+        line = ReadRecord(client, number * STEP_S, NODES[place], "ok")
         line.returned = (number + self._random.uniform(0, _STEPS_MAX)) * STEP_S
         if self._reads % HASHED_EVERY == 0:
             line.last, line.sha256 = last, self._hash(place, last)

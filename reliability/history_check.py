@@ -7,8 +7,8 @@ from pathlib import Path
 
 from reliability.harness import Counts, Violation
 from reliability.recording import Recording
-from replog.history.checker import judge
-from replog.history.findings import first_of_each
+from replog.history.checker import check_history
+from replog.history.findings import summarize_findings
 
 SHOWN = 5
 """Findings of one kind that a message names; one fault can break thousands of lines."""
@@ -38,8 +38,8 @@ def assert_holds(path: Path) -> Counts:
         HistoryError: The file is not a valid history.
     """
     with path.open("rb") as file:
-        verdict = judge(file)
+        verdict = check_history(file)
     if verdict.findings:
-        said = "\n  ".join(first_of_each(verdict.findings, SHOWN))
+        said = "\n  ".join(summarize_findings(verdict.findings, SHOWN))
         raise Violation(f"{path}:\n  {said}")
     return verdict.counts

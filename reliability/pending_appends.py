@@ -9,7 +9,7 @@ from itertools import count
 from select import select
 
 from reliability.recording import Post, Recording, answered
-from replog.history.records import Append
+from replog.history.records import AppendRecord
 
 _numbers = count(1_000)
 """No two appends under way are of one client."""
@@ -28,7 +28,9 @@ class Sent:
         timeout_s: float = 60.0,
     ) -> None:
         self._recording = recording
-        self._line = Append(next(_numbers), recording.now(), "unknown", list(messages), w, key=key)
+        self._line = AppendRecord(
+            next(_numbers), recording.now(), "unknown", list(messages), w, key=key
+        )
         host = recording.nodes[0].removeprefix("http://")
         self._connection = http.client.HTTPConnection(host, timeout=timeout_s)
         post = Post.of(messages, w=w, key=key, timeout=None)
@@ -44,7 +46,7 @@ class Sent:
         """Whether something came: an answer, or the end of the connection."""
         return not self.was_connected or bool(select([self._connection.sock], [], [], 0)[0])
 
-    def answer(self) -> Append:
+    def answer(self) -> AppendRecord:
         """Wait for the answer, and return the line that was written."""
         if not self.was_connected:
             return self.hang_up()
@@ -59,7 +61,7 @@ class Sent:
         answered(self._recording, self._line, response.status, data, headers)
         return self.hang_up()
 
-    def hang_up(self) -> Append:
+    def hang_up(self) -> AppendRecord:
         """Close the connection, and return the line that was written."""
         self.close()
         if self._line.returned is None:

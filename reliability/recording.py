@@ -18,7 +18,14 @@ from typing import Literal, Self
 
 import msgspec
 
-from replog.history.records import Append, Disk, Fault, Line, Nodes, Read
+from replog.history.records import (
+    AppendRecord,
+    DiskRecord,
+    FaultRecord,
+    HistoryRecord,
+    NodesRecord,
+    ReadRecord,
+)
 from replog.http.problem_types import PROBLEMS
 
 Outcome = Literal["ok", "pending", "refused", "unknown"]
@@ -58,18 +65,18 @@ class Recording:
         self._began = time.monotonic()
         self._encode = msgspec.json.Encoder().encode
         self.counts: dict[str, int] = {}
-        self.cut_off: list[Append] = []
+        self.cut_off: list[AppendRecord] = []
         self.defects: list[Defect] = []
-        self.write(Nodes(self.nodes))
+        self.write(NodesRecord(self.nodes))
 
     def now(self) -> float:
         return time.monotonic() - self._began
 
-    def write(self, line: Line) -> None:
+    def write(self, line: HistoryRecord) -> None:
         data = self._encode(line) + b"\n"
         with self._lock:
             self._file.write(data)
-            if isinstance(line, Append | Read):
+            if isinstance(line, AppendRecord | ReadRecord):
                 self._count(f"{type(line).__name__.lower()} {line.outcome}")
 
     def count(self, what: str) -> None:
@@ -80,7 +87,7 @@ class Recording:
     def _count(self, what: str) -> None:
         self.counts[what] = self.counts.get(what, 0) + 1
 
-    def heard(self, node: str, asked: Append | Read, status: int, data: bytes) -> None:
+    def heard(self, node: str, asked: AppendRecord | ReadRecord, status: int, data: bytes) -> None:
         """Record a response from `node` if it indicates a defect."""
         if status >= DEFECT and status not in REFUSALS:
             what = f"{type(asked).__name__.lower()} of client {asked.client}"
@@ -89,11 +96,11 @@ class Recording:
 
     def fault(self, what: str, node: str | None = None, *, within_s: float | None = None) -> None:
         """Record a fault that was just applied to `node`, or to all nodes."""
-        self.write(Fault(self.now(), what, node, within_s))
+        self.write(FaultRecord(self.now(), what, node, within_s))
 
     def disk(self, snapshot: str, node: str, messages: Sequence[str]) -> None:
         """Note what a node's disk holds while no process uses it."""
-        self.write(Disk(self.now(), snapshot, node, list(messages)))
+        self.write(DiskRecord(self.now(), snapshot, node, list(messages)))
 
     def flush(self) -> None:
         """Return when all that was written so far can be read from the file."""
@@ -140,7 +147,7 @@ class RecordingClient:
         key: str | None = None,
         timeout: float | None = None,
         give_up_s: float | None = None,
-    ) -> Append:
+    ) -> AppendRecord:
         """Append at the master, and return the line that was written.
 
         Args:
@@ -149,7 +156,7 @@ class RecordingClient:
         """
         recording = self.recording
         post = Post.of(messages, w=w, key=key, timeout=timeout)
-        line = Append(self.number, recording.now(), "unknown", list(messages), w, key=key)
+        line = AppendRecord(self.number, recording.now(), "unknown", list(messages), w, key=key)
         answer = self._call(
             recording.nodes[0], "POST", post.path, post.body, post.headers, give_up_s=give_up_s
         )
@@ -163,13 +170,15 @@ class RecordingClient:
         recording.write(line)
         return line
 
-    def read(self, node: str, *, first: int = 1, limit: int | None = None) -> Read:
+    def read(self, node: str, *, first: int = 1, limit: int | None = None) -> ReadRecord:
         """Read at `node` from `first` on, and return the line that was written."""
         recording = self.recording
         query = f"?from={first}" + ("" if limit is None else f"&limit={limit}")
         invoked = recording.now()
         answer = self._call(node, "GET", f"/logs{query}", None, {})
-        line = Read(self.number, invoked, node, "unknown", first=first, is_whole=limit is None)
+        line = ReadRecord(
+            self.number, invoked, node, "unknown", first=first, is_whole=limit is None
+        )
         if answer is not None:
             status, data, headers = answer
             line.returned = recording.now()
@@ -247,7 +256,7 @@ class Post:
 
 
 def answered(
-    recording: Recording, line: Append, status: int, data: bytes, headers: Mapping[str, str]
+    recording: Recording, line: AppendRecord, status: int, data: bytes, headers: Mapping[str, str]
 ) -> None:
     """Record in `line` the outcome of an append: see docs/reference/http.md."""
     named: dict[int, Outcome] = {200: "ok", 202: "pending", 500: "unknown"}
@@ -262,7 +271,7 @@ def answered(
         recording.count("answers replayed")
 
 
-def brief(line: Append) -> str:
+def brief(line: AppendRecord) -> str:
     """Format an append for display, shortening long messages."""
     messages = [message[:40] for message in line.messages]
     return str(msgspec.structs.replace(line, messages=messages))

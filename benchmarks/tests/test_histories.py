@@ -6,14 +6,14 @@ import pytest
 
 from benchmarks.histories import made_history
 from benchmarks.nodes import measured_nodes
-from replog.history.checker import judge
+from replog.history.checker import check_history
 from replog.history.parser import read_history
 from tests.house.source import ROOT
 
 
 @pytest.mark.parametrize("seed", range(5))
 def test_generated_history_violates_no_guarantee(seed):
-    verdict = judge(made_history(2_000, seed=seed))
+    verdict = check_history(made_history(2_000, seed=seed))
     assert verdict.findings == ()
     counts = {name: verdict.counts[name] for name in ("appends", "reads", "disks")}
     assert counts == {"appends": 1_600, "reads": 400, "disks": 3}

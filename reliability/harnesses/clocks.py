@@ -21,7 +21,7 @@ from typing import Self
 from reliability.convergence import settle_and_judge
 from reliability.harness import Counts, Harness, Violation
 from reliability.recording import Clients, Recording, RecordingClient
-from replog.history.records import Append
+from replog.history.records import AppendRecord
 from tests.support.clocks import NodeClock
 from tests.support.cluster import MASTER, S1, S2, ProcessCluster, call, wait_live
 from tests.support.needs import FAKETIME
@@ -114,7 +114,7 @@ class WaitingClient:
     def __init__(self, recording: Recording) -> None:
         self._client = RecordingClient(recording, 81, timeout_s=LONG_S)
         self._thread = threading.Thread(target=self._run)
-        self.append: Append | None = None
+        self.append: AppendRecord | None = None
 
     @property
     def outcome(self) -> str:

@@ -17,7 +17,7 @@ from reliability.harness import Counts, Harness, Violation
 from reliability.pending_appends import Sent
 from reliability.recording import Clients, Recording, RecordingClient, brief
 from reliability.storm import Storm
-from replog.history.records import Append
+from replog.history.records import AppendRecord
 from tests.support.cluster import MASTER, ProcessCluster, call, wait_live
 from tests.support.waiting import DEADLINE_S, wait_until
 
@@ -127,7 +127,7 @@ def append_until_ok(
 
 def _attempt(
     client: RecordingClient, random: Random, key: str, messages: list[str]
-) -> list[Append]:
+) -> list[AppendRecord]:
     """Send one attempt or two concurrent ones. Each waits, times out or disconnects."""
     recording = client.recording
     w = random.choice((1, 2, 3))
@@ -183,7 +183,7 @@ def _check_places(storm: Storm, stack: ExitStack, within_s: float) -> None:
     sent = sent[: PLACES // 2]
     tries = iter(range(10_000))
 
-    def is_there_room() -> Append:  # each write concern has its own slots
+    def is_there_room() -> AppendRecord:  # each write concern has its own slots
         message = f"is there room? {next(tries)}"
         return client.append([message], w=len(cluster.nodes), timeout=0)
 

@@ -16,7 +16,7 @@ from reliability.pending_appends import Sent
 from reliability.recording import Clients, Recording, RecordingClient, brief
 from reliability.storm import Storm
 from replog import Client, ClientError
-from replog.history.records import Append
+from replog.history.records import AppendRecord
 from tests.support.cluster import MASTER, Cluster, ProcessCluster, call, wait_live
 from tests.support.waiting import wait_until
 
@@ -109,7 +109,9 @@ def use_the_package(client: RecordingClient, random: Random, stopping: threading
         while not stopping.is_set():
             message = f"package-{made}"
             w = random.choice((1, 2, 3))
-            line = Append(client.number, recording.now(), "unknown", [message], w, key=message)
+            line = AppendRecord(
+                client.number, recording.now(), "unknown", [message], w, key=message
+            )
             try:
                 stored = package.append(message, w=w, key=message)
                 line.returned = recording.now()

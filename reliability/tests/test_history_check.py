@@ -9,7 +9,7 @@ import pytest
 from reliability.harness import Violation
 from reliability.history_check import SHOWN, assert_holds, assert_no_defects
 from reliability.recording import Recording, answered
-from replog.history.records import Append
+from replog.history.records import AppendRecord
 from tests.history.made import Made
 
 
@@ -50,7 +50,7 @@ def test_undocumented_error_response_is_a_defect(
     status: int, is_defect: bool, tmp_path: Path
 ) -> None:
     with Recording(tmp_path / "run.jsonl", ["http://m:8000"]) as recording:
-        answered(recording, Append(1, 0.0, "unknown", ["a"], 1), status, b"{}", {})
+        answered(recording, AppendRecord(1, 0.0, "unknown", ["a"], 1), status, b"{}", {})
     assert bool(recording.defects) == is_defect
     assert_no_defects(recording, ["http://m:8000"])
     if is_defect:

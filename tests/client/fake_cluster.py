@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 import httpx2
 
 from replog.client import Entry
-from replog.http.problems import PROBLEMS, Problem
+from replog.http.problems import PROBLEMS, ProblemDetails
 
 URLS = ("http://a", "http://b", "http://c")
 Fault = Callable[["FakeCluster", httpx2.Request], httpx2.Response]
@@ -45,7 +45,7 @@ class Stream(httpx2.SyncByteStream, httpx2.AsyncByteStream):
 
 
 def problem(name, **members):
-    made = Problem(PROBLEMS[name], f"detail of {name}", members)
+    made = ProblemDetails(PROBLEMS[name], f"detail of {name}", members)
     body = made.body()
     headers = [(key.decode(), value.decode()) for key, value in made.all_headers(body)]
     return httpx2.Response(made.status, headers=headers, content=body)

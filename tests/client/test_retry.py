@@ -18,7 +18,7 @@ from replog.client.errors import (
 from replog.client.responses import PermanentFailure, RetryLater, TryOtherNode, judge
 from replog.client.retry import RetryBudget, most_telling
 from replog.client.wire import Answer, Failed
-from replog.http.problems import PROBLEMS, Problem
+from replog.http.problems import PROBLEMS, ProblemDetails
 
 URL = "http://a"
 ELSEWHERE = {
@@ -43,7 +43,7 @@ class Clock:
 
 
 def answered(name, **members):
-    made = Problem(PROBLEMS[name], "detail", members)
+    made = ProblemDetails(PROBLEMS[name], "detail", members)
     body = made.body()
     headers = {key.decode(): value.decode() for key, value in made.all_headers(body)}
     return Answer(URL, made.status, headers, body)

@@ -5,8 +5,8 @@ from hashlib import sha256
 
 import msgspec
 
-from replog.history.checker import judge
-from replog.history.records import Append, Disk, Fault, Nodes, Read
+from replog.history.checker import check_history
+from replog.history.records import AppendRecord, DiskRecord, FaultRecord, NodesRecord, ReadRecord
 
 M, S1, S2 = NODES = ("http://m:8000", "http://s1:8001", "http://s2:8002")
 
@@ -15,7 +15,7 @@ class Made:
     """A history in which each operation takes one time unit, unless the test sets its times."""
 
     def __init__(self, nodes=NODES):
-        self.lines = [Nodes(list(nodes))]
+        self.lines = [NodesRecord(list(nodes))]
         self.moment = 0.0
 
     def now(self):
@@ -34,7 +34,7 @@ class Made:
 
     def append(self, *messages, id=None, w=3, invoked=None, returned=None, **fields):
         """Add an append, by default with the outcome "ok"."""
-        line = Append(0, invoked or self.now(), "ok", list(messages), w, first_id=id)
+        line = AppendRecord(0, invoked or self.now(), "ok", list(messages), w, first_id=id)
         line.returned = returned or self.now()
         return self._add(line, fields)
 
@@ -45,10 +45,10 @@ class Made:
         self.append(*messages, key=key, outcome="refused")
 
     def unknown(self, *messages, **fields):
-        return self._add(Append(0, self.now(), "unknown", list(messages), 3), fields)
+        return self._add(AppendRecord(0, self.now(), "unknown", list(messages), 3), fields)
 
     def read(self, messages, node=M, first=1, **fields):
-        line = Read(1, self.now(), node, "ok", first=first, returned=self.now())
+        line = ReadRecord(1, self.now(), node, "ok", first=first, returned=self.now())
         line.messages = None if messages is None else list(messages)
         return self._add(line, fields)
 
@@ -56,17 +56,17 @@ class Made:
         self.read(None, node, first, outcome="refused", **fields)
 
     def unanswered_read(self, node=M, **fields):
-        self._add(Read(1, self.now(), node, "unknown", given_up=self.now()), fields)
+        self._add(ReadRecord(1, self.now(), node, "unknown", given_up=self.now()), fields)
 
     def fault(self, what, node=None, within_s=None):
-        self.lines.append(Fault(self.now(), what, node, within_s))
+        self.lines.append(FaultRecord(self.now(), what, node, within_s))
 
     def disks(self, *each, snapshot="end"):
         """Add a snapshot of all disks, the master's first. None omits a disk."""
         at = self.now()
         for node, messages in zip(NODES, each, strict=False):
             if messages is not None:
-                self.lines.append(Disk(at, snapshot, node, list(messages)))
+                self.lines.append(DiskRecord(at, snapshot, node, list(messages)))
 
     def hashed_disks(self, *each):
         """Add a snapshot that gives hashes instead of messages."""
@@ -78,7 +78,7 @@ class Made:
         return [msgspec.json.encode(line) for line in self.lines]
 
     def judge(self):
-        return judge(self.data())
+        return check_history(self.data())
 
     def kinds(self):
         """Return the distinct kinds of finding."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from replog.history.records import Append, Disk, Fault, Nodes, Read
+from replog.history.records import AppendRecord, DiskRecord, FaultRecord, NodesRecord, ReadRecord
 from tests.history.made import NODES, M, digest
 
 SECONDARIES = NODES[1:]
@@ -26,7 +26,7 @@ class Sent:
 
     messages: list[str]
     key: str | None
-    waiting: list[Append]
+    waiting: list[AppendRecord]
     attempts: int = 0
     stored: float = 0.0
     first_id: int | None = None
@@ -48,7 +48,7 @@ class RandomRun:
         self._has_hashes = not is_plain
         self.nodes = NODES
         self.log = []
-        self.lines = [Nodes(list(NODES))]
+        self.lines = [NodesRecord(list(NODES))]
         self._ends = [0]
         self._holds = dict.fromkeys(NODES, 0)
         self._shows = dict.fromkeys(NODES, 0)
@@ -84,7 +84,7 @@ class RandomRun:
     def _attempt(self, sent):
         w = self._random.randint(1, 3)
         sent.attempts += 1
-        sent.waiting.append(Append(0, self._now, "unknown", sent.messages, w, key=sent.key))
+        sent.waiting.append(AppendRecord(0, self._now, "unknown", sent.messages, w, key=sent.key))
 
     def _retry(self):
         keyed = [sent for sent in self._sent if sent.key is not None]
@@ -146,7 +146,7 @@ class RandomRun:
         node = self._random.choice(NODES)
         first = self._random.choice((1, 1, self._random.randint(1, len(self.log) + 3)))
         has_master = self._random.random() < 0.7
-        read = Read(1, self._now, node, "ok", first=first, has_master=has_master)
+        read = ReadRecord(1, self._now, node, "ok", first=first, has_master=has_master)
         if has_master:
             self._shows[node] = self._holds[node]
         shown = self.log[first - 1 : self._shows[node]]
@@ -198,7 +198,7 @@ class RandomRun:
 
     def _fault(self, what, node):
         self._now += 0.001  # keeps reads before and after it distinguishable
-        self.lines.append(Fault(self._now, what, node))
+        self.lines.append(FaultRecord(self._now, what, node))
         self._now += 0.001
 
     def _look(self, snapshot=None):
@@ -206,7 +206,7 @@ class RandomRun:
         name = snapshot or f"at {self._now}"
         for node in NODES:
             held = self.log[: self._holds[node]]
-            disk = Disk(self._now, name, node)
+            disk = DiskRecord(self._now, name, node)
             if self._has_hashes and self._random.random() < 0.2:
                 disk.last, disk.sha256 = len(held), digest(held)
             else:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from replog.history.findings import Finding, Kind, first_of_each
+from replog.history.findings import FindingKind, HistoryFinding, summarize_findings
 from tests.history.made import S1, S2, M, Made, digest
 
 ODD = '"é\u2028\\'
@@ -119,113 +119,116 @@ GOOD = {
 """Histories that look unusual but violate no guarantee."""
 
 PLANTED = {
-    "lost at the end": (Kind.LOST, lambda made: (
+    "lost at the end": (FindingKind.LOST, lambda made: (
         made.append("a", id=1), made.append("b", id=2), made.disks("a", "a", "a"))),
-    "lost though pending": (Kind.LOST, lambda made: (
+    "lost though pending": (FindingKind.LOST, lambda made: (
         made.append("a", id=1), made.pending("b", id=2), made.disks("a", "a", "a"))),
-    "lost and replaced": (Kind.LOST, lambda made: (
+    "lost and replaced": (FindingKind.LOST, lambda made: (
         made.append("a", id=1, w=1), made.unknown("b"), made.disks("b", "b", "b"))),
-    "lost where disks are hashes": (Kind.LOST, lambda made: (
+    "lost where disks are hashes": (FindingKind.LOST, lambda made: (
         made.append("a", id=1), made.append("b", id=2), made.hashed_disks("a", "a", "a"))),
-    "lost with the master's disk alone": (Kind.LOST, lambda made: (
+    "lost with the master's disk alone": (FindingKind.LOST, lambda made: (
         made.append("a", id=1, w=2), made.fault("wiped", M), made.disks("", "", ""))),
-    "stored twice": (Kind.DUPLICATE, lambda made: (
+    "stored twice": (FindingKind.DUPLICATE, lambda made: (
         made.append("a", id=1), made.unknown("b"), made.disks("abb", "abb", "abb"))),
-    "stored twice under a key": (Kind.DUPLICATE, lambda made: (
+    "stored twice under a key": (FindingKind.DUPLICATE, lambda made: (
         made.unknown("a", key="k"), made.append("a", id=1, key="k"), made.disks("aa", "aa", "aa"))),
-    "one key stored for two": (Kind.DUPLICATE, lambda made: (
+    "one key stored for two": (FindingKind.DUPLICATE, lambda made: (
         made.append("a", id=1, key="k"), made.append("b", id=2, key="k"),
         made.disks("ab", "ab", "ab"))),
-    "entry that no client sent": (Kind.PHANTOM, lambda made: (
+    "entry that no client sent": (FindingKind.PHANTOM, lambda made: (
         made.append("a", id=1), made.disks("ax", "ax", "ax"))),
-    "unsent entry that later disappears": (Kind.PHANTOM, lambda made: (
+    "unsent entry that later disappears": (FindingKind.PHANTOM, lambda made: (
         made.append("a", id=1), made.read("ax", S1), made.disks("a", "a", "a"))),
-    "unsent entry on one disk": (Kind.PHANTOM, lambda made: (
+    "unsent entry on one disk": (FindingKind.PHANTOM, lambda made: (
         made.append("a", id=1), made.disks("a", "ax", "a", snapshot="middle"),
         made.disks("a", "a", "a"))),
-    "stored though refused": (Kind.PHANTOM, lambda made: (
+    "stored though refused": (FindingKind.PHANTOM, lambda made: (
         made.refused("a"), made.disks("a", "a", "a"))),
-    "read before it was sent": (Kind.PHANTOM, lambda made: (
+    "read before it was sent": (FindingKind.PHANTOM, lambda made: (
         made.read("a"), made.append("a", id=1), made.disks("a", "a", "a"))),
-    "on a disk before it was sent": (Kind.PHANTOM, lambda made: (
+    "on a disk before it was sent": (FindingKind.PHANTOM, lambda made: (
         made.disks("a", "", "", snapshot="middle"), made.append("a", id=1),
         made.disks("a", "a", "a"))),
-    "half a batch": (Kind.TORN, lambda made: (made.unknown("a", "b"), made.disks("a", "a", "a"))),
-    "batch interleaved with another append": (Kind.TORN, lambda made: (
+    "half a batch": (
+        FindingKind.TORN,
+        lambda made: (made.unknown("a", "b"), made.disks("a", "a", "a")),
+    ),
+    "batch interleaved with another append": (FindingKind.TORN, lambda made: (
         made.unknown("a", "b"), made.unknown("c"), made.disks("acb", "acb", "acb"))),
-    "wrong id returned": (Kind.INCONSISTENT_ID, lambda made: (
+    "wrong id returned": (FindingKind.INCONSISTENT_ID, lambda made: (
         made.append("a", id=1), made.append("b", id=3), made.disks("ab", "ab", "ab"))),
-    "two ids returned for one append": (Kind.INCONSISTENT_ID, lambda made: (
+    "two ids returned for one append": (FindingKind.INCONSISTENT_ID, lambda made: (
         made.append("a", id=1, key="k"), made.append("a", id=2, key="k"),
         made.disks("a", "a", "a"))),
-    "one id returned for two appends": (Kind.INCONSISTENT_ID, lambda made: (
+    "one id returned for two appends": (FindingKind.INCONSISTENT_ID, lambda made: (
         made.append("a", id=1), made.append("b", id=1), made.read("a", S2))),
-    "stored after a later append": (Kind.OUT_OF_ORDER, lambda made: (
+    "stored after a later append": (FindingKind.OUT_OF_ORDER, lambda made: (
         made.append("a", id=2, invoked=1, returned=2),
         made.append("b", id=1, invoked=3, returned=4), made.at(4), made.disks("ba", "ba", "ba"))),
-    "unacknowledged append stored before an earlier one": (Kind.OUT_OF_ORDER, lambda made: (
+    "unacknowledged append stored before an earlier one": (FindingKind.OUT_OF_ORDER, lambda made: (
         made.append("a", id=2), made.unknown("b"), made.disks("ba", "ba", "ba"))),
-    "a gap": (Kind.NOT_A_PREFIX, lambda made: (
+    "a gap": (FindingKind.NOT_A_PREFIX, lambda made: (
         [made.append(message, id=place, w=1) for place, message in enumerate("abcd", 1)],
         made.read("abd", S1), made.disks("abcd", "abcd", "abcd"))),
-    "ids with a gap": (Kind.NOT_A_PREFIX, lambda made: (
+    "ids with a gap": (FindingKind.NOT_A_PREFIX, lambda made: (
         made.append("a", id=1), made.append("b", id=2), made.read("ab", S1, ids=[1, 3]),
         made.disks("ab", "ab", "ab"))),
-    "entries in another order": (Kind.NOT_A_PREFIX, lambda made: (
+    "entries in another order": (FindingKind.NOT_A_PREFIX, lambda made: (
         made.unknown("a"), made.unknown("b"), made.read("ba", S1), made.disks("ab", "ab", "ab"))),
-    "hash of other entries": (Kind.NOT_A_PREFIX, lambda made: (
+    "hash of other entries": (FindingKind.NOT_A_PREFIX, lambda made: (
         made.append("a", id=1), made.read(None, S1, last=1, sha256=digest("b")),
         made.disks("a", "a", "a"))),
-    "read and gone": (Kind.TAKEN_BACK, lambda made: (
+    "read and gone": (FindingKind.TAKEN_BACK, lambda made: (
         made.unknown("a"), made.read("a", S1), made.disks("", "", ""))),
-    "read and replaced": (Kind.TAKEN_BACK, lambda made: (
+    "read and replaced": (FindingKind.TAKEN_BACK, lambda made: (
         made.unknown("a"), made.read("a", S1), made.append("b", id=1), made.disks("b", "b", "b"))),
-    "on the master's disk and gone": (Kind.TAKEN_BACK, lambda made: (
+    "on the master's disk and gone": (FindingKind.TAKEN_BACK, lambda made: (
         made.unknown("a"), made.disks("a", None, None, snapshot="middle"), made.disks("", "", ""))),
-    "read returns less than before": (Kind.WENT_BACKWARDS, lambda made: (
+    "read returns less than before": (FindingKind.WENT_BACKWARDS, lambda made: (
         made.append("a", id=1, w=2), made.read("a", S1), made.read("", S1),
         made.disks("a", "a", "a"))),
-    "read returns less than another client saw": (Kind.WENT_BACKWARDS, lambda made: (
+    "read returns less than another client saw": (FindingKind.WENT_BACKWARDS, lambda made: (
         made.append("a", id=1, w=2), made.read("a", S1), made.read("", S1, client=7),
         made.disks("a", "a", "a"))),
-    "less after a kill": (Kind.WENT_BACKWARDS, lambda made: (
+    "less after a kill": (FindingKind.WENT_BACKWARDS, lambda made: (
         made.append("a", id=1, w=2), made.read("a", S1), made.fault("kill", S1),
         made.read("", S1), made.disks("a", "a", "a"))),
-    "less at the master after a power cut": (Kind.WENT_BACKWARDS, lambda made: (
+    "less at the master after a power cut": (FindingKind.WENT_BACKWARDS, lambda made: (
         made.unknown("a"), made.read("a", M), made.fault("lost-power"), made.read("", M),
         made.disks("a", "a", "a"))),
-    "acknowledged but not served by the master": (Kind.STALE, lambda made: (
+    "acknowledged but not served by the master": (FindingKind.STALE, lambda made: (
         made.append("a", id=1, w=1), made.read("", M), made.disks("a", "a", "a"))),
-    "acknowledged by all but not served by a secondary": (Kind.STALE, lambda made: (
+    "acknowledged by all but not served by a secondary": (FindingKind.STALE, lambda made: (
         made.append("a", id=1, w=3), made.read("", S2), made.disks("a", "a", "a"))),
-    "served by a secondary but not by the master": (Kind.STALE, lambda made: (
+    "served by a secondary but not by the master": (FindingKind.STALE, lambda made: (
         made.unknown("a"), made.read("a", S1), made.read("", M), made.disks("a", "a", "a"))),
-    "on too few disks": (Kind.TOO_FEW_DISKS, lambda made: (
+    "on too few disks": (FindingKind.TOO_FEW_DISKS, lambda made: (
         made.append("a", id=1, w=2), made.disks("a", "", "", snapshot="cut"),
         made.disks("a", "a", "a"))),
-    "not on the master's disk": (Kind.TOO_FEW_DISKS, lambda made: (
+    "not on the master's disk": (FindingKind.TOO_FEW_DISKS, lambda made: (
         made.append("a", id=1, w=2), made.disks("", "a", "a", snapshot="cut"),
         made.disks("a", "a", "a"))),
-    "pending and on no disk": (Kind.TOO_FEW_DISKS, lambda made: (
+    "pending and on no disk": (FindingKind.TOO_FEW_DISKS, lambda made: (
         made.pending("a", id=1, w=3), made.disks("", "", "", snapshot="cut"),
         made.disks("a", "a", "a"))),
-    "on too few with one wiped": (Kind.TOO_FEW_DISKS, lambda made: (
+    "on too few with one wiped": (FindingKind.TOO_FEW_DISKS, lambda made: (
         made.append("a", id=1, w=3), made.fault("wiped", S1),
         made.disks("a", "", "", snapshot="cut"), made.disks("a", "a", "a"))),
-    "on too few after one was wiped": (Kind.TOO_FEW_DISKS, lambda made: (
+    "on too few after one was wiped": (FindingKind.TOO_FEW_DISKS, lambda made: (
         made.append("a", id=1, w=3), made.fault("wiped", S1), made.append("b", id=2, w=3),
         made.disks("ab", "", "ab", snapshot="cut"), made.disks("ab", "ab", "ab"))),
-    "one disk is shorter at the end": (Kind.DIVERGED, lambda made: (
+    "one disk is shorter at the end": (FindingKind.DIVERGED, lambda made: (
         made.append("a", id=1, w=2), made.disks("a", "a", ""))),
-    "one disk differs at the end": (Kind.DIVERGED, lambda made: (
+    "one disk differs at the end": (FindingKind.DIVERGED, lambda made: (
         made.append("a", id=1, w=2), made.unknown("b"), made.disks("a", "a", "b"))),
-    "no response after healing": (Kind.NOT_LIVE, lambda made: (
+    "no response after healing": (FindingKind.NOT_LIVE, lambda made: (
         made.fault("healed", within_s=1.5), made.unknown("a", given_up=9.0), made.at(10),
         made.disks("", "", ""))),
-    "response too late": (Kind.NOT_LIVE, lambda made: (
+    "response too late": (FindingKind.NOT_LIVE, lambda made: (
         made.fault("healed", within_s=2), made.append("a", id=1, returned=8), made.at(10),
         made.disks("a", "a", "a"))),
-    "refused long after healing": (Kind.NOT_LIVE, lambda made: (
+    "refused long after healing": (FindingKind.NOT_LIVE, lambda made: (
         made.fault("healed", within_s=2), made.append("a", id=1), made.at(10), made.refused("b"),
         made.disks("a", "a", "a"))),
 }
@@ -316,7 +319,7 @@ def test_checker_finds_exactly_the_planted_violation(kind, plant):
 
 
 def test_planted_violations_cover_every_kind():
-    assert {kind for kind, _ in PLANTED.values()} == set(Kind)
+    assert {kind for kind, _ in PLANTED.values()} == set(FindingKind)
 
 
 def appended_before_healing():
@@ -383,8 +386,8 @@ def test_finding_shortens_a_long_message():
 
 
 def test_report_shows_the_first_findings_of_each_kind_and_counts_the_rest():
-    findings = [Finding(Kind.LOST, line, "gone") for line in (2, 3, 4)]
-    findings.append(Finding(Kind.PHANTOM, 0, "came"))
-    assert list(first_of_each(findings, 2)) == [
+    findings = [HistoryFinding(FindingKind.LOST, line, "gone") for line in (2, 3, 4)]
+    findings.append(HistoryFinding(FindingKind.PHANTOM, 0, "came"))
+    assert list(summarize_findings(findings, 2)) == [
         "lost: line 2: gone", "lost: line 3: gone", "phantom: came", "lost: and 1 more",
     ]  # fmt: skip

@@ -9,10 +9,10 @@ import pytest
 from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 
-from replog.history.checker import judge
-from replog.history.findings import Kind
+from replog.history.checker import check_history
+from replog.history.findings import FindingKind
 from replog.history.parser import HistoryError
-from replog.history.records import Append, Disk, Read
+from replog.history.records import AppendRecord, DiskRecord, ReadRecord
 from tests.history.made import digest
 from tests.history.random_runs import RandomRun
 
@@ -21,7 +21,7 @@ steps = st.integers(min_value=1, max_value=200)
 
 
 def kinds(lines):
-    return {finding.kind for finding in judge(map(msgspec.json.encode, lines)).findings}
+    return {finding.kind for finding in check_history(map(msgspec.json.encode, lines)).findings}
 
 
 @settings(max_examples=100, deadline=None)
@@ -29,7 +29,7 @@ def kinds(lines):
 def test_history_of_a_correct_log_passes(seed, steps):
     run = RandomRun(Random(seed), steps)
     assert not kinds(run.lines)
-    ends = [line for line in run.lines if isinstance(line, Disk) and line.snapshot == "end"]
+    ends = [line for line in run.lines if isinstance(line, DiskRecord) and line.snapshot == "end"]
     with suppress(HistoryError):  # without a final snapshot, a hash may cover unknown entries
         assert not kinds([line for line in run.lines if line not in ends])
     for line in ends:
@@ -43,12 +43,12 @@ def test_history_of_a_correct_log_passes(seed, steps):
 
 def end_disks(run):
     """Return the message lists of the final snapshot, for changing in place."""
-    ends = (line for line in run.lines if isinstance(line, Disk) and line.snapshot == "end")
+    ends = (line for line in run.lines if isinstance(line, DiskRecord) and line.snapshot == "end")
     return [disk.messages for disk in ends if disk.messages is not None]
 
 
 def answered(run):
-    lines = (line for line in run.lines if isinstance(line, Append))
+    lines = (line for line in run.lines if isinstance(line, AppendRecord))
     return [line for line in lines if line.outcome in {"ok", "pending"}]
 
 
@@ -103,7 +103,7 @@ def refuse_what_was_stored(random, run):
 
 
 def reads(run, at_least):
-    lines = (line for line in run.lines if isinstance(line, Read))
+    lines = (line for line in run.lines if isinstance(line, ReadRecord))
     return [line for line in lines if line.messages and len(line.messages) >= at_least]
 
 
@@ -146,9 +146,11 @@ def read_stale_from_master(random, run):
         return False
     furthest = max((one.first_id or 0) + len(one.messages) - 1 for one in told)
     end = run.lines[-1]
-    assert isinstance(end, Disk)
+    assert isinstance(end, DiskRecord)
     shown = run.log[: random.randrange(furthest)]
-    run.lines.append(Read(9, end.at + 1, run.nodes[0], "ok", returned=end.at + 2, messages=shown))
+    run.lines.append(
+        ReadRecord(9, end.at + 1, run.nodes[0], "ok", returned=end.at + 2, messages=shown)
+    )
     return True
 
 
@@ -157,25 +159,25 @@ def empty_all_disks_once(random, run):
     if not told:
         return False
     last = max(one.returned or 0.0 for one in told)
-    run.lines += [Disk(last + 0.0001, "planted", node, messages=[]) for node in run.nodes]
+    run.lines += [DiskRecord(last + 0.0001, "planted", node, messages=[]) for node in run.nodes]
     return True
 
 
 @pytest.mark.parametrize(
     ("mutation", "among"),
     [
-        (lose_the_last, {Kind.LOST, Kind.TORN}),
-        (store_one_twice, {Kind.DUPLICATE}),
-        (store_a_phantom, {Kind.PHANTOM}),
-        (swap_two, {Kind.INCONSISTENT_ID, Kind.TORN}),
-        (report_a_wrong_id, {Kind.INCONSISTENT_ID}),
-        (refuse_what_was_stored, {Kind.PHANTOM}),
-        (leave_one_out, {Kind.NOT_A_PREFIX}),
-        (show_a_phantom, {Kind.PHANTOM}),
-        (show_too_early, {Kind.PHANTOM}),
-        (cut_one_disk, {Kind.DIVERGED}),
-        (read_stale_from_master, {Kind.STALE, Kind.WENT_BACKWARDS}),
-        (empty_all_disks_once, {Kind.TOO_FEW_DISKS}),
+        (lose_the_last, {FindingKind.LOST, FindingKind.TORN}),
+        (store_one_twice, {FindingKind.DUPLICATE}),
+        (store_a_phantom, {FindingKind.PHANTOM}),
+        (swap_two, {FindingKind.INCONSISTENT_ID, FindingKind.TORN}),
+        (report_a_wrong_id, {FindingKind.INCONSISTENT_ID}),
+        (refuse_what_was_stored, {FindingKind.PHANTOM}),
+        (leave_one_out, {FindingKind.NOT_A_PREFIX}),
+        (show_a_phantom, {FindingKind.PHANTOM}),
+        (show_too_early, {FindingKind.PHANTOM}),
+        (cut_one_disk, {FindingKind.DIVERGED}),
+        (read_stale_from_master, {FindingKind.STALE, FindingKind.WENT_BACKWARDS}),
+        (empty_all_disks_once, {FindingKind.TOO_FEW_DISKS}),
     ],
     ids=lambda one: getattr(one, "__name__", ""),
 )

@@ -8,8 +8,8 @@ import pytest
 from starlette.types import Message
 
 from replog.http import body
-from replog.http.body import BytesInFlight, read_body
-from replog.http.problems import ProblemError
+from replog.http.body import BodyBudget, read_body
+from replog.http.problems import HttpError
 
 LIMIT = 2_000
 """Half of it, 1,000 bytes, is available to incomplete bodies."""
@@ -28,7 +28,7 @@ class Upload:
         self._pieces.put_nowait(piece)
 
     async def refused(self):
-        with pytest.raises(ProblemError) as caught:
+        with pytest.raises(HttpError) as caught:
             await self.reading
         assert caught.value.problem.status == 503
         return caught.value.problem.detail
@@ -53,37 +53,37 @@ async def slow_one(budget, size=600):
 
 @pytest.mark.usefixtures("_impatient")
 async def test_slow_upload_is_evicted_for_another():
-    budget = BytesInFlight(LIMIT)
+    budget = BodyBudget(LIMIT)
     slow = await slow_one(budget)
     other = Upload(budget, 500)
     await turns(1)
-    assert budget.arriving == 500, "at once, not when the other task comes by"
+    assert budget.incomplete_bytes == 500, "at once, not when the other task comes by"
     assert "less than 16384 bytes per second" in await slow.refused()
-    assert (budget.arriving, budget.held) == (500, 500)
+    assert (budget.incomplete_bytes, budget.reserved_bytes) == (500, 500)
     assert slow.reading.cancelling() == 0, "a timeout around it would take it for its own"
     other.bring(100, is_last=True)
     assert len(await other.reading) == 600
-    assert (budget.arriving, budget.held) == (0, 600), "its caller gives it back"
+    assert (budget.incomplete_bytes, budget.reserved_bytes) == (0, 600), "its caller gives it back"
 
 
 @pytest.mark.usefixtures("_impatient")
 async def test_eviction_takes_the_oldest_uploads_and_only_as_many_as_needed():
-    budget = BytesInFlight(LIMIT)
+    budget = BodyBudget(LIMIT)
     first, second, third = [await slow_one(budget, 300) for _ in range(3)]
     other = Upload(budget, 500)
     await first.refused()
     await second.refused()
     await turns()
     assert not third.reading.done()
-    assert (budget.arriving, budget.held) == (800, 800)
+    assert (budget.incomplete_bytes, budget.reserved_bytes) == (800, 800)
     third.reading.cancel()
     other.reading.cancel()
     await asyncio.wait((third.reading, other.reading))
-    assert (budget.arriving, budget.held) == (0, 0)
+    assert (budget.incomplete_bytes, budget.reserved_bytes) == (0, 0)
 
 
 async def test_recent_upload_is_not_evicted():
-    budget = BytesInFlight(LIMIT)
+    budget = BodyBudget(LIMIT)
     young = await slow_one(budget)
     assert "have reached the limit" in await Upload(budget, 500).refused()
     young.bring(0, is_last=True)
@@ -92,28 +92,28 @@ async def test_recent_upload_is_not_evicted():
 
 @pytest.mark.usefixtures("_impatient")
 async def test_sole_upload_and_complete_body_may_exceed_the_upload_share():
-    budget = BytesInFlight(LIMIT)
+    budget = BodyBudget(LIMIT)
     alone = Upload(budget, 1_500)
     await turns()
-    assert budget.arriving == 1_500
+    assert budget.incomplete_bytes == 1_500
     whole = asyncio.Queue[Message]()
     whole.put_nowait({"type": "http.request", "body": bytes(400)})
     assert len(await read_body(whole.get, {}, LIMIT, budget=budget)) == 400
     alone.bring(0, is_last=True)
     assert len(await alone.reading) == 1_500
-    assert (budget.arriving, budget.held) == (0, 1_900)
+    assert (budget.incomplete_bytes, budget.reserved_bytes) == (0, 1_900)
 
 
 @pytest.mark.usefixtures("_impatient")
 async def test_cancellation_is_not_reported_as_overload():
-    budget = BytesInFlight(LIMIT)
+    budget = BodyBudget(LIMIT)
     upload = Upload(budget, 10)
     await turns()
     upload.reading.cancel()
     with suppress(asyncio.CancelledError):
         await upload.reading
     assert upload.reading.cancelled()
-    assert (budget.arriving, budget.held) == (0, 0)
+    assert (budget.incomplete_bytes, budget.reserved_bytes) == (0, 0)
 
 
 SIZE = 1 << 20
@@ -133,15 +133,15 @@ async def test_incomplete_body_is_held_in_memory_once():
             await more.wait()
         return {"type": "http.request", "body": bytes(SIZE), "more_body": calls < 3}
 
-    budget = BytesInFlight(8 * SIZE)
+    budget = BodyBudget(8 * SIZE)
     tracemalloc.start()
     try:
         reading = asyncio.ensure_future(read_body(receive, {}, 4 * SIZE, budget=budget))
         await is_asked.wait()
-        assert budget.arriving == budget.held == 2 * SIZE
+        assert budget.incomplete_bytes == budget.reserved_bytes == 2 * SIZE
         assert tracemalloc.get_traced_memory()[0] < 2.5 * SIZE
     finally:
         tracemalloc.stop()
     more.set()
     assert await reading == bytes(3 * SIZE)
-    assert (budget.arriving, budget.held) == (0, 3 * SIZE)
+    assert (budget.incomplete_bytes, budget.reserved_bytes) == (0, 3 * SIZE)

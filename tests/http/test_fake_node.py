@@ -13,7 +13,7 @@ import pytest
 from replog.config import load_settings
 from replog.core.effects import Pending, RefusalReason, Refused, Stored
 from replog.core.types import EntryId, ticks
-from replog.http.routes.health import health_members
+from replog.http.routes.health import health_fields
 from replog.http.routes.openapi import schemas
 from replog.node.node import start_node
 from replog.node.status import Receipt, Role
@@ -137,10 +137,10 @@ async def test_started_append_completes_later_or_can_be_abandoned(start, tmp_pat
 @of_both
 async def test_health_has_the_same_fields(start, tmp_path):
     async with start(tmp_path / start.__name__) as (node, _stop):
-        expected = health_members(FakeNode().health())
-        assert list(health_members(node.health())) == list(expected)
+        expected = health_fields(FakeNode().health())
+        assert list(health_fields(node.health())) == list(expected)
         assert len(node.health().secondaries) == 2
-        members = json.loads(msgspec.json.encode(health_members(node.health())))
+        members = json.loads(msgspec.json.encode(health_fields(node.health())))
         assert faults(members, schemas()["HealthOfMaster"], schemas()) == []
 
 

@@ -6,7 +6,7 @@ from contextlib import nullcontext
 import pytest
 
 from replog.http.auth import Access
-from replog.http.problems import ProblemError
+from replog.http.problems import HttpError
 from replog.http.server.parser import HeadParser
 from tests.http.each import each
 from tests.http.raw import request_bytes
@@ -118,7 +118,7 @@ def test_options_asterisk_succeeds_for_proxy_health_checks(master):
 )  # fmt: skip
 def test_open_local_node_serves_browsers_only_under_its_own_host_names(host, is_own):
     access = Access()
-    access.names = frozenset({"localhost", "log.example.org"})
+    access.allowed_hosts = frozenset({"localhost", "log.example.org"})
     heads = HeadParser(access.check)
 
     def ask(header):
@@ -126,5 +126,5 @@ def test_open_local_node_serves_browsers_only_under_its_own_host_names(host, is_
 
     ask(b"User-Agent: curl/8")
     for header in (b"Accept-Language: de", b"Sec-Fetch-Site: same-origin", b"Origin: http://x"):
-        with nullcontext() if is_own else pytest.raises(ProblemError, match="not this node"):
+        with nullcontext() if is_own else pytest.raises(HttpError, match="not this node"):
             ask(header)

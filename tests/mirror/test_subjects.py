@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from replog.mirror.jetstream import subject_of, topic_of
+from replog.mirror.jetstream import subject_to_topic, topic_to_subject
 
 TOPICS = st.text(
     st.characters(exclude_categories=("Cs", "Cc"), exclude_characters="*")
@@ -27,14 +27,14 @@ TOPICS = st.text(
     ],
 )
 def test_topics_map_to_readable_subjects_and_back(topic, subject):
-    assert subject_of("orders", topic) == subject
-    assert topic_of("orders", subject) == topic
+    assert topic_to_subject("orders", topic) == subject
+    assert subject_to_topic("orders", subject) == topic
 
 
 @given(TOPICS)
 def test_every_topic_maps_to_a_distinct_valid_subject(topic):
-    subject = subject_of("orders", topic)
-    assert topic_of("orders", subject) == topic
+    subject = topic_to_subject("orders", topic)
+    assert subject_to_topic("orders", subject) == topic
     parts = subject.split(".")
     assert all(parts)
     assert not set(subject) & set("*>")

@@ -13,7 +13,7 @@ from typing import Final
 from reliability.harness import Violation
 from reliability.recording import Recording, RecordingClient
 from replog.core.types import EntryId, LogId
-from replog.history.records import Append
+from replog.history.records import AppendRecord
 from replog.storage.files import PosixFilesystem
 from replog.storage.format import encode_message
 from replog.storage.log import Log
@@ -185,7 +185,7 @@ class Stage:
 
     def unanswered(self, messages: list[str]) -> None:
         """Record an append that received no response."""
-        self.recording.write(Append(98, self.recording.now(), "unknown", messages, 1))
+        self.recording.write(AppendRecord(98, self.recording.now(), "unknown", messages, 1))
 
     def close(self) -> None:
         self._client.close()

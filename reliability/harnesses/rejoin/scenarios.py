@@ -11,7 +11,7 @@ from reliability.harnesses.corruption.sample_log import copies
 from reliability.harnesses.rejoin.fixture import FILLING, Stage
 from reliability.recording import Clients
 from replog.core.types import EntryId
-from replog.history.records import Append
+from replog.history.records import AppendRecord
 from replog.node.status import Role
 from tests.support.cluster import MASTER, S1, S2
 from tests.support.stories import last_id
@@ -219,7 +219,7 @@ def grown(stage: Stage) -> None:
     original = copies(Role.MASTER, 1).original
     lines = original.lines(EntryId(original.head.last_id)).splitlines()
     stage.recording.write(
-        Append(98, 0, "ok", list(map(_message, lines)), 3, first_id=1, returned=0)
+        AppendRecord(98, 0, "ok", list(map(_message, lines)), 3, first_id=1, returned=0)
     )
 
 

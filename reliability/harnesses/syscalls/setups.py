@@ -17,7 +17,7 @@ from reliability.harnesses.syscalls.programs import (
     rot,
 )
 from replog.core.types import NodeId
-from replog.history.records import Append
+from replog.history.records import AppendRecord
 from replog.node.status import Role
 from tests.support.cluster import MASTER, S1, S2, Node, ProcessCluster
 
@@ -41,7 +41,7 @@ class Script:
 
     of: str
     node: str
-    prepare: Callable[[ProcessCluster], Sequence[Append]]
+    prepare: Callable[[ProcessCluster], Sequence[AppendRecord]]
     is_rotten: bool = False
 
 
@@ -62,10 +62,12 @@ def _make(
     )
 
 
-def _told(batches: int, *, of: str = "the log", begin: int = 0, known: bool = True) -> list[Append]:
+def _told(
+    batches: int, *, of: str = "the log", begin: int = 0, known: bool = True
+) -> list[AppendRecord]:
     """Return history records for the appends that created these initial batches."""
     return [
-        Append(
+        AppendRecord(
             client=100,
             invoked=0.0,
             outcome="ok" if known else "unknown",
@@ -78,12 +80,12 @@ def _told(batches: int, *, of: str = "the log", begin: int = 0, known: bool = Tr
     ]
 
 
-def _nothing(cluster: ProcessCluster) -> Sequence[Append]:
+def _nothing(cluster: ProcessCluster) -> Sequence[AppendRecord]:
     del cluster
     return ()
 
 
-def _adopt(cluster: ProcessCluster) -> Sequence[Append]:
+def _adopt(cluster: ProcessCluster) -> Sequence[AppendRecord]:
     """A secondary holds four unacknowledged batches that the master lost.
 
     A starting master waits only a few seconds for its secondaries (R8).
@@ -94,7 +96,7 @@ def _adopt(cluster: ProcessCluster) -> Sequence[Append]:
     return [*_told(COMMON), *_told(COMMON + 4, begin=COMMON, known=False)]
 
 
-def _cut(cluster: ProcessCluster) -> Sequence[Append]:
+def _cut(cluster: ProcessCluster) -> Sequence[AppendRecord]:
     """A secondary has four batches of an epoch in which the master made others."""
     _make(cluster.node[MASTER], COMMON, tail=5, of="the master", epoch=2)
     _make(cluster.node[S1], COMMON, tail=4, of="nobody")
@@ -106,8 +108,8 @@ def _cut(cluster: ProcessCluster) -> Sequence[Append]:
     ]
 
 
-def _rotten(name: str) -> Callable[[ProcessCluster], Sequence[Append]]:
-    def prepare(cluster: ProcessCluster) -> Sequence[Append]:
+def _rotten(name: str) -> Callable[[ProcessCluster], Sequence[AppendRecord]]:
+    def prepare(cluster: ProcessCluster) -> Sequence[AppendRecord]:
         for node in cluster.node.values():
             _make(node, len(SIZES))
         rot(cluster.node[name].data)
@@ -116,10 +118,10 @@ def _rotten(name: str) -> Callable[[ProcessCluster], Sequence[Append]]:
     return prepare
 
 
-def _ended(name: str) -> Callable[[ProcessCluster], Sequence[Append]]:
+def _ended(name: str) -> Callable[[ProcessCluster], Sequence[AppendRecord]]:
     """The node was killed amid a write; as a secondary it wrote what the master has."""
 
-    def prepare(cluster: ProcessCluster) -> Sequence[Append]:
+    def prepare(cluster: ProcessCluster) -> Sequence[AppendRecord]:
         for node in cluster.node.values():
             if node.name == name:
                 role = Role.MASTER if name == MASTER else Role.SECONDARY

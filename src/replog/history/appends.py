@@ -11,9 +11,9 @@ from operator import attrgetter
 
 import msgspec
 
-from replog.history.findings import quoted
+from replog.history.findings import quote_message
 from replog.history.parser import History, HistoryError
-from replog.history.records import Append
+from replog.history.records import AppendRecord
 
 
 class LogicalAppend(msgspec.Struct, eq=False, gc=False):
@@ -22,53 +22,54 @@ class LogicalAppend(msgspec.Struct, eq=False, gc=False):
     Attributes:
         first: the first attempt in the history.
         invoked: when the earliest attempt started. Refused attempts count only if all were refused.
-        answered: when an attempt was first acknowledged, or infinity if none was.
+        acknowledged: when an attempt was first acknowledged, or infinity if none was.
         retries: the other attempts with the same key.
         log_position: the id of the first message in the reference log, or 0 if it is not there.
     """
 
     messages: list[str]
-    first: Append
+    first: AppendRecord
     invoked: float
-    answered: float
+    acknowledged: float
     is_refused: bool
-    retries: tuple[Append, ...] = ()
+    retries: tuple[AppendRecord, ...] = ()
     log_position: int = 0
 
     @property
-    def attempts(self) -> tuple[Append, ...]:
+    def attempts(self) -> tuple[AppendRecord, ...]:
         return self.first, *self.retries
 
     @property
-    def last(self) -> int:
+    def last_id(self) -> int:
         return self.log_position + len(self.messages) - 1
 
-    def retry(self, append: Append) -> None:
+    def add_retry(self, append: AppendRecord) -> None:
         is_refused = append.outcome == "refused"
         if is_refused == self.is_refused:
             self.invoked = min(self.invoked, append.invoked)
         elif self.is_refused:
             self.invoked, self.is_refused = append.invoked, False
-        self.answered = min(self.answered, answered_at(append))
+        self.acknowledged = min(self.acknowledged, acknowledged_at(append))
         self.retries = (*self.retries, append)
 
 
-class Answer(msgspec.Struct, frozen=True, eq=False, gc=False):
+class AppendAcknowledgement(msgspec.Struct, frozen=True, eq=False, gc=False):
     """An "ok" or "pending" response to an append that was found in the log.
 
     Attributes:
-        last: the id of the last message.
-        copies: the number of nodes, including the master, that the response says have stored it.
+        last_id: the id of the last message.
+        node_count: the number of nodes, including the master, that the response says have stored
+            it.
     """
 
     returned: float
     invoked: float
-    last: int
-    copies: int
-    append: Append
+    last_id: int
+    node_count: int
+    append: AppendRecord
 
 
-def answered_at(append: Append) -> float:
+def acknowledged_at(append: AppendRecord) -> float:
     """Return when an append was acknowledged as stored, or infinity if it never was."""
     if append.returned is not None and append.outcome in {"ok", "pending"}:
         return append.returned
@@ -76,60 +77,73 @@ def answered_at(append: Append) -> float:
 
 
 class AppendIndex:
-    """All logical appends of a history: `each` lists them, and `of` finds one by message."""
+    """All logical appends of a history: `logical_appends` lists them, and `by_message` finds one by
+    message.
+    """
 
     def __init__(self, history: History) -> None:
         """Raises HistoryError if two appends share a message and are not retries of each other."""
-        self.each: list[LogicalAppend] = []
-        self.of: dict[str, LogicalAppend] = {}
-        of, by_key = self.of, dict[tuple[str, tuple[str, ...]], LogicalAppend]()
+        self.logical_appends: list[LogicalAppend] = []
+        self.by_message: dict[str, LogicalAppend] = {}
+        by_message, by_key = self.by_message, dict[tuple[str, tuple[str, ...]], LogicalAppend]()
         for append in history.appends:
             messages = append.messages
             logical = LogicalAppend(
-                messages, append, append.invoked, answered_at(append), append.outcome == "refused"
+                messages,
+                append,
+                append.invoked,
+                acknowledged_at(append),
+                append.outcome == "refused",
             )
             if append.key is not None:
-                before = by_key.setdefault((append.key, tuple(messages)), logical)
-                if before is not logical:
-                    before.retry(append)
+                original = by_key.setdefault((append.key, tuple(messages)), logical)
+                if original is not logical:
+                    original.add_retry(append)
                     continue
-            self.each.append(logical)
+            self.logical_appends.append(logical)
             for message in messages:
-                if of.setdefault(message, logical) is not logical:
+                if by_message.setdefault(message, logical) is not logical:
                     raise HistoryError(
-                        f"line {history.number(append)}: {quoted(message)} was also appended on "
-                        f"line {history.number(of[message].first)}; only retries with the same "
+                        f"line {history.line_number(append)}: "
+                        f"{quote_message(message)} was also appended on "
+                        f"line {history.line_number(by_message[message].first)}; "
+                        "only retries with the same "
                         "key may repeat a message"
                     )
 
-    def find(self, ids_by_message: dict[str, int]) -> None:
+    def locate_in_log(self, ids_by_message: dict[str, int]) -> None:
         """Set each append's `log_position` from the first of its messages that is in the log."""
         get = ids_by_message.get
-        for logical in self.each:
+        for logical in self.logical_appends:
             messages = logical.messages
             log_position = get(messages[0], 0)
             if not log_position and len(messages) > 1:
                 log_position = next(
-                    (got - n for n, one in enumerate(messages) if (got := get(one, 0))), 0
+                    (
+                        entry_id - n
+                        for n, message in enumerate(messages)
+                        if (entry_id := get(message, 0))
+                    ),
+                    0,
                 )
                 log_position = max(log_position, 0)
             logical.log_position = log_position
 
     @cached_property
-    def answers(self) -> list[Answer]:
+    def acknowledgements(self) -> list[AppendAcknowledgement]:
         """The acknowledgements of all appends that are in the log, earliest first."""
-        found = [
-            Answer(
+        acknowledgements = [
+            AppendAcknowledgement(
                 append.returned,
                 append.invoked,
                 logical.log_position + len(logical.messages) - 1,
                 append.w if append.outcome == "ok" else 1,
                 append,
             )
-            for logical in self.each
-            if logical.log_position and logical.answered != inf
+            for logical in self.logical_appends
+            if logical.log_position and logical.acknowledged != inf
             for append in ((logical.first,) if not logical.retries else logical.attempts)
             if append.returned is not None and append.outcome in {"ok", "pending"}
             if append.first_id == logical.log_position  # otherwise it was lost, or is an anomaly
         ]
-        return sorted(found, key=attrgetter("returned"))
+        return sorted(acknowledgements, key=attrgetter("returned"))

@@ -8,54 +8,54 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 
 from replog.history.appends import AppendIndex, LogicalAppend
-from replog.history.disk_losses import Losses
-from replog.history.findings import Finding, Kind, quoted
+from replog.history.disk_losses import DataLosses
+from replog.history.findings import FindingKind, HistoryFinding, quote_message
 from replog.history.parser import History
-from replog.history.records import Append
+from replog.history.records import AppendRecord
 from replog.history.reference_log import ReferenceLog
 
 
 def check_appends(
-    history: History, log: ReferenceLog, appends: AppendIndex, losses: Losses
-) -> Iterator[Finding]:
+    history: History, log: ReferenceLog, appends: AppendIndex, losses: DataLosses
+) -> Iterator[HistoryFinding]:
     """Yield the anomalies between append responses and the log. Call `AppendIndex.find` first."""
-    number = history.number
-    yield from _duplicates(log, appends, number)
-    yield from _phantoms(log, appends, number)
-    for logical in appends.each:
+    line_number = history.line_number
+    yield from _check_duplicates(log, appends, line_number)
+    yield from _check_phantoms(log, appends, line_number)
+    for logical in appends.logical_appends:
         if len(logical.messages) > 1 and logical.log_position and not _is_contiguous(logical, log):
             text = (
                 f"{_describe(logical)} must be stored as one unit, but the log has only part of "
                 f"it at id {logical.log_position}"
             )
-            yield Finding(Kind.TORN, number(logical.first), text)
+            yield HistoryFinding(FindingKind.TORN, line_number(logical.first), text)
         elif logical.retries or logical.first.first_id not in {logical.log_position, None}:
-            yield from _misplaced(logical, log, history, losses)
-    yield from _out_of_order(appends, number, losses.wiped_at(history.nodes[0]))
+            yield from _check_reported_ids(logical, log, history, losses)
+    yield from _check_real_time_order(appends, line_number, losses.wiped_at(history.nodes[0]))
 
 
 def _describe(logical: LogicalAppend) -> str:
     more = f" and {len(logical.messages) - 1} more" if len(logical.messages) > 1 else ""
-    return f"{quoted(logical.messages[0])}{more}"
+    return f"{quote_message(logical.messages[0])}{more}"
 
 
 def _is_contiguous(logical: LogicalAppend, log: ReferenceLog) -> bool:
     """Return whether an append's messages are contiguous. Unobserved ids are assumed to match."""
-    differs_at = log.differs_at(logical.log_position, logical.messages)
+    differs_at = log.first_difference(logical.log_position, logical.messages)
     return differs_at is None or (differs_at > len(log) and not log.is_final)
 
 
-def _duplicates(
-    log: ReferenceLog, appends: AppendIndex, number: Callable[[Append], int]
-) -> Iterator[Finding]:
+def _check_duplicates(
+    log: ReferenceLog, appends: AppendIndex, line_number: Callable[[AppendRecord], int]
+) -> Iterator[HistoryFinding]:
     for message, entry_id in log.duplicates():
-        logical = appends.of.get(message)
-        line = number(logical.attempts[-1]) if logical is not None else 0
+        logical = appends.by_message.get(message)
+        line = line_number(logical.attempts[-1]) if logical is not None else 0
         first_id = log.ids_by_message[message]
-        text = f"{quoted(message)} is stored at id {first_id} and again at id {entry_id}"
-        yield Finding(Kind.DUPLICATE, line, text)
+        text = f"{quote_message(message)} is stored at id {first_id} and again at id {entry_id}"
+        yield HistoryFinding(FindingKind.DUPLICATE, line, text)
     by_key: dict[str, LogicalAppend] = {}
-    for logical in appends.each:
+    for logical in appends.logical_appends:
         key = logical.first.key
         if key is not None and logical.log_position:
             other = by_key.setdefault(key, logical)
@@ -63,33 +63,33 @@ def _duplicates(
                 text = (
                     f"key {key!r} is stored with both {_describe(other)} and {_describe(logical)}"
                 )
-                yield Finding(Kind.DUPLICATE, number(logical.attempts[-1]), text)
+                yield HistoryFinding(FindingKind.DUPLICATE, line_number(logical.attempts[-1]), text)
 
 
-def _phantoms(
-    log: ReferenceLog, appends: AppendIndex, number: Callable[[Append], int]
-) -> Iterator[Finding]:
-    of = appends.of
+def _check_phantoms(
+    log: ReferenceLog, appends: AppendIndex, line_number: Callable[[AppendRecord], int]
+) -> Iterator[HistoryFinding]:
+    by_message = appends.by_message
     for message, entry_id in log.ids_by_message.items():
-        logical = of.get(message)
+        logical = by_message.get(message)
         if logical is None:
-            text = f"{quoted(message)} is stored at id {entry_id}, but no client sent it"
-            yield Finding(Kind.PHANTOM, 0, text)
+            text = f"{quote_message(message)} is stored at id {entry_id}, but no client sent it"
+            yield HistoryFinding(FindingKind.PHANTOM, 0, text)
         elif logical.is_refused:
-            text = f"{quoted(message)} was refused, but is stored at id {entry_id}"
-            yield Finding(Kind.PHANTOM, number(logical.attempts[-1]), text)
+            text = f"{quote_message(message)} was refused, but is stored at id {entry_id}"
+            yield HistoryFinding(FindingKind.PHANTOM, line_number(logical.attempts[-1]), text)
 
 
-def _misplaced(
-    logical: LogicalAppend, log: ReferenceLog, history: History, losses: Losses
-) -> Iterator[Finding]:
+def _check_reported_ids(
+    logical: LogicalAppend, log: ReferenceLog, history: History, losses: DataLosses
+) -> Iterator[HistoryFinding]:
     """Yield a finding for each response that gave an id at which the append is not stored."""
     for append in logical.attempts:
         reported_id = append.first_id
         if (
             reported_id is None
             or reported_id == logical.log_position
-            or losses.may_have_taken(append)
+            or losses.may_have_destroyed(append)
         ):
             continue
         if logical.log_position:
@@ -97,47 +97,49 @@ def _misplaced(
                 f"{_describe(logical)} was acknowledged as id {reported_id}, but is stored at id "
                 f"{logical.log_position}"
             )
-            yield Finding(Kind.INCONSISTENT_ID, history.number(append), text)
+            yield HistoryFinding(FindingKind.INCONSISTENT_ID, history.line_number(append), text)
         elif append.outcome == "unknown":
             continue  # the id was provisional, so the append may never have been stored
         elif not log.is_final:
             text = (
                 f"{_describe(logical)} was acknowledged as id {reported_id}, but that id holds "
-                f"{quoted(log.at(reported_id))}"
+                f"{quote_message(log.message_at(reported_id))}"
             )
-            yield Finding(Kind.INCONSISTENT_ID, history.number(append), text)
+            yield HistoryFinding(FindingKind.INCONSISTENT_ID, history.line_number(append), text)
         else:
-            there = f"that id holds {quoted(log.at(reported_id))}"
-            where = there if log.at(reported_id) is not None else f"the log ends at {len(log)}"
+            actual = f"that id holds {quote_message(log.message_at(reported_id))}"
+            explanation = (
+                actual if log.message_at(reported_id) is not None else f"the log ends at {len(log)}"
+            )
             text = (
                 f'{_describe(logical)} was acknowledged with "{append.outcome}" as id '
-                f"{reported_id}, but {where}"
+                f"{reported_id}, but {explanation}"
             )
-            yield Finding(Kind.LOST, history.number(append), text)
+            yield HistoryFinding(FindingKind.LOST, history.line_number(append), text)
 
 
-def _out_of_order(
-    appends: AppendIndex, number: Callable[[Append], int], master_wiped_at: float
-) -> Iterator[Finding]:
+def _check_real_time_order(
+    appends: AppendIndex, line_number: Callable[[AppendRecord], int], master_wiped_at: float
+) -> Iterator[HistoryFinding]:
     """Yield appends that precede, in the log, one that was acknowledged before they started.
 
     Acknowledgements from before `master_wiped_at` are ignored, because those appends may have been
     lost and stored again.
     """
-    placed = sorted(
-        (logical for logical in appends.each if logical.log_position),
+    stored = sorted(
+        (logical for logical in appends.logical_appends if logical.log_position),
         key=lambda logical: -logical.log_position,
     )
     earliest: LogicalAppend | None = None
-    for logical in placed:
-        if earliest is not None and earliest.answered < logical.invoked:
+    for logical in stored:
+        if earliest is not None and earliest.acknowledged < logical.invoked:
             text = (
                 f"{_describe(logical)} was sent after {_describe(earliest)} was acknowledged, but "
                 f"is stored before it (id {logical.log_position} before id "
                 f"{earliest.log_position})"
             )
-            yield Finding(Kind.OUT_OF_ORDER, number(logical.first), text)
-        if logical.answered > master_wiped_at and (
-            earliest is None or logical.answered < earliest.answered
+            yield HistoryFinding(FindingKind.OUT_OF_ORDER, line_number(logical.first), text)
+        if logical.acknowledged > master_wiped_at and (
+            earliest is None or logical.acknowledged < earliest.acknowledged
         ):
             earliest = logical

@@ -8,13 +8,13 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from math import inf
 
-from replog.history.appends import Answer, AppendIndex
-from replog.history.check_reads import Observations, last_of
-from replog.history.disk_losses import Losses
-from replog.history.findings import Finding, Kind, quoted
+from replog.history.appends import AppendAcknowledgement, AppendIndex
+from replog.history.check_reads import Observations, last_observed_id
+from replog.history.disk_losses import DataLosses
+from replog.history.findings import FindingKind, HistoryFinding, quote_message
 from replog.history.parser import History, HistoryError
-from replog.history.records import Disk
-from replog.history.reference_log import END, ReferenceLog
+from replog.history.records import DiskRecord
+from replog.history.reference_log import FINAL_SNAPSHOT, ReferenceLog
 
 
 def check_disks(
@@ -22,30 +22,31 @@ def check_disks(
     log: ReferenceLog,
     appends: AppendIndex,
     observations: Observations,
-    losses: Losses,
-) -> Iterator[Finding]:
+    losses: DataLosses,
+) -> Iterator[HistoryFinding]:
     """Yield findings for entries that the disk snapshots lack or should not contain."""
-    snapshots = _snapshots(history)
+    snapshots = _group_snapshots(history)
     for name, disks in snapshots.items():
         yield from _check_contents(
-            history, log, observations, losses, disks.values(), is_end=name == END
+            history, log, observations, losses, disks.values(), is_end=name == FINAL_SNAPSHOT
         )
     yield from _check_copy_counts(history, appends, observations, snapshots, losses)
 
 
-def _snapshots(history: History) -> dict[str, dict[str, Disk]]:
+def _group_snapshots(history: History) -> dict[str, dict[str, DiskRecord]]:
     """Return the disks of each snapshot, by node, earliest snapshot first."""
-    found: dict[str, dict[str, Disk]] = {}
+    snapshots: dict[str, dict[str, DiskRecord]] = {}
     for disk in history.disks:
-        if found.setdefault(disk.snapshot, {}).setdefault(disk.node, disk) is not disk:
+        if snapshots.setdefault(disk.snapshot, {}).setdefault(disk.node, disk) is not disk:
             raise HistoryError(
-                f"line {history.number(disk)}: there is a second disk record for {disk.node} in "
+                f"line {history.line_number(disk)}: "
+                f"there is a second disk record for {disk.node} in "
                 f"snapshot {disk.snapshot!r}"
             )
-    return dict(sorted(found.items(), key=lambda each: _snapshot_time(each[1])))
+    return dict(sorted(snapshots.items(), key=lambda item: _snapshot_time(item[1])))
 
 
-def _snapshot_time(disks: dict[str, Disk]) -> float:
+def _snapshot_time(disks: dict[str, DiskRecord]) -> float:
     return min(disk.at for disk in disks.values())
 
 
@@ -53,11 +54,11 @@ def _check_contents(
     history: History,
     log: ReferenceLog,
     observations: Observations,
-    losses: Losses,
-    disks: Iterable[Disk],
+    losses: DataLosses,
+    disks: Iterable[DiskRecord],
     *,
     is_end: bool,
-) -> Iterator[Finding]:
+) -> Iterator[HistoryFinding]:
     """Yield findings for disks whose contents differ from the log.
 
     Before the final snapshot, a secondary may hold uncommitted entries that will be truncated, so
@@ -67,20 +68,22 @@ def _check_contents(
         if not is_end and losses.is_corrupt(disk.node, disk.at):
             continue
         finding = observations.check_disk(disk)
-        if finding is None and (early := observations.too_early(disk)) is not None:
-            yield early
+        if finding is None and (premature := observations.check_not_premature(disk)) is not None:
+            yield premature
         if is_end:
-            last, number = last_of(disk), history.number(disk)
+            last, line_number = last_observed_id(disk), history.line_number(disk)
             if finding is not None:
-                yield Finding(Kind.DIVERGED, number, f"at the end of the history, {finding.text}")
+                yield HistoryFinding(
+                    FindingKind.DIVERGED, line_number, f"at the end of the history, {finding.text}"
+                )
             elif last < len(log):
                 text = (
                     f"at the end of the history, {disk.node} held entries up to id {last}, but "
                     f"the log ends at {len(log)}"
                 )
-                yield Finding(Kind.DIVERGED, number, text)
+                yield HistoryFinding(FindingKind.DIVERGED, line_number, text)
         elif finding is not None and (
-            disk.node == history.nodes[0] or finding.kind is Kind.PHANTOM
+            disk.node == history.nodes[0] or finding.kind is FindingKind.PHANTOM
         ):
             yield finding
 
@@ -89,31 +92,33 @@ def _check_copy_counts(
     history: History,
     appends: AppendIndex,
     observations: Observations,
-    snapshots: dict[str, dict[str, Disk]],
-    losses: Losses,
-) -> Iterator[Finding]:
+    snapshots: dict[str, dict[str, DiskRecord]],
+    losses: DataLosses,
+) -> Iterator[HistoryFinding]:
     """Report the highest acknowledged append per snapshot and `w`, if too few disks have it."""
-    answers = appends.answers
-    bounds = [
+    acknowledgements = appends.acknowledgements
+    trackers = [
         _HighestAcknowledged(None),
-        *(_HighestAcknowledged(node) for node in history.nodes if losses.has(node)),
+        *(_HighestAcknowledged(node) for node in history.nodes if losses.has_loss(node)),
     ]
     counted = 0
     for name, disks in snapshots.items():
         moment = _snapshot_time(disks)
-        while counted < len(answers) and answers[counted].returned <= moment:
-            for bound in bounds:
-                bound.record(answers[counted], losses)
+        while counted < len(acknowledgements) and acknowledgements[counted].returned <= moment:
+            for tracker in trackers:
+                tracker.record(acknowledgements[counted], losses)
             counted += 1
-        for bound in bounds:
-            since = bound.since_at(moment, losses)
-            if since == bound.since:
-                clean = {
+        for tracker in trackers:
+            since = tracker.since_at(moment, losses)
+            if since == tracker.since:
+                intact_disks = {
                     node: disk
                     for node, disk in disks.items()
-                    if losses.since(node, moment) <= since
+                    if losses.last_loss_at(node, moment) <= since
                 }
-                yield from _under_replicated(history, observations, bound, clean, name)
+                yield from _check_under_replicated(
+                    history, observations, tracker, intact_disks, name
+                )
 
 
 class _HighestAcknowledged:
@@ -127,45 +132,60 @@ class _HighestAcknowledged:
     def __init__(self, node: str | None) -> None:
         self._node = node
         self.since = -inf
-        self.furthest: dict[int, Answer] = {}
+        self.by_node_count: dict[int, AppendAcknowledgement] = {}
 
-    def since_at(self, at: float, losses: Losses) -> float:
-        return -inf if self._node is None else losses.since(self._node, at)
+    def since_at(self, at: float, losses: DataLosses) -> float:
+        return -inf if self._node is None else losses.last_loss_at(self._node, at)
 
-    def record(self, answer: Answer, losses: Losses) -> None:
-        since = self.since_at(answer.returned, losses)
+    def record(self, acknowledgement: AppendAcknowledgement, losses: DataLosses) -> None:
+        since = self.since_at(acknowledgement.returned, losses)
         if since != self.since:
-            self.since, self.furthest = since, {}
-        if answer.invoked > since:
-            before = self.furthest.get(answer.copies)
-            if before is None or before.last < answer.last:
-                self.furthest[answer.copies] = answer
+            self.since, self.by_node_count = since, {}
+        if acknowledgement.invoked > since:
+            previous = self.by_node_count.get(acknowledgement.node_count)
+            if previous is None or previous.last_id < acknowledgement.last_id:
+                self.by_node_count[acknowledgement.node_count] = acknowledgement
 
 
-def _under_replicated(
+def _check_under_replicated(
     history: History,
     observations: Observations,
-    bound: _HighestAcknowledged,
-    clean: dict[str, Disk],
+    tracker: _HighestAcknowledged,
+    intact_disks: dict[str, DiskRecord],
     snapshot: str,
-) -> Iterator[Finding]:
-    """Yield findings for the appends in `bound` that are on too few of the `clean` disks.
+) -> Iterator[HistoryFinding]:
+    """Yield findings for the appends in `tracker` that are on too few of the `intact_disks` disks.
 
     A node whose disk was lost or not inspected is assumed to have held a copy.
     """
-    held = {node: observations.held(disk) for node, disk in clean.items()}
-    others = len(history.nodes) - sum(last is not None for last in held.values())
-    for copies, answer in sorted(bound.furthest.items()):
-        holding = [node for node, last in held.items() if last is not None and last >= answer.last]
-        master = held.get(history.nodes[0])
-        if len(holding) + others >= copies and (master is None or master >= answer.last):
+    last_id_by_node = {
+        node: observations.matching_prefix_length(disk) for node, disk in intact_disks.items()
+    }
+    unchecked_count = len(history.nodes) - sum(
+        last is not None for last in last_id_by_node.values()
+    )
+    for node_count, acknowledgement in sorted(tracker.by_node_count.items()):
+        holders = [
+            node
+            for node, last in last_id_by_node.items()
+            if last is not None and last >= acknowledgement.last_id
+        ]
+        master = last_id_by_node.get(history.nodes[0])
+        if len(holders) + unchecked_count >= node_count and (
+            master is None or master >= acknowledgement.last_id
+        ):
             continue
-        append = answer.append
+        append = acknowledgement.append
         text = (
-            f"{quoted(append.messages[-1])}, id {answer.last}, was acknowledged with "
+            f"{quote_message(append.messages[-1])}, id {acknowledgement.last_id}, "
+            "was acknowledged with "
             f'"{append.outcome}" at w={append.w}, but in snapshot {snapshot!r} it is on '
-            f"{len(holding)} of {len(history.nodes)} disks"
-            + (f" ({others} could not be checked)" if others else "")
-            + ("" if master is None or master >= answer.last else ", and not on the master's")
+            f"{len(holders)} of {len(history.nodes)} disks"
+            + (f" ({unchecked_count} could not be checked)" if unchecked_count else "")
+            + (
+                ""
+                if master is None or master >= acknowledgement.last_id
+                else ", and not on the master's"
+            )
         )
-        yield Finding(Kind.TOO_FEW_DISKS, history.number(append), text)
+        yield HistoryFinding(FindingKind.TOO_FEW_DISKS, history.line_number(append), text)

@@ -9,11 +9,11 @@ from collections.abc import Iterator, Sequence
 from itertools import accumulate
 from math import inf
 
-from replog.history.appends import Answer, AppendIndex
-from replog.history.disk_losses import Losses
-from replog.history.findings import Finding, Kind, quoted
+from replog.history.appends import AppendAcknowledgement, AppendIndex
+from replog.history.disk_losses import DataLosses
+from replog.history.findings import FindingKind, HistoryFinding, quote_message
 from replog.history.parser import History, HistoryError
-from replog.history.records import Disk, Read
+from replog.history.records import DiskRecord, ReadRecord
 from replog.history.reference_log import ReferenceLog
 
 
@@ -35,210 +35,250 @@ class Observations:
             master_wiped_at,
         )
         self.reads = [read for read in history.reads if read.outcome == "ok"]
-        observations: list[Disk | Read] = [*self.reads, *history.disks]
+        observations: list[DiskRecord | ReadRecord] = [*self.reads, *history.disks]
         hashed = [observation for observation in observations if observation.messages is None]
         self._digests = log.digests([_id_range(observation) for observation in hashed])
         for observation in hashed:
             self._require_known(observation)
-        of = appends.of
+        by_message = appends.by_message
         send_times = (
-            one.invoked if message is not None and (one := of.get(message)) else -inf
+            logical.invoked
+            if message is not None and (logical := by_message.get(message))
+            else -inf
             for message in log.messages
         )
-        self._sent_by = [-inf, *accumulate(send_times, max)]
+        self._latest_send_times = [-inf, *accumulate(send_times, max)]
 
-    def _require_known(self, observation: Disk | Read) -> None:
+    def _require_known(self, observation: DiskRecord | ReadRecord) -> None:
         id_range = _id_range(observation)
-        if id_range in self._digests or self._may_be_gone(observation):
+        if id_range in self._digests or self._predates_master_wipe(observation):
             return
         if self._log.is_final and id_range[1] > len(self._log):
             return
         ids = range(id_range[0], id_range[1] + 1)
-        unknown = next(entry_id for entry_id in ids if self._log.at(entry_id) is None)
+        unknown = next(entry_id for entry_id in ids if self._log.message_at(entry_id) is None)
         raise HistoryError(
-            f"line {self._history.number(observation)}: sha256 covers id {unknown}, but no other "
+            f"line {self._history.line_number(observation)}: sha256 covers id {unknown}, "
+            "but no other "
             "line gives its message; include the messages in a read or disk record"
         )
 
-    def check_reads(self) -> Iterator[Finding]:
+    def check_reads(self) -> Iterator[HistoryFinding]:
         """Yield a finding for each read that differs from the log or returns an entry too early."""
         for read in self.reads:
-            finding = self._compare(read) or self.too_early(read)
+            finding = self._compare(read) or self.check_not_premature(read)
             if finding is not None:
                 yield finding
 
-    def check_disk(self, disk: Disk) -> Finding | None:
+    def check_disk(self, disk: DiskRecord) -> HistoryFinding | None:
         """Return a finding if a disk's contents differ from the log."""
         return self._compare(disk)
 
-    def too_early(self, observation: Disk | Read) -> Finding | None:
+    def check_not_premature(self, observation: DiskRecord | ReadRecord) -> HistoryFinding | None:
         """Return a finding if an observation has an entry that no client had sent yet.
 
         The observation must already be known to agree with the log.
         """
-        last = last_of(observation)
-        moment = observation.at if isinstance(observation, Disk) else observation.returned
+        last = last_observed_id(observation)
+        moment = observation.at if isinstance(observation, DiskRecord) else observation.returned
         assert moment is not None, observation
         if (
-            last < first_of(observation)
-            or self._may_be_gone(observation)
-            or self._sent_by[last] <= moment
+            last < first_observed_id(observation)
+            or self._predates_master_wipe(observation)
+            or self._latest_send_times[last] <= moment
         ):
             return None
         text = f"{observation.node} had an entry at or below id {last} before any client sent it"
-        return Finding(Kind.PHANTOM, self._history.number(observation), text)
+        return HistoryFinding(FindingKind.PHANTOM, self._history.line_number(observation), text)
 
-    def held(self, disk: Disk) -> int | None:
+    def matching_prefix_length(self, disk: DiskRecord) -> int | None:
         """Return the id up to which a disk agrees with the log, or None if that is unknown."""
         if disk.messages is None:
             return disk.last if self._digests.get(_id_range(disk)) == disk.sha256 else None
-        differs_at = self._log.differs_at(1, disk.messages)
+        differs_at = self._log.first_difference(1, disk.messages)
         if differs_at is None:
             return len(disk.messages)
-        return None if self._may_be_gone(disk) else differs_at - 1
+        return None if self._predates_master_wipe(disk) else differs_at - 1
 
-    def _compare(self, observation: Disk | Read) -> Finding | None:
+    def _compare(self, observation: DiskRecord | ReadRecord) -> HistoryFinding | None:
         """Return a finding if an observation differs from the log.
 
         Entries observed before the master lost its disk may legitimately be gone. For those
         observations, only gaps in the ids and entries that no client sent are reported.
         """
-        ids = observation.ids if isinstance(observation, Read) else None
-        found: tuple[Kind, str] | None = None
+        ids = observation.ids if isinstance(observation, ReadRecord) else None
+        mismatch: tuple[FindingKind, str] | None = None
         if ids is not None and ids != list(
-            range(first_of(observation), first_of(observation) + len(ids))
+            range(first_observed_id(observation), first_observed_id(observation) + len(ids))
         ):
-            found = Kind.NOT_A_PREFIX, f"returned ids that are not consecutive: {ids}"
+            mismatch = FindingKind.NOT_A_PREFIX, f"returned ids that are not consecutive: {ids}"
         elif observation.messages is None:
             if self._digests.get(
                 _id_range(observation)
-            ) != observation.sha256 and not self._may_be_gone(observation):
-                text = f"had different or additional entries in ids {first_of(observation)} to "
-                found = Kind.NOT_A_PREFIX, f"{text}{observation.last}"
-        else:
-            entry_id = self._log.differs_at(first_of(observation), observation.messages)
-            if entry_id is not None:
-                found = self._explain(
-                    observation, observation.messages[entry_id - first_of(observation)], entry_id
+            ) != observation.sha256 and not self._predates_master_wipe(observation):
+                text = (
+                    f"had different or additional entries in ids {first_observed_id(observation)} "
+                    "to "
                 )
-        if found is None:
+                mismatch = FindingKind.NOT_A_PREFIX, f"{text}{observation.last}"
+        else:
+            entry_id = self._log.first_difference(
+                first_observed_id(observation), observation.messages
+            )
+            if entry_id is not None:
+                mismatch = self._explain(
+                    observation,
+                    observation.messages[entry_id - first_observed_id(observation)],
+                    entry_id,
+                )
+        if mismatch is None:
             return None
-        kind, text = found
-        return Finding(kind, self._history.number(observation), f"{observation.node} {text}")
+        kind, text = mismatch
+        return HistoryFinding(
+            kind, self._history.line_number(observation), f"{observation.node} {text}"
+        )
 
     def _explain(
-        self, observation: Disk | Read, message: str, entry_id: int
-    ) -> tuple[Kind, str] | None:
-        there = self._log.at(entry_id)
-        actual = f"that id holds {quoted(there)}" if there is not None else "the log ends before it"
-        text = f"had {quoted(message)} as id {entry_id}"
-        if message not in self._appends.of:
-            return Kind.PHANTOM, f"{text}, but no client sent it"
-        if self._may_be_gone(observation):
+        self, observation: DiskRecord | ReadRecord, message: str, entry_id: int
+    ) -> tuple[FindingKind, str] | None:
+        stored_message = self._log.message_at(entry_id)
+        actual = (
+            f"that id holds {quote_message(stored_message)}"
+            if stored_message is not None
+            else "the log ends before it"
+        )
+        text = f"had {quote_message(message)} as id {entry_id}"
+        if message not in self._appends.by_message:
+            return FindingKind.PHANTOM, f"{text}, but no client sent it"
+        if self._predates_master_wipe(observation):
             return None
         if message in self._log.ids_by_message:
-            proper = self._log.ids_by_message[message]
-            return Kind.NOT_A_PREFIX, f"{text}, but it is stored at id {proper}, and {actual}"
-        return Kind.TAKEN_BACK, f"{text}, but it is no longer in the log, and {actual}"
+            stored_id = self._log.ids_by_message[message]
+            return (
+                FindingKind.NOT_A_PREFIX,
+                f"{text}, but it is stored at id {stored_id}, and {actual}",
+            )
+        return FindingKind.TAKEN_BACK, f"{text}, but it is no longer in the log, and {actual}"
 
-    def _may_be_gone(self, observation: Disk | Read) -> bool:
-        moment = observation.at if isinstance(observation, Disk) else observation.invoked
+    def _predates_master_wipe(self, observation: DiskRecord | ReadRecord) -> bool:
+        moment = observation.at if isinstance(observation, DiskRecord) else observation.invoked
         return moment <= self._master_wiped_at
 
 
-def first_of(observation: Disk | Read) -> int:
-    return observation.first if isinstance(observation, Read) else 1
+def first_observed_id(observation: DiskRecord | ReadRecord) -> int:
+    return observation.first if isinstance(observation, ReadRecord) else 1
 
 
-def last_of(observation: Disk | Read) -> int:
+def last_observed_id(observation: DiskRecord | ReadRecord) -> int:
     """Return the last id of an observation, or `first - 1` if it is empty."""
     if observation.messages is None:
         assert observation.last is not None, observation
         return observation.last
-    return first_of(observation) - 1 + len(observation.messages)
+    return first_observed_id(observation) - 1 + len(observation.messages)
 
 
-def _id_range(observation: Disk | Read) -> tuple[int, int]:
-    return first_of(observation), last_of(observation)
+def _id_range(observation: DiskRecord | ReadRecord) -> tuple[int, int]:
+    return first_observed_id(observation), last_observed_id(observation)
 
 
 def check_freshness(
-    history: History, appends: AppendIndex, reads: Sequence[Read], shown: Losses, held: Losses
-) -> Iterator[Finding]:
+    history: History,
+    appends: AppendIndex,
+    reads: Sequence[ReadRecord],
+    visibility_losses: DataLosses,
+    disk_losses: DataLosses,
+) -> Iterator[HistoryFinding]:
     """Yield a finding for each read that lacks entries which its node was required to return.
 
     A node must return at least what it returned before. The master must also return everything that
     was acknowledged, or read from any node.
 
     Args:
-        shown: the faults that allow a node to return less than before.
-        held: the faults that allow a node to have lost stored entries.
+        visibility_losses: the faults that allow a node to return less than before.
+        disk_losses: the faults that allow a node to have lost stored entries.
     """
-    answers = appends.answers
-    ends = sorted(reads, key=lambda read: read.returned or 0.0)
+    acknowledgements = appends.acknowledgements
+    reads_by_return_time = sorted(reads, key=lambda read: read.returned or 0.0)
     floors = {node: _ReadMinimums() for node in history.nodes}
-    answered = ended = 0
+    next_ack = next_read = 0
     for read in sorted(reads, key=lambda read: read.invoked):
-        while answered < len(answers) and answers[answered].returned < read.invoked:
-            _record_answer(history, floors, held, answers[answered])
-            answered += 1
-        while ended < len(ends) and (ends[ended].returned or 0.0) < read.invoked:
-            _record_read(history, floors, shown, ends[ended])
-            ended += 1
+        while (
+            next_ack < len(acknowledgements) and acknowledgements[next_ack].returned < read.invoked
+        ):
+            _record_acknowledgement(history, floors, disk_losses, acknowledgements[next_ack])
+            next_ack += 1
+        while (
+            next_read < len(reads_by_return_time)
+            and (reads_by_return_time[next_read].returned or 0.0) < read.invoked
+        ):
+            _record_read(history, floors, visibility_losses, reads_by_return_time[next_read])
+            next_read += 1
         assert read.returned is not None, read
         floor = floors[read.node]
         if not read.is_whole:
             continue
-        last = last_of(read)
-        if floor.shown > last and floor.shown_since == shown.since(read.node, read.returned):
+        last = last_observed_id(read)
+        if floor.visible_id > last and floor.visible_since == visibility_losses.last_loss_at(
+            read.node, read.returned
+        ):
             text = (
                 f"{read.node} returned entries up to id {last}, but an earlier read returned "
-                f"entries up to id {floor.shown}"
+                f"entries up to id {floor.visible_id}"
             )
-            yield Finding(Kind.WENT_BACKWARDS, history.number(read), text)
-        elif floor.answered > last and (
+            yield HistoryFinding(FindingKind.WENT_BACKWARDS, history.line_number(read), text)
+        elif floor.acknowledged_id > last and (
             (read.has_master or read.node == history.nodes[0])
-            and floor.answered_since == held.since(read.node, read.returned)
+            and floor.acknowledged_since == disk_losses.last_loss_at(read.node, read.returned)
         ):
             text = f"{read.node} returned entries up to id {last}, but "
-            text += f"id {floor.answered} had already been acknowledged or read"
-            yield Finding(Kind.STALE, history.number(read), text)
+            text += f"id {floor.acknowledged_id} had already been acknowledged or read"
+            yield HistoryFinding(FindingKind.STALE, history.line_number(read), text)
 
 
 class _ReadMinimums:
     """The ids that a node's reads must reach, and the time of the last fault that reset each."""
 
-    __slots__ = ("answered", "answered_since", "shown", "shown_since")
+    __slots__ = ("acknowledged_id", "acknowledged_since", "visible_id", "visible_since")
 
     def __init__(self) -> None:
-        self.answered = self.shown = 0
-        self.answered_since = self.shown_since = -inf
+        self.acknowledged_id = self.visible_id = 0
+        self.acknowledged_since = self.visible_since = -inf
 
 
-def _record_answer(
-    history: History, floors: dict[str, _ReadMinimums], held: Losses, answer: Answer
+def _record_acknowledgement(
+    history: History,
+    floors: dict[str, _ReadMinimums],
+    disk_losses: DataLosses,
+    acknowledgement: AppendAcknowledgement,
 ) -> None:
     """Require the master to serve an acknowledged entry, and every node if `w` covered them all."""
     nodes = history.nodes
-    for node in nodes if answer.copies >= len(nodes) else nodes[:1]:
-        floor, since = floors[node], held.since(node, answer.returned)
-        if since != floor.answered_since:
-            floor.answered, floor.answered_since = 0, since
-        if answer.invoked > since and answer.last > floor.answered:
-            floor.answered = answer.last
+    for node in nodes if acknowledgement.node_count >= len(nodes) else nodes[:1]:
+        floor, since = floors[node], disk_losses.last_loss_at(node, acknowledgement.returned)
+        if since != floor.acknowledged_since:
+            floor.acknowledged_id, floor.acknowledged_since = 0, since
+        if acknowledgement.invoked > since and acknowledgement.last_id > floor.acknowledged_id:
+            floor.acknowledged_id = acknowledgement.last_id
 
 
 def _record_read(
-    history: History, floors: dict[str, _ReadMinimums], shown: Losses, read: Read
+    history: History,
+    floors: dict[str, _ReadMinimums],
+    visibility_losses: DataLosses,
+    read: ReadRecord,
 ) -> None:
     """Require the read's node and the master to serve its entries, which must be committed."""
     assert read.returned is not None, read
-    floor, since = floors[read.node], shown.since(read.node, read.returned)
-    if since != floor.shown_since:
-        floor.shown, floor.shown_since = 0, since
-    last = last_of(read)
+    floor, since = floors[read.node], visibility_losses.last_loss_at(read.node, read.returned)
+    if since != floor.visible_since:
+        floor.visible_id, floor.visible_since = 0, since
+    last = last_observed_id(read)
     if read.invoked > since and last >= read.first:
-        floor.shown = max(floor.shown, last)
+        floor.visible_id = max(floor.visible_id, last)
         master = history.nodes[0]
-        if shown.since(master, read.returned) == floors[master].answered_since == -inf:
-            floors[master].answered = max(floors[master].answered, last)
+        if (
+            visibility_losses.last_loss_at(master, read.returned)
+            == floors[master].acknowledged_since
+            == -inf
+        ):
+            floors[master].acknowledged_id = max(floors[master].acknowledged_id, last)

@@ -14,13 +14,13 @@ from replog.history.check_appends import check_appends
 from replog.history.check_durability import check_disks
 from replog.history.check_liveness import check_liveness
 from replog.history.check_reads import Observations, check_freshness
-from replog.history.disk_losses import Losses
-from replog.history.findings import Finding, Kind
+from replog.history.disk_losses import DataLosses
+from replog.history.findings import FindingKind, HistoryFinding
 from replog.history.parser import History, read_history
-from replog.history.records import Fault
-from replog.history.reference_log import log_of
+from replog.history.records import FaultRecord
+from replog.history.reference_log import reconstruct_log
 
-_ORDER = {kind: rank for rank, kind in enumerate(Kind)}
+_RANK_BY_KIND = {kind: rank for rank, kind in enumerate(FindingKind)}
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,15 +28,15 @@ class Verdict:
     """The result of checking a history.
 
     Attributes:
-        findings: the violations in the order of `Kind`. It is empty if all guarantees held.
+        findings: the violations in the order of `FindingKind`. It is empty if all guarantees held.
         counts: the numbers of "appends", "reads", "disks", "faults" and log "entries" checked.
     """
 
-    findings: tuple[Finding, ...]
+    findings: tuple[HistoryFinding, ...]
     counts: Mapping[str, int]
 
 
-def judge(source: Iterable[bytes]) -> Verdict:
+def check_history(source: Iterable[bytes]) -> Verdict:
     """Check the history in the lines of `source`.
 
     Raises:
@@ -44,26 +44,32 @@ def judge(source: Iterable[bytes]) -> Verdict:
     """
     history = read_history(source)
     appends = AppendIndex(history)
-    held = Losses(history.faults, history.nodes)
-    log = log_of(history, held)
-    appends.find(log.ids_by_message)
-    shown = _visibility_losses(history)
+    disk_losses = DataLosses(history.faults, history.nodes)
+    log = reconstruct_log(history, disk_losses)
+    appends.locate_in_log(log.ids_by_message)
+    visibility_losses = _visibility_losses(history)
     observations = Observations(
-        history, log, appends, master_wiped_at=held.wiped_at(history.nodes[0])
+        history, log, appends, master_wiped_at=disk_losses.wiped_at(history.nodes[0])
     )
 
-    def findings() -> Iterator[Finding]:
-        yield from check_appends(history, log, appends, held)
+    def findings() -> Iterator[HistoryFinding]:
+        yield from check_appends(history, log, appends, disk_losses)
         yield from observations.check_reads()
-        yield from check_freshness(history, appends, observations.reads, shown=shown, held=held)
-        yield from check_disks(history, log, appends, observations, held)
+        yield from check_freshness(
+            history,
+            appends,
+            observations.reads,
+            visibility_losses=visibility_losses,
+            disk_losses=disk_losses,
+        )
+        yield from check_disks(history, log, appends, observations, disk_losses)
         yield from check_liveness(history, log)
 
-    found = sorted(findings(), key=lambda finding: (_ORDER[finding.kind], finding.line))
-    return Verdict(tuple(found), _counts(history, len(log)))
+    ordered = sorted(findings(), key=lambda finding: (_RANK_BY_KIND[finding.kind], finding.line))
+    return Verdict(tuple(ordered), _count_records(history, len(log)))
 
 
-def _visibility_losses(history: History) -> Losses:
+def _visibility_losses(history: History) -> DataLosses:
     """Return the faults after which a node may serve fewer entries than it did before.
 
     A secondary must relearn the commit index after it loses power, or after the master's disk is
@@ -71,14 +77,14 @@ def _visibility_losses(history: History) -> Losses:
     """
     master, *secondaries = history.nodes
     resets = [
-        Fault(fault.at, "lost-power")
+        FaultRecord(fault.at, "lost-power")
         for fault in history.faults
         if fault.what == "wiped" and fault.node in {master, None}
     ]
-    return Losses([*history.faults, *resets], history.nodes, powered=secondaries)
+    return DataLosses([*history.faults, *resets], history.nodes, power_sensitive=secondaries)
 
 
-def _counts(history: History, entries: int) -> Mapping[str, int]:
+def _count_records(history: History, entries: int) -> Mapping[str, int]:
     return {
         "appends": len(history.appends),
         "reads": len(history.reads),

@@ -9,12 +9,12 @@ from bisect import bisect_right
 from collections.abc import Collection, Sequence
 from math import inf
 
-from replog.history.records import Append, Fault
+from replog.history.records import AppendRecord, FaultRecord
 
-REPAIRED = frozenset({"repaired", "healed"})
+REPAIR_FAULTS = frozenset({"repaired", "healed"})
 
 
-class Losses:
+class DataLosses:
     """For each node, the times of the faults that may have destroyed its data.
 
     Args:
@@ -24,7 +24,10 @@ class Losses:
     """
 
     def __init__(
-        self, faults: Sequence[Fault], nodes: Sequence[str], powered: Collection[str] = ()
+        self,
+        faults: Sequence[FaultRecord],
+        nodes: Sequence[str],
+        power_sensitive: Collection[str] = (),
     ) -> None:
         self._master = nodes[0]
         self._times: dict[str, list[float]] = {node: [] for node in nodes}
@@ -35,19 +38,21 @@ class Losses:
             for node in nodes if fault.node is None else (fault.node,):
                 if fault.what == "rotted":
                     since, is_corrupt[node] = inf, True
-                elif fault.what in REPAIRED and is_corrupt[node]:
+                elif fault.what in REPAIR_FAULTS and is_corrupt[node]:
                     since, is_corrupt[node] = fault.at, False
                 elif fault.what == "wiped":
                     since, is_corrupt[node] = fault.at, False  # a new disk has no corruption
                     self._wiped[node] = fault.at
-                elif fault.what == "lost-power" and node in powered and not is_corrupt[node]:
+                elif (
+                    fault.what == "lost-power" and node in power_sensitive and not is_corrupt[node]
+                ):
                     since = fault.at
                 else:
                     continue
                 self._times[node].append(fault.at)
                 self._since[node].append(since)
 
-    def has(self, node: str) -> bool:
+    def has_loss(self, node: str) -> bool:
         """Return whether `node` ever had a loss."""
         return bool(self._times[node])
 
@@ -55,7 +60,7 @@ class Losses:
         """Return when `node`'s disk was last wiped, or minus infinity if it never was."""
         return self._wiped.get(node, -inf)
 
-    def may_have_taken(self, append: Append) -> bool:
+    def may_have_destroyed(self, append: AppendRecord) -> bool:
         """Return whether faults may have destroyed every acknowledged copy of `append`.
 
         That requires a later wipe of the master's disk, and at least `w` lost disks in total. A
@@ -64,17 +69,18 @@ class Losses:
         master_wiped_at = self.wiped_at(self._master)
         if master_wiped_at < append.invoked:
             return False
-        gone = [
+        lost_nodes = [
             node
             for node in self._times
-            if self.wiped_at(node) >= append.invoked or self.since(node, inf) >= master_wiped_at
+            if self.wiped_at(node) >= append.invoked
+            or self.last_loss_at(node, inf) >= master_wiped_at
         ]
-        return len(gone) >= (append.w if append.outcome == "ok" else 1)
+        return len(lost_nodes) >= (append.w if append.outcome == "ok" else 1)
 
     def is_corrupt(self, node: str, at: float) -> bool:
-        return self.since(node, at) == inf
+        return self.last_loss_at(node, at) == inf
 
-    def since(self, node: str, at: float) -> float:
+    def last_loss_at(self, node: str, at: float) -> float:
         """Return the time of `node`'s latest loss as of `at`. Guarantees apply only after that
         time.
 

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 
-class Kind(StrEnum):
+class FindingKind(StrEnum):
     """The findings of `replog check` (docs/internals/histories.md), root causes first."""
 
     LOST = "lost"
@@ -32,7 +32,7 @@ class Kind(StrEnum):
 _QUOTED_MAX = 80
 
 
-def quoted(message: str | None) -> str:
+def quote_message(message: str | None) -> str:
     """Quote a message for a finding, shortening it if it is long."""
     if message is not None and len(message) > _QUOTED_MAX:
         return f"{message[:_QUOTED_MAX]!r}… ({len(message)} characters)"
@@ -40,7 +40,7 @@ def quoted(message: str | None) -> str:
 
 
 @dataclass(frozen=True, slots=True)
-class Finding:
+class HistoryFinding:
     """One violation of a guarantee.
 
     Attributes:
@@ -48,22 +48,24 @@ class Finding:
         text: a human-readable description, including the ids and messages.
     """
 
-    kind: Kind
+    kind: FindingKind
     line: int
     text: str
 
     def __str__(self) -> str:
-        where = f"line {self.line}: " if self.line else ""
-        return f"{self.kind}: {where}{self.text}"
+        prefix = f"line {self.line}: " if self.line else ""
+        return f"{self.kind}: {prefix}{self.text}"
 
 
-def first_of_each(findings: Sequence[Finding], shown: int) -> Iterator[str]:
-    """Yield the first `shown` findings of each kind as text, then a count of the omitted ones."""
-    numbers: Counter[Kind] = Counter()
+def summarize_findings(findings: Sequence[HistoryFinding], per_kind_max: int) -> Iterator[str]:
+    """Yield the first `per_kind_max` findings of each kind as text, then a count of the omitted
+    ones.
+    """
+    counts: Counter[FindingKind] = Counter()
     for finding in findings:
-        numbers[finding.kind] += 1
-        if numbers[finding.kind] <= shown:
+        counts[finding.kind] += 1
+        if counts[finding.kind] <= per_kind_max:
             yield str(finding)
-    for kind, number in numbers.items():
-        if number > shown:
-            yield f"{kind}: and {number - shown} more"
+    for kind, count in counts.items():
+        if count > per_kind_max:
+            yield f"{kind}: and {count - per_kind_max} more"

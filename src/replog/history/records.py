@@ -18,19 +18,21 @@ from typing import Annotated, Literal
 import msgspec
 from msgspec import Meta
 
-FORMAT = 1
+FORMAT_VERSION = 1
 
-Id = Annotated[int, Meta(ge=1)]
+PositiveInt = Annotated[int, Meta(ge=1)]
 
 
-class Nodes(msgspec.Struct, tag_field="op", tag="nodes", forbid_unknown_fields=True):
+class NodesRecord(msgspec.Struct, tag_field="op", tag="nodes", forbid_unknown_fields=True):
     """The first line: the URLs of all nodes, the master's first."""
 
     nodes: list[str]
-    format: int = FORMAT
+    format: int = FORMAT_VERSION
 
 
-class Append(msgspec.Struct, tag_field="op", tag="append", forbid_unknown_fields=True, gc=False):
+class AppendRecord(
+    msgspec.Struct, tag_field="op", tag="append", forbid_unknown_fields=True, gc=False
+):
     """One attempt to append one or more messages. Only retries may repeat a message.
 
     Attributes:
@@ -47,14 +49,14 @@ class Append(msgspec.Struct, tag_field="op", tag="append", forbid_unknown_fields
     invoked: float
     outcome: Literal["ok", "pending", "refused", "unknown"]
     messages: Annotated[list[str], Meta(min_length=1)]
-    w: Id
+    w: PositiveInt
     returned: float | None = None
     key: str | None = None
-    first_id: Id | None = None
+    first_id: PositiveInt | None = None
     given_up: float | None = None
 
 
-class Read(msgspec.Struct, tag_field="op", tag="read", forbid_unknown_fields=True, gc=False):
+class ReadRecord(msgspec.Struct, tag_field="op", tag="read", forbid_unknown_fields=True, gc=False):
     """One read from one node, from id `first` to the end of that node's visible log.
 
     Attributes:
@@ -74,7 +76,7 @@ class Read(msgspec.Struct, tag_field="op", tag="read", forbid_unknown_fields=Tru
     node: str
     outcome: Literal["ok", "refused", "unknown"]
     returned: float | None = None
-    first: Id = 1
+    first: PositiveInt = 1
     messages: list[str] | None = None
     last: Annotated[int, Meta(ge=0)] | None = None
     sha256: str | None = None
@@ -85,7 +87,7 @@ class Read(msgspec.Struct, tag_field="op", tag="read", forbid_unknown_fields=Tru
     given_up: float | None = None
 
 
-class Fault(msgspec.Struct, tag_field="op", tag="fault", forbid_unknown_fields=True):
+class FaultRecord(msgspec.Struct, tag_field="op", tag="fault", forbid_unknown_fields=True):
     """An injected fault or a recovery, timestamped when it took effect.
 
     `what` can be any word, but the checker interprets only these:
@@ -103,7 +105,7 @@ class Fault(msgspec.Struct, tag_field="op", tag="fault", forbid_unknown_fields=T
     within_s: float | None = None
 
 
-class Disk(msgspec.Struct, tag_field="op", tag="disk", forbid_unknown_fields=True):
+class DiskRecord(msgspec.Struct, tag_field="op", tag="disk", forbid_unknown_fields=True):
     """The contents of one node's disk, read while the node was stopped.
 
     All disks with the same `snapshot` name were captured at one point in the history, with no
@@ -118,4 +120,4 @@ class Disk(msgspec.Struct, tag_field="op", tag="disk", forbid_unknown_fields=Tru
     sha256: str | None = None
 
 
-Line = Nodes | Append | Read | Fault | Disk
+HistoryRecord = NodesRecord | AppendRecord | ReadRecord | FaultRecord | DiskRecord

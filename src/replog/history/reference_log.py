@@ -11,11 +11,11 @@ from itertools import zip_longest
 
 import msgspec
 
-from replog.history.disk_losses import Losses
+from replog.history.disk_losses import DataLosses
 from replog.history.parser import History
-from replog.history.records import Disk, Read
+from replog.history.records import DiskRecord, ReadRecord
 
-END = "end"
+FINAL_SNAPSHOT = "end"
 """The name of the last snapshot of all disks."""
 
 
@@ -41,10 +41,10 @@ class ReferenceLog:
     def __len__(self) -> int:
         return len(self.messages)
 
-    def at(self, entry_id: int) -> str | None:
+    def message_at(self, entry_id: int) -> str | None:
         return self.messages[entry_id - 1] if 0 < entry_id <= len(self.messages) else None
 
-    def differs_at(self, first: int, messages: Sequence[str]) -> int | None:
+    def first_difference(self, first: int, messages: Sequence[str]) -> int | None:
         """Return the first id at which `messages`, starting at id `first`, differ from the log.
 
         An unknown entry matches any message. Returns None if there is no difference.
@@ -53,7 +53,11 @@ class ReferenceLog:
         if section == messages:
             return None
         both = zip(messages, section, strict=False)
-        differing = (entry_id for entry_id, (one, two) in enumerate(both) if two not in (one, None))
+        differing = (
+            entry_id
+            for entry_id, (actual, expected) in enumerate(both)
+            if expected not in (actual, None)
+        )
         same = next(differing, len(section))
         return first + same if same < len(messages) else None
 
@@ -70,7 +74,7 @@ class ReferenceLog:
         Ranges with the same first id share one pass. A range is omitted if it includes an unknown
         entry or extends beyond the log.
         """
-        found: dict[tuple[int, int], str] = {}
+        digests: dict[tuple[int, int], str] = {}
         encode = msgspec.json.Encoder().encode
         digest, first, done = sha256(), 0, 0
         for section in sorted(set(ranges)):
@@ -78,18 +82,18 @@ class ReferenceLog:
                 first, done, digest = section[0], section[0] - 1, sha256()
             lines = []
             for entry_id in range(done + 1, section[1] + 1):
-                message = self.at(entry_id)
+                message = self.message_at(entry_id)
                 if message is None:
                     break
                 lines.append(b'{"id":%d,"message":%b}\n' % (entry_id, encode(message)))
             digest.update(b"".join(lines))
             done += len(lines)
             if done == section[1]:
-                found[section] = digest.hexdigest()
-        return found
+                digests[section] = digest.hexdigest()
+        return digests
 
 
-def log_of(history: History, losses: Losses) -> ReferenceLog:
+def reconstruct_log(history: History, losses: DataLosses) -> ReferenceLog:
     """Reconstruct the log from a history.
 
     If the snapshot "end" lists messages, its longest disk is the log, preferring the master's.
@@ -99,60 +103,73 @@ def log_of(history: History, losses: Losses) -> ReferenceLog:
     ignored.
     """
     master = history.nodes[0]
-    ends = [disk for disk in history.disks if disk.snapshot == END and disk.messages is not None]
-    if ends:
-        fullest = max(ends, key=lambda disk: (len(disk.messages or ()), disk.node == master))
-        return ReferenceLog(list(fullest.messages or ()), is_final=True)
+    final_disks = [
+        disk
+        for disk in history.disks
+        if disk.snapshot == FINAL_SNAPSHOT and disk.messages is not None
+    ]
+    if final_disks:
+        longest = max(final_disks, key=lambda disk: (len(disk.messages or ()), disk.node == master))
+        return ReferenceLog(list(longest.messages or ()), is_final=True)
     master_wiped_at = losses.wiped_at(master)
     disks = [disk for disk in history.disks if disk.at > master_wiped_at]
     disks = [disk for disk in disks if not losses.is_corrupt(disk.node, disk.at)]
     reads = [read for read in history.reads if read.invoked > master_wiped_at]
-    observations: list[tuple[float, Disk | Read]] = [
+    observations: list[tuple[float, DiskRecord | ReadRecord]] = [
         *((disk.at, disk) for disk in disks if disk.node == master),
         *((read.returned or 0.0, read) for read in reads if read.node == master),
     ]
     others = [(read.returned or 0.0, read) for read in reads if read.node != master]
-    found: list[str | None] = []
+    log_messages: list[str | None] = []
     for group in (observations, others):
-        for _, observation in sorted(group, key=lambda each: -each[0]):
-            first = observation.first if isinstance(observation, Read) else 1
-            _fill(found, first, observation.messages or ())
-    seen = set(found)
+        for _, observation in sorted(group, key=lambda item: -item[0]):
+            first = observation.first if isinstance(observation, ReadRecord) else 1
+            _fill_unknown(log_messages, first, observation.messages or ())
+    seen = set(log_messages)
     for append in history.appends:
-        if append.outcome in {"ok", "pending"} and not losses.may_have_taken(append):
+        if append.outcome in {"ok", "pending"} and not losses.may_have_destroyed(append):
             assert append.first_id is not None, append
-            if _fits(found, seen, append.first_id, append.messages):
-                _fill(found, append.first_id, append.messages)
+            if _fits_in_log(log_messages, seen, append.first_id, append.messages):
+                _fill_unknown(log_messages, append.first_id, append.messages)
                 seen.update(append.messages)
     for disk in disks:
-        _fill(found, 1, (disk.messages or ())[: len(found)])
-    hashed = [disk.last for disk in history.disks if disk.snapshot == END and disk.last is not None]
+        _fill_unknown(log_messages, 1, (disk.messages or ())[: len(log_messages)])
+    hashed = [
+        disk.last
+        for disk in history.disks
+        if disk.snapshot == FINAL_SNAPSHOT and disk.last is not None
+    ]
     if hashed:
-        del found[max(hashed) :]
-        found.extend([None] * (min(hashed) - len(found)))  # stored, but with unknown messages
-    return ReferenceLog(found, is_final=bool(hashed))
+        del log_messages[max(hashed) :]
+        log_messages.extend(
+            [None] * (min(hashed) - len(log_messages))
+        )  # stored, but with unknown messages
+    return ReferenceLog(log_messages, is_final=bool(hashed))
 
 
-def _fits(
-    found: Sequence[str | None], seen: Container[str | None], first: int, messages: Sequence[str]
+def _fits_in_log(
+    log_messages: Sequence[str | None],
+    seen: Container[str | None],
+    first: int,
+    messages: Sequence[str],
 ) -> bool:
     """Return whether `messages` fit at id `first` without a conflict or a duplicate."""
-    section = found[first - 1 : first - 1 + len(messages)]
+    section = log_messages[first - 1 : first - 1 + len(messages)]
     return all(
-        there == message or (there is None and message not in seen)
-        for there, message in zip_longest(section, messages)
+        existing == message or (existing is None and message not in seen)
+        for existing, message in zip_longest(section, messages)
     )
 
 
-def _fill(found: list[str | None], first: int, messages: Sequence[str]) -> None:
-    """Copy `messages` into `found` from id `first` on, without overwriting known entries."""
+def _fill_unknown(log_messages: list[str | None], first: int, messages: Sequence[str]) -> None:
+    """Copy `messages` into `log_messages` from id `first` on, without overwriting known entries."""
     last = first - 1 + len(messages)
     if not messages:
         return
-    found.extend([None] * (first - 1 - len(found)))
-    section = found[first - 1 : last]
+    log_messages.extend([None] * (first - 1 - len(log_messages)))
+    section = log_messages[first - 1 : last]
     if None in section:
         for entry_id, message in enumerate(messages[: len(section)], first - 1):
-            if found[entry_id] is None:
-                found[entry_id] = message
-    found.extend(messages[len(section) :])
+            if log_messages[entry_id] is None:
+                log_messages[entry_id] = message
+    log_messages.extend(messages[len(section) :])

@@ -16,7 +16,7 @@ from starlette.types import Receive
 
 from replog.core.text import BYTE_ORDER_MARK
 from replog.http.json_body import require_json
-from replog.http.problems import ProblemError, refusal
+from replog.http.problems import HttpError, http_error
 
 log = logging.getLogger("replog.http")
 
@@ -29,92 +29,93 @@ SLOW_BYTES_PER_S: Final = 16 * 1024
 """An upload whose average rate is below this may be evicted."""
 
 
-class ClientGone(Exception):
+class ClientDisconnectedError(Exception):
     """The client disconnected, so no response can be sent."""
 
 
-class BytesInFlight:
+class BodyBudget:
     """The memory budget for request bodies.
 
-    Invariant: `held` is the total that requests have taken and not given back. `arriving` is the
-    part of `held` that belongs to incomplete bodies, which `_arriving` lists, oldest first.
+    Invariant: `reserved_bytes` is the total that requests have taken and not given back.
+    `incomplete_bytes` is the part of `reserved_bytes` that belongs to incomplete bodies, which
+    `_uploads` lists, oldest first.
     """
 
-    __slots__ = ("_arriving", "arriving", "held", "limit")
+    __slots__ = ("_uploads", "incomplete_bytes", "limit", "reserved_bytes")
 
     def __init__(self, limit: int) -> None:
-        self.held = 0
-        self.arriving = 0
+        self.reserved_bytes = 0
+        self.incomplete_bytes = 0
         self.limit = limit
-        self._arriving: dict[_Upload, None] = {}
+        self._uploads: dict[_Upload, None] = {}
 
-    def take(self, size: int) -> None:
+    def reserve(self, size: int) -> None:
         """Count `size` more bytes.
 
         Raises:
-            ProblemError: overloaded; nothing was counted.
+            HttpError: overloaded; nothing was counted.
         """
-        if self.held + size > self.limit:
-            raise _overloaded(self.limit)
-        self.held += size
+        if self.reserved_bytes + size > self.limit:
+            raise _overloaded_error(self.limit)
+        self.reserved_bytes += size
 
-    def give_back(self, size: int) -> None:
-        self.held -= size
-        assert self.held >= 0, self.held
+    def release(self, size: int) -> None:
+        self.reserved_bytes -= size
+        assert self.reserved_bytes >= 0, self.reserved_bytes
 
     async def read_rest(self, receive: Receive, body: bytearray, size_max: int) -> None:
         """Receive the rest of the request into `body`, and charge all of it to the budget.
 
         Raises:
-            ProblemError: too-large, overloaded; nothing is counted.
-            ClientGone: the client hung up before the end.
+            HttpError: too-large, overloaded; nothing is counted.
+            ClientDisconnectedError: the client hung up before the end.
         """
         has_ended = False
         try:
             async with asyncio.timeout(None) as timeout:
-                one = _Upload(timeout, asyncio.get_running_loop().time())
-                self._arriving[one] = None
+                upload = _Upload(timeout, asyncio.get_running_loop().time())
+                self._uploads[upload] = None
                 try:
                     while not has_ended:
-                        self._grow(one, len(body) - one.size)
+                        self._grow(upload, len(body) - upload.size)
                         has_ended = await _receive_into(body, receive, size_max)
                 finally:
-                    self._drop(one)
+                    self._drop(upload)
         except TimeoutError as error:
-            raise refusal(
+            raise http_error(
                 "overloaded",
                 f"The body arrived at less than {SLOW_BYTES_PER_S} bytes per second and was "
                 "dropped to free memory for other requests. Nothing was stored. Wait, then retry.",
             ) from error
-        self.take(len(body))
+        self.reserve(len(body))
 
-    def _grow(self, one: _Upload, more: int) -> None:
-        """Charge `more` bytes to an upload, evicting slow uploads if the budget is full."""
+    def _grow(self, upload: _Upload, extra_bytes: int) -> None:
+        """Charge `extra_bytes` bytes to an upload, evicting slow uploads if the budget is full."""
         now = asyncio.get_running_loop().time()
-        if not self._has_room(one, more):
-            for other in list(self._arriving):
-                age_s = now - other.began_at
-                if age_s < EVICTION_AGE_S_MIN or self._has_room(one, more):
+        if not self._has_capacity(upload, extra_bytes):
+            for other in list(self._uploads):
+                age_s = now - other.started_at
+                if age_s < EVICTION_AGE_S_MIN or self._has_capacity(upload, extra_bytes):
                     break
-                if other is not one and other.size < SLOW_BYTES_PER_S * age_s:
+                if other is not upload and other.size < SLOW_BYTES_PER_S * age_s:
                     log.warning("dropped a slow upload to free memory for other requests")
                     self._drop(other)
                     other.timeout.reschedule(now)
-            if not self._has_room(one, more):
-                raise _overloaded(self.limit // 2)
-        self.take(more)
-        self.arriving += more
-        one.size += more
+            if not self._has_capacity(upload, extra_bytes):
+                raise _overloaded_error(self.limit // 2)
+        self.reserve(extra_bytes)
+        self.incomplete_bytes += extra_bytes
+        upload.size += extra_bytes
 
-    def _has_room(self, one: _Upload, more: int) -> bool:
-        is_alone = self.arriving == one.size
-        return is_alone or self.arriving + more <= self.limit // 2
+    def _has_capacity(self, upload: _Upload, extra_bytes: int) -> bool:
+        is_only_upload = self.incomplete_bytes == upload.size
+        return is_only_upload or self.incomplete_bytes + extra_bytes <= self.limit // 2
 
-    def _drop(self, one: _Upload) -> None:
-        if one in self._arriving:
-            del self._arriving[one]
-            self.arriving -= one.size
-            self.give_back(one.size)
+    def _drop(self, upload: _Upload) -> None:
+        if upload in self._uploads:
+            del self._uploads[upload]
+            self.incomplete_bytes -= upload.size
+            self.release(upload.size)
 
 
 @dataclass(eq=False, slots=True)
@@ -122,51 +123,51 @@ class _Upload:
     """An incomplete body. `size` is the number of bytes charged to the budget so far."""
 
     timeout: asyncio.Timeout
-    began_at: float
+    started_at: float
     size: int = 0
 
 
 async def read_body(
-    receive: Receive, fields: Mapping[bytes, bytes], size_max: int, *, budget: BytesInFlight
+    receive: Receive, fields: Mapping[bytes, bytes], size_max: int, *, budget: BodyBudget
 ) -> bytes:
     """Return the complete body, charged to `budget`. The caller must give back its length.
 
     A leading byte order mark is removed.
 
     Raises:
-        ProblemError: too-large as soon as that is known, or overloaded; nothing is counted.
-        ClientGone: the client hung up before the end.
+        HttpError: too-large as soon as that is known, or overloaded; nothing is counted.
+        ClientDisconnectedError: the client hung up before the end.
     """
     if int(fields.get(b"content-length", b"0")) > size_max:
-        raise _too_large(size_max)
+        raise _too_large_error(size_max)
     body = bytearray()  # Grows in place, so the body is in memory only once.
     if await _receive_into(body, receive, size_max):
-        budget.take(len(body))
+        budget.reserve(len(body))
     else:
         await budget.read_rest(receive, body, size_max)
     if body.startswith(BYTE_ORDER_MARK):
-        budget.give_back(len(BYTE_ORDER_MARK))
+        budget.release(len(BYTE_ORDER_MARK))
         del body[: len(BYTE_ORDER_MARK)]
     return bytes(body)
 
 
 async def read_small_body(receive: Receive, headers: Iterable[tuple[bytes, bytes]]) -> bytes:
-    """Return the JSON body of an administrative request. Raise ProblemError if it is too large."""
+    """Return the JSON body of an administrative request. Raise HttpError if it is too large."""
     fields = require_json(headers)
-    budget = BytesInFlight(SMALL_BODY_BYTES_MAX)
+    budget = BodyBudget(SMALL_BODY_BYTES_MAX)
     return await read_body(receive, fields, SMALL_BODY_BYTES_MAX, budget=budget)
 
 
-async def read_nothing(receive: Receive) -> None:
+async def discard_body(receive: Receive) -> None:
     """Discard the request body, so that the next `receive` waits for the client to disconnect.
 
     Raises:
-        ClientGone: the client hung up before the end.
+        ClientDisconnectedError: the client hung up before the end.
     """
     while True:
         event = await receive()
         if event["type"] != "http.request":
-            raise ClientGone
+            raise ClientDisconnectedError
         if not event.get("more_body", False):
             return
 
@@ -175,16 +176,16 @@ async def _receive_into(body: bytearray, receive: Receive, size_max: int) -> boo
     """Append the next chunk to `body`, and return whether it was the last one."""
     event = await receive()
     if event["type"] != "http.request":
-        raise ClientGone
+        raise ClientDisconnectedError
     chunk = event.get("body", b"")
     if len(body) + len(chunk) > size_max:
-        raise _too_large(size_max)
+        raise _too_large_error(size_max)
     body += chunk
     return not event.get("more_body", False)
 
 
-def _too_large(size_max: int) -> ProblemError:
-    return refusal(
+def _too_large_error(size_max: int) -> HttpError:
+    return http_error(
         "too-large",
         f"The body is larger than {size_max} bytes, which is the limit. Split the message or the "
         "batch.",
@@ -192,8 +193,8 @@ def _too_large(size_max: int) -> ProblemError:
     )
 
 
-def _overloaded(limit: int) -> ProblemError:
-    return refusal(
+def _overloaded_error(limit: int) -> HttpError:
+    return http_error(
         "overloaded",
         f"The bodies of the requests in flight have reached the limit of {limit} bytes. Nothing "
         "was stored. Wait, then retry.",

@@ -8,7 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from replog.core.errors import ConfigurationError
-from replog.http.problems import refusal
+from replog.http.problems import http_error
 from replog.storage.format import BATCH_BYTES_MAX
 
 ESCAPED_BYTES_MAX = 6
@@ -93,18 +93,19 @@ class Limits:
                 f"The limits of a batch are {self.batch_entries_max} entries and "
                 f"{self.batch_bytes_max} bytes, and must be at least 1 each."
             )
-        stored = self.batch_bytes_max + self.batch_entries_max * ENTRY_GROWTH_BYTES
-        if stored + BODY_SLACK_BYTES > BATCH_BYTES_MAX:
+        stored_bytes = self.batch_bytes_max + self.batch_entries_max * ENTRY_GROWTH_BYTES
+        if stored_bytes + BODY_SLACK_BYTES > BATCH_BYTES_MAX:
             raise ConfigurationError(
                 f"The limits of a batch are {self.batch_entries_max} entries and "
-                f"{self.batch_bytes_max} bytes, which may need {stored} bytes in the log. The "
+                f"{self.batch_bytes_max} bytes, which may need {stored_bytes} bytes in the log. "
+                "The "
                 f"storage format allows at most {BATCH_BYTES_MAX} per batch. Lower one of the "
                 "limits."
             )
 
 
 @dataclass(frozen=True, slots=True)
-class Deadlines:
+class ClientTimeouts:
     """Timeouts for slow clients. They do not apply while the client is waiting for the node.
 
     Attributes:
@@ -131,39 +132,40 @@ class WaitingAppends:
     the groups.
     """
 
-    __slots__ = ("_bytes_max", "_count_max", "_held")
+    __slots__ = ("_bytes_max", "_count_and_bytes", "_count_max")
 
     def __init__(self, *, count_max: int, bytes_max: int) -> None:
         self._count_max = count_max
         self._bytes_max = bytes_max
-        self._held: dict[int, tuple[int, int]] = {}
+        self._count_and_bytes: dict[int, tuple[int, int]] = {}
 
     @property
     def count(self) -> int:
-        return sum(count for count, _ in self._held.values())
+        return sum(count for count, _ in self._count_and_bytes.values())
 
     @property
     def size(self) -> int:
         """The total size of the pending bodies, which are kept because a response repeats them."""
-        return sum(size for _, size in self._held.values())
+        return sum(size for _, size in self._count_and_bytes.values())
 
-    def add(self, copies: int, size: int) -> None:
-        """Count an append that requires `copies` nodes and has a body of `size` bytes.
+    def add(self, required_nodes: int, size: int) -> None:
+        """Count an append that requires `required_nodes` nodes and has a body of `size` bytes.
 
         Raises:
-            ProblemError: overloaded; nothing was counted.
+            HttpError: overloaded; nothing was counted.
         """
-        count, held = self._held.get(copies, (0, 0))
-        if count >= self._count_max or held + size > self._bytes_max:
-            nodes = "1 node" if copies == 1 else f"{copies} nodes"
-            raise refusal(
+        count, total_bytes = self._count_and_bytes.get(required_nodes, (0, 0))
+        if count >= self._count_max or total_bytes + size > self._bytes_max:
+            nodes = "1 node" if required_nodes == 1 else f"{required_nodes} nodes"
+            raise http_error(
                 "overloaded",
-                f"{count} appends with {held} bytes are waiting to be stored on {nodes}, and the "
+                f"{count} appends with {total_bytes} bytes are waiting to be stored on {nodes}, "
+                "and the "
                 f"limits are {self._count_max} appends and {self._bytes_max} bytes. Nothing was "
                 "stored. Retry after earlier appends complete, or use a lower write concern.",
             )
-        self._held[copies] = (count + 1, held + size)
+        self._count_and_bytes[required_nodes] = (count + 1, total_bytes + size)
 
-    def remove(self, copies: int, size: int) -> None:
-        count, held = self._held[copies]
-        self._held[copies] = (count - 1, held - size)
+    def remove(self, required_nodes: int, size: int) -> None:
+        count, total_bytes = self._count_and_bytes[required_nodes]
+        self._count_and_bytes[required_nodes] = (count - 1, total_bytes - size)

@@ -19,8 +19,8 @@ async def request(
     """Return the status (0 if there is no response in time) and the body (None if not JSON)."""
     try:
         async with asyncio.timeout(within_s):
-            answer = await _exchange(port, method, path, body)
-        head, _, content = answer.partition(b"\r\n\r\n")
+            response = await _exchange(port, method, path, body)
+        head, _, content = response.partition(b"\r\n\r\n")
         status = int(head.split(b" ", 2)[1])
     except (OSError, TimeoutError, ValueError, IndexError):
         return 0, None
@@ -33,14 +33,14 @@ async def request(
 async def _exchange(port: int, method: str, path: str, body: object) -> bytes:
     reader, writer = await asyncio.open_connection(HOST, port)
     try:
-        writer.write(request_bytes(method, path, body))
+        writer.write(encode_request(method, path, body))
         return await reader.read()
     finally:
         writer.close()
 
 
-def request_bytes(method: str, path: str, body: object) -> bytes:
+def encode_request(method: str, path: str, body: object) -> bytes:
     """Return an HTTP/1.0 request, so that the node closes the connection after responding."""
-    sent = b"" if body is None else json.dumps(body).encode()
-    fields = f"Host: {HOST}\r\nContent-Type: application/json\r\nContent-Length: {len(sent)}\r\n"
-    return f"{method} {path} HTTP/1.0\r\n{fields}\r\n".encode() + sent
+    content = b"" if body is None else json.dumps(body).encode()
+    fields = f"Host: {HOST}\r\nContent-Type: application/json\r\nContent-Length: {len(content)}\r\n"
+    return f"{method} {path} HTTP/1.0\r\n{fields}\r\n".encode() + content

@@ -11,7 +11,7 @@ from fastapi.responses import Response
 from msgspec import UNSET, UnsetType
 from starlette.types import Send
 
-from replog.http.problems import Problem
+from replog.http.problems import ProblemDetails
 from replog.http.server.parser import Headers
 from replog.node.status import says
 
@@ -21,11 +21,11 @@ JSON_HEADER = (b"content-type", b"application/json")
 NO_STORE = (b"cache-control", b"no-store")
 
 LOGS_PATH = "/logs"
-BELOW_LOGS = "/logs/"
+LOGS_PATH_PREFIX = "/logs/"
 INGEST_PATH = "/ingest/"
 CONSUMERS_PATH = "/consumers"
 
-CLOSE = (b"connection", b"close")
+CONNECTION_CLOSE = (b"connection", b"close")
 
 
 class Entry(msgspec.Struct, frozen=True, gc=False, forbid_unknown_fields=True):
@@ -58,7 +58,7 @@ class Entry(msgspec.Struct, frozen=True, gc=False, forbid_unknown_fields=True):
     ] = UNSET
 
 
-class WholeAnswer(msgspec.Struct, frozen=True):
+class CompleteResponse(msgspec.Struct, frozen=True):
     """A complete response. `headers` includes its Content-Length."""
 
     status: int
@@ -66,31 +66,31 @@ class WholeAnswer(msgspec.Struct, frozen=True):
     body: bytes
 
 
-def response_of(answer: WholeAnswer) -> Response:
+def to_fastapi_response(response: CompleteResponse) -> Response:
     """Convert a complete response into the type that FastAPI routes return."""
-    headers = {name.decode(): value.decode("latin-1") for name, value in answer.headers}
-    return Response(answer.body, answer.status, headers)
+    headers = {name.decode(): value.decode("latin-1") for name, value in response.headers}
+    return Response(response.body, response.status, headers)
 
 
 def json_response(value: object, *, status: int = 200) -> Response:
     """Return `value` as a JSON response that must not be cached."""
     body = msgspec.json.encode(value)
     length = (b"content-length", b"%d" % len(body))
-    return response_of(WholeAnswer(status, [JSON_HEADER, length, NO_STORE], body))
+    return to_fastapi_response(CompleteResponse(status, [JSON_HEADER, length, NO_STORE], body))
 
 
-def whole_problem(problem: Problem) -> WholeAnswer:
+def problem_response(problem: ProblemDetails) -> CompleteResponse:
     body = problem.body()
-    return WholeAnswer(problem.status, problem.all_headers(body), body)
+    return CompleteResponse(problem.status, problem.all_headers(body), body)
 
 
-IS_SHARED = "replog.is_shared"
+SHARED_BODY_KEY = "replog.is_shared"
 """A key in `http.response.start` that marks the body as shared between clients, so that the server
 does not charge it to each slow client's buffer budget.
 """
 
 
-async def send_answer(
+async def send_response(
     send: Send, status: int, headers: Sequence[tuple[bytes, bytes]], body: bytes
 ) -> None:
     """Send a complete response. `headers` must include Content-Length, except for HEAD and 304."""
@@ -98,16 +98,16 @@ async def send_answer(
     await send({"type": "http.response.body", "body": body})
 
 
-async def send_problem(send: Send, problem: Problem) -> None:
-    answer = whole_problem(problem)
-    await send_answer(send, answer.status, answer.headers, answer.body)
+async def send_problem(send: Send, problem: ProblemDetails) -> None:
+    response = problem_response(problem)
+    await send_response(send, response.status, response.headers, response.body)
 
 
 def is_append(method: str, path: str) -> bool:
     return method == "POST" and path == LOGS_PATH
 
 
-def log_refused_append(client: tuple[str, int] | None, problem: Problem) -> None:
+def log_refused_append(client: tuple[str, int] | None, problem: ProblemDetails) -> None:
     """Log an append that the HTTP layer rejected. The node logs its own rejections."""
     host, port = client or ("unknown", 0)
     log.info(

@@ -14,9 +14,16 @@ from typing import Final, Protocol, TypedDict, Unpack
 
 import msgspec
 
-from replog.http.local_client import HOST, request, request_bytes
-from replog.http.peer_client import NoAnswerError, PeerClient
-from replog.lesson.recording import BURST_MS, ROWS_MAX, Frame, Observation, Picture, Recording
+from replog.http.local_client import HOST, encode_request, request
+from replog.http.peer_client import NoResponseError, PeerClient
+from replog.lesson.recording import (
+    BURST_MS,
+    ROWS_MAX,
+    ClusterPicture,
+    Frame,
+    Observation,
+    Recording,
+)
 from replog.storage.format import TRAILER_BEGINNING, parse_trailer
 
 POLL_INTERVAL_S: Final = 0.04
@@ -38,7 +45,7 @@ class Processes(Protocol):
         """Restart a killed node. Do nothing if it is running."""
 
     def block_peers(self, url: str, others: Iterable[str]) -> None:
-        """Block a node's connections to `others`, and unblock all the rest."""
+        """Block a node's connections to `secondaries`, and unblock all the rest."""
 
 
 class AppendFields(TypedDict, total=False):
@@ -56,7 +63,7 @@ class _ResponseEntry(msgspec.Struct):
     message: str
 
 
-class _NodeStatus(msgspec.Struct):
+class _ClusterNodeStatus(msgspec.Struct):
     """A node in the response of `GET /cluster`."""
 
     node_id: str | None
@@ -70,18 +77,18 @@ class _NodeStatus(msgspec.Struct):
 
 
 class _ClusterStatus(msgspec.Struct):
-    nodes: list[_NodeStatus]
+    nodes: list[_ClusterNodeStatus]
 
 
-class _Segment(msgspec.Struct):
+class _SegmentInfo(msgspec.Struct):
     first: int
 
 
 class _SegmentList(msgspec.Struct):
-    segments: list[_Segment]
+    segments: list[_SegmentInfo]
 
 
-class _Appended(msgspec.Struct):
+class _AppendResponseBody(msgspec.Struct):
     log: _ResponseEntry
 
 
@@ -109,7 +116,7 @@ class ClusterControl:
         return max(masters, key=self.epoch, default="")
 
     @property
-    def others(self) -> list[str]:
+    def secondaries(self) -> list[str]:
         """The URLs of all nodes except the master."""
         return [url for url in self.ports if url != self.master]
 
@@ -122,7 +129,7 @@ class ClusterControl:
     def last_id(self, url: str) -> int:
         return max(self.recording.nodes[url].log, default=0)
 
-    def has(self, url: str, id: int, message: str = "") -> bool:
+    def has_entry(self, url: str, id: int, message: str = "") -> bool:
         """Return whether a node has an entry on disk, with this message if one is given."""
         log = self.recording.nodes[url].log
         return id in log and message in {"", log[id]}
@@ -137,7 +144,7 @@ class ClusterControl:
 
     # --- fault injection --------------------------------------------------------------------------
 
-    def start_scene(self) -> Picture:
+    def start_scene(self) -> ClusterPicture:
         """Start recording a scene, and return its first picture."""
         return self.recording.start_scene(_now_ms())
 
@@ -181,56 +188,59 @@ class ClusterControl:
     # --- client requests --------------------------------------------------------------------------
 
     async def append(
-        self, text: str, at: str, *, label: str = "", **fields: Unpack[AppendFields]
+        self, text: str, url: str, *, label: str = "", **fields: Unpack[AppendFields]
     ) -> int:
-        """Append through the node `at`. Return the entry's id, or 0 if it was not acknowledged."""
+        """Append through the node `url`. Return the entry's id, or 0 if it was not acknowledged."""
         request_id, started_at = (
-            self._record_request(at, f"append {label or text}", text),
+            self._record_request(url, f"append {label or text}", text),
             time.monotonic(),
         )
         body = {"message": text, **fields}
         status, response = await request(
-            self.ports[at], "POST", "/logs", body, within_s=REQUEST_TIMEOUT_S
+            self.ports[url], "POST", "/logs", body, within_s=REQUEST_TIMEOUT_S
         )
-        entry_id = msgspec.convert(response, _Appended).log.id if status == 200 else 0
+        entry_id = msgspec.convert(response, _AppendResponseBody).log.id if status == 200 else 0
         if entry_id:
             self.recording.texts[entry_id] = text
             self.recording.epochs[entry_id] = max(map(self.epoch, self.ports))
-            self._record("told", at, id=request_id, text=f"✓ {_elapsed(started_at)}")
+            self._record("told", url, id=request_id, text=f"✓ {_format_elapsed(started_at)}")
         elif status == 503:
-            self._record("refused", at, id=request_id, text="rejected", other="no")
+            self._record("refused", url, id=request_id, text="rejected", other="no")
         else:  # the entry may still be committed
-            self._record("refused", at, id=request_id, text="outcome unknown", other="?")
+            self._record("refused", url, id=request_id, text="outcome unknown", other="?")
         await asyncio.sleep(2 * BURST_MS / 1000)  # keep the next action out of this burst
         return entry_id
 
     async def append_and_drop_response(
-        self, text: str, at: str, *, label: str, **fields: Unpack[AppendFields]
+        self, text: str, url: str, *, label: str, **fields: Unpack[AppendFields]
     ) -> None:
         """Append, wait for the commit, and drop the connection without reading the response."""
-        request_id, after = self._record_request(at, f"append {label}", text), self.last_id(at)
-        _, writer = await asyncio.open_connection(HOST, self.ports[at])
+        request_id, previous_last_id = (
+            self._record_request(url, f"append {label}", text),
+            self.last_id(url),
+        )
+        _, writer = await asyncio.open_connection(HOST, self.ports[url])
         try:
-            writer.write(request_bytes("POST", "/logs", {"message": text, **fields}))
-            await self.wait_until(lambda: self.recording.nodes[at].committed > after)
+            writer.write(encode_request("POST", "/logs", {"message": text, **fields}))
+            await self.wait_until(lambda: self.recording.nodes[url].committed > previous_last_id)
         finally:
             writer.transport.abort()
-        self._record("lost", at, id=request_id, text="no response")
+        self._record("lost", url, id=request_id, text="no response")
 
-    async def read(self, at: str, path: str, label: str) -> None:
-        """Read from the node `at`, and record the last entry of the response."""
-        request_id, started_at = self._record_request(at, label), time.monotonic()
-        _, response = await request(self.ports[at], "GET", path, within_s=REQUEST_TIMEOUT_S)
+    async def read(self, url: str, path: str, label: str) -> None:
+        """Read from the node `url`, and record the last entry of the response."""
+        request_id, started_at = self._record_request(url, label), time.monotonic()
+        _, response = await request(self.ports[url], "GET", path, within_s=REQUEST_TIMEOUT_S)
         entry = msgspec.convert(
             response[-1] if isinstance(response, list) else response, _ResponseEntry
         )
-        text = f"{entry.message}, {_elapsed(started_at)}"
-        self._record("told", at, id=request_id, text=text, other=entry.message)
+        text = f"{entry.message}, {_format_elapsed(started_at)}"
+        self._record("told", url, id=request_id, text=text, other=entry.message)
 
-    def _record_request(self, at: str, label: str, text: str = "") -> int:
+    def _record_request(self, url: str, label: str, text: str = "") -> int:
         self._request_count += 1
         self._record_action()
-        self._record("ask", at, id=self._request_count, text=label, other=text)
+        self._record("ask", url, id=self._request_count, text=label, other=text)
         return self._request_count
 
     def in_background(self, work: Coroutine[object, object, object]) -> None:
@@ -241,7 +251,7 @@ class ClusterControl:
 
     # --- reset between scenes ---------------------------------------------------------------------
 
-    async def _refresh(self) -> list[_NodeStatus]:
+    async def _refresh(self) -> list[_ClusterNodeStatus]:
         """Fetch each node's state into the recording, and return the states of the live nodes."""
         path = f"/cluster?self=1&last={ROWS_MAX}&cut=12"
         responses = await asyncio.gather(
@@ -297,7 +307,7 @@ class ClusterControl:
                 try:
                     async with asyncio.timeout(REQUEST_TIMEOUT_S):
                         reply = await client(url, "GET", f"/segments/{segment.first}", headers=tail)
-                except NoAnswerError as error:
+                except NoResponseError as error:
                     raise TimeoutError from error
                 for line in reply.body.splitlines(keepends=True)[1:]:  # the first may be partial
                     if line.startswith(TRAILER_BEGINNING):
@@ -324,7 +334,7 @@ def _now_ms() -> float:
     return time.time() * 1000
 
 
-def _elapsed(started_at: float) -> str:
+def _format_elapsed(started_at: float) -> str:
     return format_duration(time.monotonic() - started_at)
 
 

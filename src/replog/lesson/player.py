@@ -15,7 +15,7 @@ from typing import Final
 import msgspec
 
 from replog.lesson.cluster_control import POLL_INTERVAL_S, ClusterControl, start_task
-from replog.lesson.recording import Frame, Picture, parse_log_line
+from replog.lesson.recording import ClusterPicture, Frame, parse_log_line
 from replog.lesson.scenes import SCENES, Scene, UnexpectedOutcomeError
 
 KEEPALIVE_INTERVAL_S: Final = 15.0
@@ -30,11 +30,11 @@ class Step:
     """A caption and the frames that are played under it.
 
     Attributes:
-        only: the kinds of frames that this step accepts. If empty, it accepts all kinds.
+        frame_kinds: the kinds of frames that this step accepts. If empty, it accepts all kinds.
     """
 
     says: str
-    only: frozenset[str] = frozenset()
+    frame_kinds: frozenset[str] = frozenset()
     frames: list[Frame] = field(default_factory=list)
 
 
@@ -63,7 +63,7 @@ class PageUpdate(msgspec.Struct, frozen=True, omit_defaults=True):
     """
 
     now: PlayerState
-    begins: Picture | None = None
+    begins: ClusterPicture | None = None
     moments: Sequence[Frame] = ()
 
 
@@ -103,18 +103,19 @@ class Lesson:
 
     # --- playing a scene -----------------------------------------------------------------------
 
-    async def narrate(self, text: str, only: str = "") -> None:
+    async def narrate(self, text: str, frame_kinds: str = "") -> None:
         """Wait for Next, then show a caption. The first caption of a scene appears immediately.
 
         Args:
-            only: the kinds of frames to play under it. Other frames wait for a later caption.
+            frame_kinds: the kinds of frames to play under it. Other frames wait for a later
+                caption.
         """
         if self._steps:
             self._next_pressed = asyncio.Event()
             self._notify_pages()
             await self._next_pressed.wait()
             self._next_pressed = None
-        self._steps.append(Step(text, frozenset(only.split())))
+        self._steps.append(Step(text, frozenset(frame_kinds.split())))
         self._show_step(len(self._steps) - 1)
         self._assign_frames()
 
@@ -123,7 +124,9 @@ class Lesson:
         if not self._steps:
             return  # the scene has no caption yet
         step, count = self._steps[-1], len(self._pending_frames)
-        while self._pending_frames and (not step.only or self._pending_frames[0].kind in step.only):
+        while self._pending_frames and (
+            not step.frame_kinds or self._pending_frames[0].kind in step.frame_kinds
+        ):
             step.frames.append(self._pending_frames.pop(0))
         if len(self._pending_frames) < count:
             self._notify_pages()
@@ -201,16 +204,16 @@ class Lesson:
 
     async def watch(self) -> AsyncGenerator[PageUpdate | None, None]:
         """Yield the updates for one page, and None whenever a keepalive is due."""
-        before, sent = None, 0
+        previous, sent_count = None, 0
         while True:
-            changed, now = self._changed, self._state()
-            begins = None
-            if before is None or now.run != before.run:
-                begins, sent = self._initial_picture(), 0
-            moments = self._steps[self._step_index].frames[sent:] if self._steps else []
-            if begins is not None or moments or now != before:
-                before, sent = now, sent + len(moments)
-                yield PageUpdate(now, begins, moments)
+            changed, state = self._changed, self._state()
+            initial_picture = None
+            if previous is None or state.run != previous.run:
+                initial_picture, sent_count = self._initial_picture(), 0
+            frames = self._steps[self._step_index].frames[sent_count:] if self._steps else []
+            if initial_picture is not None or frames or state != previous:
+                previous, sent_count = state, sent_count + len(frames)
+                yield PageUpdate(state, initial_picture, frames)
                 continue
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(KEEPALIVE_INTERVAL_S):
@@ -221,23 +224,23 @@ class Lesson:
     def _state(self) -> PlayerState:
         is_last = self._step_index >= len(self._steps) - 1
         is_ready = not is_last or self._next_pressed is not None or self._is_scene_over
-        says = self._steps[self._step_index].says if self._steps else RESETTING_CAPTION
+        caption = self._steps[self._step_index].says if self._steps else RESETTING_CAPTION
         return PlayerState(
             self._playback_id,
             self._scene_index,
             self._step_index,
-            says,
+            caption,
             is_ready,
             self._is_paused,
             self._is_slow,
         )
 
-    def _initial_picture(self) -> Picture:
+    def _initial_picture(self) -> ClusterPicture:
         """Return the picture from which the current step starts."""
-        before = (
+        previous = (
             step.frames[-1] for step in reversed(self._steps[: self._step_index]) if step.frames
         )
-        last = next(before, None)
+        last = next(previous, None)
         return (
             self._first_picture
             if last is None

@@ -30,7 +30,7 @@ BURST_MS: Final = 120
 ROWS_MAX: Final = 8
 REQUESTS_MAX: Final = 3
 CLIENT: Final = "client"
-NAMES: Final = "ABCDEFG"
+NODE_NAMES: Final = "ABCDEFG"
 
 _KIND_BY_EVENT: Final[Mapping[str, str]] = {
     LogEvent.NODE_OPENED: "up",
@@ -42,7 +42,7 @@ _KIND_BY_EVENT: Final[Mapping[str, str]] = {
     LogEvent.STEPPED_DOWN: "down",
     LogEvent.LOG_TRUNCATED: "gone",
 }
-_STEPS: Final = frozenset({"appended", "received", "stored", "committed", "shown"})
+_REPLICATION_STEPS: Final = frozenset({"appended", "received", "stored", "committed", "shown"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,7 +88,7 @@ def parse_log_line(line: str) -> Observation | None:
     except msgspec.DecodeError:
         return None
     at_ms = record.time.timestamp() * 1000
-    if record.step in _STEPS:
+    if record.step in _REPLICATION_STEPS:
         return Observation(at_ms, record.step, record.url, record.sender, record.entry_id)
     if record.step == "acknowledged" and record.sender:  # logged by the master on receipt
         return Observation(at_ms, "acked", record.url, record.sender, record.entry_id)
@@ -101,7 +101,7 @@ def parse_log_line(line: str) -> Observation | None:
 # --- data sent to the page ------------------------------------------------------------------------
 
 
-class Flight(msgspec.Struct, frozen=True, rename={"start": "from"}):
+class AnimatedMessage(msgspec.Struct, frozen=True, rename={"start": "from"}):
     """An animated message between two nodes, or between a node and the client."""
 
     start: str
@@ -110,7 +110,7 @@ class Flight(msgspec.Struct, frozen=True, rename={"start": "from"}):
     text: str
 
 
-class Row(msgspec.Struct, frozen=True, array_like=True):
+class EntryPicture(msgspec.Struct, frozen=True, array_like=True):
     """An entry on one node. `state` is 0 if received, 1 if on disk and 2 if committed."""
 
     id: int
@@ -127,7 +127,7 @@ class NodePicture(msgspec.Struct, frozen=True):
     is_up: bool
     role: str
     epoch: int
-    log: tuple[Row, ...]
+    log: tuple[EntryPicture, ...]
     late_s: int
 
 
@@ -142,13 +142,13 @@ class ClientRequest(msgspec.Struct):
     state: str = "waits"
 
 
-class Picture(msgspec.Struct, frozen=True):
+class ClusterPicture(msgspec.Struct, frozen=True):
     """The state of the cluster and the client, and the messages that lead to that state."""
 
     nodes: tuple[NodePicture, ...]
     isolated: tuple[str, ...]
     client: tuple[ClientRequest, ...]
-    flights: tuple[Flight, ...] = ()
+    flights: tuple[AnimatedMessage, ...] = ()
 
 
 class Frame(msgspec.Struct, frozen=True):
@@ -161,14 +161,14 @@ class Frame(msgspec.Struct, frozen=True):
     kind: str
     at_ms: float
     elapsed_ms: float
-    picture: Picture
+    picture: ClusterPicture
 
 
 # --- recording ------------------------------------------------------------------------------------
 
 
 @dataclass(slots=True)
-class NodeState:
+class RecordedNode:
     """The state of a node, reconstructed from the observations."""
 
     name: str
@@ -189,7 +189,7 @@ class NodeState:
     def picture(self, texts: Mapping[int, str], epochs: Mapping[int, int]) -> NodePicture:
         rows = sorted({**self.received, **self.log}.items())[-ROWS_MAX:]
         log = (
-            Row(
+            EntryPicture(
                 item,
                 text or texts.get(item, ""),
                 (item in self.log) + (item <= self.committed),
@@ -209,7 +209,8 @@ class Recording:
         """Start an empty recording. `ports` maps each node's URL to its port."""
         in_order = sorted(ports.items(), key=lambda item: item[1])
         self.nodes = {
-            url: NodeState(name, port) for name, (url, port) in zip(NAMES, in_order, strict=False)
+            url: RecordedNode(name, port)
+            for name, (url, port) in zip(NODE_NAMES, in_order, strict=False)
         }
         self.urls_by_id: dict[str, str] = {}
         """URLs by node_id."""
@@ -274,7 +275,7 @@ class Recording:
             earlier = [
                 observation
                 for observation in burst
-                if _rank(observation.kind) < _rank("tries")
+                if _causal_rank(observation.kind) < _causal_rank("tries")
                 or (observation.kind == "no" and self.urls_by_id[observation.other] in rejected)
             ]
             yield from self._burst_frames(earlier)
@@ -282,26 +283,28 @@ class Recording:
                 [observation for observation in burst if observation not in earlier]
             )
             return
-        ranked = sorted([*burst, *pre_votes], key=lambda observation: _rank(observation.kind))
-        for rank, group in groupby(ranked, key=lambda observation: _rank(observation.kind)):
+        ranked = sorted(
+            [*burst, *pre_votes], key=lambda observation: _causal_rank(observation.kind)
+        )
+        for rank, group in groupby(ranked, key=lambda observation: _causal_rank(observation.kind)):
             observations = list(group)
             # Entries with the same sender and receiver are animated as one message.
-            flights = {
+            messages = {
                 (item.start, item.to, item.kind): item
-                for f in observations
-                for item in self._apply(f)
+                for observation in observations
+                for item in self._apply(observation)
             }
             picture, at_ms = self.picture(), observations[0].at_ms
-            if flights or picture != self._last_picture:
+            if messages or picture != self._last_picture:
                 self.frame_times_ms[CAUSAL_ORDER[rank]] = at_ms
-                shown = msgspec.structs.replace(picture, flights=tuple(flights.values()))
+                frame_picture = msgspec.structs.replace(picture, flights=tuple(messages.values()))
                 action_ms = max(
                     (item for item in self.action_times_ms if item <= at_ms), default=at_ms
                 )
-                yield Frame(CAUSAL_ORDER[rank], at_ms, at_ms - action_ms, shown)
+                yield Frame(CAUSAL_ORDER[rank], at_ms, at_ms - action_ms, frame_picture)
             self._last_picture = picture
 
-    def start_scene(self, now_ms: float) -> Picture:
+    def start_scene(self, now_ms: float) -> ClusterPicture:
         """Discard pending observations, and return the first picture of a new scene."""
         self._scene_start_ms = now_ms
         self._pending, self.votes, self.rejected_votes, self.requests, self.frame_times_ms = (
@@ -314,14 +317,14 @@ class Recording:
         self._last_picture = self.picture()
         return self._last_picture
 
-    def picture(self) -> Picture:
-        return Picture(
+    def picture(self) -> ClusterPicture:
+        return ClusterPicture(
             tuple(node.picture(self.texts, self.epochs) for node in self.nodes.values()),
             tuple(sorted(self.nodes[url].name for url in self.isolated)),
             tuple(msgspec.structs.replace(item) for item in self.requests[-REQUESTS_MAX:]),
         )
 
-    def _apply(self, observation: Observation) -> Iterator[Flight]:
+    def _apply(self, observation: Observation) -> Iterator[AnimatedMessage]:
         """Update the state, and yield the messages to animate."""
         node = self.nodes[observation.node]
         node.epoch = max(node.epoch, observation.epoch)
@@ -332,7 +335,7 @@ class Recording:
         else:
             yield from self._apply_replication(observation)
 
-    def _apply_replication(self, observation: Observation) -> Iterator[Flight]:
+    def _apply_replication(self, observation: Observation) -> Iterator[AnimatedMessage]:
         node, entry_id = self.nodes[observation.node], observation.id
         other = self.nodes.get(observation.other)
         match observation.kind:
@@ -341,7 +344,7 @@ class Recording:
             case "received" if other is not None and entry_id not in node.log:
                 node.received[entry_id] = other.log.get(entry_id, "")
                 node.epochs[entry_id] = other.epochs.get(entry_id, 0)
-                yield Flight(other.name, node.name, "entry", str(entry_id))
+                yield AnimatedMessage(other.name, node.name, "entry", str(entry_id))
             case "stored" if entry_id not in node.log:
                 node.log[entry_id] = node.received.pop(entry_id, "")
             case "acked" if other is not None and entry_id > other.acked_id:
@@ -352,7 +355,7 @@ class Recording:
                     for item in list(other.received)
                     if item <= entry_id
                 }
-                yield Flight(other.name, node.name, "yes", "")
+                yield AnimatedMessage(other.name, node.name, "yes", "")
             case "committed" | "shown":
                 node.committed = max(node.committed, entry_id)
             case "gone":
@@ -368,12 +371,12 @@ class Recording:
             case _:
                 pass
 
-    def _apply_election(self, observation: Observation) -> Iterator[Flight]:
+    def _apply_election(self, observation: Observation) -> Iterator[AnimatedMessage]:
         node = self.nodes[observation.node]
         if observation.kind == "tries":
             if node.role == "secondary":
                 node.role = "candidate"
-                yield Flight(node.name, self.nodes[observation.other].name, "ask", "vote?")
+                yield AnimatedMessage(node.name, self.nodes[observation.other].name, "ask", "vote?")
             return
         if observation.kind in {"vote", "no"}:
             url = self.urls_by_id[observation.other]
@@ -383,28 +386,28 @@ class Recording:
                 return  # the candidate retries; show only the first rejection
             else:
                 self.rejected_votes.add((observation.node, url))
-            answer = "yes" if observation.kind == "vote" else "no"
-            yield Flight(node.name, self.nodes[url].name, answer, answer)
+            response = "yes" if observation.kind == "vote" else "no"
+            yield AnimatedMessage(node.name, self.nodes[url].name, response, response)
             return
         node.role = {"stands": "candidate", "elected": "master"}.get(observation.kind, "secondary")
         if observation.kind == "stands":
             for url, other in self.nodes.items():
                 is_reachable = (url in self.isolated) == (observation.node in self.isolated)
                 if other is not node and other.is_up and is_reachable:
-                    yield Flight(node.name, other.name, "ask", "vote?")
+                    yield AnimatedMessage(node.name, other.name, "ask", "vote?")
 
-    def _apply_client(self, observation: Observation) -> Flight:
+    def _apply_client(self, observation: Observation) -> AnimatedMessage:
         name = self.nodes[observation.node].name
         if observation.kind == "ask":
             self._appending = observation.other or self._appending
             label, _, options = observation.text.partition(", ")
             self.requests.append(ClientRequest(observation.id, label, name, options))
-            return Flight(CLIENT, name, "entry", observation.other or "?")
+            return AnimatedMessage(CLIENT, name, "entry", observation.other or "?")
         request = next(item for item in self.requests if item.id == observation.id)
         request.answer, request.state = observation.text, observation.kind
         kind = {"told": "yes", "refused": "no"}.get(observation.kind, "lost")
-        return Flight(name, CLIENT, kind, observation.other)
+        return AnimatedMessage(name, CLIENT, kind, observation.other)
 
 
-def _rank(kind: str) -> int:
+def _causal_rank(kind: str) -> int:
     return CAUSAL_ORDER.index("vote" if kind == "no" else kind)

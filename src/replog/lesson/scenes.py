@@ -19,7 +19,7 @@ DELAY_S: Final = 3
 class Narrator(Protocol):
     """Shows a caption when the presenter presses Next. See `Lesson.narrate`."""
 
-    async def __call__(self, text: str, only: str = "") -> None: ...
+    async def __call__(self, text: str, frame_kinds: str = "") -> None: ...
 
 
 class UnexpectedOutcomeError(Exception):
@@ -57,7 +57,7 @@ async def log_replication(narrate: Narrator, cluster: ClusterControl) -> None:
 
 
 async def write_concern(narrate: Narrator, cluster: ClusterControl) -> None:
-    master, others, n = cluster.master, cluster.others, len(cluster.ports)
+    master, others, n = cluster.master, cluster.secondaries, len(cluster.ports)
     slow, quorum = others[-1], n // 2 + 1
     name = cluster.name(slow)
     await narrate(f"{name} is slow: it stores every entry {DELAY_S} seconds late.")
@@ -80,7 +80,7 @@ async def write_concern(narrate: Narrator, cluster: ClusterControl) -> None:
 
 
 async def secondary_failure(narrate: Narrator, cluster: ClusterControl) -> None:
-    master, failed, n = cluster.master, cluster.others[-1], len(cluster.ports)
+    master, failed, n = cluster.master, cluster.secondaries[-1], len(cluster.ports)
     name = cluster.name(failed)
     await narrate(f"{name} is a secondary. What happens if it crashes?")
     await narrate(f"{name} crashes.")
@@ -90,11 +90,11 @@ async def secondary_failure(narrate: Narrator, cluster: ClusterControl) -> None:
         await cluster.append(text, master)
     await narrate(f"{name} restarts. The master sends it the entries that it missed.")
     cluster.restart(failed)
-    await cluster.wait_until(lambda: cluster.has(failed, cluster.last_id(master)))
+    await cluster.wait_until(lambda: cluster.has_entry(failed, cluster.last_id(master)))
 
 
 async def leader_election(narrate: Narrator, cluster: ClusterControl) -> None:
-    failed, others = cluster.master, cluster.others
+    failed, others = cluster.master, cluster.secondaries
     old = cluster.name(failed)
     await narrate(f"{old} is the master and sends heartbeats. What happens if it crashes?")
     await narrate(f"{old} crashes, and its heartbeats stop.", "dead")
@@ -125,11 +125,11 @@ async def leader_election(narrate: Narrator, cluster: ClusterControl) -> None:
     await narrate(f"The waiting append is committed in epoch {epoch}.")
     await narrate(f"{old} restarts. It sees the higher epoch, follows {new} and catches up.")
     cluster.restart(failed)
-    await cluster.wait_until(lambda: cluster.has(failed, cluster.last_id(cluster.master)))
+    await cluster.wait_until(lambda: cluster.has_entry(failed, cluster.last_id(cluster.master)))
 
 
 async def network_partition(narrate: Narrator, cluster: ClusterControl) -> None:
-    isolated, others = cluster.master, cluster.others
+    isolated, others = cluster.master, cluster.secondaries
     old, rest = cluster.name(isolated), _join_names(map(cluster.name, others))
     await narrate(f"A network partition isolates {old}, the master.", "cut")
     cluster.isolate(isolated)
@@ -144,14 +144,16 @@ async def network_partition(narrate: Narrator, cluster: ClusterControl) -> None:
             and {"refused", "down"} <= set(cluster.recording.frame_times_ms)
         )
     )
-    master, shown = cluster.master, list(cluster.recording.frame_times_ms)
+    master, frame_order = cluster.master, list(cluster.recording.frame_times_ms)
     new, epoch = cluster.name(master), cluster.epoch(master)
     step_down = f"Without a quorum {old} cannot commit, so it steps down."
     election = (
         f"{rest} get no heartbeats, and an election timeout expires. "
         f"They elect {new} in epoch {epoch}."
     )
-    if shown.index("down") < shown.index("stands"):  # frame order can differ from time order
+    if frame_order.index("down") < frame_order.index(
+        "stands"
+    ):  # frame order can differ from time order
         await narrate(step_down, "refused down")
         await narrate(election, f"refused {ELECTION_FRAMES}")
     else:
@@ -168,15 +170,15 @@ async def network_partition(narrate: Narrator, cluster: ClusterControl) -> None:
         f"and its uncommitted entry {last_id} is overwritten."
     )
     cluster.isolate()
-    await cluster.wait_until(lambda: cluster.has(isolated, last_id, "peach"))
+    await cluster.wait_until(lambda: cluster.has_entry(isolated, last_id, "peach"))
     await narrate("The apple was never acknowledged. A committed entry is never overwritten.")
 
 
 async def election_restriction(narrate: Narrator, cluster: ClusterControl) -> None:
-    behind, n = cluster.others[-1], len(cluster.ports)
-    others = [url for url in cluster.ports if url != behind]
+    outdated, n = cluster.secondaries[-1], len(cluster.ports)
+    others = [url for url in cluster.ports if url != outdated]
     restarted = others[: n // 2]
-    cluster.isolate(behind)
+    cluster.isolate(outdated)
     await cluster.append("plum", cluster.master, w=n - 1)
     await cluster.wait_until(lambda: "told" in cluster.recording.frame_times_ms)
     cluster.kill(*others)
@@ -185,10 +187,10 @@ async def election_restriction(narrate: Narrator, cluster: ClusterControl) -> No
     await cluster.wait_until(
         lambda: cluster.master not in {"", others[-1]} and cluster.recording.votes != {}
     )
-    refusing = [url for url in restarted if (url, behind) in cluster.recording.rejected_votes]
+    refusing = [url for url in restarted if (url, outdated) in cluster.recording.rejected_votes]
     if not refusing:
         raise UnexpectedOutcomeError  # another node won before the outdated one requested votes
-    name, new = cluster.name(behind), cluster.name(cluster.master)
+    name, new = cluster.name(outdated), cluster.name(cluster.master)
     restart = "restarts" if len(restarted) == 1 else "restart"
     refuse = "refuses" if len(refusing) == 1 else "refuse"
     await narrate(
@@ -209,28 +211,29 @@ async def election_restriction(narrate: Narrator, cluster: ClusterControl) -> No
     )
     await narrate(f"{new}'s log is up to date, so {new} is elected. {name} gets the missing entry.")
     cluster.restart(*others)
-    await cluster.wait_until(lambda: cluster.has(behind, cluster.last_id(cluster.master)))
+    await cluster.wait_until(lambda: cluster.has_entry(outdated, cluster.last_id(cluster.master)))
 
 
 async def quorum_loss(narrate: Narrator, cluster: ClusterControl) -> None:
     urls, n = list(cluster.ports), len(cluster.ports)
     half = n // 2
     if n % 2:
-        lost = cluster.others[-half - 1 :]
-        left = [url for url in urls if url not in lost]
+        lost = cluster.secondaries[-half - 1 :]
+        survivors = [url for url in urls if url not in lost]
         await narrate(f"{_number_word(len(lost)).capitalize()} of {_number_word(n)} nodes crash.")
         cluster.kill(*lost)
         no_quorum = (
-            f"{_join_names(map(cluster.name, left))} {'is' if half == 1 else 'are'} not a quorum"
+            f"{_join_names(map(cluster.name, survivors))} {'is' if half == 1 else 'are'} not a "
+            "quorum"
         )
     else:
-        left, lost = urls[:half], urls[half:]
+        survivors, lost = urls[:half], urls[half:]
         await narrate("A network partition splits the cluster in half.")
         cluster.isolate(*lost)
         no_quorum = "Neither side is a quorum"
     await cluster.wait_until(lambda: not cluster.master)
     await narrate(f"{no_quorum}, so there is no master and appends are rejected.")
-    await cluster.append("salad", left[0], timeout=0.5)
+    await cluster.append("salad", survivors[0], timeout=0.5)
     await narrate("Why so strict? A node cannot tell a crash from a network partition.")
     await narrate(
         "If both sides accepted appends, their logs would diverge. Only one side can have a quorum."
@@ -248,7 +251,7 @@ async def quorum_loss(narrate: Narrator, cluster: ClusterControl) -> None:
 
 
 async def stale_reads(narrate: Narrator, cluster: ClusterControl) -> None:
-    master, slow = cluster.master, cluster.others[-1]
+    master, slow = cluster.master, cluster.secondaries[-1]
     name = cluster.name(slow)
     await narrate(f"{name} lags by {DELAY_S} seconds, so a read from {name} can be stale.")
     await cluster.delay(slow, DELAY_S)

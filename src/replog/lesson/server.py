@@ -58,7 +58,7 @@ class LessonServer:
         return f"http://{self._host}:{self._port}/"
 
     @property
-    def greeting(self) -> str:
+    def announcement(self) -> str:
         """The line that `replog up` prints to announce this page."""
         return (
             f"{'the lesson' if self._is_presenter else 'to watch it from elsewhere'}:  {self.url}"

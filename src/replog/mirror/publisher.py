@@ -16,16 +16,16 @@ from urllib.parse import ParseResult
 
 import msgspec
 
-PORT: Final = 4222
+DEFAULT_PORT: Final = 4222
 
 
-class _Info(msgspec.Struct):
+class _ServerInfo(msgspec.Struct):
     """The INFO message that a server sends when a client connects."""
 
     tls_required: bool = False
 
 
-def message(subject: str, reply: str, headers: bytes, payload: bytes) -> bytes:
+def encode_publish(subject: str, reply: str, headers: bytes, payload: bytes) -> bytes:
     """Encode an HPUB command. `headers` must include the empty line that ends them."""
     sizes = len(headers), len(headers) + len(payload)
     return b"HPUB %b %b %d %d\r\n%b%b\r\n" % (
@@ -52,7 +52,7 @@ class Publisher:
         self._reader, self._writer = reader, writer
         self._on_reply, self._on_error, self._on_close = on_reply, on_error, on_close
         self.is_closed = False
-        self._listening = asyncio.create_task(self._listen())
+        self._reader_task = asyncio.create_task(self._listen())
 
     @classmethod
     async def connect(
@@ -75,9 +75,9 @@ class Publisher:
         Raises: OSError, or msgspec.DecodeError if the peer is not a NATS server.
         """
         host = server.hostname or "localhost"
-        reader, writer = await asyncio.open_connection(host, server.port or PORT)
+        reader, writer = await asyncio.open_connection(host, server.port or DEFAULT_PORT)
         line = await reader.readline()
-        info = msgspec.json.decode(line.removeprefix(b"INFO "), type=_Info)
+        info = msgspec.json.decode(line.removeprefix(b"INFO "), type=_ServerInfo)
         if info.tls_required or server.scheme == "tls":
             await writer.start_tls(ssl.create_default_context(), server_hostname=host)
         names = {"user": "user", "password": "pass", "token": "auth_token"}
@@ -90,7 +90,7 @@ class Publisher:
         return cls(reader, writer, on_reply=on_reply, on_error=on_error, on_close=on_close)
 
     async def send(self, messages: Iterable[bytes]) -> None:
-        """Send commands from `message`, waiting for buffer space. Raises: OSError."""
+        """Send commands from `encode_publish`, waiting for buffer space. Raises: OSError."""
         self._writer.write(b"".join(messages))
         await self._writer.drain()
 
@@ -109,5 +109,5 @@ class Publisher:
         self._on_close()
 
     def close(self) -> None:
-        self._listening.cancel()
+        self._reader_task.cancel()
         self._writer.close()

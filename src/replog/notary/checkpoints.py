@@ -69,7 +69,10 @@ class Checkpoint:
 
     def with_signatures(self, signatures: Iterable[Signature]) -> Self:
         """Return a copy with these signatures added, each replacing any by the same key."""
-        by_key = {(each.name, each.key_id): each for each in (*self.signatures, *signatures)}
+        by_key = {
+            (signature.name, signature.key_id): signature
+            for signature in (*self.signatures, *signatures)
+        }
         return replace(self, signatures=tuple(by_key.values()))
 
     @property

@@ -13,7 +13,7 @@ class TamperingError(ReplogError):
     """The log contradicts a signed checkpoint."""
 
 
-class TransientError(ReplogError):
+class TransientNotaryError(ReplogError):
     """A node or a witness cannot do its part now; a later attempt may succeed."""
 
 

@@ -53,12 +53,12 @@ def perfect_root(hashes: Sequence[bytes]) -> bytes:
     return hashes[0]
 
 
-def split(start: int, stop: int) -> int:
+def split_point(start: int, stop: int) -> int:
     """Return the first leaf of the right child of the subtree `[start, stop)`."""
     return start + (1 << (stop - start - 1).bit_length() - 1)
 
 
-def _width(size: int, level: int, index: int) -> int:
+def _tile_width(size: int, level: int, index: int) -> int:
     return min(TILE_WIDTH, (size >> 8 * level) - TILE_WIDTH * index)
 
 
@@ -69,14 +69,16 @@ def _edge_index(size: int, level: int) -> int:
 
 def read_unverified_tile(read: ReadFile, size: int, level: int, index: int) -> list[bytes]:
     """Return the hashes that a tree of `size` leaves has in one tile. Raises: DamagedTileError."""
-    width = _width(size, level, index)
+    width = _tile_width(size, level, index)
     path = tile_path(level, index, width)
     data = read(path)
     if data is None and width < TILE_WIDTH:  # partial tiles are deleted once the tile is full
         data = read(tile_path(level, index))
     if data is None or len(data) < width * HASH_BYTES:
         raise DamagedTileError(f"{path} is {'missing' if data is None else 'truncated'}")
-    return [data[at : at + HASH_BYTES] for at in range(0, width * HASH_BYTES, HASH_BYTES)]
+    return [
+        data[offset : offset + HASH_BYTES] for offset in range(0, width * HASH_BYTES, HASH_BYTES)
+    ]
 
 
 def _edge_root(edge: Sequence[Sequence[bytes]]) -> bytes:
@@ -106,7 +108,7 @@ class Tree:
         paths = []
         for level in range(LEVELS):
             index = _edge_index(size, level)
-            if width := _width(size, level, index):
+            if width := _tile_width(size, level, index):
                 self.edge[level] = read_unverified_tile(read, size, level, index)
                 paths.append(tile_path(level, index, width))
         if _edge_root(self.edge) != root:
@@ -137,17 +139,17 @@ class Tree:
         if not count:
             return EMPTY_ROOT
         if count & (count - 1) or start % count:
-            middle = split(start, stop)
+            middle = split_point(start, stop)
             return node_hash(self.hash(start, middle), self.hash(middle, stop))
         level = (count.bit_length() - 1) // 8
-        index, at = divmod(start >> 8 * level, TILE_WIDTH)
-        return perfect_root(self._tile(level, index)[at : at + (count >> 8 * level)])
+        index, offset = divmod(start >> 8 * level, TILE_WIDTH)
+        return perfect_root(self._tile(level, index)[offset : offset + (count >> 8 * level)])
 
     def inclusion_proof(self, index: int, size: int) -> list[bytes]:
         """Prove that the tree of the first `size` leaves contains a leaf (RFC 6962, 2.1.1)."""
         proof, start, stop = [], 0, size
         while stop - start > 1:
-            middle = split(start, stop)
+            middle = split_point(start, stop)
             if index < middle:
                 proof.append(self.hash(middle, stop))
                 stop = middle
@@ -160,7 +162,7 @@ class Tree:
         """Prove that this tree extends the tree of `old_size` leaves (RFC 6962, 2.1.2)."""
         proof, start, stop = [], 0, self.size
         while 0 < old_size < stop:
-            middle = split(start, stop)
+            middle = split_point(start, stop)
             if old_size <= middle:
                 proof.append(self.hash(middle, stop))
                 stop = middle
@@ -192,10 +194,10 @@ class TreeBuilder:
     def extend(self, leaves: Sequence[bytes]) -> None:
         edge, done = self._edge[0], 0
         while done < len(leaves):
-            taken = leaves[done : done + TILE_WIDTH - len(edge)]
-            edge.extend(taken)
-            done += len(taken)
-            self.size += len(taken)
+            added = leaves[done : done + TILE_WIDTH - len(edge)]
+            edge.extend(added)
+            done += len(added)
+            self.size += len(added)
             level = 0
             while len(hashes := self._edge[level]) == TILE_WIDTH:
                 path = tile_path(level, _edge_index(self.size, level) - 1)

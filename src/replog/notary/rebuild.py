@@ -13,7 +13,12 @@ from typing import Final
 
 from replog.notary.checkpoints import Checkpoint
 from replog.notary.directory import BUFFERED_TILES_MAX, NotaryDirectory
-from replog.notary.errors import DamagedTileError, NotaryFileError, TamperingError, TransientError
+from replog.notary.errors import (
+    DamagedTileError,
+    NotaryFileError,
+    TamperingError,
+    TransientNotaryError,
+)
 from replog.notary.merkle import (
     GAP_LEAF,
     TILE_WIDTH,
@@ -23,13 +28,13 @@ from replog.notary.merkle import (
     leaf_hash,
     node_hash,
     read_unverified_tile,
-    split,
+    split_point,
 )
 from replog.storage.backup import Listing
 from replog.storage.entry_metadata import LEAF, detailed
 from replog.verified_reader import VerifiedReader
 
-STAGING: Final = "rebuild"
+STAGING_DIRECTORY: Final = "rebuild"
 
 Gaps = list[tuple[int, int]]
 """The first and last id of each range of entries that were trimmed before they were read."""
@@ -68,18 +73,20 @@ async def rebuild_tiles(
     Raises:
         TamperingError: the node has the whole log, and it does not give the signed root.
         NotaryFileError: the log is trimmed, so a mismatch may lie in the lost hashes.
-        TransientError: the node stopped short.
+        TransientNotaryError: the node stopped short.
     """
-    staging = NotaryDirectory(directory.path(STAGING))
+    staging = NotaryDirectory(directory.path(STAGING_DIRECTORY))
     try:
-        root = await _build(directory, signed, gaps, reader, listing)
+        root = await _build_staged_tiles(directory, signed, gaps, reader, listing)
         if root != signed.root and not gaps:
             # The record of a gap may be lost too. A notary that started on a trimmed log has one
             # that ends at a segment boundary, and a restore may have brought those entries back.
             tree = Tree(staging.read, signed.size, root)
             for count in (segment.first - 1 for segment in listing.segments):
                 if _hash_after_gap(tree, count, 0, tree.size) == signed.root:
-                    root = await _build(directory, signed, [(1, count)], reader, listing)
+                    root = await _build_staged_tiles(
+                        directory, signed, [(1, count)], reader, listing
+                    )
                     break
         if root == signed.root:
             directory.move_files_from(staging)
@@ -94,10 +101,10 @@ async def rebuild_tiles(
                 f"the first {signed.size} entries do not match the signed root hash"
             )
     finally:
-        directory.remove_tree(STAGING)
+        directory.remove_tree(STAGING_DIRECTORY)
 
 
-async def _build(
+async def _build_staged_tiles(
     directory: NotaryDirectory,
     signed: Checkpoint,
     gaps: Gaps,
@@ -105,14 +112,16 @@ async def _build(
     listing: Listing,
 ) -> bytes:
     """Stage the tiles and return their root. Trimmed entries keep their old leaves."""
-    directory.remove_tree(STAGING)
-    staging, builder = NotaryDirectory(directory.path(STAGING)), TreeBuilder()
+    directory.remove_tree(STAGING_DIRECTORY)
+    staging, builder = NotaryDirectory(directory.path(STAGING_DIRECTORY)), TreeBuilder()
 
     def add(leaves: Sequence[bytes]) -> None:
-        leaves, before = [*leaves[: signed.size - builder.size]], builder.size
+        leaves, previous_size = [*leaves[: signed.size - builder.size]], builder.size
         for first, last in gaps:
-            for entry_id in range(max(first, before + 1), min(last, before + len(leaves)) + 1):
-                leaves[entry_id - before - 1] = GAP_LEAF
+            for entry_id in range(
+                max(first, previous_size + 1), min(last, previous_size + len(leaves)) + 1
+            ):
+                leaves[entry_id - previous_size - 1] = GAP_LEAF
         builder.extend(leaves)
         if len(builder.full_tiles) >= BUFFERED_TILES_MAX:
             staging.write_full_tiles(builder)
@@ -125,7 +134,7 @@ async def _build(
     while builder.size < signed.size:
         payload, batches = await reader.read_batches()
         if not batches:
-            raise TransientError(f"the node returned entries only up to {builder.size}")
+            raise TransientNotaryError(f"the node returned entries only up to {builder.size}")
         for batch in batches:
             add([leaf_hash(entry) for entry in detailed(payload, batch, LEAF)])
     staging.write_full_tiles(builder)
@@ -139,7 +148,7 @@ def _hash_after_gap(tree: Tree, gap: int, start: int, stop: int) -> bytes:
         return tree.hash(start, stop)
     if stop <= gap:
         return _gap_hash(stop - start)
-    middle = split(start, stop)
+    middle = split_point(start, stop)
     left = _hash_after_gap(tree, gap, start, middle)
     return node_hash(left, _hash_after_gap(tree, gap, middle, stop))
 
@@ -148,5 +157,5 @@ def _hash_after_gap(tree: Tree, gap: int, start: int, stop: int) -> bytes:
 def _gap_hash(count: int) -> bytes:
     if count == 1:
         return GAP_LEAF
-    left = split(0, count)
+    left = split_point(0, count)
     return node_hash(_gap_hash(left), _gap_hash(count - left))

@@ -16,7 +16,7 @@ from typing import Final
 from prometheus_client import CollectorRegistry, generate_latest
 from starlette.types import Receive, Scope, Send
 
-from replog.http.responses import send_answer
+from replog.http.responses import send_response
 from replog.http.server.listener import listen, serve
 from replog.http.server.parser import Headers
 from replog.notary.directory import (
@@ -33,7 +33,7 @@ _TILE: Final = re.compile(r"tile/[0-7]/(?:x[0-9]{3}/){0,6}[0-9]{3}(?:\.p/[0-9]{1
 _TEXT_FILES: Final = frozenset({CHECKPOINT, VERIFIER_KEY, NEWEST_COSIGNED, ARCHIVE_INDEX})
 
 
-class _Site:
+class _NotaryApp:
     """The ASGI application, and what `serve` needs in place of a node."""
 
     def __init__(self, directory: NotaryDirectory, metrics: CollectorRegistry) -> None:
@@ -60,7 +60,7 @@ class _Site:
             (b"cache-control", b"public, max-age=31536000, immutable" if is_tile else b"no-store"),
             *([] if is_allowed else [(b"allow", b"GET, HEAD")]),
         ]
-        await send_answer(send, status, headers, body)
+        await send_response(send, status, headers, body)
 
     def _get(self, name: str) -> tuple[HTTPStatus, bytes]:
         if name == "metrics":
@@ -76,18 +76,18 @@ class _Site:
 
 
 @contextmanager
-def serving(
+def serve_in_thread(
     directory: NotaryDirectory, metrics: CollectorRegistry, host: str, port: int
 ) -> Iterator[None]:
     """Serve while the block runs. Raises: ConfigurationError: the port cannot be used."""
-    listeners, site = listen(host, port), _Site(directory, metrics)
+    listeners, app = listen(host, port), _NotaryApp(directory, metrics)
     loop = asyncio.new_event_loop()
-    server = serve(site, site, stop=site.stopping, listeners=listeners)
+    server = serve(app, app, stop=app.stopping, listeners=listeners)
     thread = Thread(target=loop.run_until_complete, args=(server,), name="http", daemon=True)
     thread.start()
     try:
         yield
     finally:
-        loop.call_soon_threadsafe(site.stopping.set)
+        loop.call_soon_threadsafe(app.stopping.set)
         thread.join()
         loop.close()

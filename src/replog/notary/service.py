@@ -13,7 +13,7 @@ from typing import Final, NoReturn
 
 from prometheus_client import CollectorRegistry, Counter, Gauge, ProcessCollector
 
-from replog.notary.errors import DamagedTileError, TamperingError, TransientError
+from replog.notary.errors import DamagedTileError, TamperingError, TransientNotaryError
 from replog.notary.notary import Notary
 from replog.notary.store import CheckpointStore
 from replog.notary.witness import Witness
@@ -72,7 +72,7 @@ class NotaryService:
         """
         try:
             await self._update()
-        except TransientError:
+        except TransientNotaryError:
             await asyncio.gather(*map(self._cosign, self._witnesses))
             raise
         await asyncio.gather(*map(self._cosign, self._witnesses))
@@ -85,7 +85,7 @@ class NotaryService:
             while True:
                 try:
                     await self._update()
-                except TransientError as error:
+                except TransientNotaryError as error:
                     self.report_failure(error)
                 for witness in self._witnesses:
                     if witness in requests and requests[witness].done():
@@ -129,7 +129,7 @@ class NotaryService:
         except TamperingError:
             self._is_forked = True
             raise
-        except (TransientError, DamagedTileError) as error:
+        except (TransientNotaryError, DamagedTileError) as error:
             if isinstance(error, DamagedTileError):
                 self._notary.are_tiles_verified = False
             self._witness_failures.labels(witness.name).inc()

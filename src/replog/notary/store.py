@@ -60,8 +60,8 @@ class CheckpointStore:
             )
         # Safety: continuing from an old copy of `checkpoint` could sign a tree that contradicts
         # one that was signed since.
-        archived = map(self._read_own, [*directory.archived()[-2:], NEWEST_COSIGNED])
-        self.newest = max([stored, *filter(None, archived)], key=lambda each: each.size)
+        archived = map(self._read_verified, [*directory.archived()[-2:], NEWEST_COSIGNED])
+        self.newest = max([stored, *filter(None, archived)], key=lambda item: item.size)
         if self.newest != stored:
             warn(
                 f"{directory.path(CHECKPOINT)} is outdated: continuing from a newer, "
@@ -93,7 +93,7 @@ class CheckpointStore:
         data = self.directory.read(name)
         return None if data is None else Checkpoint.parse(data, self.directory.path(name))
 
-    def _read_own(self, name: str) -> Checkpoint | None:
+    def _read_verified(self, name: str) -> Checkpoint | None:
         """Return an archived checkpoint, or None unless it is intact and signed by this key."""
         with suppress(NotaryFileError):
             checkpoint = self._read(name)
@@ -109,7 +109,7 @@ class CheckpointStore:
         """Sign a tree whose tiles are durable, and which extends or equals the newest one."""
         previous, now = self.newest, int(time.time())
         assert size > previous.size or root == previous.root, (size, previous.size)
-        previous_time = max(self.verifier.timestamp(each) or 0 for each in previous.signatures)
+        previous_time = max(self.verifier.timestamp(item) or 0 for item in previous.signatures)
         if now < previous_time:
             self._warn(
                 f"this machine's clock has gone backwards: it is {previous_time - now} s before "
@@ -131,13 +131,13 @@ class CheckpointStore:
         cosigned = checkpoint.with_signatures(signatures)
         self._archive_once(hour + COSIGNED_SUFFIX, cosigned)
         for name in (hour, hour + COSIGNED_SUFFIX):
-            stored = self._read_own(name)
+            stored = self._read_verified(name)
             if stored is not None and stored.text == cosigned.text:
                 # Keep the signatures that the archive has: an earlier time proves more.
                 merged = cosigned.with_signatures(stored.signatures)
                 if len(merged.signatures) > len(stored.signatures):
                     self.directory.write(name, merged.note.encode())
-        stored = self._read_own(NEWEST_COSIGNED)
+        stored = self._read_verified(NEWEST_COSIGNED)
         if stored is not None and stored.text == cosigned.text:
             cosigned = stored.with_signatures(cosigned.signatures)
         if stored is None or stored.size <= cosigned.size:

@@ -15,7 +15,7 @@ import httpx2
 
 from replog.core.text import without_login
 from replog.notary.checkpoints import Checkpoint, Signature, base64_line
-from replog.notary.errors import TamperingError, TransientError
+from replog.notary.errors import TamperingError, TransientNotaryError
 from replog.notary.signing import Verifier
 from replog.notary.store import CheckpointStore
 
@@ -26,7 +26,7 @@ ATTEMPTS_MAX: Final = 10
 """Anyone may submit checkpoints to a witness, so its size can change between two attempts."""
 
 _SIZE: Final = re.compile(r"[0-9]{1,19}\n?")
-_REFUSALS: Final[dict[int, str]] = {
+_REASON_BY_STATUS: Final[dict[int, str]] = {
     HTTPStatus.FORBIDDEN: ": it does not trust this notary's key",
     HTTPStatus.NOT_FOUND: ": it does not know this log; give its operator the verifier key",
 }
@@ -52,7 +52,7 @@ class Witness:
 
         Raises:
             TamperingError: the witness has cosigned a tree that contradicts ours.
-            TransientError: the witness did not sign, for any other reason.
+            TransientNotaryError: the witness did not sign, for any other reason.
             NotaryFileError: the tiles are damaged, or the signature cannot be stored.
         """
         checkpoint, tree, old_size = store.newest, store.tree(), self.cosigned_size
@@ -63,12 +63,12 @@ class Witness:
                 break
             old_size = int(body)
             if old_size > checkpoint.size:
-                raise TransientError(
+                raise TransientNotaryError(
                     f"the witness {self.name} has seen {old_size} entries, but only "
                     f"{checkpoint.size} are signed here. Is this an old copy of the directory?"
                 )
         else:
-            raise TransientError(
+            raise TransientNotaryError(
                 f"the witness {self.name} keeps changing the number of entries that it "
                 "says it has seen"
             )
@@ -76,8 +76,10 @@ class Witness:
         if has_other_root or (status == HTTPStatus.UNPROCESSABLE_ENTITY and old_size):
             raise TamperingError(f"the witness {self.name} has cosigned a different tree")
         if status != HTTPStatus.OK:
-            reason = _REFUSALS.get(status, "")
-            raise TransientError(f"the witness {self.name} refused with HTTP {status}{reason}")
+            reason = _REASON_BY_STATUS.get(status, "")
+            raise TransientNotaryError(
+                f"the witness {self.name} refused with HTTP {status}{reason}"
+            )
         store.add_cosignatures(checkpoint, [self._cosignature(body, checkpoint)])
         self.cosigned_size = checkpoint.size
 
@@ -88,7 +90,9 @@ class Witness:
                 is_timestamped = self._verifier.timestamp(signature) is not None
                 if is_timestamped and self._verifier.verifies(signature, checkpoint):
                     return signature
-        raise TransientError(f"the witness {self.name} returned no valid signature by its key")
+        raise TransientNotaryError(
+            f"the witness {self.name} returned no valid signature by its key"
+        )
 
     async def _post(self, content: str) -> tuple[int, str]:
         body = b""
@@ -104,5 +108,7 @@ class Witness:
                         break
         except (httpx2.HTTPError, httpx2.InvalidURL, OSError) as error:
             reason = str(error) or "no response in time"
-            raise TransientError(f"the witness {self.name} is unreachable: {reason}") from error
+            raise TransientNotaryError(
+                f"the witness {self.name} is unreachable: {reason}"
+            ) from error
         return response.status_code, body.decode(errors="replace")

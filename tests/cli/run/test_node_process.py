@@ -16,4 +16,4 @@ def test_a_node_in_a_container_is_guarded_if_it_advertises_a_loopback_url(url, i
     flags = {"role": "master", "data_dir": "data", "advertise_url": url}
     access, listener = Access(), SimpleNamespace(getsockname=lambda: ("0.0.0.0", 8000))
     _guard_host_names(access, [listener], load_settings(flags=flags, environment={}))
-    assert (access.names is not None) is is_guarded
+    assert (access.allowed_hosts is not None) is is_guarded

@@ -348,7 +348,7 @@ def test_processes_that_ignore_sigterm_are_killed_and_named(capfd):
 
 
 def test_supervisor_stop_timeout_exceeds_that_of_a_node():
-    parts = (server.STOP_GRACE_S, server._CLOSE_S, CLOSE_WITHIN_S, STOP_WITHIN_S)
+    parts = (server.STOP_GRACE_S, server._ABORT_TIMEOUT_S, CLOSE_WITHIN_S, STOP_WITHIN_S)
     assert sum(parts) < supervisor.STOP_WITHIN_S < 1, parts
 
 

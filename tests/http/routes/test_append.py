@@ -11,7 +11,7 @@ from replog.http.forwarding import Forwarder
 from replog.http.limits import Limits
 from replog.http.peer_client import PeerClient
 from replog.http.problems import PROBLEMS
-from replog.http.routes.append import Append, AppendRoute
+from replog.http.routes.append import AppendInProgress, AppendRoute
 from replog.http.routes.append_body import AppendRequest
 from replog.node.pending_requests import NodeFailedError
 from replog.storage.format import encode_message, entry_line
@@ -268,7 +268,7 @@ def test_read_response_is_the_same_on_the_fast_and_asgi_paths(master, monkeypatc
         connection.send(request_bytes("GET", target))
         answer = _answer(connection)
         with monkeypatch.context() as patch:
-            patch.setattr(master.app.log_routes.reads, "now", lambda _: None)
+            patch.setattr(master.app.log_routes.reads, "read_without_task", lambda _: None)
             connection.send(request_bytes("GET", target))
             assert _answer(connection) == answer
 
@@ -289,13 +289,13 @@ async def test_finished_append_releases_its_message(hangs_up):
     before = sys.getrefcount(request)
     finished = asyncio.Event()
     route = AppendRoute(node, Limits(), None, Forwarder(node, PeerClient(), Limits()), Access())
-    one = Append(route, request, 9, lambda *_: finished.set(), may_forward=True)
+    one = AppendInProgress(route, request, 9, lambda *_: finished.set(), may_forward=True)
     assert (route.waiting.count, route.waiting.size) == (1, 9)
     one.begin(None)
     if hangs_up:
-        one.hang_up()
+        one.handle_disconnect()
     else:
         await finished.wait()
-    one.hang_up()
+    one.handle_disconnect()
     assert (route.waiting.count, route.waiting.size) == (0, 0)
     assert sys.getrefcount(request) == before

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from replog.core.types import GENESIS, EntryId, Epoch, Head
 from replog.http.json_body import BodyKind
 from replog.http.limits import BODY_SLACK_BYTES, ENTRY_GROWTH_BYTES, Limits
-from replog.http.problems import ProblemError
+from replog.http.problems import HttpError
 from replog.http.routes import append_readers
 from replog.http.routes.append_body import AppendRequest, parse_append
 from replog.storage.batches import encode_batch
@@ -25,7 +25,7 @@ def parse(body, *, is_lines=False, query=b"", headers=()):
 
 
 def refused(body, *, is_lines=False, query=b""):
-    with pytest.raises(ProblemError) as caught:
+    with pytest.raises(HttpError) as caught:
         parse(body, is_lines=is_lines, query=query)
     return caught.value
 
@@ -140,7 +140,7 @@ def test_one_invalid_entry_rejects_the_batch_and_is_identified(bad, name, says, 
     body = b"\n".join(entries) if is_lines else b"[" + b",".join(entries) + b"]"
     problem = refused(body, is_lines=is_lines).problem
     assert problem.kind.name == name, problem
-    assert problem.members["line"] == line
+    assert problem.extensions["line"] == line
     assert says in problem.detail
     assert f"{'line' if is_lines else 'entry'} {line}" in problem.detail
 
@@ -187,7 +187,7 @@ def test_lines_without_an_entry_are_refused(body):
 )
 def test_a_line_is_exactly_one_object(body, line, says):
     problem = refused(body, is_lines=True).problem
-    assert problem.members["line"] == line
+    assert problem.extensions["line"] == line
     assert says in problem.detail
 
 
@@ -200,7 +200,7 @@ def test_more_entries_than_the_limit_are_too_large(entries, *, is_lines):
     more = [GOOD] * entries
     body = b"\n".join(more) if is_lines else b"[" + b",".join(more) + b"]"
     problem = refused(body, is_lines=is_lines).problem
-    assert (problem.kind.name, problem.members) == ("too-large", {"limit": 5})
+    assert (problem.kind.name, problem.extensions) == ("too-large", {"limit": 5})
     assert "more than 5 entries" in problem.detail
 
 
@@ -212,23 +212,23 @@ def test_oversized_array_is_refused_before_entries_are_built(monkeypatch):
 
     monkeypatch.setattr(append_readers, "_decode_array", fail)
     problem = refused(b"[" + b",".join([b'{"message":""}'] * 1000) + b"]").problem
-    assert (problem.kind.name, problem.members) == ("too-large", {"limit": 5})
+    assert (problem.kind.name, problem.extensions) == ("too-large", {"limit": 5})
 
 
 def test_keys_are_given_to_each_entry_or_to_none():
     """On a retry, another entry with the same message could be mistaken for the keyless one."""
     problem = refused(b'[{"message":"a","key":"k"},{"message":"b"}]').problem
-    assert (problem.kind.name, problem.members) == ("bad-field", {"field": "key", "line": 2})
+    assert (problem.kind.name, problem.extensions) == ("bad-field", {"field": "key", "line": 2})
     assert "is missing, and entry 1 has one: give each entry its own, or none" in problem.detail
 
 
 def test_duplicate_key_or_entry_key_with_a_batch_key_is_refused():
     twice = b'[{"message":"a","key":"k"},{"message":"b"},{"message":"a","key":"k"}]'
     problem = refused(twice).problem
-    assert (problem.kind.name, problem.members) == ("bad-field", {"field": "key", "line": 3})
+    assert (problem.kind.name, problem.extensions) == ("bad-field", {"field": "key", "line": 3})
     assert 'is "k", which entry 1 has already' in problem.detail
     beside = refused(b'[{"message":"a"},{"message":"b","key":"k"}]', query=b"key=k").problem
-    assert (beside.kind.name, beside.members["line"]) == ("bad-field", 2)
+    assert (beside.kind.name, beside.extensions["line"]) == ("bad-field", 2)
     assert "the whole batch also has an idempotency key" in beside.detail
 
 

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from replog.http.json_body import DEPTH_MAX, BodyKind
 from replog.http.limits import Limits
-from replog.http.problems import ProblemError
+from replog.http.problems import HttpError
 from replog.http.routes.append_body import PLAIN_BODY, parse_append
 from replog.http.routes.append_readers import (
     BatchBody,
@@ -49,9 +49,9 @@ def outcome(body, kind, position):
     """Return the message and topic at `position`, or the type of the problem."""
     try:
         request = parse_append(body, kind, b"", (), LIMITS)
-    except ProblemError as error:
+    except HttpError as error:
         problem = error.problem
-        return problem.kind.name, problem.members.get("line", position + 1) == position + 1
+        return problem.kind.name, problem.extensions.get("line", position + 1) == position + 1
     return request.messages[position], request.topics and request.topics[position]
 
 
@@ -97,7 +97,7 @@ def test_fast_and_strict_reader_agree_on_a_batch(entries, is_lines):
     batch = BatchBody(b"\n".join(entries) if is_lines else b"[%b]" % b",".join(entries), is_lines)
     fast = read_batch_fast(batch, LIMITS.batch_entries_max)
     if fast is None:
-        with pytest.raises(ProblemError):
+        with pytest.raises(HttpError):
             parse_append(batch.body, BodyKind.LINES if is_lines else BodyKind.JSON, b"", (), LIMITS)
     else:
         assert fast == read_batch_strict(batch, LIMITS)
@@ -110,7 +110,7 @@ def test_fast_and_strict_reader_agree_on_a_batch(entries, is_lines):
 def test_fast_and_strict_reader_agree_on_a_single_append(body):
     fast = read_append_fast(body)
     if fast is None:
-        with pytest.raises(ProblemError):
+        with pytest.raises(HttpError):
             parse_append(body, BodyKind.JSON, b"", (), LIMITS)
     else:
         assert fast == read_append_strict(body, LIMITS)
@@ -145,7 +145,7 @@ def test_array_is_accepted_however_many_objects_its_messages_have():
 
 def test_error_inside_a_message_names_its_line_and_column():
     body = b"\n".join([GOOD, GOOD, b'{"message": {"order": }', GOOD])
-    with pytest.raises(ProblemError, match="line 3: it is not JSON: Expecting value at column 23"):
+    with pytest.raises(HttpError, match="line 3: it is not JSON: Expecting value at column 23"):
         parse_append(body, BodyKind.LINES, b"", (), LIMITS)
 
 
@@ -153,7 +153,7 @@ def test_strict_reader_stops_building_a_message_at_its_size_limit():
     body = b'{"message":[' + b"[]," * 300_000
     tracemalloc.start()
     try:
-        with pytest.raises(ProblemError, match="limit of 1000 bytes"):
+        with pytest.raises(HttpError, match="limit of 1000 bytes"):
             read_append_strict(body, Limits(message_bytes_max=1000))
         assert tracemalloc.get_traced_memory()[1] < 3 * len(body)
     finally:

@@ -11,10 +11,10 @@ from replog.core.errors import ConfigurationError
 from replog.http.api_schema import QUERY_BYTES_MAX, parse_query
 from replog.http.json_body import BodyKind, decode_object
 from replog.http.limits import MESSAGE_BYTES_MAX, Limits
-from replog.http.problems import PROBLEMS, ProblemError
+from replog.http.problems import PROBLEMS, HttpError
 from replog.http.routes.append_body import AppendRequest, parse_append
 from replog.http.routes.append_options import KEY_HEADER
-from replog.http.routes.append_readers import FIELDS
+from replog.http.routes.append_readers import APPEND_FIELDS
 from replog.storage.format import BATCH_BYTES_MAX, KEY_BYTES_MAX
 from tests.http.each import each
 
@@ -29,7 +29,7 @@ def parse(body, query=b""):
 def test_a_message_comes_back_as_it_was_sent(text, *, is_ascii):
     body = json.dumps({"message": text}, ensure_ascii=is_ascii).encode()
     if len(text.encode()) > LIMITS.message_bytes_max:
-        with pytest.raises(ProblemError, match="limit is 200"):
+        with pytest.raises(HttpError, match="limit is 200"):
             parse(body)
         return
     request = parse(body)
@@ -38,7 +38,7 @@ def test_a_message_comes_back_as_it_was_sent(text, *, is_ascii):
     assert request == AppendRequest((request.messages[0],), None, None)
 
 
-@each("name", [name for name in FIELDS if name != "message"])
+@each("name", [name for name in APPEND_FIELDS if name != "message"])
 def test_null_in_an_optional_field_counts_as_absent(name):
     for message in ('"x"', "[1]"):
         body = f'{{"message":{message},"{name}":null}}'
@@ -48,14 +48,14 @@ def test_null_in_an_optional_field_counts_as_absent(name):
 def test_unknown_field_is_refused_even_if_null():
     entry = b'{"message":"x","topik":null,"key":"k"}'
     for body in (entry, LONG + entry, b"[%b]" % entry):
-        with pytest.raises(ProblemError, match='"topik" is unknown'):
+        with pytest.raises(HttpError, match='"topik" is unknown'):
             parse(body)
 
 
 _VALUES = st.one_of(
     st.none(), st.booleans(), st.integers(), st.floats(), st.text(max_size=5), st.just([1])
 )
-_PAIRS = st.lists(st.tuples(st.sampled_from([*FIELDS, "other"]), _VALUES), max_size=4)
+_PAIRS = st.lists(st.tuples(st.sampled_from([*APPEND_FIELDS, "other"]), _VALUES), max_size=4)
 
 
 @given(_PAIRS, st.sampled_from([b"", b"w=2", b"timeout=1", b"w=2&timeout=3", b"x=1"]))
@@ -65,14 +65,14 @@ def test_any_body_is_accepted_or_refused_and_no_field_is_ignored(pairs, query):
     keys = [key for key, _ in pairs]
     try:
         request = parse(body.encode(), query)
-    except ProblemError as error:
+    except HttpError as error:
         _assert_status(error, 400, 413)
-        with pytest.raises(ProblemError):
+        with pytest.raises(HttpError):
             parse(LONG + body.encode(), query)
         return
     assert parse(LONG + body.encode(), query) == request
     assert len(set(keys)) == len(keys), "a key given twice was let through"
-    assert set(keys) <= set(FIELDS), "an unknown field was let through"
+    assert set(keys) <= set(APPEND_FIELDS), "an unknown field was let through"
     fields = dict(pairs)
     text = json.loads(request.messages[0])
     assert (text if isinstance(fields["message"], str) else json.loads(text)) == fields["message"]
@@ -90,7 +90,7 @@ def test_any_body_is_accepted_or_refused_and_no_field_is_ignored(pairs, query):
 def test_any_bytes_decode_to_an_object_or_raise_a_problem(body):
     try:
         members = decode_object(body, example="{}")
-    except ProblemError as error:
+    except HttpError as error:
         _assert_status(error, PROBLEMS["malformed-json"].status)
     else:
         assert members == json.loads(body)
@@ -100,7 +100,7 @@ def test_any_bytes_decode_to_an_object_or_raise_a_problem(body):
 def test_any_query_is_accepted_or_raises_a_problem(query):
     try:
         parse(b'{"message":"x"}', query)
-    except ProblemError as error:
+    except HttpError as error:
         _assert_status(error, 400)
 
 
@@ -132,7 +132,7 @@ def _assert_status(error, *statuses):
 
 @each(("sent", "said"), [("-1", "-1"), ('"1"', '"1"'), ("true", "a boolean")])
 def test_the_detail_of_a_bad_timeout_names_what_was_sent(sent, said):
-    with pytest.raises(ProblemError, match=f'The field "timeout" is {said}, and must be a number'):
+    with pytest.raises(HttpError, match=f'The field "timeout" is {said}, and must be a number'):
         parse(f'{{"message":"m","timeout":{sent}}}'.encode())
 
 
@@ -153,7 +153,7 @@ MUST_BE = "must be a whole number from 1 to the number of nodes"
 )
 def test_the_detail_of_a_bad_write_concern_says_what_is_wrong_with_it(w, query, says):
     body = '{"message":"m"}' if w is None else f'{{"message":"m","w":{w}}}'
-    with pytest.raises(ProblemError) as caught:
+    with pytest.raises(HttpError) as caught:
         parse(body.encode(), query)
     assert caught.value.problem.detail.endswith(says)
 
@@ -185,7 +185,7 @@ LONG = b" " * 65_536
     ],
 )
 def test_large_invalid_body_gets_the_same_error_as_a_small_one(before, body, name, says):
-    with pytest.raises(ProblemError) as caught:
+    with pytest.raises(HttpError) as caught:
         parse(before + body)
     problem = caught.value.problem
     assert problem.kind.name == name, problem
@@ -202,7 +202,7 @@ def test_large_invalid_body_gets_the_same_error_as_a_small_one(before, body, nam
 def test_invalid_body_is_refused_without_building_its_objects(body):
     tracemalloc.start()
     try:
-        with pytest.raises(ProblemError):
+        with pytest.raises(HttpError):
             parse(body)
         assert tracemalloc.get_traced_memory()[1] < 3 * len(body)
     finally:
@@ -214,15 +214,15 @@ def test_invalid_body_is_refused_without_building_its_objects(body):
 
 def test_a_query_is_read_up_to_its_limit():
     value = "a" * (QUERY_BYTES_MAX - len("key="))
-    assert parse_query(f"key={value}".encode(), known=("key",)) == {"key": value}
-    with pytest.raises(ProblemError, match="The query is 8193 bytes, but the limit is 8192"):
-        parse_query(f"key={value}a".encode(), known=("key",))
+    assert parse_query(f"key={value}".encode(), known_names=("key",)) == {"key": value}
+    with pytest.raises(HttpError, match="The query is 8193 bytes, but the limit is 8192"):
+        parse_query(f"key={value}a".encode(), known_names=("key",))
 
 
 def test_a_quoted_key_is_read_however_it_is_escaped():
     longest = r"\"" * KEY_BYTES_MAX
-    assert KEY_HEADER.read(f'"{longest}"') == '"' * KEY_BYTES_MAX
+    assert KEY_HEADER.parse_or_raise(f'"{longest}"') == '"' * KEY_BYTES_MAX
     with pytest.raises(
-        ProblemError, match="is 513 bytes with its quotes, but a key is limited to 255"
+        HttpError, match="is 513 bytes with its quotes, but a key is limited to 255"
     ):
-        KEY_HEADER.read(f'"{longest}a"')
+        KEY_HEADER.parse_or_raise(f'"{longest}a"')

@@ -5,7 +5,7 @@ import threading
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler
 
-from replog.http.routes.cluster import ClusterView, NodeView, ShownEntry, merge_views, view_for
+from replog.http.routes.cluster import ClusterView, NodeView, ShownEntry, merge_views, redact_view
 from replog.http.routes.openapi import schemas
 from replog.node.status import Happening, Role
 from replog.tokens import Holder, Right
@@ -122,7 +122,7 @@ def test_master_with_the_higher_epoch_reports_the_replication_state():
 
     third = ClusterView((NodeView("elsewhere", role=Role.SECONDARY, last_id=7, lag=None),))
     views = {"a": master("a", 1, 100), "b": master("b", 2, 3), "c": third}
-    [*_, copy] = merge_views(("b", "a", "c"), views, asked="c").nodes
+    [*_, copy] = merge_views(("b", "a", "c"), views, own_url="c").nodes
     assert (copy.url, copy.last_id, copy.lag, copy.is_self) == ("c", 7, 3, True)
 
 
@@ -135,7 +135,7 @@ def test_events_include_full_disks_and_elections_of_every_node():
         "a": told("a", Role.MASTER, (1, "started"), (5, "behind")),
         "b": told("b", Role.SECONDARY, (2, "started"), (3, "elected"), (4, "disk-full")),
     }
-    events = merge_views(("a", "b"), views, asked="b").events
+    events = merge_views(("a", "b"), views, own_url="b").events
     assert [(one.node, one.kind) for one in events] == [
         ("a to itself", "started"),
         ("b", "elected"),
@@ -152,6 +152,6 @@ def test_topic_limited_token_sees_only_entries_of_its_topics():
     )
     view = ClusterView((NodeView("a", entries=entries), NodeView("b")))
     holder = Holder("orders", {Right.READ: ("order-",), Right.MONITOR: ("",)})
-    told = view_for(holder, view)
+    told = redact_view(holder, view)
     assert [node.entries for node in told.nodes] == [entries[:1], None]
     assert told.rights == ("read", "monitor")

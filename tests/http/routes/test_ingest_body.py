@@ -12,7 +12,7 @@ from google.protobuf.json_format import MessageToJson, ParseDict
 from opentelemetry.proto.collector.logs.v1.logs_service_pb2 import ExportLogsServiceRequest
 
 from replog.http.limits import Limits
-from replog.http.problems import ProblemError
+from replog.http.problems import HttpError
 from replog.http.routes import ingest_body, ingest_json
 from replog.http.routes.ingest_body import PROTOBUF, Delivery, inflate, parse_batches
 
@@ -29,7 +29,7 @@ def records(*arguments, **options):
 
 
 def refusal_status(function, *arguments, **options):
-    with pytest.raises(ProblemError) as refused:
+    with pytest.raises(HttpError) as refused:
         function(*arguments, **options)
     return refused.value.problem.status
 
@@ -73,15 +73,15 @@ def random_value(rng, depth=0):
 
 
 def test_scanner_finds_the_values_that_the_standard_library_wrote(monkeypatch):
-    monkeypatch.setattr(ingest_json, "_ELEMENTS_AT_ONCE", 0)
+    monkeypatch.setattr(ingest_json, "_DECODED_ELEMENTS_MAX", 0)
     rng = random.Random(1)
     for _ in range(300):
         values = [random_value(rng) for _ in range(rng.randrange(6))]
         indent = rng.choice([None, 1])
         array = json.dumps(values, indent=indent).encode()
         sequence = rng.choice(" \n").join(json.dumps(one, indent=indent) for one in values)
-        assert [*map(json.loads, ingest_json.elements(array))] == values
-        assert [*map(json.loads, ingest_json.values(sequence.encode()))] == values
+        assert [*map(json.loads, ingest_json.array_elements(array))] == values
+        assert [*map(json.loads, ingest_json.split_values(sequence.encode()))] == values
 
 
 def test_split_applies_only_to_objects_with_that_array():

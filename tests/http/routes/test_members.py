@@ -169,7 +169,7 @@ def test_leadership_transfers_only_to_a_reachable_voter(master, secondary, third
 def test_change_is_refused_until_the_initial_membership_exists(master, monkeypatch):
     node = master.node
     listed, node.listed, node.has_failover, node.will_elect = node.listed, None, False, True
-    monkeypatch.setattr("replog.http.forwarding.MASTER_WITHIN_S", 0.2)
+    monkeypatch.setattr("replog.http.forwarding.MASTER_WAIT_TIMEOUT_S", 0.2)
     assert "which node is missing" in refused(
         ask(master, "DELETE", f"/members?node={C}"), "not-ready"
     )

@@ -15,7 +15,7 @@ from replog.core.failure_detector import Health as PeerHealth
 from replog.core.progress import LinkState
 from replog.core.state import LinkPhase
 from replog.http.app import create_app
-from replog.http.limits import Deadlines, Limits
+from replog.http.limits import ClientTimeouts, Limits
 from replog.http.problems import PROBLEMS
 from replog.http.routes.health import STATUSES
 from replog.http.routes.openapi import LOG_PATHS, openapi_document
@@ -135,7 +135,7 @@ def test_documented_and_actual_responses_are_the_same(method, path):
     seen = Observed(method, path)
     settings = {
         "limits": Limits(message_bytes_max=1000),
-        "deadlines": Deadlines(headers_s=0.2),
+        "timeouts": ClientTimeouts(headers_s=0.2),
         "sweep_interval_s": 0.05,
     }
     for role in Role:

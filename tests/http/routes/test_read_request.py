@@ -5,26 +5,26 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from replog.core.types import EntryId
-from replog.http.problems import ProblemError
+from replog.http.problems import HttpError
 from replog.http.routes.append_options import parse_options
 from replog.http.routes.read_request import (
-    EVERYTHING,
-    PLAIN,
+    DEFAULT_READ_HEADERS,
+    WHOLE_LOG_REQUEST,
     ResponseFormat,
+    negotiate_media_type,
     parse_entry,
     parse_read,
     parse_read_headers,
-    preferred,
 )
 from replog.node.status import ANY, Freshness
 from tests.http.each import each
 
 
 def _refused(query):
-    with pytest.raises(ProblemError) as caught:
+    with pytest.raises(HttpError) as caught:
         parse_read(query.encode())
     problem = caught.value.problem
-    return problem.kind.name, problem.members.get("parameter"), problem.detail
+    return problem.kind.name, problem.extensions.get("parameter"), problem.detail
 
 
 def parse_freshness(query):
@@ -32,7 +32,7 @@ def parse_freshness(query):
 
 
 def test_empty_query_selects_the_whole_log():
-    assert parse_read(b"") is EVERYTHING
+    assert parse_read(b"") is WHOLE_LOG_REQUEST
     assert parse_freshness(b"") is ANY
 
 
@@ -136,9 +136,9 @@ def test_seconds_are_json_numbers_for_reads_and_appends(text, value):
     append = f"timeout={text}".encode()
     if value is None:
         for refused in (lambda: parse_freshness(query), lambda: parse_options({}, append)):
-            with pytest.raises(ProblemError) as caught:
+            with pytest.raises(HttpError) as caught:
                 refused()
-            assert caught.value.problem.members == {"parameter": "timeout"}
+            assert caught.value.problem.extensions == {"parameter": "timeout"}
     else:
         assert parse_freshness(query).timeout_s == value
         assert parse_options({}, append).timeout_s == value
@@ -164,7 +164,7 @@ def test_consistency_parameters_are_parsed_into_freshness():
     assert parse_freshness(b"level=master&timeout=2.5") == Freshness(
         is_linearizable=True, timeout_s=2.5
     )
-    with pytest.raises(ProblemError, match='"from" is unknown'):
+    with pytest.raises(HttpError, match='"from" is unknown'):
         parse_freshness(b"from=1")
 
 
@@ -185,7 +185,7 @@ def test_next_page_link_keeps_the_parameters_that_still_apply():
     ],
 )  # fmt: skip
 def test_a_page_with_a_limit_is_repeatable_unless_it_counts_from_the_end(query, is_repeatable):
-    assert parse_read(query.encode()).is_repeatable is is_repeatable
+    assert parse_read(query.encode()).is_cacheable is is_repeatable
 
 
 REFUSED = "not-acceptable"
@@ -195,8 +195,8 @@ REFUSED = "not-acceptable"
 
 def _form(accept):
     try:
-        return parse_read_headers([(b"accept", accept.encode())]).form
-    except ProblemError as error:
+        return parse_read_headers([(b"accept", accept.encode())]).format
+    except HttpError as error:
         return error.problem.kind.name
 
 
@@ -248,11 +248,11 @@ def test_headers_may_come_in_several_lines():
             (b"if-none-match", b'"c"'),
         ]
     )
-    assert wish.form is ResponseFormat.LINES
+    assert wish.format is ResponseFormat.LINES
     assert wish.may_gzip
-    assert wish.known == (b'"a"', b'"b"', b'"c"')
-    assert parse_read_headers([(b"if-none-match", b" * ")]).known == (b"*",)
-    assert parse_read_headers([(b"host", b"x"), (b"accept", b"*/*")]) is PLAIN
+    assert wish.if_none_match == (b'"a"', b'"b"', b'"c"')
+    assert parse_read_headers([(b"if-none-match", b" * ")]).if_none_match == (b"*",)
+    assert parse_read_headers([(b"host", b"x"), (b"accept", b"*/*")]) is DEFAULT_READ_HEADERS
 
 
 OFFERED = ("application/json", "application/x-ndjson", "text/event-stream")
@@ -288,4 +288,4 @@ JSON, LINES, EVENTS = OFFERED
     ],
 )
 def test_preferred_returns_the_offered_type_with_the_highest_weight(accept, chosen):
-    assert preferred(accept, OFFERED) == chosen
+    assert negotiate_media_type(accept, OFFERED) == chosen

@@ -21,7 +21,7 @@ LINES = {"Accept": "application/x-ndjson"}
 
 
 def followers(served):
-    return served.app.log_routes.follows.followers
+    return served.app.log_routes.streams.subscribers
 
 
 def store(served, *messages):
@@ -49,7 +49,7 @@ def append(served, *messages):
 @pytest.fixture
 def often(monkeypatch):
     """Shorten the heartbeat interval."""
-    monkeypatch.setattr(follow, "HEARTBEAT_S", 0.02)
+    monkeypatch.setattr(follow, "HEARTBEAT_INTERVAL_S", 0.02)
 
 
 @pytest.fixture(params=list(Role))
@@ -164,7 +164,7 @@ def test_idle_stream_sends_heartbeats(node):
 
 @pytest.mark.usefixtures("often")
 def test_caught_up_subscriber_is_not_treated_as_slow(master, monkeypatch):
-    monkeypatch.setattr(follow, "SLOW_S", 0.01)
+    monkeypatch.setattr(follow, "SEND_TIMEOUT_S", 0.01)
     with opened(lambda: Stream(master.port)) as stream:
         assert {stream.event().kind for _ in range(5)} == {":"}
         append(master, "a")
@@ -245,14 +245,14 @@ BIG = 64 * 1024 * "x"
 @pytest.fixture
 def stalled(master, monkeypatch):
     """A stream whose client reads none of the 8 MB that are waiting for it."""
-    monkeypatch.setattr(follow, "SLOW_S", 0.2)
+    monkeypatch.setattr(follow, "SEND_TIMEOUT_S", 0.2)
     append(master, *(120 * [BIG]))
     with opened(lambda: Stream(master.port, "?from=1", receive_buffer=4096)) as stream:
         yield stream
 
 
 def test_stalled_subscriber_uses_little_memory_and_is_disconnected(master, stalled, monkeypatch):
-    monkeypatch.setattr(follow, "BYE_S", 0.1)
+    monkeypatch.setattr(follow, "FINAL_EVENT_TIMEOUT_S", 0.1)
     wait_until(lambda: followers(master).count == 0, "it was ended")
     assert master.node.chunks_read < 60, "the node read all of it for one who takes nothing"
     ids = stalled.ids_to_the_end()
@@ -265,7 +265,7 @@ def test_stalled_subscriber_uses_little_memory_and_is_disconnected(master, stall
 
 def test_slow_subscriber_gets_bye_with_the_reason_slow(stalled, monkeypatch, caplog):
     caplog.set_level(logging.INFO, "replog.http")
-    monkeypatch.setattr(follow, "BYE_S", 30.0)
+    monkeypatch.setattr(follow, "FINAL_EVENT_TIMEOUT_S", 30.0)
     wait_until(lambda: "the client reads too slowly" in caplog.text, "it is to be ended")
     ids, said = stalled.ids_to_the_bye()
     assert ids == list(range(1, len(ids) + 1))

@@ -9,8 +9,14 @@ from hypothesis import strategies as st
 
 from replog.core.errors import DamagedLogError
 from replog.core.types import EntryId
-from replog.http.problems import ProblemError
-from replog.http.routes.stream import SENDING_BYTES_MAX, SLICE, StreamForm, Subscribers, events
+from replog.http.problems import HttpError
+from replog.http.routes.stream import (
+    IN_FLIGHT_BYTES_MAX,
+    WAKE_GROUP_SIZE,
+    StreamFormat,
+    Subscribers,
+    encode_sse_events,
+)
 from replog.storage.format import encode_message, entry_line
 from tests.http.fake_node import FakeNode
 from tests.support.nodes import until
@@ -42,7 +48,7 @@ def _run(story, *messages):
 
 def test_subscribers_are_woken_in_slices_and_see_the_same_last_id():
     async def story(node, followers):
-        count = 5 * SLICE
+        count = 5 * WAKE_GROUP_SIZE
         shown = []
 
         async def follow():
@@ -57,10 +63,10 @@ def test_subscribers_are_woken_in_slices_and_see_the_same_last_id():
             await asyncio.sleep(0)
             most = max(most, len(shown) - before)
             before = len(shown)
-            if before == SLICE:
+            if before == WAKE_GROUP_SIZE:
                 node.feed.show(EntryId(2))
         await asyncio.gather(*tasks)
-        assert most == SLICE
+        assert most == WAKE_GROUP_SIZE
         assert set(shown) == {1}
 
     _run(story)
@@ -72,7 +78,7 @@ def test_shutdown_wakes_all_subscribers_and_refuses_new_ones():
         await until(lambda: len(followers._waiting) == 150, "all wait")
         node.stopping.set()
         await asyncio.gather(*tasks)
-        with pytest.raises(ProblemError, match="is stopping"), followers.place():
+        with pytest.raises(HttpError, match="is stopping"), followers.occupy_slot():
             pass
 
     _run(story)
@@ -89,7 +95,7 @@ async def _shown(followers):
 def test_disconnect_does_not_cancel_a_shared_read():
     async def story(node, followers):
         await _shown(followers)
-        first, second = (asyncio.ensure_future(followers.stretch(FIRST)) for _ in range(2))
+        first, second = (asyncio.ensure_future(followers.read_chunk(FIRST)) for _ in range(2))
         await asyncio.sleep(0)
         first.cancel()
         await asyncio.wait((first,))
@@ -106,12 +112,12 @@ def test_each_subscriber_gets_a_share_of_the_send_budget():
         followers.count = 1000
         place, bodies = FIRST, []
         while place <= followers.shown_id:
-            stretch = await followers.stretch(place)
-            bodies.append(stretch.body(StreamForm.LINES))
+            stretch = await followers.read_chunk(place)
+            bodies.append(stretch.body(StreamFormat.LINES))
             place = stretch.next_id
         followers.count = 0
         assert b"".join(bodies) == b"".join(node.lines)
-        share = SENDING_BYTES_MAX // 1000
+        share = IN_FLIGHT_BYTES_MAX // 1000
         assert max(map(len, bodies[:-1])) <= share < len(bodies[-1]), "a large entry goes alone"
 
     _run(story, *(1000 * ["x" * 1000]), "x" * 100_000)
@@ -121,11 +127,11 @@ def test_corruption_reaches_all_subscribers_and_is_not_cached_after_repair():
     async def story(node, followers):
         await _shown(followers)
         node.damaged_id = 1
-        asking = (followers.stretch(FIRST) for _ in range(3))
+        asking = (followers.read_chunk(FIRST) for _ in range(3))
         got = await asyncio.gather(*asking, return_exceptions=True)
         assert [type(one) for one in got] == 3 * [DamagedLogError]
         node.damaged_id = None
-        assert (await followers.stretch(FIRST)).next_id == 2
+        assert (await followers.read_chunk(FIRST)).next_id == 2
 
     _run(story, "a")
 
@@ -136,7 +142,7 @@ def test_corruption_reaches_all_subscribers_and_is_not_cached_after_repair():
 @given(MESSAGES)
 def test_no_message_breaks_out_of_its_event(messages):
     """This covers newlines, form feeds, U+2028 and other characters that can split lines."""
-    made = events(b"".join(_lines(messages, first=5)))
+    made = encode_sse_events(b"".join(_lines(messages, first=5)))
     assert b"\r" not in made
     blocks = made.split(b"\n\n")
     assert blocks.pop() == b""

@@ -57,7 +57,7 @@ def test_subscribers_of_the_same_selection_share_one_read(master, calls, query):
 
 
 def test_a_long_poll_does_not_ask_the_index_for_entries_of_other_topics(master, calls):
-    subscribers = master.app.log_routes.followers
+    subscribers = master.app.log_routes.subscribers
     with master.connect() as waiting:
         waiting.send(b"GET /logs?topic=mine&from=1&wait=30 HTTP/1.1\r\nHost: x\r\n\r\n")
         wait_until(lambda: subscribers.count == 1, "the read waits")

@@ -7,9 +7,9 @@ import pytest
 
 from replog.http.json_body import BodyKind
 from replog.http.limits import Limits
-from replog.http.problems import ProblemError
+from replog.http.problems import HttpError
 from replog.http.routes import stream as follow
-from replog.http.routes.append import _authorized
+from replog.http.routes.append import _authorize_append
 from replog.http.routes.append_body import parse_append
 from replog.node import topics as node_topics
 from replog.tokens import Holder, Right
@@ -31,9 +31,9 @@ def parse(body, query=b""):
 def test_condition_on_a_topic_requires_a_right_to_that_topic():
     author = Holder("shop", {Right.APPEND: ("order-",), Right.READ: ("stock-",)})
     query = b"topic=order-1&expect=order-2:0&expect=stock-9:0"
-    assert _authorized(parse(b'{"message":"x"}', query), author).author == "shop"
-    with pytest.raises(ProblemError) as caught:
-        _authorized(parse(b'{"message":"x"}', query + b"&expect=salary-1:0"), author)
+    assert _authorize_append(parse(b'{"message":"x"}', query), author).author == "shop"
+    with pytest.raises(HttpError) as caught:
+        _authorize_append(parse(b'{"message":"x"}', query + b"&expect=salary-1:0"), author)
     assert caught.value.problem.status == 403
 
 
@@ -47,7 +47,7 @@ def test_condition_on_a_topic_is_split_at_its_last_colon():
     [b":3", b"a:", b"a:-1", b"a:x", b"a*:1", b"%ff:1", b"a:1&expect=a:1", b"a:1&expect=1"],
 )
 def test_invalid_condition_on_a_topic_is_refused(query):
-    with pytest.raises(ProblemError) as caught:
+    with pytest.raises(HttpError) as caught:
         parse(b'{"message":"x"}', b"expect=" + query)
     assert caught.value.problem.kind.name == "bad-parameter"
 
@@ -80,12 +80,12 @@ def test_invalid_topic_is_refused_in_any_position(topic):
     written = json.dumps(topic).encode()
     alone, second = b'{"message":"x","topic":%b}' % written, BATCH % (b',"topic":' + written)
     for body, line in [(alone, None), (second, 2)]:
-        with pytest.raises(ProblemError) as caught:
+        with pytest.raises(HttpError) as caught:
             parse(body)
         assert caught.value.problem.kind.status == 400
-        assert caught.value.problem.members.get("line") == line
+        assert caught.value.problem.extensions.get("line") == line
     if topic in WRONG:
-        with pytest.raises(ProblemError) as caught:
+        with pytest.raises(HttpError) as caught:
             parse(b'{"message":"x"}', f"topic={quote(str(topic))}".encode())
         assert caught.value.problem.kind.name == "bad-parameter"
 
@@ -102,7 +102,7 @@ def test_invalid_topic_is_refused_in_any_position(topic):
     ],
 )
 def test_topics_that_contradict_each_other_are_refused(body, query):
-    with pytest.raises(ProblemError) as caught:
+    with pytest.raises(HttpError) as caught:
         parse(body, query)
     assert caught.value.problem.kind.status == 400
 
@@ -261,8 +261,8 @@ def test_a_stream_of_a_prefix_delivers_stored_and_new_entries(orders):
 
 def test_a_stream_of_a_topic_waits_for_the_index(orders, monkeypatch):
     monkeypatch.setattr(node_topics, "WAITED_S", 0.01)
-    monkeypatch.setattr(follow, "INDEX_PAUSE_S", 0.01)
-    monkeypatch.setattr(follow, "HEARTBEAT_S", 0.02)
+    monkeypatch.setattr(follow, "INDEX_POLL_INTERVAL_S", 0.01)
+    monkeypatch.setattr(follow, "HEARTBEAT_INTERVAL_S", 0.02)
     orders.node.indexed.is_made = False
     with Stream(orders.port, "?topic=stock&from=29") as stream:
         assert stream.event().kind == "retry"

@@ -8,12 +8,12 @@ from itertools import pairwise
 
 import pytest
 
-from replog.http.limits import Deadlines
+from replog.http.limits import ClientTimeouts
 from replog.http.server import connection as protocol
 from replog.http.server import listener
 from replog.http.server.connection import HttpProtocol
 from replog.http.server.listener import SWEEP_INTERVAL_S
-from replog.http.server.parser import AT_ONCE
+from replog.http.server.parser import CHUNKS_PER_CALL_MAX
 from tests.http.each import each
 from tests.http.raw import request_bytes
 from tests.http.served import Served
@@ -22,10 +22,10 @@ from tests.support.waiting import DEADLINE_S, wait_until
 PATIENT = 3600.0
 
 
-def _served(**deadlines):
-    all_of_them = {"headers_s": PATIENT, "body_s": PATIENT, "idle_s": PATIENT, **deadlines}
+def _served(**timeouts):
+    all_of_them = {"headers_s": PATIENT, "body_s": PATIENT, "idle_s": PATIENT, **timeouts}
     return Served(
-        deadlines=Deadlines(
+        timeouts=ClientTimeouts(
             headers_s=all_of_them["headers_s"],
             body_s=all_of_them["body_s"],
             idle_s=all_of_them["idle_s"],
@@ -99,7 +99,7 @@ def test_half_received_body_does_not_get_a_second_deadline(monkeypatch):
 
 @each("framing", [b"Content-Length: 1000000000", b"Transfer-Encoding: chunked"])
 def test_endless_refused_body_is_discarded_only_briefly(framing, monkeypatch):
-    monkeypatch.setattr(protocol, "DISCARDED_FOR_S", 0.1)
+    monkeypatch.setattr(protocol, "DISCARD_TIMEOUT_S", 0.1)
     with _served() as served, served.connect() as connection:
         connection.send(b"POST /nowhere HTTP/1.1\r\nHost: x\r\n%b\r\n\r\n" % framing)
         assert connection.answer().status == 404
@@ -119,7 +119,7 @@ def test_fast_path_append_counts_as_a_request_for_the_idle_timeout():
         for connection in (first, second):  # The second head is served from the cache.
             assert connection.append(b'{"message":"x"}').status == 200
         with served.connect() as silent:
-            assert silent.is_closed(), "deadlines pass"
+            assert silent.is_closed(), "timeouts pass"
         assert second.append(b'{"message":"x"}').status == 200
 
 
@@ -132,8 +132,8 @@ def test_connection_without_a_request_gets_the_header_timeout():
 
 def test_stalled_client_is_disconnected_within_15_seconds_by_default():
     """With the default settings, a missed deadline is detected at most two sweeps late."""
-    deadlines = Deadlines()
-    for seconds in (deadlines.headers_s, deadlines.body_s, deadlines.unread_s):
+    timeouts = ClientTimeouts()
+    for seconds in (timeouts.headers_s, timeouts.body_s, timeouts.unread_s):
         assert seconds + 2 * SWEEP_INTERVAL_S < 15
 
 
@@ -156,7 +156,7 @@ def test_waiting_append_has_no_deadline_even_with_a_pipelined_request(count):
             waiting.send(request_bytes("POST", "/logs", b'{"message":"x"}') * count)
             for _ in range(3):
                 with served.connect() as idle:
-                    assert idle.is_closed(), "deadlines pass"
+                    assert idle.is_closed(), "timeouts pass"
             served.on_loop(served.node.release)
             served.on_loop(lambda: setattr(served.node, "reachable", 3))
             for _ in range(count):
@@ -184,7 +184,7 @@ def test_discarding_many_chunks_does_not_block_other_requests(master):
     with master.connect() as connection:
         connection.send(b"POST /none HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n")
         assert connection.answer().status == 404
-        connection.send(b"10\r\n0123456789abcdef\r\n" * 10 * AT_ONCE + b"0\r\n\r\n")
+        connection.send(b"10\r\n0123456789abcdef\r\n" * 10 * CHUNKS_PER_CALL_MAX + b"0\r\n\r\n")
         assert connection.request("GET", "/logs").body == b"[]"
 
 
@@ -267,8 +267,8 @@ def test_sweep_pauses_between_groups_of_connections(monkeypatch):
         swept_at.append(time.monotonic())
         sweep(self)
 
-    monkeypatch.setattr(listener, "SWEPT_AT_ONCE", 1)
-    monkeypatch.setattr(listener, "SWEEP_REST_S", 0.01)
+    monkeypatch.setattr(listener, "SWEEP_GROUP_SIZE", 1)
+    monkeypatch.setattr(listener, "SWEEP_PAUSE_S", 0.01)
     monkeypatch.setattr(HttpProtocol, "sweep", note)
     with _served(headers_s=0.1) as served, ExitStack() as stack:
         idle = [stack.enter_context(served.connect()) for _ in range(7)]
@@ -279,8 +279,8 @@ def test_sweep_pauses_between_groups_of_connections(monkeypatch):
 
 def test_a_stop_does_not_wait_for_a_sweep(monkeypatch):
     swept = threading.Event()
-    monkeypatch.setattr(listener, "SWEPT_AT_ONCE", 1)
-    monkeypatch.setattr(listener, "SWEEP_REST_S", PATIENT)
+    monkeypatch.setattr(listener, "SWEEP_GROUP_SIZE", 1)
+    monkeypatch.setattr(listener, "SWEEP_PAUSE_S", PATIENT)
     monkeypatch.setattr(HttpProtocol, "sweep", lambda _: swept.set())
     with _served() as served, served.connect():
         assert swept.wait(DEADLINE_S)

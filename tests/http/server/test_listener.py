@@ -13,7 +13,7 @@ import pytest
 
 from replog.core.errors import ConfigurationError
 from replog.http.app import create_app
-from replog.http.server.listener import listen, port_of, serve
+from replog.http.server.listener import listen, listening_port, serve
 from replog.transport.dialer import dial
 from tests.http.each import each
 from tests.http.fake_node import FakeNode
@@ -25,7 +25,7 @@ from tests.support.waiting import DEADLINE_S, wait_until
 def test_port_0_binds_a_free_port_and_queues_early_clients():
     listeners = listen("127.0.0.1", 0)
     try:
-        with socket.create_connection(("127.0.0.1", port_of(listeners))):
+        with socket.create_connection(("127.0.0.1", listening_port(listeners))):
             pass
     finally:
         for listener in listeners:
@@ -35,7 +35,7 @@ def test_port_0_binds_a_free_port_and_queues_early_clients():
 def test_every_address_of_a_host_gets_the_same_port():
     listeners = listen("localhost", 0)
     try:
-        assert {listener.getsockname()[1] for listener in listeners} == {port_of(listeners)}
+        assert {listener.getsockname()[1] for listener in listeners} == {listening_port(listeners)}
     finally:
         for listener in listeners:
             listener.close()
@@ -52,7 +52,7 @@ def test_ipv6_wildcard_also_accepts_ipv4():
         with ExitStack() as stack:
             listeners = [stack.enter_context(one) for one in listen("::", 0)]
             for address in ("127.0.0.1", "::1"):
-                socket.create_connection((address, port_of(listeners))).close()
+                socket.create_connection((address, listening_port(listeners))).close()
 
     with ThreadPoolExecutor(1) as thread:
         thread.submit(listen_everywhere).result()
@@ -61,7 +61,7 @@ def test_ipv6_wildcard_also_accepts_ipv4():
 def test_port_in_use_gives_a_one_line_error_with_advice():
     [listener] = listen("127.0.0.1", 0)
     with listener, pytest.raises(ConfigurationError) as raised:
-        listen("127.0.0.1", port_of([listener]))
+        listen("127.0.0.1", listening_port([listener]))
     text = str(raised.value)
     assert "taken by another process" in text
     assert "--port" in text
@@ -79,7 +79,7 @@ def test_foreign_host_gives_a_one_line_error(host):
 def test_accepted_connections_have_nodelay_and_keepalive():
     [listener] = listen("127.0.0.1", 0)
     listener.settimeout(10)
-    with listener, socket.create_connection(("127.0.0.1", port_of([listener]))):
+    with listener, socket.create_connection(("127.0.0.1", listening_port([listener]))):
         accepted, _ = listener.accept()
         with accepted:
             assert accepted.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)

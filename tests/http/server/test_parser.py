@@ -2,13 +2,13 @@
 
 import pytest
 
-from replog.http.problems import ProblemError
-from replog.http.server.connection import FREE_BYTES
+from replog.http.problems import HttpError
+from replog.http.server.connection import UNBUDGETED_BYTES
 from replog.http.server.parser import (
-    AT_ONCE,
+    CACHED_HEADS_MAX,
+    CHUNKS_PER_CALL_MAX,
     HEAD_BYTES_MAX,
     HEADERS_MAX,
-    KNOWN_MAX,
     LINE_BYTES_MAX,
     ChunkedDecoder,
     HeadParser,
@@ -20,7 +20,7 @@ from tests.support.waiting import wait_until
 
 MANY = b"GET /livez HTTP/1.1\r\nHost: x\r\n" + b"a:b\r\n" * HEADERS_MAX + b"\r\n"
 LONG = b"GET /livez HTTP/1.1\r\nHost: x\r\nX: " + b"x" * HEAD_BYTES_MAX
-COUNTED = {"X": "x" * FREE_BYTES}
+COUNTED = {"X": "x" * UNBUDGETED_BYTES}
 
 
 def _head(*lines, first=b"POST /logs HTTP/1.1", host=b"Host: x"):
@@ -32,7 +32,7 @@ def test_head_contains_the_target_and_the_body_framing():
     assert (head.method, head.path, head.raw_path) == ("POST", "/lé", b"/l%C3%A9")
     assert (head.query, head.version, head.body_size) == (b"w=1", "1.1", 7)
     assert head.headers == [(b"host", b"x"), (b"a", b"b"), (b"content-length", b"7")]
-    assert not head.is_last
+    assert not head.closes_connection
     assert not head.awaits_continue
 
 
@@ -71,7 +71,7 @@ def test_a_host_is_a_name_or_an_address_with_or_without_a_port(host):
     ],
 )
 def test_invalid_head_is_refused(head, problem):
-    with pytest.raises(ProblemError) as raised:
+    with pytest.raises(HttpError) as raised:
         parse_head(head)
     assert raised.value.problem.kind.name == problem
 
@@ -86,14 +86,14 @@ def test_invalid_head_is_refused(head, problem):
     ],
 )
 def test_head_marks_the_last_request_when_the_client_asks_to_close(head, *, is_last):
-    assert parse_head(head).is_last is is_last
+    assert parse_head(head).closes_connection is is_last
 
 
 def test_repeated_heads_come_from_a_bounded_cache():
     heads = HeadParser()
     first = heads.parse(_head())
     assert heads.parse(_head()) is first
-    for number in range(KNOWN_MAX):
+    for number in range(CACHED_HEADS_MAX):
         heads.parse(_head(b"A: %d" % number))
     assert heads.parse(_head()) is not first
 
@@ -142,7 +142,7 @@ def test_an_idle_connection_holds_nothing_of_its_last_request(master):
                 lambda: [one.is_idle for one in master.serving.connections] == [True],
                 "it is forgotten",
             )
-            assert master.serving.held.size == 0
+            assert master.serving.buffer_budget.size == 0
 
 
 # --- chunked bodies -----------------------------------------------------------------------------
@@ -157,7 +157,7 @@ def _taken(data, size):
     for start in range(0, len(data), size):
         held += data[start : start + size]
         while not chunks.has_ended:
-            piece, stop = chunks.take(held, 0)
+            piece, stop = chunks.decode(held, 0)
             body, held = body + piece, held[stop:]
             if not stop:
                 break
@@ -190,13 +190,13 @@ def test_chunked_body_decodes_the_same_wherever_it_is_split(size):
     ],
 )
 def test_invalid_chunked_body_is_refused(data):
-    with pytest.raises(ProblemError) as raised:
+    with pytest.raises(HttpError) as raised:
         _taken(data, len(data))
     assert raised.value.problem.kind.name == "bad-request"
 
 
 def test_decoder_limits_the_chunks_per_call():
-    data = b"3\r\nabc\r\n" * 100 * AT_ONCE
-    body, stop = ChunkedDecoder().take(data, 0)
-    assert 0 < len(body) <= 3 * AT_ONCE
+    data = b"3\r\nabc\r\n" * 100 * CHUNKS_PER_CALL_MAX
+    body, stop = ChunkedDecoder().decode(data, 0)
+    assert 0 < len(body) <= 3 * CHUNKS_PER_CALL_MAX
     assert stop < len(data)

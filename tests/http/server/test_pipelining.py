@@ -52,14 +52,14 @@ def test_thousands_of_pipelined_requests_are_served_one_at_a_time(master):
         for _ in range(600):
             assert connection.answer().body == b"[]"
             assert connection.answer().status == 200
-        assert master.serving.held.size == 0
+        assert master.serving.buffer_budget.size == 0
 
 
 def test_arriving_body_does_not_count_against_the_pipelining_budget(master):
     """The body has its own limits, and none of it may be dropped."""
     with master.connect() as connection:
         assert connection.request("GET", "/livez").status == 200
-        master.serving.held.limit = 100_000
+        master.serving.buffer_budget.limit = 100_000
         headers = {"Content-Type": "application/json", "Transfer-Encoding": "chunked"}
         head = request_bytes("POST", "/logs", None, headers)
         # The response is much shorter.

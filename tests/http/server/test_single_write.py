@@ -4,7 +4,7 @@ import sys
 import threading
 from contextlib import contextmanager
 
-from replog.http.server.connection import UNCOPIED_BYTES
+from replog.http.server.connection import ZERO_COPY_BYTES_MIN
 from tests.http.each import each
 from tests.http.served import Served
 from tests.support.waiting import DEADLINE_S
@@ -54,7 +54,7 @@ def test_response_without_a_length_is_chunked():
 
 @each("method", ["GET", "HEAD"])
 def test_chunks_of_any_length_come_as_they_were_sent(method):
-    sizes = (1, UNCOPIED_BYTES - 1, UNCOPIED_BYTES, 5 * UNCOPIED_BYTES)
+    sizes = (1, ZERO_COPY_BYTES_MIN - 1, ZERO_COPY_BYTES_MIN, 5 * ZERO_COPY_BYTES_MIN)
     bodies = [bytes([number]) * size for number, size in enumerate(sizes)]
 
     async def app(scope, receive, send):

@@ -10,8 +10,8 @@ from functools import partial
 import pytest
 
 from replog.core.types import EntryId
-from replog.http.limits import Deadlines
-from replog.http.server.connection import FREE_BYTES, HttpProtocol
+from replog.http.limits import ClientTimeouts
+from replog.http.server.connection import UNBUDGETED_BYTES, HttpProtocol
 from replog.storage.format import encode_message, entry_line
 from tests.http.each import each
 from tests.http.raw import request_bytes
@@ -44,7 +44,7 @@ by_the_kernel = pytest.mark.skipif(sys.platform != "linux", reason="needs Linux'
 
 def _served(*, unread_s, idle_s=PATIENT_S):
     return Served(
-        deadlines=Deadlines(
+        timeouts=ClientTimeouts(
             headers_s=PATIENT_S, body_s=PATIENT_S, idle_s=idle_s, unread_s=unread_s
         ),
         sweep_interval_s=0.02,
@@ -94,7 +94,7 @@ def test_unread_stream_is_aborted_and_frees_its_slot(lost, target):
         assert lost.wait(DEADLINE_S)
         routes = served.app.log_routes
         wait_until(lambda: served.node.open_reads == 0, "it counts no more")
-        wait_until(lambda: routes.follows.followers.count == 0, "it follows no more")
+        wait_until(lambda: routes.streams.subscribers.count == 0, "it follows no more")
         assert len(connection.read_to_end()) < SIZE
 
 
@@ -110,7 +110,7 @@ def test_subscriber_with_a_constant_backlog_is_not_treated_as_stalled():
 
 @each("headers", [{}, {"Connection": "close"}])
 def test_slow_reader_gets_the_complete_response(headers):
-    """For longer than the deadlines, the server sees the connection as idle or closing."""
+    """For longer than the timeouts, the server sees the connection as idle or closing."""
     with (
         _served(unread_s=0.6, idle_s=0.1) as served,
         served.connect(receive_buffer=65536) as connection,
@@ -128,9 +128,9 @@ def test_slow_reader_gets_the_complete_response(headers):
 @by_the_kernel
 def test_client_stalled_only_in_the_kernel_buffers_is_disconnected(lost):
     """The responses fit in the socket buffers, so a sweep cannot see that they are unread."""
-    deadlines = Deadlines(unread_s=0.3)
+    timeouts = ClientTimeouts(unread_s=0.3)
     with (
-        Served(deadlines=deadlines, sweep_interval_s=PATIENT_S) as served,
+        Served(timeouts=timeouts, sweep_interval_s=PATIENT_S) as served,
         served.connect(receive_buffer=4096) as client,
     ):
         served.node.lines = [entry_line(EntryId(1), encode_message("x" * 20_000))]
@@ -154,13 +154,13 @@ def test_replication_connection_has_no_unread_timeout():
 # --- the buffer budget --------------------------------------------------------------------------
 
 
-LONG_READ = request_bytes("GET", "/logs", None, {"X": "x" * FREE_BYTES})
+LONG_READ = request_bytes("GET", "/logs", None, {"X": "x" * UNBUDGETED_BYTES})
 
 
 @pytest.fixture
 def held(master):
     """The buffer budget of `master`, which must be empty after its connections have closed."""
-    held = master.serving.held
+    held = master.serving.buffer_budget
     yield held
     wait_until(lambda: held.size == 0, "all is given back")
 
@@ -205,10 +205,10 @@ MIB = 1024 * 1024
 def large():
     """An 8 MB log, which exceeds the socket buffers, on a server with a long read timeout."""
     message = encode_message("x" * 50_000)
-    with Served(deadlines=Deadlines(unread_s=3600)) as served:
+    with Served(timeouts=ClientTimeouts(unread_s=3600)) as served:
         served.node.lines = [entry_line(EntryId(place), message) for place in range(1, 161)]
         served.node.chunk_entries = 20
-        served.serving.held.limit = 3 * MIB
+        served.serving.buffer_budget.limit = 3 * MIB
         yield served
 
 

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from replog.http.routes.append import Append
+from replog.http.routes.append import AppendInProgress
 
 
-def _hung_up(append: Append) -> None:
+def _hung_up(append: AppendInProgress) -> None:
     """Treat the disconnect as a response, without releasing the slot."""
     append._request = None
 
 
-Append.hang_up = _hung_up  # type: ignore[method-assign]
+AppendInProgress.handle_disconnect = _hung_up  # type: ignore[method-assign]

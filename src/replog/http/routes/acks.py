@@ -8,25 +8,38 @@ from starlette.types import Receive, Scope, Send
 from replog.core.effects import RefusalReason, Refused
 from replog.core.errors import StorageError
 from replog.core.types import EntryId, NodeId
-from replog.http.api_schema import Parameters, answer, operation, responses, seconds, whole_number
-from replog.http.body import read_nothing
-from replog.http.forwarding import PASS_ON, Forwarder
+from replog.http.api_schema import (
+    Parameters,
+    describe_json_response,
+    describe_operation,
+    describe_responses,
+    integer_parameter,
+    seconds_parameter,
+)
+from replog.http.body import discard_body
+from replog.http.forwarding import FORWARDING_OPT_IN, Forwarder
 from replog.http.limits import Limits
-from replog.http.problems import PROBLEMS, Problem, ProblemError, refuse_trimmed, unreadable
-from replog.http.responses import JSON_HEADER, NO_STORE, send_answer
-from replog.http.routes.append import LOG_MASTER, refused_problem
-from replog.http.routes.append_options import W
+from replog.http.problems import (
+    PROBLEMS,
+    HttpError,
+    ProblemDetails,
+    raise_if_trimmed,
+    translate_read_error,
+)
+from replog.http.responses import JSON_HEADER, NO_STORE, send_response
+from replog.http.routes.append import LOG_MASTER_HEADER_DOC, refusal_to_problem
+from replog.http.routes.append_options import WRITE_CONCERN
 from replog.node.node import Node
 from replog.node.status import BatchOfEntry, Holder, Receipt, Role
 
-_ID = whole_number("id", "The id of the entry.", minimum=1, place="path")
-_WAIT = seconds(
+_ID = integer_parameter("id", "The id of the entry.", minimum=1, location="path")
+_WAIT = seconds_parameter(
     "wait",
     "The maximum number of seconds to wait for `w` acknowledgements. 0 responds immediately.",
     maximum=3600,
     default=0,
 )
-PARAMETERS = Parameters(_ID, W, _WAIT, PASS_ON)
+PARAMETERS = Parameters(_ID, WRITE_CONCERN, _WAIT, FORWARDING_OPT_IN)
 
 _PROBLEMS = (
     "bad-write-concern",
@@ -59,27 +72,30 @@ _EXAMPLE = Receipt(
     ),
 )
 
-ACKS = operation(
+ACKS_OPERATION = describe_operation(
     "read_acks",
     "Get the acknowledgements of an entry",
     "With `wait`, the response is sent as soon as `w` nodes have the entry on disk or the wait "
     "times out. The `met` field says whether `w` was reached. A client that received 202 can use "
     "this to wait for its entry without appending it again.",
-    takes=PARAMETERS,
-    answers=responses(
-        answer(
-            "The nodes that have the entry.", Receipt, LOG_MASTER, {"on one of three": _EXAMPLE}
+    parameters=PARAMETERS,
+    responses=describe_responses(
+        describe_json_response(
+            "The nodes that have the entry.",
+            Receipt,
+            LOG_MASTER_HEADER_DOC,
+            {"on one of three": _EXAMPLE},
         ),
         *_PROBLEMS,
     ),
 )
 
-ACKS_HEAD = operation(
+HEAD_ACKS_OPERATION = describe_operation(
     "head_acks",
     "The headers of GET /logs/{id}/acks",
     "Returns 200 if the entry is in the log. With `wait`, it waits like GET.",
-    takes=PARAMETERS,
-    answers=responses({"description": "The entry exists."}, *_PROBLEMS, has_body=False),
+    parameters=PARAMETERS,
+    responses=describe_responses({"description": "The entry exists."}, *_PROBLEMS, has_body=False),
 )
 
 
@@ -94,73 +110,74 @@ class AcksRoute:
         self._node = node
         self._forwarder = forwarder
         self.waiting_max = limits.waiting_appends_max
-        self._waiting = 0
+        self._waiting_count = 0
 
-    async def acks(self, scope: Scope, receive: Receive, send: Send, text: str) -> None:
-        """Serve `GET /logs/{id}/acks`, where `text` is the id from the path.
+    async def acks(self, scope: Scope, receive: Receive, send: Send, id_text: str) -> None:
+        """Serve `GET /logs/{id}/acks`, where `id_text` is the id from the path.
 
-        Raises: ProblemError.
+        Raises: HttpError.
         """
         must_forward = self._node.role is not Role.MASTER
-        if must_forward and not self._forwarder.takes(scope["headers"]):
-            raise ProblemError(_ask_the_master(self._node.master_url))
-        await read_nothing(receive)
-        asked_id = EntryId(_ID.read(text))
-        given = PARAMETERS.parse(scope["query_string"])
-        concern, wait_s = W(given), _WAIT(given) or 0.0
+        if must_forward and not self._forwarder.should_forward(scope["headers"]):
+            raise HttpError(_ask_the_master_problem(self._node.master_url))
+        await discard_body(receive)
+        entry_id = EntryId(_ID.parse_or_raise(id_text))
+        params = PARAMETERS.parse(scope["query_string"])
+        concern, wait_s = WRITE_CONCERN(params), _WAIT(params) or 0.0
         if must_forward and await self._forward_to_master(scope, send, wait_s):
             return
-        refuse_trimmed(asked_id, self._node.first_id)
-        if self._waiting >= self.waiting_max:
-            raise ProblemError(self._overloaded())
-        self._waiting += 1
+        raise_if_trimmed(entry_id, self._node.first_id)
+        if self._waiting_count >= self.waiting_max:
+            raise HttpError(self._overloaded_problem())
+        self._waiting_count += 1
         try:
-            receipt = await self._node.receipt(asked_id, concern=concern, timeout_s=wait_s)
+            receipt = await self._node.receipt(entry_id, concern=concern, timeout_s=wait_s)
         except StorageError as error:
-            raise unreadable(error) from error
+            raise translate_read_error(error) from error
         finally:
-            self._waiting -= 1
+            self._waiting_count -= 1
         if isinstance(receipt, Refused):
             has_stepped_down = (
                 receipt.reason is RefusalReason.SUPERSEDED and self._node.has_failover
             )
             if has_stepped_down and await self._forward_to_master(scope, send, wait_s):
                 return
-            raise ProblemError(self._refused(receipt))
+            raise HttpError(self._refusal_problem(receipt))
         body = msgspec.json.encode(receipt)
         length = (b"content-length", b"%d" % len(body))
-        await send_answer(send, 200, (JSON_HEADER, NO_STORE, length), body)
+        await send_response(send, 200, (JSON_HEADER, NO_STORE, length), body)
 
     async def _forward_to_master(self, scope: Scope, send: Send, wait_s: float) -> bool:
         """Relay the master's response, or return False if this node has become the master."""
-        answer = await self._forwarder.receipt(scope, wait_s)
-        if answer is not None:
-            await send_answer(send, answer.status, answer.headers, answer.body)
-        return answer is not None
+        response = await self._forwarder.forward_acks_query(scope, wait_s)
+        if response is not None:
+            await send_response(send, response.status, response.headers, response.body)
+        return response is not None
 
-    def _refused(self, refused: Refused) -> Problem:
-        problem = refused_problem(refused)
+    def _refusal_problem(self, refused: Refused) -> ProblemDetails:
+        problem = refusal_to_problem(refused)
         if refused.reason is not RefusalReason.UNKNOWN_ID:
             return problem
         committed = {"committed": self._node.feed.shown_id}
-        return Problem(problem.kind, problem.detail, committed)
+        return ProblemDetails(problem.kind, problem.detail, committed)
 
-    def _overloaded(self) -> Problem:
-        return Problem(
+    def _overloaded_problem(self) -> ProblemDetails:
+        return ProblemDetails(
             PROBLEMS["overloaded"],
-            f"{self._waiting} clients are waiting for acknowledgements, which is the limit. Wait, "
+            f"{self._waiting_count} clients are waiting for acknowledgements, which is the limit. "
+            "Wait, "
             "then retry.",
         )
 
 
-def _ask_the_master(master_url: str | None) -> Problem:
-    where = (
+def _ask_the_master_problem(master_url: str | None) -> ProblemDetails:
+    advice = (
         f"Ask the master, at {master_url}."
         if master_url is not None
         else "It does not know the master's URL yet. Ask the node that you started as master."
     )
-    return Problem(
+    return ProblemDetails(
         PROBLEMS["ask-the-master"],
-        f"This node is a secondary, and does not know which nodes hold an entry. {where}",
-        members={"master": master_url},
+        f"This node is a secondary, and does not know which nodes hold an entry. {advice}",
+        extensions={"master": master_url},
     )

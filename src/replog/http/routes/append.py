@@ -6,7 +6,7 @@
                       │                                              │
                       └──────▶ the master, by `Forwarder` ◀──────────┘ if it has stepped down
 
-Nearly all requests arrive complete and are served without a task, by `begin_at_once`. `append`
+Nearly all requests arrive complete and are served without a task, by `begin_without_task`. `append`
 handles those that arrive in pieces, are rejected, or must be forwarded.
 """
 
@@ -30,36 +30,47 @@ from replog.core.effects import AppendOutcome, InDoubtReason, Refused
 from replog.core.events import RequestId
 from replog.core.text import BYTE_ORDER_MARK
 from replog.http.api_schema import (
-    JSON_TEXT,
+    JSON_BODY_DESCRIPTION,
     Parameters,
     Schema,
-    answer,
-    either,
-    operation,
-    responses,
-    text_body,
+    describe_form_labelled_json,
+    describe_json_response,
+    describe_operation,
+    describe_responses,
+    one_of_schema,
 )
-from replog.http.auth import Access, refused_for, refused_topic
-from replog.http.body import BytesInFlight, read_body
-from replog.http.forwarding import PASS_ON, Forwarder, can_forward, problem_in
-from replog.http.json_body import APPEND_KINDS, BodyKind, kind_of_body
+from replog.http.auth import Access, forbidden_topic_error, missing_role_error
+from replog.http.body import BodyBudget, read_body
+from replog.http.forwarding import FORWARDING_OPT_IN, Forwarder, can_forward, problem_name
+from replog.http.json_body import APPEND_KINDS, BodyKind, parse_body_kind
 from replog.http.limits import Limits, WaitingAppends
 from replog.http.problems import (
     PROBLEMS,
-    Problem,
-    ProblemError,
-    internal_error,
-    refusal,
-    unknown_outcome,
+    HttpError,
+    ProblemDetails,
+    http_error,
+    internal_error_problem,
+    unknown_outcome_problem,
 )
-from replog.http.responses import JSON_HEADER, Entry, WholeAnswer, send_answer, whole_problem
-from replog.http.routes.append_body import PLAIN_BODY, AppendRequest, one_append, parse_append
+from replog.http.responses import (
+    JSON_HEADER,
+    CompleteResponse,
+    Entry,
+    problem_response,
+    send_response,
+)
+from replog.http.routes.append_body import (
+    PLAIN_BODY,
+    AppendRequest,
+    parse_append,
+    single_append_request,
+)
 from replog.http.routes.append_options import (
     EXPECT_HEADER,
     EXPECT_IN_QUERY,
     KEY_HEADER,
     OPTION_PARAMETERS,
-    is_of_another_log,
+    is_etag_of_another_log,
     parse_options,
 )
 from replog.http.server.parser import Headers, RequestHead
@@ -70,14 +81,14 @@ from replog.tokens import ANYBODY, Holder, Right
 
 log = logging.getLogger("replog.http")
 
-_OUTCOMES = {200: "ok", 202: "pending"}
+_OUTCOME_BY_STATUS = {200: "ok", 202: "pending"}
 
 _OPTION_HEADERS = frozenset({KEY_HEADER.key, EXPECT_HEADER.key})
 _IF_MATCH_ANY = (EXPECT_HEADER.key, b"*")
 
 # --- serving an append ---------------------------------------------------------------------
 
-Finish = Callable[[WholeAnswer], None]
+ResponseCallback = Callable[[CompleteResponse], None]
 """Receives the response to an append. It is called at most once."""
 
 
@@ -100,100 +111,110 @@ class AppendRoute:
         # A body is always longer than its message.
         self._plain_bytes_max = limits.message_bytes_max
         self._default_timeout_s = default_timeout_s
-        self.arriving = BytesInFlight(limits.request_bytes_max)
+        self.body_budget = BodyBudget(limits.request_bytes_max)
         self.outcomes: Counter[str] = Counter()
         self.waiting = WaitingAppends(
             count_max=limits.waiting_appends_max, bytes_max=limits.request_bytes_max
         )
 
-    def count(self, answer: WholeAnswer) -> None:
+    def count_outcome(self, response: CompleteResponse) -> None:
         """Count an append's outcome for the metrics."""
-        self.outcomes[_OUTCOMES.get(answer.status) or problem_in(answer)] += 1
+        self.outcomes[_OUTCOME_BY_STATUS.get(response.status) or problem_name(response)] += 1
 
     @property
     def bytes_in_flight(self) -> int:
-        return self.arriving.held + self.waiting.size
+        return self.body_budget.reserved_bytes + self.waiting.size
 
-    def begin_at_once(self, head: RequestHead, body: bytes, finish: Finish) -> Append | None:
+    def begin_without_task(
+        self, head: RequestHead, body: bytes, on_response: ResponseCallback
+    ) -> AppendInProgress | None:
         """Start an append whose body is complete. Return None if `append` must handle it."""
         if self.node.role is not Role.MASTER or len(body) > self._body_bytes_max:
             return None
         try:
-            if "append" not in head.notes:
-                head.notes["append"] = self._parse_head(head)
-            asked = head.notes["append"]
+            if "append" not in head.route_cache:
+                head.route_cache["append"] = self._parse_head(head)
+            cached_head = head.route_cache["append"]
             plain = PLAIN_BODY.fullmatch(body)
             if (
                 plain is None
-                or not isinstance(asked, AppendHead)
+                or not isinstance(cached_head, AppendHead)
                 or len(body) > self._plain_bytes_max
             ):
                 body = body.removeprefix(BYTE_ORDER_MARK)
-                return self._begin(head.headers, head.fields, head.query, body, finish)
-            request = replace(asked.request, messages=(plain[1],))
+                return self._begin(head.headers, head.fields, head.query, body, on_response)
+            request = replace(cached_head.request, messages=(plain[1],))
             return self.begin_parsed(
-                request, len(body), finish, asked.author, may_forward=asked.may_forward
+                request,
+                len(body),
+                on_response,
+                cached_head.author,
+                may_forward=cached_head.may_forward,
             )
-        except ProblemError:
+        except HttpError:
             return None
 
     def _parse_head(self, head: RequestHead) -> AppendHead | None:
         fields = head.fields
         is_simple = len(fields) == len(head.headers) and _OPTION_HEADERS.isdisjoint(fields)
-        if not is_simple or kind_of_body(fields, APPEND_KINDS) is not BodyKind.JSON:
+        if not is_simple or parse_body_kind(fields, APPEND_KINDS) is not BodyKind.JSON:
             return None
-        request = one_append(b'""', parse_options({}, head.query))
+        request = single_append_request(b'""', parse_options({}, head.query))
         return AppendHead(request, can_forward(fields), self._access.author(fields))
 
     async def append(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Serve an append through ASGI.
 
         Raises:
-            ProblemError: The request was rejected before it reached the node.
-            ClientGone: The client disconnected.
+            HttpError: The request was rejected before it reached the node.
+            ClientDisconnectedError: The client disconnected.
         """
         headers = scope["headers"]
-        if self.node.role is not Role.MASTER and not self.forwarder.takes(headers):
+        if self.node.role is not Role.MASTER and not self.forwarder.should_forward(headers):
             if self.node.log_id is None:
                 text = "This node has no log yet and is waiting for its master. Nothing was stored."
-                raise refusal("not-ready", f"{text} Send it again in a moment.")
-            raise ProblemError(_not_the_master(self.node.master_url))
+                raise http_error("not-ready", f"{text} Send it again in a moment.")
+            raise HttpError(_not_the_master_problem(self.node.master_url))
         fields = dict(headers)
-        kind_of_body(fields, APPEND_KINDS)  # Reject a wrong type before reading the body.
-        body = await read_body(receive, fields, self._body_bytes_max, budget=self.arriving)
+        parse_body_kind(fields, APPEND_KINDS)  # Reject a wrong type before reading the body.
+        body = await read_body(receive, fields, self._body_bytes_max, budget=self.body_budget)
         size = len(body)
-        answered: asyncio.Future[WholeAnswer] = asyncio.get_running_loop().create_future()
+        response_future: asyncio.Future[CompleteResponse] = (
+            asyncio.get_running_loop().create_future()
+        )
 
-        def finish(answer: WholeAnswer) -> None:
-            if not answered.done():  # The client may have just disconnected.
-                answered.set_result(answer)
+        def on_response(response: CompleteResponse) -> None:
+            if not response_future.done():  # The client may have just disconnected.
+                response_future.set_result(response)
 
         try:
-            append = self._begin(headers, fields, scope["query_string"], body, finish)
+            append = self._begin(headers, fields, scope["query_string"], body, on_response)
             del body  # Keep only the parsed messages while waiting.
         finally:
-            self.arriving.give_back(size)
+            self.body_budget.release(size)
         try:
-            answer = await answered
+            response = await response_future
         finally:
-            append.hang_up()
-        await send_answer(send, answer.status, answer.headers, answer.body)
+            append.handle_disconnect()
+        await send_response(send, response.status, response.headers, response.body)
 
     async def submit(
         self, request: AppendRequest, size: int, author: Holder, *, may_forward: bool
-    ) -> WholeAnswer:
-        """Append a request that another route has parsed. Raises: ProblemError."""
-        answered: asyncio.Future[WholeAnswer] = asyncio.get_running_loop().create_future()
+    ) -> CompleteResponse:
+        """Append a request that another route has parsed. Raises: HttpError."""
+        response_future: asyncio.Future[CompleteResponse] = (
+            asyncio.get_running_loop().create_future()
+        )
 
-        def finish(answer: WholeAnswer) -> None:
-            if not answered.done():
-                answered.set_result(answer)
+        def on_response(response: CompleteResponse) -> None:
+            if not response_future.done():
+                response_future.set_result(response)
 
-        append = self.begin_parsed(request, size, finish, author, may_forward=may_forward)
+        append = self.begin_parsed(request, size, on_response, author, may_forward=may_forward)
         try:
-            return await answered
+            return await response_future
         finally:
-            append.hang_up()
+            append.handle_disconnect()
 
     def _begin(
         self,
@@ -201,31 +222,31 @@ class AppendRoute:
         fields: Mapping[bytes, bytes],
         query: bytes,
         body: bytes,
-        finish: Finish,
-    ) -> Append:
-        """Parse and start an append. `fields` is `headers` by name. Raises: ProblemError."""
+        on_response: ResponseCallback,
+    ) -> AppendInProgress:
+        """Parse and start an append. `fields` is `headers` by name. Raises: HttpError."""
         if len(fields) != len(headers):
             _refuse_repeated_content_headers(headers)
-        kind = kind_of_body(fields, APPEND_KINDS)
+        kind = parse_body_kind(fields, APPEND_KINDS)
         options = () if _OPTION_HEADERS.isdisjoint(fields) else self._option_headers(headers)
         request = parse_append(body, kind, query, options, self._limits)
         author = self._access.author(fields)
         return self.begin_parsed(
-            request, len(body), finish, author, may_forward=can_forward(fields)
+            request, len(body), on_response, author, may_forward=can_forward(fields)
         )
 
     def begin_parsed(
         self,
         request: AppendRequest,
         size: int,
-        finish: Finish,
+        on_response: ResponseCallback,
         author: Holder,
         *,
         may_forward: bool,
-    ) -> Append:
+    ) -> AppendInProgress:
         if author is not ANYBODY:
-            request = _authorized(request, author)
-        append = Append(self, request, size, finish, may_forward=may_forward)
+            request = _authorize_append(request, author)
+        append = AppendInProgress(self, request, size, on_response, may_forward=may_forward)
         append.begin(self._default_timeout_s if request.timeout_s is None else request.timeout_s)
         return append
 
@@ -235,19 +256,23 @@ class AppendRoute:
         `If-Match: *` is dropped, because it matches any log (RFC 9110, section 13.1.1).
 
         Raises:
-            ProblemError: precondition-failed, if `If-Match` is an ETag from another log.
+            HttpError: precondition-failed, if `If-Match` is an ETag from another log.
         """
-        options = [one for one in headers if one[0] in _OPTION_HEADERS and one != _IF_MATCH_ANY]
+        options = [
+            header for header in headers if header[0] in _OPTION_HEADERS and header != _IF_MATCH_ANY
+        ]
         for name, value in options:
-            if name == EXPECT_HEADER.key and is_of_another_log(value, self.node.log_id):
+            if name == EXPECT_HEADER.key and is_etag_of_another_log(value, self.node.log_id):
                 text = (
                     "The ETag in If-Match is from another log. Read this log, then retry with its "
                     "ETag."
                 )
-                raise refusal("precondition-failed", text, last_id=self.node.head.last_id)
+                raise http_error("precondition-failed", text, last_id=self.node.head.last_id)
         return options
 
-    async def append_here(self, request: AppendRequest, timeout_s: float | None) -> WholeAnswer:
+    async def append_locally(
+        self, request: AppendRequest, timeout_s: float | None
+    ) -> CompleteResponse:
         """Append at this node, which is the master."""
         outcome = await self.node.append(
             request.messages,
@@ -258,7 +283,7 @@ class AppendRoute:
             topics=request.topics,
             author=request.author,
         )
-        return answer_of(outcome, request, self.node)
+        return append_response(outcome, request, self.node)
 
 
 class AppendHead(msgspec.Struct, frozen=True):
@@ -272,34 +297,34 @@ class AppendHead(msgspec.Struct, frozen=True):
     author: Holder
 
 
-def _authorized(request: AppendRequest, author: Holder) -> AppendRequest:
+def _authorize_append(request: AppendRequest, author: Holder) -> AppendRequest:
     """Check that `author` may use the request's topics, and record its name in the request.
 
     Raises:
-        ProblemError: forbidden.
+        HttpError: forbidden.
     """
     if not author.may(Right.APPEND, None):  # The token is limited to some topics.
         for topic in dict.fromkeys(request.topics or (None,)):
             if not author.may(Right.APPEND, topic):
-                raise refused_topic(author, topic)
+                raise forbidden_topic_error(author, topic)
         # A 412 reveals the last id of a topic, so a condition needs a right to that topic.
         for topic in request.expect if isinstance(request.expect, Mapping) else ():
             if not (author.may(Right.APPEND, topic) or author.may(Right.READ, topic)):
-                raise refused_for(author, Right.READ)
+                raise missing_role_error(author, Right.READ)
     return replace(request, author=author.name)
 
 
-class Append:
+class AppendInProgress:
     """An append in progress. It releases its messages when it finishes."""
 
     __slots__ = (
-        "_copies",
-        "_ends_at",
-        "_finish",
+        "_deadline",
         "_forwarding_task",
         "_id",
         "_may_forward",
+        "_on_response",
         "_request",
+        "_required_nodes",
         "_route",
         "_size",
     )  # fmt: skip
@@ -309,7 +334,7 @@ class Append:
         route: AppendRoute,
         request: AppendRequest,
         size: int,
-        finish: Finish,
+        on_response: ResponseCallback,
         *,
         may_forward: bool,
     ) -> None:
@@ -319,16 +344,16 @@ class Append:
             may_forward: Whether the append may be forwarded if this node is not the master.
 
         Raises:
-            ProblemError: overloaded.
+            HttpError: overloaded.
         """
-        self._copies = route.node.copies_of(request.concern)
-        route.waiting.add(self._copies, size)
+        self._required_nodes = route.node.copies_of(request.concern)
+        route.waiting.add(self._required_nodes, size)
         self._route = route
         self._request: AppendRequest | None = request
         self._size = size
-        self._finish = finish
+        self._on_response = on_response
         self._may_forward = may_forward
-        self._ends_at = inf
+        self._deadline = inf
         self._id: RequestId | None = None
         self._forwarding_task: asyncio.Task[None] | None = None
 
@@ -337,7 +362,7 @@ class Append:
         request, node = self._request, self._route.node
         assert request is not None, "an append is begun once"
         if timeout_s is not None:
-            self._ends_at = asyncio.get_running_loop().time() + timeout_s
+            self._deadline = asyncio.get_running_loop().time() + timeout_s
         if node.role is not Role.MASTER:
             self._forward(request, None)
             return
@@ -353,14 +378,14 @@ class Append:
                 answered=self._handle_outcome,
             )
         except Exception:
-            self._end()
+            self._release()
             raise
 
-    def hang_up(self) -> None:
+    def handle_disconnect(self) -> None:
         """Abandon the append, because the client has disconnected. It may still be stored."""
         if self._request is None:
             return
-        self._end()
+        self._release()
         if self._forwarding_task is not None:
             self._forwarding_task.cancel()
         elif self._id is not None:
@@ -371,43 +396,50 @@ class Append:
         if request is None:
             return  # The client has disconnected.
         if outcome is None:  # The node failed, and has logged the cause.
-            answer = whole_problem(internal_error())
+            response = problem_response(internal_error_problem())
         else:
-            answer = answer_of(outcome, request, route.node)
-        is_refused = self._may_forward and answer.status >= 400
-        if is_refused and route.forwarder.is_for_another(answer, request):
-            self._forward(request, answer)
+            response = append_response(outcome, request, route.node)
+        is_refused = self._may_forward and response.status >= 400
+        if is_refused and route.forwarder.can_retry_on_next_master(response, request):
+            self._forward(request, response)
         else:
-            self._end()
-            route.count(answer)
-            self._finish(answer)
+            self._release()
+            route.count_outcome(response)
+            self._on_response(response)
 
-    def _forward(self, request: AppendRequest, before: WholeAnswer | None) -> None:
-        self._forwarding_task = asyncio.ensure_future(self._forward_to_master(request, before))
+    def _forward(self, request: AppendRequest, local_response: CompleteResponse | None) -> None:
+        self._forwarding_task = asyncio.ensure_future(
+            self._forward_to_master(request, local_response)
+        )
 
-    async def _forward_to_master(self, request: AppendRequest, before: WholeAnswer | None) -> None:
+    async def _forward_to_master(
+        self, request: AppendRequest, local_response: CompleteResponse | None
+    ) -> None:
         """Forward the append to the current master, and deliver its response."""
         route = self._route
         try:
-            answer = await route.forwarder.append(
-                request, route.append_here, ends_at=self._ends_at, before=before
+            response = await route.forwarder.append(
+                request,
+                route.append_locally,
+                deadline=self._deadline,
+                local_response=local_response,
             )
-        except ProblemError as error:
+        except HttpError as error:
             problem = error.problem
             log.info("append refused: %s", problem.detail, extra={"reason": problem.kind.name})
-            answer = whole_problem(problem)
+            response = problem_response(problem)
         except NodeFailedError:  # The node has logged the cause.
-            answer = whole_problem(internal_error())
+            response = problem_response(internal_error_problem())
         except Exception:
             log.exception("internal error while forwarding an append")
-            answer = whole_problem(internal_error())
-        self._end()
-        route.count(answer)
-        self._finish(answer)
+            response = problem_response(internal_error_problem())
+        self._release()
+        route.count_outcome(response)
+        self._on_response(response)
 
-    def _end(self) -> None:
+    def _release(self) -> None:
         self._request = None
-        self._route.waiting.remove(self._copies, self._size)
+        self._route.waiting.remove(self._required_nodes, self._size)
 
 
 # --- early rejections ----------------------------------------------------------------------
@@ -419,11 +451,11 @@ def _refuse_repeated_content_headers(headers: Headers) -> None:
     for name in ("Content-Type", "Content-Encoding"):
         if names.count(name.lower().encode()) > 1:
             text = f"The header {name} is given twice; give it once."
-            raise refusal("bad-header", text, header=name)
+            raise http_error("bad-header", text, header=name)
 
 
-def _not_the_master(master_url: str | None) -> Problem:
-    where = (
+def _not_the_master_problem(master_url: str | None) -> ProblemDetails:
+    advice = (
         f"append at {master_url}/logs"
         if master_url is not None
         else (
@@ -431,10 +463,10 @@ def _not_the_master(master_url: str | None) -> Problem:
             "master"
         )
     )
-    return Problem(
+    return ProblemDetails(
         PROBLEMS["not-the-master"],
-        f"This node is a secondary and takes no appends: {where}.",
-        members={"master": master_url},
+        f"This node is a secondary and takes no appends: {advice}.",
+        extensions={"master": master_url},
         headers=((b"allow", b"GET, HEAD"),),
     )
 
@@ -477,21 +509,21 @@ class PendingBatch(AppendedBatch, frozen=True, gc=False, tag="pending"):
     acks: _Acks
 
 
-def answer_of(outcome: AppendOutcome, request: AppendRequest, node: Node) -> WholeAnswer:
+def append_response(outcome: AppendOutcome, request: AppendRequest, node: Node) -> CompleteResponse:
     """Translate the outcome of an append into its HTTP response."""
     if isinstance(outcome, Refused):
-        return whole_problem(refused_problem(outcome))
+        return problem_response(refusal_to_problem(outcome))
     if isinstance(outcome, effects.Pending) and outcome.doubt is not None:
-        return whole_problem(_unknown_outcome_problem(outcome, outcome.doubt, node))
+        return problem_response(_unknown_outcome_problem(outcome, outcome.doubt, node))
     body = msgspec.json.encode(_response_body(outcome, request))
     if isinstance(outcome, effects.Stored):
         acks = outcome.acks, outcome.nodes
-        return WholeAnswer(200, _headers(len(body), acks, outcome.is_replayed), body)
-    return WholeAnswer(202, _headers(len(body), None, outcome.is_replayed), body)
+        return CompleteResponse(200, _response_headers(len(body), acks, outcome.is_replayed), body)
+    return CompleteResponse(202, _response_headers(len(body), None, outcome.is_replayed), body)
 
 
 @lru_cache(maxsize=256)
-def _headers(size: int, acks: tuple[int, int] | None, is_replayed: bool) -> Headers:  # noqa: FBT001
+def _response_headers(size: int, acks: tuple[int, int] | None, is_replayed: bool) -> Headers:  # noqa: FBT001
     """Return the headers of an append's response. They are cached because they rarely differ."""
     headers: Headers = [JSON_HEADER, (b"content-length", b"%d" % size)]
     if acks is not None:
@@ -517,7 +549,7 @@ def _response_body(
     return Pending(entry, outcome.required, outcome.acks)
 
 
-_WHY_UNKNOWN = {
+_IN_DOUBT_DESCRIPTIONS = {
     InDoubtReason.DISK_FAILED: "the master's disk failed",
     InDoubtReason.DISK_HANGS: "the master's disk is not responding",
     InDoubtReason.NOT_COMMITTED: "it had not reached a majority of the nodes yet",
@@ -525,65 +557,68 @@ _WHY_UNKNOWN = {
 }
 
 
-def _unknown_outcome_problem(outcome: effects.Pending, doubt: InDoubtReason, node: Node) -> Problem:
+def _unknown_outcome_problem(
+    outcome: effects.Pending, reason: InDoubtReason, node: Node
+) -> ProblemDetails:
     """Return the `outcome-unknown` error, which tells the client how to check the append."""
-    if node.has_failover or doubt is InDoubtReason.NOT_COMMITTED:
-        return unknown_outcome(_WHY_UNKNOWN[doubt])
-    is_one = outcome.first_id == outcome.last_id
-    ids = f"{outcome.first_id}" if is_one else f"{outcome.first_id} to {outcome.last_id}"
-    entries = f"entry {ids} was" if is_one else f"entries {ids} were"
-    what = (
+    if node.has_failover or reason is InDoubtReason.NOT_COMMITTED:
+        return unknown_outcome_problem(_IN_DOUBT_DESCRIPTIONS[reason])
+    is_single = outcome.first_id == outcome.last_id
+    ids = f"{outcome.first_id}" if is_single else f"{outcome.first_id} to {outcome.last_id}"
+    entries = f"entry {ids} was" if is_single else f"entries {ids} were"
+    explanation = (
         f"The disk failed while {entries} being stored, and the node is exiting. When it has "
         "restarted, look"
     )
-    if doubt is InDoubtReason.DISK_HANGS:
-        what = (
+    if reason is InDoubtReason.DISK_HANGS:
+        explanation = (
             f"The disk did not respond in time while {entries} being stored, and the write may "
             "still complete. When the node is ready again, look"
         )
-    if doubt is InDoubtReason.DEPOSED:
-        what = (
+    if reason is InDoubtReason.DEPOSED:
+        explanation = (
             f"This node is no longer the master, and {entries} not on the required number of "
             "nodes, so the new master may have other entries at those ids. On the new master, look"
         )
-    return Problem(
+    return ProblemDetails(
         PROBLEMS["outcome-unknown"],
-        f"{what} at GET /logs/{outcome.first_id} before you append this again. Retrying with the "
+        f"{explanation} at GET /logs/{outcome.first_id} before you append this again. "
+        "Retrying with the "
         "same idempotency key is safe.",
         {"id": outcome.first_id},
     )
 
 
-def refused_problem(outcome: Refused) -> Problem:
+def refusal_to_problem(outcome: Refused) -> ProblemDetails:
     """Translate a refusal by the node into an error response."""
-    members: dict[str, object] = {}
+    extensions: dict[str, object] = {}
     if outcome.last_id is not None:
-        members["last_id"] = outcome.last_id
+        extensions["last_id"] = outcome.last_id
     if outcome.id is not None:
-        members["id"] = outcome.id
+        extensions["id"] = outcome.id
     if outcome.first is not None:
-        members["first"] = outcome.first
+        extensions["first"] = outcome.first
     if outcome.topics is not None:
-        members["topics"] = outcome.topics
-    return Problem(PROBLEMS[outcome.reason.value], outcome.detail, members)
+        extensions["topics"] = outcome.topics
+    return ProblemDetails(PROBLEMS[outcome.reason.value], outcome.detail, extensions)
 
 
 # --- the route in the OpenAPI document -----------------------------------------------------
 
-_ENTRY = Entry(1, msgspec.Raw(b'"order 17 paid"'))
-_URLS = ("http://127.0.0.1:8000", "http://127.0.0.1:8001")
+_EXAMPLE_ENTRY = Entry(1, msgspec.Raw(b'"order 17 paid"'))
+_EXAMPLE_URLS = ("http://127.0.0.1:8000", "http://127.0.0.1:8001")
 
-LOG_MASTER = {
+LOG_MASTER_HEADER_DOC = {
     "Log-Master": "The URL of the master, if another node forwarded the request to it.",
 }
-_HEADERS = {
-    **LOG_MASTER,
+_RESPONSE_HEADER_DOCS = {
+    **LOG_MASTER_HEADER_DOC,
     "Idempotency-Replayed": (
         "`true` if an earlier append with the same key had already stored these entries."
     ),
 }
 
-_LINES: Schema = {
+_NDJSON_CONTENT: Schema = {
     "schema": {
         "type": "string",
         "minLength": 1,
@@ -592,21 +627,23 @@ _LINES: Schema = {
     }
 }
 
-_BODY: Schema = {
-    "description": f"{JSON_TEXT} Browser pages also cannot send text/plain.",
+_REQUEST_BODY: Schema = {
+    "description": f"{JSON_BODY_DESCRIPTION} Browser pages also cannot send text/plain.",
     "required": True,
     "content": {
         "application/json": {
-            "schema": either("Append", "Batch"),
+            "schema": one_of_schema("Append", "Batch"),
             "examples": {
                 "one message": {"value": {"message": "This is a test log entry."}},
                 "a batch": {"value": [{"message": "one"}, {"message": "two"}]},
             },
         },
-        "application/x-www-form-urlencoded": text_body(either("Append", "Batch")),
-        "application/x-ndjson": _LINES,
-        "application/ndjson": _LINES,
-        "application/jsonl": _LINES,
+        "application/x-www-form-urlencoded": describe_form_labelled_json(
+            one_of_schema("Append", "Batch")
+        ),
+        "application/x-ndjson": _NDJSON_CONTENT,
+        "application/ndjson": _NDJSON_CONTENT,
+        "application/jsonl": _NDJSON_CONTENT,
         "text/plain": {
             "schema": {
                 "type": "string",
@@ -618,17 +655,17 @@ _BODY: Schema = {
     },
 }
 
-_RESPONSES = responses(
-    answer(
+_RESPONSES = describe_responses(
+    describe_json_response(
         "The append is stored on `w` nodes.",
-        either(Appended, AppendedBatch),
+        one_of_schema(Appended, AppendedBatch),
         {
             "Log-Acks": (
                 "The number of nodes that have the append on disk, out of all nodes: `3/3`."
             ),
-            **_HEADERS,
+            **_RESPONSE_HEADER_DOCS,
         },
-        {"one message": Appended(_ENTRY), "a batch": AppendedBatch(4, 5, 2)},
+        {"one message": Appended(_EXAMPLE_ENTRY), "a batch": AppendedBatch(4, 5, 2)},
     ),
     "malformed-json",
     "malformed-text",
@@ -654,7 +691,7 @@ _RESPONSES = responses(
     "disk-full",
 )
 
-APPEND = operation(
+APPEND_OPERATION = describe_operation(
     "append",
     "Append a message or a batch",
     "Responds with 200 when `w` nodes have the entries on disk, or with 202 if they are stored "
@@ -662,20 +699,26 @@ APPEND = operation(
     "`outcome-unknown`, `no-answer` and `internal-error`. A batch, sent as a JSON array or as "
     "lines, is atomic: one invalid entry rejects all of it. With failover, any node accepts an "
     "append and forwards it to the master. Otherwise, send it to the master.",
-    takes=Parameters(
-        *(EXPECT_IN_QUERY if one.name == "expect" else one for one in OPTION_PARAMETERS),
+    parameters=Parameters(
+        *(
+            EXPECT_IN_QUERY if parameter.name == "expect" else parameter
+            for parameter in OPTION_PARAMETERS
+        ),
         KEY_HEADER,
         EXPECT_HEADER,
-        PASS_ON,
+        FORWARDING_OPT_IN,
     ),
-    body=_BODY,
-    answers={
+    body=_REQUEST_BODY,
+    responses={
         **_RESPONSES,
-        202: answer(
+        202: describe_json_response(
             "The append is stored, but is not yet on `w` nodes.",
-            either(Pending, PendingBatch),
-            _HEADERS,
-            {"one message": Pending(_ENTRY, 3, _URLS), "a batch": PendingBatch(4, 5, 2, 3, _URLS)},
+            one_of_schema(Pending, PendingBatch),
+            _RESPONSE_HEADER_DOCS,
+            {
+                "one message": Pending(_EXAMPLE_ENTRY, 3, _EXAMPLE_URLS),
+                "a batch": PendingBatch(4, 5, 2, 3, _EXAMPLE_URLS),
+            },
         ),
     },
 )

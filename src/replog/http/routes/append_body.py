@@ -16,26 +16,32 @@ from msgspec import UNSET, UnsetType
 
 from replog.core.topics import Condition
 from replog.core.write_concern import WriteConcern
-from replog.http.api_schema import Schema, or_null, reference
-from replog.http.json_body import LONE_SURROGATE, BodyKind, from_powershell, quoted, refuse_utf_16
+from replog.http.api_schema import Schema, nullable_schema, schema_reference
+from replog.http.json_body import (
+    LONE_SURROGATE_MESSAGE,
+    BodyKind,
+    powershell_hint,
+    quote_for_error,
+    refuse_utf_16,
+)
 from replog.http.limits import Limits
-from replog.http.problems import ProblemError, refusal
+from replog.http.problems import HttpError, http_error
 from replog.http.routes.append_options import (
     KEY,
     OPTION_PARAMETERS,
-    SPELLINGS,
     TOPIC,
-    AppendOptions,
+    WRITE_CONCERN_SPELLINGS,
+    AppendRequestOptions,
     are_plain_topics,
-    key_fault,
     parse_header_options,
     parse_options,
-    topic_fault,
+    why_key_is_invalid,
+    why_topic_is_invalid,
 )
 from replog.http.routes.append_readers import (
-    EXAMPLE,
-    FIELDS,
-    SPACE,
+    APPEND_FIELDS,
+    EXAMPLE_BODY,
+    JSON_WHITESPACE,
     BatchBody,
     read_append_fast,
     read_append_strict,
@@ -45,7 +51,7 @@ from replog.http.routes.append_readers import (
 from replog.node.status import says
 from replog.storage.format import encode_message, encode_messages
 
-_NO_OPTIONS = AppendOptions()
+_NO_OPTIONS = AppendRequestOptions()
 
 PLAIN_BODY = re.compile(
     rb'[ \t\r\n]*+\{[ \t\r\n]*+"message"[ \t\r\n]*+:[ \t\r\n]*+'
@@ -76,7 +82,7 @@ class AppendRequest(msgspec.Struct, frozen=True, gc=False):
     author: str | None = None
 
 
-_MESSAGE = says(
+_MESSAGE_META = says(
     "A string, or any other JSON, which is stored as its compact text. At most 1 MiB of UTF-8 by "
     "default.",
     type=["string", "object", "array", "number", "boolean", "null"],
@@ -88,9 +94,11 @@ _MESSAGE = says(
 class BatchEntry(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     """One entry of a batch. Options for the whole batch go in the query or the headers."""
 
-    message: Annotated[object, _MESSAGE]
-    key: Annotated[str | UnsetType, says(KEY.meaning, **or_null(KEY.schema))] = UNSET
-    topic: Annotated[str | UnsetType, says(TOPIC.meaning, **or_null(TOPIC.schema))] = UNSET
+    message: Annotated[object, _MESSAGE_META]
+    key: Annotated[str | UnsetType, says(KEY.description, **nullable_schema(KEY.schema))] = UNSET
+    topic: Annotated[str | UnsetType, says(TOPIC.description, **nullable_schema(TOPIC.schema))] = (
+        UNSET
+    )
 
 
 APPEND_SCHEMA: Schema = {
@@ -99,14 +107,22 @@ APPEND_SCHEMA: Schema = {
     "required": ["message"],
     "additionalProperties": False,
     "properties": {
-        "message": {"description": _MESSAGE.description, **(_MESSAGE.extra_json_schema or {})},
+        "message": {
+            "description": _MESSAGE_META.description,
+            **(_MESSAGE_META.extra_json_schema or {}),
+        },
         **{
-            term.name: {"description": term.meaning, **or_null(term.schema)}
-            for term in OPTION_PARAMETERS
+            parameter.name: {
+                "description": parameter.description,
+                **nullable_schema(parameter.schema),
+            }
+            for parameter in OPTION_PARAMETERS
         },
     },
     "not": {
-        "anyOf": [{"required": [a.name, b.name]} for a, b in combinations(SPELLINGS, 2)],
+        "anyOf": [
+            {"required": [a.name, b.name]} for a, b in combinations(WRITE_CONCERN_SPELLINGS, 2)
+        ],
     },
     "example": {"message": "This is a test log entry."},
 }
@@ -117,7 +133,7 @@ BATCH_SCHEMA: Schema = {
         "Entries to append atomically, with consecutive ids. By default the limits are 10,000 "
         "entries and 16 MiB. Keys must be unique within the batch."
     ),
-    "items": reference(BatchEntry),
+    "items": schema_reference(BatchEntry),
     "minItems": 1,
     "example": [{"message": "order 17 paid"}, {"message": "order 17 shipped"}],
 }
@@ -136,32 +152,34 @@ def parse_append(
         headers: May be empty if no header contains an append option.
 
     Raises:
-        ProblemError: malformed-json, malformed-text, bad-field, bad-parameter, bad-header,
+        HttpError: malformed-json, malformed-text, bad-field, bad-parameter, bad-header,
             bad-write-concern or too-large. If one entry of a batch is invalid, `line` identifies
             it.
     """
-    if kind is BodyKind.LINES or (kind is BodyKind.JSON and body.lstrip(SPACE).startswith(b"[")):
+    if kind is BodyKind.LINES or (
+        kind is BodyKind.JSON and body.lstrip(JSON_WHITESPACE).startswith(b"[")
+    ):
         return _parse_batch(BatchBody(body, kind is BodyKind.LINES), query, headers, limits)
     fields: Mapping[str, object] = {}
     if kind is BodyKind.TEXT:
         text = _read_text(body)
     else:
         fields = read_append_fast(body) or read_append_strict(body, limits)
-        text = _message_in(fields)
+        text = _extract_message(fields)
     message = encode_text(text, limits)
     if len(fields) <= 1 and not query:  # nearly every append
         options = parse_header_options(headers) if headers else _NO_OPTIONS
     else:
         options = parse_options(fields, query, headers)
-    return one_append(message, options)
+    return single_append_request(message, options)
 
 
-def one_append(message: bytes, options: AppendOptions) -> AppendRequest:
+def single_append_request(message: bytes, options: AppendRequestOptions) -> AppendRequest:
     """Return the request that appends a single encoded message."""
     keys = () if options.key is None else (options.key,)
     topics = () if options.topic is None else (options.topic,)
-    given = options.concern, options.timeout_s, keys, options.expect
-    return AppendRequest((message,), *given, topics=topics)
+    arguments = options.concern, options.timeout_s, keys, options.expect
+    return AppendRequest((message,), *arguments, topics=topics)
 
 
 # --- one message ---------------------------------------------------------------------------
@@ -169,7 +187,7 @@ def one_append(message: bytes, options: AppendOptions) -> AppendRequest:
 
 def _read_text(body: bytes) -> str:
     if not body:
-        raise refusal(
+        raise http_error(
             "malformed-text",
             'The body is empty. To append an empty message, send {"message": ""} as JSON.',
         )
@@ -177,33 +195,34 @@ def _read_text(body: bytes) -> str:
     try:
         return body.decode()
     except UnicodeDecodeError as error:
-        raise refusal(
+        raise http_error(
             "malformed-text",
             f"The body is not UTF-8: byte 0x{body[error.start]:02x} at offset {error.start}. "
-            f"{from_powershell('text/plain')}.",
+            f"{powershell_hint('text/plain')}.",
         ) from error
 
 
-def _message_in(fields: Mapping[str, object]) -> str:
+def _extract_message(fields: Mapping[str, object]) -> str:
     """Return the message from a parsed body.
 
-    Raise ProblemError if a field is unknown or missing.
+    Raise HttpError if a field is unknown or missing.
     """
     text = fields.get("message")
     if isinstance(text, str) and len(fields) == 1:
         return text
     for name in fields:
-        if name not in FIELDS:
-            raise refusal(
+        if name not in APPEND_FIELDS:
+            raise http_error(
                 "bad-field",
-                f"The field {quoted(name)} is unknown: an append takes {', '.join(FIELDS[:6])}.",
-                field=quoted(name)[1:-1],
+                f"The field {quote_for_error(name)} is unknown: "
+                f"an append takes {', '.join(APPEND_FIELDS[:6])}.",
+                field=quote_for_error(name)[1:-1],
             )
     if not isinstance(text, str):
         # Parsing may have stopped at another invalid field, so report that one first.
         parse_options(fields, b"")
-        what = f"is missing. Send it as in {EXAMPLE}"
-        raise refusal("bad-field", f'The field "message" {what}.', field="message")
+        detail = f"is missing. Send it as in {EXAMPLE_BODY}"
+        raise http_error("bad-field", f'The field "message" {detail}.', field="message")
     return text
 
 
@@ -211,7 +230,7 @@ def encode_text(text: str, limits: Limits) -> bytes:
     """Encode `text` as the JSON string that is stored in the log.
 
     Raises:
-        ProblemError: malformed-json for a lone surrogate, too-large.
+        HttpError: malformed-json for a lone surrogate, too-large.
     """
     try:
         message = encode_message(text)
@@ -219,10 +238,10 @@ def encode_text(text: str, limits: Limits) -> bytes:
         if size > limits.message_bytes_max:
             size = len(text.encode())
     except UnicodeEncodeError as error:
-        what = f"{LONE_SURROGATE}. Send the character itself, or both halves."
-        raise refusal("malformed-json", what) from error
+        detail = f"{LONE_SURROGATE_MESSAGE}. Send the character itself, or both halves."
+        raise http_error("malformed-json", detail) from error
     if size > limits.message_bytes_max:
-        raise refusal(
+        raise http_error(
             "too-large",
             f"The message is {size} bytes of UTF-8, and the limit is "
             f"{limits.message_bytes_max}. Split it.",
@@ -239,15 +258,17 @@ def _parse_batch(
 ) -> AppendRequest:
     size_max = limits.batch_body_bytes_max
     if len(batch.body) > size_max:
-        what = f"The body is larger than {size_max} bytes, which is the limit of a batch. Split it."
-        raise refusal("too-large", what, limit=size_max)
+        detail = (
+            f"The body is larger than {size_max} bytes, which is the limit of a batch. Split it."
+        )
+        raise http_error("too-large", detail, limit=size_max)
     options = parse_options({}, query, headers)
     fields = read_batch_fast(batch, limits.batch_entries_max) or read_batch_strict(batch, limits)
-    messages = _encoded(batch, fields.messages, limits)
-    keys = _keys(batch, fields.keys, options.key)
-    topics = _topics(batch, fields.topics, options.topic)
+    messages = _encode_batch_messages(batch, fields.messages, limits)
+    keys = _validate_keys(batch, fields.keys, options.key)
+    topics = _validate_topics(batch, fields.topics, options.topic)
     if isinstance(options.expect, int) and len(set(topics)) > 1:
-        raise refusal(
+        raise http_error(
             "bad-parameter",
             "With expect=ID, all entries of a batch must have the same topic, or all must have "
             "no topic. For several topics, give expect=TOPIC:ID for each.",
@@ -264,78 +285,92 @@ def _parse_batch(
     )
 
 
-def _encoded(batch: BatchBody, texts: list[str], limits: Limits) -> tuple[bytes, ...]:
-    """Encode the messages for the log. Raise ProblemError for the first invalid one."""
+def _encode_batch_messages(batch: BatchBody, texts: list[str], limits: Limits) -> tuple[bytes, ...]:
+    """Encode the messages for the log. Raise HttpError for the first invalid one."""
     try:
         messages = encode_messages(texts)
     except UnicodeEncodeError:
         messages = ()
     if messages and max(map(len, messages)) - 2 <= limits.message_bytes_max:
         return messages
-    return tuple(_encode_with_line(batch, line, one, limits) for line, one in enumerate(texts, 1))
+    return tuple(_encode_with_line(batch, line, text, limits) for line, text in enumerate(texts, 1))
 
 
 def _encode_with_line(batch: BatchBody, line: int, text: str, limits: Limits) -> bytes:
     try:
         return encode_text(text, limits)
-    except ProblemError as error:
+    except HttpError as error:
         problem = error.problem
-        raise batch.refuse(problem.kind.name, line, problem.detail, **problem.members) from error
+        raise batch.entry_error(
+            problem.kind.name, line, problem.detail, **problem.extensions
+        ) from error
 
 
-def _topics(
-    batch: BatchBody, own: list[str | None], of_batch: str | None
+def _validate_topics(
+    batch: BatchBody, entry_topics: list[str | None], batch_topic: str | None
 ) -> tuple[str | None, ...]:
     """Validate the topics, and return them in the format of `AppendRequested.topics`."""
-    if own.count(None) == len(own):
-        return () if of_batch is None else (of_batch,) * len(own)
-    names = [topic for topic in own if topic is not None]
-    if of_batch is None and are_plain_topics(names):  # the common case
-        return tuple(own)
-    for line, topic in enumerate(own, start=1):
+    if entry_topics.count(None) == len(entry_topics):
+        return () if batch_topic is None else (batch_topic,) * len(entry_topics)
+    names = [topic for topic in entry_topics if topic is not None]
+    if batch_topic is None and are_plain_topics(names):  # the common case
+        return tuple(entry_topics)
+    for line, topic in enumerate(entry_topics, start=1):
         if topic is None:
             continue
-        fault = topic_fault(topic)
-        if fault is None and of_batch not in (None, topic):
-            fault = f"is {quoted(topic)}, and the query says {quoted(of_batch)}; give it once"
-        if fault is not None:
-            raise batch.refuse("bad-field", line, f'the field "topic" {fault}.', field="topic")
-    return tuple([of_batch if topic is None else topic for topic in own])
+        complaint = why_topic_is_invalid(topic)
+        if complaint is None and batch_topic not in (None, topic):
+            complaint = (
+                f"is {quote_for_error(topic)}, and the query says {quote_for_error(batch_topic)}; "
+                "give it once"
+            )
+        if complaint is not None:
+            raise batch.entry_error(
+                "bad-field", line, f'the field "topic" {complaint}.', field="topic"
+            )
+    return tuple([batch_topic if topic is None else topic for topic in entry_topics])
 
 
-def keys_of_batch(key: str, count: int) -> tuple[str | None, ...]:
+def expand_batch_key(key: str, count: int) -> tuple[str | None, ...]:
     """Return the `AppendRequested.keys` for one key that covers a batch of `count` messages."""
     return (key,) if count == 1 else (key, *[None] * (count - 2), key)
 
 
-def _keys(batch: BatchBody, own: list[str | None], of_batch: str | None) -> tuple[str | None, ...]:
+def _validate_keys(
+    batch: BatchBody, entry_keys: list[str | None], batch_key: str | None
+) -> tuple[str | None, ...]:
     """Validate the keys, and return them in the format of `AppendRequested.keys`.
 
     Either every entry has a key or none does. On a retry, an entry without a key could not be told
     apart from another client's entry with the same message.
     """
-    if own.count(None) == len(own):
-        if of_batch is None:
+    if entry_keys.count(None) == len(entry_keys):
+        if batch_key is None:
             return ()
-        return keys_of_batch(of_batch, len(own))
+        return expand_batch_key(batch_key, len(entry_keys))
     lines: dict[str, int] = {}
-    for line, key in enumerate(own, start=1):
+    for line, key in enumerate(entry_keys, start=1):
         if key is None:
             continue
-        fault = key_fault(key)
-        if fault is None and of_batch is not None:
-            fault = (
+        complaint = why_key_is_invalid(key)
+        if complaint is None and batch_key is not None:
+            complaint = (
                 "is given, but the whole batch also has an idempotency key; give one or the other"
             )
-        if fault is None and key in lines:
-            fault = f"is {quoted(key)}, which {batch.noun} {lines[key]} has already"
-        if fault is not None:
-            raise batch.refuse("bad-field", line, f'the field "key" {fault}.', field="key")
+        if complaint is None and key in lines:
+            complaint = (
+                f"is {quote_for_error(key)}, which {batch.item_name} {lines[key]} has already"
+            )
+        if complaint is not None:
+            raise batch.entry_error("bad-field", line, f'the field "key" {complaint}.', field="key")
         lines[key] = line
-    if None in own:
-        what = (
-            f"is missing, and {batch.noun} {min(lines.values())} has one: give each entry its own"
+    if None in entry_keys:
+        detail = (
+            f"is missing, and {batch.item_name} {min(lines.values())} has one: "
+            "give each entry its own"
         )
-        line = own.index(None) + 1
-        raise batch.refuse("bad-field", line, f'the field "key" {what}, or none.', field="key")
-    return tuple(own)
+        line = entry_keys.index(None) + 1
+        raise batch.entry_error(
+            "bad-field", line, f'the field "key" {detail}, or none.', field="key"
+        )
+    return tuple(entry_keys)

@@ -24,18 +24,18 @@ from replog.http.api_schema import (
     Parameter,
     Parameters,
     Schema,
-    number,
-    reference,
-    whole_number,
+    integer_parameter,
+    parse_number,
+    schema_reference,
 )
-from replog.http.json_body import kind_of, named, quoted
-from replog.http.problems import ProblemError, refusal
+from replog.http.json_body import describe_value, json_type_name, quote_for_error
+from replog.http.problems import HttpError, http_error
 from replog.storage.format import KEY_BYTES_MAX, TOPIC_BYTES_MAX
 
 _Value = TypeVar("_Value")
 
 
-class AppendOptions(msgspec.Struct, frozen=True, gc=False):
+class AppendRequestOptions(msgspec.Struct, frozen=True, gc=False):
     """The options of an append.
 
     Attributes:
@@ -58,46 +58,50 @@ class _Option(Generic[_Value]):
     """An option that may be given in the body, the query or a header.
 
     Attributes:
-        of_field: Parses the value of the JSON field, or raises ProblemError.
-        shown: Formats a value for an error message.
+        parse_field: Parses the value of the JSON field, or raises HttpError.
+        format_value: Formats a value for an error message.
     """
 
     parameter: Parameter[_Value]
-    of_field: Callable[[object], _Value]
+    parse_field: Callable[[object], _Value]
     header: Parameter[_Value] | None = None
-    shown: Callable[[_Value], str] = str
+    format_value: Callable[[_Value], str] = str
 
-    def agreed(
+    def resolve(
         self,
         fields: Mapping[str, object],
-        given: Mapping[str, str],
+        params: Mapping[str, str],
         headers: Iterable[tuple[bytes, bytes]],
     ) -> _Value | None:
         """Return the option's value, or None if it is absent. Conflicting values are an error.
 
         Raises:
-            ProblemError: bad-field, bad-parameter, bad-header.
+            HttpError: bad-field, bad-parameter, bad-header.
         """
         name = self.parameter.name
-        value = in_query = self.parameter(given)
+        value = in_query = self.parameter(params)
         if name in fields:
-            value = self.of_field(fields[name])
+            value = self.parse_field(fields[name])
             if in_query is not None and in_query != value:
-                differ = f"{self.shown(value)}, but the query says {self.shown(in_query)}"
-                text = f"The body says {name} {differ}. Give it once."
-                raise refusal("bad-parameter", text, parameter=name)
-        in_header = None if self.header is None else self.header.in_headers(headers)
+                conflict = (
+                    f"{self.format_value(value)}, but the query says {self.format_value(in_query)}"
+                )
+                text = f"The body says {name} {conflict}. Give it once."
+                raise http_error("bad-parameter", text, parameter=name)
+        in_header = None if self.header is None else self.header.parse_header(headers)
         if self.header is None or in_header is None:
             return value
         if value is not None and value != in_header:
-            says = f'is {self.shown(in_header)}, and "{name}" is {self.shown(value)}'
-            raise self.header.refusal(f"{says}. Give it once.")
+            header_conflict = (
+                f'is {self.format_value(in_header)}, and "{name}" is {self.format_value(value)}'
+            )
+            raise self.header.invalid_error(f"{header_conflict}. Give it once.")
         return in_header
 
 
 # --- write concern -------------------------------------------------------------------------
 
-CONCERN: Schema = {
+WRITE_CONCERN_SCHEMA: Schema = {
     "description": (
         "How many nodes, including the master, must have the entry on disk before the response is "
         "sent: 1 to n (all configured nodes), `majority` or `all`. The default is `all`, unless "
@@ -109,77 +113,86 @@ CONCERN: Schema = {
     ],
 }
 
-_NODES = "a whole number from 1 to the number of nodes"
-_WHOLE_NUMBER = re.compile(r"[1-9][0-9]{0,17}")
-_QUOTED_NUMBER = re.compile(rf'"({_WHOLE_NUMBER.pattern})"')
+_VALID_NODE_COUNTS = "a whole number from 1 to the number of nodes"
+_POSITIVE_INTEGER = re.compile(r"[1-9][0-9]{0,17}")
+_QUOTED_NUMBER = re.compile(rf'"({_POSITIVE_INTEGER.pattern})"')
 
 
-def _concern_of_parameter(text: str, name: str) -> WriteConcern:
+def _parse_concern_parameter(text: str, name: str) -> WriteConcern:
     if text == "all":
         return "all"
     if text == "majority":
         return "majority"
-    if _WHOLE_NUMBER.fullmatch(text) is None:
-        raise _bad_concern(
-            f"The parameter {name} is {quoted(text)}, and must be {_NODES}, majority or all"
+    if _POSITIVE_INTEGER.fullmatch(text) is None:
+        raise _bad_concern_error(
+            f"The parameter {name} is {quote_for_error(text)}, and must be {_VALID_NODE_COUNTS}, "
+            "majority or all"
             f"{_unquote_hint(text)}."
         )
     return int(text)
 
 
-def _concern_of_field(value: object, name: str) -> WriteConcern:
+def _parse_concern_field(value: object, name: str) -> WriteConcern:
     if type(value) is int and value >= 1:  # `isinstance` would also accept a boolean.
         return value
     if value == "all":
         return "all"
     if value == "majority":
         return "majority"
-    got = quoted(value) if isinstance(value, str) else kind_of(value)
+    actual = quote_for_error(value) if isinstance(value, str) else json_type_name(value)
     if isinstance(value, int | float) and not isinstance(value, bool):
-        got = str(value)[:60]
-    raise _bad_concern(
-        f'The field "{name}" is {got}, and must be {_NODES}, "majority" or "all"'
-        f"{_unquote_hint(got)}."
+        actual = str(value)[:60]
+    raise _bad_concern_error(
+        f'The field "{name}" is {actual}, and must be {_VALID_NODE_COUNTS}, "majority" or "all"'
+        f"{_unquote_hint(actual)}."
     )
 
 
-def _unquote_hint(given: str) -> str:
-    """Return a hint to remove the quotes if `given` is a quoted number, or else ""."""
-    number_in_quotes = _QUOTED_NUMBER.fullmatch(given)
+def _unquote_hint(text: str) -> str:
+    """Return a hint to remove the quotes if `text` is a quoted number, or else ""."""
+    number_in_quotes = _QUOTED_NUMBER.fullmatch(text)
     return f": {number_in_quotes[1]} without quotes" if number_in_quotes else ""
 
 
-def _bad_concern(detail: str) -> ProblemError:
-    return refusal("bad-write-concern", detail)
+def _bad_concern_error(detail: str) -> HttpError:
+    return http_error("bad-write-concern", detail)
 
 
-def _concern_parameter(name: str, meaning: str) -> Parameter[WriteConcern]:
-    return Parameter(name, meaning, reference("Concern"), partial(_concern_of_parameter, name=name))
+def _concern_parameter(name: str, description: str) -> Parameter[WriteConcern]:
+    return Parameter(
+        name, description, schema_reference("Concern"), partial(_parse_concern_parameter, name=name)
+    )
 
 
-W = _concern_parameter("w", "The write concern: how many nodes must have the entry on disk.")
-SPELLINGS = (
-    W,
+WRITE_CONCERN = _concern_parameter(
+    "w", "The write concern: how many nodes must have the entry on disk."
+)
+WRITE_CONCERN_SPELLINGS = (
+    WRITE_CONCERN,
     _concern_parameter("write_concern", "An alias of `w`. Use only one spelling."),
     _concern_parameter("writeConcern", "An alias of `w`. Use only one spelling."),
 )
 
 
-def agreed_concern(fields: Mapping[str, object], given: Mapping[str, str]) -> WriteConcern | None:
-    used = [one for one in SPELLINGS if one.name in fields or one.name in given]
-    if not used:
+def resolve_concern(fields: Mapping[str, object], params: Mapping[str, str]) -> WriteConcern | None:
+    spellings = [
+        spelling
+        for spelling in WRITE_CONCERN_SPELLINGS
+        if spelling.name in fields or spelling.name in params
+    ]
+    if not spellings:
         return None
-    if len(used) > 1:
-        names = " and as ".join(one.name for one in used)
-        raise _bad_concern(f"The write concern is given as {names}. Give it once, as w.")
-    [parameter] = used
+    if len(spellings) > 1:
+        names = " and as ".join(spelling.name for spelling in spellings)
+        raise _bad_concern_error(f"The write concern is given as {names}. Give it once, as w.")
+    [parameter] = spellings
     name = parameter.name
-    in_query = parameter(given)
+    in_query = parameter(params)
     if name not in fields:
         return in_query
-    in_body = _concern_of_field(fields[name], name)
+    in_body = _parse_concern_field(fields[name], name)
     if in_query is not None and in_query != in_body:
-        raise _bad_concern(
+        raise _bad_concern_error(
             f"The body says {name} {in_body}, but the query says {name} {in_query}. Give it once."
         )
     return in_body
@@ -203,21 +216,21 @@ _TIMEOUT = Parameter(
     "Seconds to wait for the write concern before responding with 202. 0 responds as soon as the "
     "master has stored the append. By default there is no limit, unless the node configures one.",
     {"type": "number", "minimum": 0},
-    lambda text: _valid_timeout_s(number(text)),
+    lambda text: _valid_timeout_s(parse_number(text)),
     "a number of seconds, 0 or more, such as timeout=1.5; omit it to wait without limit",
 )
 
 
-def _timeout_of_field(value: object) -> float:
+def _parse_timeout_field(value: object) -> float:
     seconds = _valid_timeout_s(value)
     if seconds is None:
-        must_be = _TIMEOUT.must_be.replace("timeout=", "")
-        text = f'The field "timeout" is {named(value)}, and must be {must_be}.'
-        raise refusal("bad-field", text, field="timeout")
+        valid_values = _TIMEOUT.valid_values.replace("timeout=", "")
+        text = f'The field "timeout" is {describe_value(value)}, and must be {valid_values}.'
+        raise http_error("bad-field", text, field="timeout")
     return seconds
 
 
-_TIMEOUT_OPTION = _Option(_TIMEOUT, _timeout_of_field, shown="{:g}".format)
+_TIMEOUT_OPTION = _Option(_TIMEOUT, _parse_timeout_field, format_value="{:g}".format)
 
 
 # --- idempotency key -----------------------------------------------------------------------
@@ -225,13 +238,13 @@ _TIMEOUT_OPTION = _Option(_TIMEOUT, _timeout_of_field, shown="{:g}".format)
 _QUOTED_KEY = re.compile(r'"((?:[^"\\]|\\["\\])*)"')
 _QUOTED_KEY_MAX = 2 * KEY_BYTES_MAX + 2
 """Longer headers are rejected before matching, which needs 160 bytes of memory per byte."""
-_ESCAPED = re.compile(r"\\(.)")
+_BACKSLASH_ESCAPE = re.compile(r"\\(.)")
 
 
-def key_fault(value: object) -> str | None:
+def why_key_is_invalid(value: object) -> str | None:
     """Return why `value` is not a valid idempotency key, or None if it is valid."""
     if not isinstance(value, str):
-        return f"is {kind_of(value)}, and must be a string"
+        return f"is {json_type_name(value)}, and must be a string"
     if not value:
         return "is empty"
     if value.isascii() and len(value) <= KEY_BYTES_MAX:  # the common case
@@ -245,39 +258,39 @@ def key_fault(value: object) -> str | None:
     return None
 
 
-def _key_of_parameter(text: str) -> str:
-    fault = key_fault(text)
-    if fault is not None:
-        raise KEY.refusal(f"{fault}.")
+def _parse_key_parameter(text: str) -> str:
+    complaint = why_key_is_invalid(text)
+    if complaint is not None:
+        raise KEY.invalid_error(f"{complaint}.")
     return text
 
 
-def _key_of_field(value: object) -> str:
-    fault = key_fault(value)
-    if fault is not None or not isinstance(value, str):
-        raise refusal("bad-field", f'The field "key" {fault}.', field="key")
+def _parse_key_field(value: object) -> str:
+    complaint = why_key_is_invalid(value)
+    if complaint is not None or not isinstance(value, str):
+        raise http_error("bad-field", f'The field "key" {complaint}.', field="key")
     return value
 
 
-def _key_of_header(text: str) -> str:
+def _parse_key_header(text: str) -> str:
     if text.startswith('"'):
         if len(text) > _QUOTED_KEY_MAX:
-            raise KEY_HEADER.refusal(
+            raise KEY_HEADER.invalid_error(
                 f"is {len(text)} bytes with its quotes, but a key is limited to {KEY_BYTES_MAX}."
             )
         match = _QUOTED_KEY.fullmatch(text)
         if match is None:
-            raise KEY_HEADER.refusal(
+            raise KEY_HEADER.invalid_error(
                 'begins with a quote and does not end with one, as in "order-17".'
             )
         text = match[1]
         if "\\" in text:
-            text = _ESCAPED.sub(r"\1", text)
-    fault = key_fault(text)
-    if fault is None and not text.isprintable():
-        fault = "contains unprintable characters; send such a key in the body"
-    if fault is not None:
-        raise KEY_HEADER.refusal(f"{fault}.")
+            text = _BACKSLASH_ESCAPE.sub(r"\1", text)
+    complaint = why_key_is_invalid(text)
+    if complaint is None and not text.isprintable():
+        complaint = "contains unprintable characters; send such a key in the body"
+    if complaint is not None:
+        raise KEY_HEADER.invalid_error(f"{complaint}.")
     return text
 
 
@@ -287,18 +300,18 @@ KEY = Parameter(
     "again, and gets the original response with `Idempotency-Replayed: true`. For a batch, the "
     "key covers all its entries.",
     {"type": "string", "minLength": 1, "maxLength": KEY_BYTES_MAX},
-    _key_of_parameter,
+    _parse_key_parameter,
 )
 
 KEY_HEADER = Parameter(
     "Idempotency-Key",
     "The same as the `key` parameter. The value is printable text, optionally in double quotes.",
     KEY.schema,
-    _key_of_header,
-    place="header",
+    _parse_key_header,
+    location="header",
 )
 
-_KEY_OPTION = _Option(KEY, _key_of_field, KEY_HEADER, quoted)
+_KEY_OPTION = _Option(KEY, _parse_key_field, KEY_HEADER, quote_for_error)
 
 
 # --- condition -----------------------------------------------------------------------------
@@ -308,19 +321,20 @@ _ETAG = re.compile(r'"([0-9a-f]{32})\.[0-9]+-([1-9][0-9]{0,14})\.[0-9a-f]{32}\.[
 """Matches the ETag of a read: log id, first and last entry id, hash, and format."""
 
 
-def _expect_of_field(value: object) -> int:
+def _parse_expect_field(value: object) -> int:
     if type(value) is int and 0 <= value <= NUMBER_MAX:  # not a boolean
         return value
-    raise refusal(
+    raise http_error(
         "bad-field",
-        f'The field "expect" is {named(value)}, and must be the expected last id of the log: a '
+        f'The field "expect" is {describe_value(value)}, '
+        "and must be the expected last id of the log: a "
         "whole number, where 0 is an empty log. Conditions on several topics go in the query, as "
         "expect=TOPIC:ID.",
         field="expect",
     )
 
 
-def _expect_of_header(text: str) -> int | None:
+def _parse_if_match(text: str) -> int | None:
     match = _IF_MATCH.fullmatch(text)
     if match is not None:
         return int(match[1] or match[2])
@@ -328,13 +342,13 @@ def _expect_of_header(text: str) -> int | None:
     return None if tag is None else int(tag[2])
 
 
-def is_of_another_log(condition: bytes, log_id: LogId | None) -> bool:
+def is_etag_of_another_log(condition: bytes, log_id: LogId | None) -> bool:
     """Return whether the `If-Match` value is an ETag from a log other than `log_id`."""
     tag = _ETAG.fullmatch(condition.decode("latin-1"))
     return tag is not None and tag[1] != log_id
 
 
-_EXPECT = whole_number(
+_EXPECT = integer_parameter(
     "expect",
     "Append only if the last id of the log equals this value; use 0 for an empty log. Otherwise "
     "nothing is stored and the response is 412. With a topic, the condition is that the topic "
@@ -346,12 +360,12 @@ EXPECT_HEADER = Parameter(
     "The same as the `expect` parameter, optionally in double quotes. An `ETag` from GET /logs "
     "means the last entry of that response, and `*` always matches.",
     {"type": "string", "pattern": rf"^(\*|{_IF_MATCH.pattern}|{_ETAG.pattern})$"},
-    _expect_of_header,
+    _parse_if_match,
     'the expected last id of the log, such as "7"; "0" is an empty log',
     "header",
 )
 
-_EXPECT_OPTION = _Option(_EXPECT, _expect_of_field, EXPECT_HEADER)
+_EXPECT_OPTION = _Option(_EXPECT, _parse_expect_field, EXPECT_HEADER)
 
 
 # --- topic ---------------------------------------------------------------------------------
@@ -359,10 +373,10 @@ _EXPECT_OPTION = _Option(_EXPECT, _expect_of_field, EXPECT_HEADER)
 _FORBIDDEN_IN_TOPIC = re.compile(r"[\x00-\x1f\x7f-\x9f*]")
 
 
-def topic_fault(value: object) -> str | None:
+def why_topic_is_invalid(value: object) -> str | None:
     """Return why `value` is not a valid topic name, or None if it is valid."""
     if not isinstance(value, str):
-        return f"is {kind_of(value)}, and must be a string"
+        return f"is {json_type_name(value)}, and must be a string"
     if not value:
         return "is empty; leave it out for an entry without a topic"
     if value.isascii() and value.isprintable() and "*" not in value:  # the common case
@@ -382,24 +396,24 @@ def topic_fault(value: object) -> str | None:
 def are_plain_topics(names: Collection[str]) -> bool:
     """Return True if all `names` are valid ASCII topics.
 
-    If False, check each with `topic_fault`.
+    If False, check each with `why_topic_is_invalid`.
     """
     text = "".join(names)
     is_plain = text.isascii() and text.isprintable() and "*" not in text and "" not in names
     return is_plain and max(map(len, names)) <= TOPIC_BYTES_MAX
 
 
-def _topic_of_parameter(text: str) -> str:
-    fault = topic_fault(text)
-    if fault is not None:
-        raise TOPIC.refusal(f"{fault}.")
+def _parse_topic_parameter(text: str) -> str:
+    complaint = why_topic_is_invalid(text)
+    if complaint is not None:
+        raise TOPIC.invalid_error(f"{complaint}.")
     return text
 
 
-def _topic_of_field(value: object) -> str:
-    fault = topic_fault(value)
-    if fault is not None or not isinstance(value, str):
-        raise refusal("bad-field", f'The field "topic" {fault}.', field="topic")
+def _parse_topic_field(value: object) -> str:
+    complaint = why_topic_is_invalid(value)
+    if complaint is not None or not isinstance(value, str):
+        raise http_error("bad-field", f'The field "topic" {complaint}.', field="topic")
     return value
 
 
@@ -409,17 +423,17 @@ TOPIC = Parameter(
     "GET /logs?topic=…. A topic is created by its first entry. The name is at most 255 bytes of "
     "UTF-8, without control characters or `*`.",
     {"type": "string", "minLength": 1, "maxLength": TOPIC_BYTES_MAX},
-    _topic_of_parameter,
+    _parse_topic_parameter,
 )
 
-_TOPIC_OPTION = _Option(TOPIC, _topic_of_field, shown=quoted)
+_TOPIC_OPTION = _Option(TOPIC, _parse_topic_field, format_value=quote_for_error)
 
 
 # --- conditions on several topics ----------------------------------------------------------
 
 EXPECT_IN_QUERY = Parameter(
     _EXPECT.name,
-    f"{_EXPECT.meaning} The form `TOPIC:ID` may be repeated: each value sets that condition on "
+    f"{_EXPECT.description} The form `TOPIC:ID` may be repeated: each value sets that condition on "
     "one topic, even a topic that this append does not write to.",
     {"type": "array", "items": {"type": "string", "pattern": r"^(.+:)?(0|[1-9][0-9]{0,14})$"}},
     str,
@@ -427,7 +441,7 @@ EXPECT_IN_QUERY = Parameter(
 """Describes both forms of `expect` in the OpenAPI document."""
 
 
-def _take_topic_conditions(query: bytes) -> tuple[TopicConditions, bytes]:
+def _extract_topic_conditions(query: bytes) -> tuple[TopicConditions, bytes]:
     """Return the `expect=TOPIC:ID` parameters of a query, and the query without them."""
     if b"expect=" not in query or len(query) > QUERY_BYTES_MAX:
         return {}, query
@@ -435,53 +449,57 @@ def _take_topic_conditions(query: bytes) -> tuple[TopicConditions, bytes]:
     others = []
     for parameter in query.split(b"&"):
         is_expect = parameter.startswith(b"expect=")
-        text = _IN_QUERY.parse(parameter)["expect"] if is_expect else ""
+        text = _QUERY_PARAMETERS.parse(parameter)["expect"] if is_expect else ""
         topic, colon, id_text = text.rpartition(":")  # Topics may contain colons.
         if not colon:
             others.append(parameter)
             continue
-        if (fault := topic_fault(topic)) is not None:
-            raise _EXPECT.refusal(f"is {quoted(text)}, whose topic {fault}.")
+        if (complaint := why_topic_is_invalid(topic)) is not None:
+            raise _EXPECT.invalid_error(f"is {quote_for_error(text)}, whose topic {complaint}.")
         if (last_id := _EXPECT.parse(id_text)) is None:
-            raise _EXPECT.refusal(f"is {quoted(text)}, and must end in an id, as in order-17:3.")
+            raise _EXPECT.invalid_error(
+                f"is {quote_for_error(text)}, and must end in an id, as in order-17:3."
+            )
         if topic in conditions:
-            raise _EXPECT.refusal(f"names the topic {quoted(topic)} twice; give it once.")
+            raise _EXPECT.invalid_error(
+                f"names the topic {quote_for_error(topic)} twice; give it once."
+            )
         conditions[topic] = EntryId(last_id)
     return conditions, b"&".join(others)
 
 
 # --- all options together ------------------------------------------------------------------
 
-OPTION_PARAMETERS = (W, _TIMEOUT, KEY, _EXPECT, TOPIC, *SPELLINGS[1:])
+OPTION_PARAMETERS = (WRITE_CONCERN, _TIMEOUT, KEY, _EXPECT, TOPIC, *WRITE_CONCERN_SPELLINGS[1:])
 """The options that are allowed in the query, and in the JSON body next to the message."""
 
-_IN_QUERY = Parameters(*OPTION_PARAMETERS)
+_QUERY_PARAMETERS = Parameters(*OPTION_PARAMETERS)
 
 
-def parse_header_options(headers: Iterable[tuple[bytes, bytes]]) -> AppendOptions:
-    """Return the options of an append that has them only in headers. Raises: ProblemError."""
-    expect = EXPECT_HEADER.in_headers(headers)
-    key = KEY_HEADER.in_headers(headers)
-    return AppendOptions(key=key, expect=None if expect is None else EntryId(expect))
+def parse_header_options(headers: Iterable[tuple[bytes, bytes]]) -> AppendRequestOptions:
+    """Return the options of an append that has them only in headers. Raises: HttpError."""
+    expect = EXPECT_HEADER.parse_header(headers)
+    key = KEY_HEADER.parse_header(headers)
+    return AppendRequestOptions(key=key, expect=None if expect is None else EntryId(expect))
 
 
 def parse_options(
     fields: Mapping[str, object], query: bytes, headers: Iterable[tuple[bytes, bytes]] = ()
-) -> AppendOptions:
+) -> AppendRequestOptions:
     """Return the options from the body, the query and the headers, which must not conflict.
 
     Raises:
-        ProblemError: bad-field, bad-parameter, bad-header, bad-write-concern.
+        HttpError: bad-field, bad-parameter, bad-header, bad-write-concern.
     """
-    conditions, query = _take_topic_conditions(query)
-    given = _IN_QUERY.parse(query)
-    expect = _EXPECT_OPTION.agreed(fields, given, headers)
+    conditions, query = _extract_topic_conditions(query)
+    params = _QUERY_PARAMETERS.parse(query)
+    expect = _EXPECT_OPTION.resolve(fields, params, headers)
     if conditions and expect is not None:
-        raise _EXPECT.refusal("is given both as TOPIC:ID and as an id alone; use one form.")
-    return AppendOptions(
-        agreed_concern(fields, given),
-        _TIMEOUT_OPTION.agreed(fields, given, headers),
-        _KEY_OPTION.agreed(fields, given, headers),
+        raise _EXPECT.invalid_error("is given both as TOPIC:ID and as an id alone; use one form.")
+    return AppendRequestOptions(
+        resolve_concern(fields, params),
+        _TIMEOUT_OPTION.resolve(fields, params, headers),
+        _KEY_OPTION.resolve(fields, params, headers),
         (conditions or None) if expect is None else EntryId(expect),
-        _TOPIC_OPTION.agreed(fields, given, headers),
+        _TOPIC_OPTION.resolve(fields, params, headers),
     )

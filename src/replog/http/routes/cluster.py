@@ -19,9 +19,15 @@ from msgspec.structs import replace
 
 from replog.core.errors import ReplogError
 from replog.core.types import EntryId
-from replog.http.api_schema import Parameters, answer, one_word, responses, whole_number
+from replog.http.api_schema import (
+    Parameters,
+    describe_json_response,
+    describe_responses,
+    enum_parameter,
+    integer_parameter,
+)
 from replog.http.auth import Access
-from replog.http.peer_client import NoAnswerError, PeerClient
+from replog.http.peer_client import NoResponseError, PeerClient
 from replog.http.responses import json_response
 from replog.node.node import Node
 from replog.node.status import Happening, Health, Role, Second, says
@@ -32,31 +38,33 @@ from replog.tokens import Holder, Right
 
 PATH: Final = "/cluster"
 
-ANSWER_WITHIN_S: Final = 1.0
-SILENT_ANSWER_WITHIN_S: Final = 0.1
+NODE_TIMEOUT_S: Final = 1.0
+UNRESPONSIVE_NODE_TIMEOUT_S: Final = 0.1
 """The timeout for a node that timed out last time, so that it does not slow down every request."""
 
-ROUNDS_MAX: Final = 8
+CONCURRENT_QUERIES_MAX: Final = 8
 """The number of distinct cluster queries that may run at once. Further queries wait."""
 
 CANDIDATE: Final = "candidate"
 
-CUT_MAX: Final = 1000
+MESSAGE_CHARS_MAX: Final = 1000
 
 
-_SHOWN = MetadataFields(topic=True, time=True)
+_METADATA_FIELDS = MetadataFields(topic=True, time=True)
 
-_LAST = whole_number("last", "The number of entries to return per node.", maximum=100, default=24)
-_FROM = whole_number("from", "Return entries from this id instead of the newest.", minimum=1)
-_CUT = whole_number(
-    "cut", "Truncate messages to this many characters.", maximum=CUT_MAX, default=200
+_LAST = integer_parameter(
+    "last", "The number of entries to return per node.", maximum=100, default=24
 )
-_AFTER = whole_number("after", "Return only events with a higher `seq`.", default=0)
-_AFTER_T = whole_number(
+_FROM = integer_parameter("from", "Return entries from this id instead of the newest.", minimum=1)
+_TRUNCATE_TO = integer_parameter(
+    "cut", "Truncate messages to this many characters.", maximum=MESSAGE_CHARS_MAX, default=200
+)
+_AFTER = integer_parameter("after", "Return only events with a higher `seq`.", default=0)
+_AFTER_T = integer_parameter(
     "after_t", "Return only the per-second statistics after this Unix time, in seconds.", default=0
 )
-_SELF = one_word("self", "Report only on the node that receives the request.", ("1",))
-_PARAMETERS = Parameters(_LAST, _FROM, _CUT, _AFTER, _AFTER_T, _SELF)
+_SELF = enum_parameter("self", "Report only on the node that receives the request.", ("1",))
+_PARAMETERS = Parameters(_LAST, _FROM, _TRUNCATE_TO, _AFTER, _AFTER_T, _SELF)
 
 
 class ShownEntry(msgspec.Struct, frozen=True, gc=False):
@@ -68,7 +76,7 @@ class ShownEntry(msgspec.Struct, frozen=True, gc=False):
     topic: Annotated[str | None, says("The topic of the entry.")] = None
     time: Annotated[str | None, says("When the master stored the entry (RFC 3339).")] = None
 
-    def cut_to(self, size: int) -> ShownEntry:
+    def truncated_to(self, size: int) -> ShownEntry:
         if len(self.message) <= size:
             return self
         return replace(self, message=self.message[:size], is_cut=True)
@@ -158,32 +166,32 @@ class ClusterQuery:
     @property
     def target(self) -> str:
         """The path and query that request a single node's own report."""
-        given = {"last": self.last, "cut": self.cut, "after": self.after, "after_t": self.after_t}
-        more = {} if self.first is None else {"from": self.first}
-        return f"{PATH}?{urlencode({**given, **more, 'self': 1})}"
+        params = {"last": self.last, "cut": self.cut, "after": self.after, "after_t": self.after_t}
+        range_params = {} if self.first is None else {"from": self.first}
+        return f"{PATH}?{urlencode({**params, **range_params, 'self': 1})}"
 
 
-def parse_cluster_query(given: Mapping[str, str]) -> ClusterQuery:
-    """Return the query with its defaults applied. Raise ProblemError if a parameter is invalid."""
-    last, cut = _LAST(given), _CUT(given)
+def parse_cluster_query(params: Mapping[str, str]) -> ClusterQuery:
+    """Return the query with its defaults applied. Raise HttpError if a parameter is invalid."""
+    last, cut = _LAST(params), _TRUNCATE_TO(params)
     return ClusterQuery(
         last=24 if last is None else last,
         cut=200 if cut is None else cut,
-        after=_AFTER(given) or 0,
-        after_t=_AFTER_T(given) or 0,
-        first=_FROM(given),
+        after=_AFTER(params) or 0,
+        after_t=_AFTER_T(params) or 0,
+        first=_FROM(params),
     )
 
 
-def cluster_router(node: Node, exchange: PeerClient, access: Access) -> APIRouter:
-    """Return the `/cluster` route. `exchange` queries the other nodes."""
+def cluster_router(node: Node, peer_client: PeerClient, access: Access) -> APIRouter:
+    """Return the `/cluster` route. `peer_client` queries the other nodes."""
     router = APIRouter(tags=["cluster"])
-    cluster = Cluster(node, exchange)
+    reporter = ClusterReporter(node, peer_client)
 
     @router.get(
         PATH,
-        responses=responses(answer("All nodes.", ClusterView)),
-        openapi_extra={"parameters": _PARAMETERS.described},
+        responses=describe_responses(describe_json_response("All nodes.", ClusterView)),
+        openapi_extra={"parameters": _PARAMETERS.openapi_spec},
         summary="Get the state of all nodes",
     )
     async def view(request: Request) -> Response:
@@ -193,31 +201,31 @@ def cluster_router(node: Node, exchange: PeerClient, access: Access) -> APIRoute
         that responds. Each node reports its own disk-full events, with a `seq` from its own clock.
         A node that does not respond within a second has `is_up` set to false.
         """
-        given = _PARAMETERS.parse(request.scope["query_string"])
-        query = parse_cluster_query(given)
-        asked = cluster.view if _SELF(given) is None else cluster.own_view
+        params = _PARAMETERS.parse(request.scope["query_string"])
+        query = parse_cluster_query(params)
+        get_view = reporter.view if _SELF(params) is None else reporter.own_view
         holder = access.holder(dict(request.scope["headers"]))
-        return json_response(view_for(holder, await asked(query)))
+        return json_response(redact_view(holder, await get_view(query)))
 
     return router
 
 
-def view_for(holder: Holder, view: ClusterView) -> ClusterView:
+def redact_view(holder: Holder, view: ClusterView) -> ClusterView:
     """Return `view` with the rights of `holder`, and without the entries that it may not read."""
 
     def readable(node: NodeView) -> NodeView:
-        entries = (one for one in node.entries or () if holder.may(Right.READ, one.topic))
+        entries = (entry for entry in node.entries or () if holder.may(Right.READ, entry.topic))
         return node if node.entries is None else replace(node, entries=tuple(entries))
 
     return replace(view, nodes=tuple(map(readable, view.nodes)), rights=tuple(holder.rights))
 
 
-class Cluster:
+class ClusterReporter:
     """Queries all nodes of the cluster on behalf of one node, and merges their reports."""
 
-    def __init__(self, node: Node, exchange: PeerClient) -> None:
+    def __init__(self, node: Node, peer_client: PeerClient) -> None:
         self._node = node
-        self._exchange = exchange
+        self._peer_client = peer_client
         self._own_url: str | None = None
         """The URL by which the other nodes know this one, if it differs from `node.url`."""
         self._entries: dict[EntryId, ShownEntry] = {}
@@ -225,7 +233,7 @@ class Cluster:
         self._timed_out: set[str] = set()
         self._down: set[str] = set()
         self._running_queries: dict[ClusterQuery, asyncio.Task[ClusterView]] = {}
-        self._query_slots = asyncio.Semaphore(ROUNDS_MAX)
+        self._query_slots = asyncio.Semaphore(CONCURRENT_QUERIES_MAX)
 
     async def view(self, query: ClusterQuery) -> ClusterView:
         """Return the view of all nodes. Concurrent identical queries share one result."""
@@ -238,7 +246,7 @@ class Cluster:
 
     async def own_view(self, query: ClusterQuery) -> ClusterView:
         """Return this node's own report, including its view of the connected nodes."""
-        entries = await self._shown_entries(query)
+        entries = await self._visible_entries(query)
         health, timeline = self._node.health(), self._node.timeline
         voting = health.voting
         votes = None if voting is None or voting.votes is None else len(voting.votes)
@@ -274,17 +282,17 @@ class Cluster:
             return [NodeView(master.url, node_id=master.node_id, role=Role.MASTER)]
         return [
             NodeView(
-                url=seen.url,
-                node_id=seen.node_id,
+                url=peer_view.url,
+                node_id=peer_view.node_id,
                 role=Role.SECONDARY,
-                last_id=seen.last_id,
-                link=seen.link,
-                delay_s=seen.delay_s,
-                lag=seen.lag,
-                late_ms=self._node.timeline.lacked_ms(seen.last_id),
-                heard_ms_ago=_milliseconds(seen.last_contact_s),
+                last_id=peer_view.last_id,
+                link=peer_view.link,
+                delay_s=peer_view.delay_s,
+                lag=peer_view.lag,
+                late_ms=self._node.timeline.lacked_ms(peer_view.last_id),
+                heard_ms_ago=_milliseconds(peer_view.last_contact_s),
             )
-            for seen in health.secondaries
+            for peer_view in health.secondaries
         ]
 
     # --- other nodes --------------------------------------------------------------------
@@ -293,26 +301,28 @@ class Cluster:
         async with self._query_slots:
             own = await self.own_view(query)
             urls = self._node.members
-            itself = next((url for url in (self._node.url, self._own_url) if url in urls), None)
-            others = [url for url in urls if url != itself]
-            reported = await asyncio.gather(*(self._query_node(url, query) for url in others))
-        views = dict(zip(others, reported, strict=True))
-        if itself is None:
-            itself = self._own_url = _url_of(own.nodes[0].node_id, urls, views)
-        if itself is None:
-            itself = self._node.url
-            urls = (*urls, itself)
-        whole = merge_views(urls, {**views, itself: own}, asked=itself)
-        nodes = tuple(replace(one, is_down=one.url in self._down) for one in whole.nodes)
-        return replace(whole, nodes=nodes)
+            own_url = next((url for url in (self._node.url, self._own_url) if url in urls), None)
+            others = [url for url in urls if url != own_url]
+            reports = await asyncio.gather(*(self._query_node(url, query) for url in others))
+        views = dict(zip(others, reports, strict=True))
+        if own_url is None:
+            own_url = self._own_url = _find_node_url(own.nodes[0].node_id, urls, views)
+        if own_url is None:
+            own_url = self._node.url
+            urls = (*urls, own_url)
+        merged = merge_views(urls, {**views, own_url: own}, own_url=own_url)
+        nodes = tuple(
+            replace(node_view, is_down=node_view.url in self._down) for node_view in merged.nodes
+        )
+        return replace(merged, nodes=nodes)
 
     async def _query_node(self, url: str, query: ClusterQuery) -> ClusterView | None:
         """Return the report of the node at `url`, or None if it does not respond."""
-        within_s = SILENT_ANSWER_WITHIN_S if url in self._timed_out else ANSWER_WITHIN_S
+        timeout_s = UNRESPONSIVE_NODE_TIMEOUT_S if url in self._timed_out else NODE_TIMEOUT_S
         try:
-            async with asyncio.timeout(within_s):
-                reported = await self._exchange(self._node.peer_url(url), "GET", query.target)
-        except (NoAnswerError, TimeoutError) as error:
+            async with asyncio.timeout(timeout_s):
+                response = await self._peer_client(self._node.peer_url(url), "GET", query.target)
+        except (NoResponseError, TimeoutError) as error:
             if isinstance(error, TimeoutError):
                 self._timed_out.add(url)
             if isinstance(error.__cause__, ConnectionRefusedError):
@@ -323,99 +333,106 @@ class Cluster:
         self._timed_out.discard(url)
         self._down.discard(url)
         try:
-            return msgspec.json.decode(reported.body, type=ClusterView)
+            return msgspec.json.decode(response.body, type=ClusterView)
         except msgspec.DecodeError:
             return ClusterView(())  # The node is up, but its version has no such report.
 
     # --- entries ------------------------------------------------------------------------
 
-    async def _shown_entries(self, query: ClusterQuery) -> tuple[ShownEntry, ...] | None:
+    async def _visible_entries(self, query: ClusterQuery) -> tuple[ShownEntry, ...] | None:
         """Return the requested entries, or None if they cannot be read."""
-        shown, lowest = self._node.feed.shown_id, self._node.first_id
-        first = query.first or shown - query.last + 1
-        asked = range(max(first, lowest), min(first + query.last - 1, shown) + 1)
-        missing = [EntryId(one) for one in asked if one not in self._entries]
+        visible_id, log_start_id = self._node.feed.shown_id, self._node.first_id
+        first = query.first or visible_id - query.last + 1
+        requested_ids = range(max(first, log_start_id), min(first + query.last - 1, visible_id) + 1)
+        missing = [EntryId(item) for item in requested_ids if item not in self._entries]
         try:
             read = await self._read(missing[0], missing[-1]) if missing else []
         except (ReplogError, OSError):
             return None
-        known = self._entries | {EntryId(one.id): one for one in read}
-        if any(one not in known for one in asked):
+        entries_by_id = self._entries | {EntryId(item.id): item for item in read}
+        if any(item not in entries_by_id for item in requested_ids):
             return None
-        self._entries = {EntryId(one): known[EntryId(one)] for one in asked}
-        return tuple(one.cut_to(query.cut) for one in self._entries.values())
+        self._entries = {EntryId(item): entries_by_id[EntryId(item)] for item in requested_ids}
+        return tuple(item.truncated_to(query.cut) for item in self._entries.values())
 
     async def _read(self, first: EntryId, last: EntryId) -> list[ShownEntry]:
-        lines = self._node.topics.entries(EVERY_ENTRY, first, last, _SHOWN)
-        return [entry async for some in lines for entry in _cut_lines(some)]
+        lines = self._node.topics.entries(EVERY_ENTRY, first, last, _METADATA_FIELDS)
+        return [entry async for chunk in lines for entry in _parse_truncated_entries(chunk)]
 
 
-def _url_of(
+def _find_node_url(
     node_id: str | None, urls: Sequence[str], views: Mapping[str, ClusterView | None]
 ) -> str | None:
     """Return the URL in `urls` that belongs to `node_id`, according to the nodes' reports."""
     for url, view in views.items():
-        for place, row in enumerate(view.nodes if view is not None else ()):
-            known_at = row.url if place else url
-            if row.node_id == node_id and known_at in urls:
-                return known_at
+        for index, row in enumerate(view.nodes if view is not None else ()):
+            candidate_url = row.url if index else url
+            if row.node_id == node_id and candidate_url in urls:
+                return candidate_url
     return None
 
 
 def merge_views(
-    urls: Sequence[str], views: Mapping[str, ClusterView | None], *, asked: str
+    urls: Sequence[str], views: Mapping[str, ClusterView | None], *, own_url: str
 ) -> ClusterView:
     """Merge the nodes' reports into one view, in the order of `urls`.
 
     A node's own report takes precedence, except for its replication state, which the master
     reports.
     """
-    there = [view for url in urls if (view := views.get(url)) is not None and view.nodes]
-    masters = [view for view in there if view.nodes[0].role == Role.MASTER]
-    leading = max(masters, key=lambda view: view.nodes[0].epoch or 0, default=None)
-    witnesses = there if leading is None else [leading]
-    seen = {row.url: row for view in reversed(witnesses) for row in view.nodes[1:]}
+    reports = [view for url in urls if (view := views.get(url)) is not None and view.nodes]
+    masters = [view for view in reports if view.nodes[0].role == Role.MASTER]
+    master_report = max(masters, key=lambda view: view.nodes[0].epoch or 0, default=None)
+    observers = reports if master_report is None else [master_report]
+    peer_views = {row.url: row for view in reversed(observers) for row in view.nodes[1:]}
     nodes = [
-        replace(_row(url, views.get(url), seen.get(url) or NodeView(url)), is_self=url == asked)
+        replace(
+            _merge_node_view(url, views.get(url), peer_views.get(url) or NodeView(url)),
+            is_self=url == own_url,
+        )
         for url in urls
     ]
-    source = leading or next(iter(there), ClusterView(()))
-    return ClusterView(tuple(nodes), source.seconds, _events(source, views))
+    source = master_report or next(iter(reports), ClusterView(()))
+    return ClusterView(tuple(nodes), source.seconds, _merge_events(source, views))
 
 
 _LOCAL_EVENT_KINDS: Final = frozenset({"disk-full", "election", "elected", "deposed"})
 
 
-def _events(source: ClusterView, views: Mapping[str, ClusterView | None]) -> tuple[Happening, ...]:
+def _merge_events(
+    source: ClusterView, views: Mapping[str, ClusterView | None]
+) -> tuple[Happening, ...]:
     """Return the events of `source`, plus the other nodes' events that only they can observe."""
-    reported = list(source.events)
+    events = list(source.events)
     for url, view in views.items():
         if view is not None and view is not source:
-            reported += [
-                replace(one, node=url) for one in view.events if one.kind in _LOCAL_EVENT_KINDS
+            events += [
+                replace(event, node=url)
+                for event in view.events
+                if event.kind in _LOCAL_EVENT_KINDS
             ]
-            reported += [one for one in view.events if one.kind == "vote"]
-    return tuple(sorted(reported, key=lambda one: one.seq)[-EVENTS_MAX:])
+            events += [event for event in view.events if event.kind == "vote"]
+    return tuple(sorted(events, key=lambda event: event.seq)[-EVENTS_MAX:])
 
 
-def _row(url: str, view: ClusterView | None, seen: NodeView) -> NodeView:
+def _merge_node_view(url: str, view: ClusterView | None, peer_view: NodeView) -> NodeView:
     if view is None:
-        return seen
+        return peer_view
     if not view.nodes:
-        return replace(seen, is_up=True)
+        return replace(peer_view, is_up=True)
     return replace(
         view.nodes[0],
         url=url,
-        link=seen.link,
-        lag=seen.lag,
-        late_ms=seen.late_ms,
-        heard_ms_ago=seen.heard_ms_ago,
+        link=peer_view.link,
+        lag=peer_view.lag,
+        late_ms=peer_view.late_ms,
+        heard_ms_ago=peer_view.heard_ms_ago,
     )
 
 
-def _cut_lines(lines: bytes) -> list[ShownEntry]:
+def _parse_truncated_entries(lines: bytes) -> list[ShownEntry]:
     entries = (msgspec.json.decode(line, type=ShownEntry) for line in lines.splitlines())
-    return [entry.cut_to(CUT_MAX) for entry in entries]
+    return [entry.truncated_to(MESSAGE_CHARS_MAX) for entry in entries]
 
 
 def _milliseconds(seconds: float | None) -> int | None:

@@ -41,12 +41,12 @@ def console_page() -> tuple[str, str]:
 @cache
 def lesson_page() -> tuple[str, str]:
     """Return the lesson's HTML and its Content-Security-Policy."""
-    return _inline_assets("lesson.html", "lesson.css", _read("lesson.js"))
+    return _inline_assets("lesson.html", "lesson.css", _read_asset("lesson.js"))
 
 
 def _inline_assets(name: str, style_name: str, script: str) -> tuple[str, str]:
-    style = _read(style_name)
-    page = _read(name).replace("<style>", f"<style>{style}")
+    style = _read_asset(style_name)
+    page = _read_asset(name).replace("<style>", f"<style>{style}")
     page = page.replace('<script type="module">', f'<script type="module">{script}')
     policy = (
         f"default-src 'none'; script-src {_csp_hash(script)}; style-src {_csp_hash(style)}; "
@@ -56,13 +56,13 @@ def _inline_assets(name: str, style_name: str, script: str) -> tuple[str, str]:
     return page, policy
 
 
-def _read(name: str) -> str:
+def _read_asset(name: str) -> str:
     return files("replog.http").joinpath("console", name).read_text(encoding="utf-8")
 
 
 def _wrap_module(module: str) -> str:
     """Rewrite an ES module as an immediately invoked function that returns its exports."""
-    text = _read(f"{module}.js")
+    text = _read_asset(f"{module}.js")
     exported = ", ".join(_EXPORT.findall(text))
     text = _EXPORT.sub("", _IMPORT.sub(r"const \1 = \2_js", text))
     return f"const {module}_js = (() => {{\n{text}return {{ {exported} }}\n}})()\n"

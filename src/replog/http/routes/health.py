@@ -16,20 +16,20 @@ from replog.http.api_schema import (
     Parameter,
     Parameters,
     Schema,
-    answer,
-    components,
-    either,
-    json_body,
-    one_word,
-    read_object,
-    responses,
+    component_schemas,
+    describe_json_body,
+    describe_json_response,
+    describe_responses,
+    enum_parameter,
+    one_of_schema,
+    parse_json_object,
 )
 from replog.http.auth import Access
 from replog.http.body import read_small_body
-from replog.http.forwarding import PASS_ON, Forwarder, requests_forwarding
-from replog.http.json_body import quoted
-from replog.http.problems import PROBLEMS, Problem, ProblemError, refusal
-from replog.http.responses import json_response, response_of
+from replog.http.forwarding import FORWARDING_OPT_IN, Forwarder, opts_in_to_forwarding
+from replog.http.json_body import quote_for_error
+from replog.http.problems import PROBLEMS, HttpError, ProblemDetails, http_error
+from replog.http.responses import json_response, to_fastapi_response
 from replog.node.node import Node
 from replog.node.status import (
     DAMAGED,
@@ -80,32 +80,32 @@ _SECONDARY_ONLY_FIELDS: Final = ("delay_s", "master", "members")
 """The fields of `GET /health` that only a secondary has."""
 
 
-def health_members(health: Health) -> dict[str, object]:
+def health_fields(health: Health) -> dict[str, object]:
     """Return the fields of `GET /health`, in the documented order."""
-    members: dict[str, object] = msgspec.to_builtins(health)
+    fields: dict[str, object] = msgspec.to_builtins(health)
     if health.role is Role.MASTER:
         for name in _SECONDARY_ONLY_FIELDS:
-            del members[name]
-    return members
+            del fields[name]
+    return fields
 
 
 def health_schemas() -> dict[str, Schema]:
     """Return the schemas of `HealthOfMaster` and `HealthOfSecondary`, and of the types in them."""
-    schemas = components([Health])
+    schemas = component_schemas([Health])
     health = schemas.pop("Health")
     for role in Role:
-        members = health["properties"]
-        assert isinstance(members, dict)
-        members = dict(members)
-        members["role"] = {"type": "string", "const": role.value}
-        members["status"] = {**members["status"], "enum": list(STATUSES[role])}
+        fields = health["properties"]
+        assert isinstance(fields, dict)
+        fields = dict(fields)
+        fields["role"] = {"type": "string", "const": role.value}
+        fields["status"] = {**fields["status"], "enum": list(STATUSES[role])}
         if role is Role.MASTER:
             for name in _SECONDARY_ONLY_FIELDS:
-                del members[name]
+                del fields[name]
         schemas[f"HealthOf{role.value.title()}"] = {
             **health,
-            "properties": members,
-            "required": list(members),
+            "properties": fields,
+            "required": list(fields),
         }
     return schemas
 
@@ -123,7 +123,7 @@ class Readiness(msgspec.Struct, frozen=True, tag_field="status", tag="ready"):
     ] = ()
 
 
-_CAUGHT_UP: Final = one_word(
+_CAUGHT_UP: Final = enum_parameter(
     "caught_up",
     "Report ready only if the node has caught up with the master at least once since it started.",
     ("1",),
@@ -165,7 +165,7 @@ _NODE = Parameter(
     {"type": "string"},
     str,
 )
-_PARAMETERS = Parameters(_NODE, PASS_ON)
+_PARAMETERS = Parameters(_NODE, FORWARDING_OPT_IN)
 
 # --- the routes ----------------------------------------------------------------------------
 
@@ -179,10 +179,10 @@ def health_router(node: Node, forwarder: Forwarder, access: Access) -> APIRouter
 
     @router.get(
         "/health",
-        responses=responses(
-            answer(
+        responses=describe_responses(
+            describe_json_response(
                 "The state of this node and its view of the other nodes.",
-                either("HealthOfMaster", "HealthOfSecondary"),
+                one_of_schema("HealthOfMaster", "HealthOfSecondary"),
             )
         ),
         summary="Get this node's health",
@@ -194,12 +194,12 @@ def health_router(node: Node, forwarder: Forwarder, access: Access) -> APIRouter
         returns `delay_s` and `master`.
         """
         return json_response(
-            health_members(replace(node.health(), tokens_error=access.tokens_error))
+            health_fields(replace(node.health(), tokens_error=access.tokens_error))
         )
 
     @router.get(
         "/livez",
-        responses=responses(answer("The process is alive.", Liveness)),
+        responses=describe_responses(describe_json_response("The process is alive.", Liveness)),
         tags=["operations"],
         summary="Liveness probe",
     )
@@ -209,32 +209,34 @@ def health_router(node: Node, forwarder: Forwarder, access: Access) -> APIRouter
 
     @router.get(
         "/readyz",
-        responses=responses(answer("The node is ready.", Readiness), "not-ready"),
-        openapi_extra={"parameters": _READYZ_PARAMETERS.described},
+        responses=describe_responses(
+            describe_json_response("The node is ready.", Readiness), "not-ready"
+        ),
+        openapi_extra={"parameters": _READYZ_PARAMETERS.openapi_spec},
         summary="Readiness probe",
     )
     async def readyz(request: Request) -> Response:
         """Returns 503 with `reasons` while the node is not ready. Use it for load balancing."""
-        given = _READYZ_PARAMETERS.parse(request.scope["query_string"])
-        reasons = node.readiness(needs_caught_up=_CAUGHT_UP(given) is not None)
-        if reasons and not access.is_known(request.scope["headers"]):
-            raise refusal("not-ready", "The node is not ready. Send a token to see why.")
+        params = _READYZ_PARAMETERS.parse(request.scope["query_string"])
+        reasons = node.readiness(needs_caught_up=_CAUGHT_UP(params) is not None)
+        if reasons and not access.is_authenticated(request.scope["headers"]):
+            raise http_error("not-ready", "The node is not ready. Send a token to see why.")
         if reasons:
-            raise refusal(
+            raise http_error(
                 "not-ready", f"The node is not ready: {'; '.join(reasons)}.", reasons=reasons
             )
         return json_response(Readiness())
 
-    _add_link(router)
-    _add_delay(router, node, forwarder)
+    _add_replication_route(router)
+    _add_delay_routes(router, node, forwarder)
     return router
 
 
-def _add_link(router: APIRouter) -> None:
+def _add_replication_route(router: APIRouter) -> None:
     @router.get(LINK_PATH, include_in_schema=False)
     async def replication() -> Response:
-        raise ProblemError(
-            Problem(
+        raise HttpError(
+            ProblemDetails(
                 PROBLEMS["upgrade-required"],
                 f"{LINK_PATH} accepts only replication connections that use {PROTOCOL.decode()}. "
                 "To read the log, use GET /logs. If this request came from a node of another "
@@ -244,10 +246,12 @@ def _add_link(router: APIRouter) -> None:
         )
 
 
-def _add_delay(router: APIRouter, node: Node, forwarder: Forwarder) -> None:
+def _add_delay_routes(router: APIRouter, node: Node, forwarder: Forwarder) -> None:
     @router.get(
         DELAY_PATH,
-        responses=responses(answer("The delay of this secondary.", Delay), "not-a-secondary"),
+        responses=describe_responses(
+            describe_json_response("The delay of this secondary.", Delay), "not-a-secondary"
+        ),
         summary="Get a secondary's injected delay",
     )
     async def delay() -> Response:
@@ -257,8 +261,8 @@ def _add_delay(router: APIRouter, node: Node, forwarder: Forwarder) -> None:
 
     @router.put(
         DELAY_PATH,
-        responses=responses(
-            answer("The new delay.", Delay),
+        responses=describe_responses(
+            describe_json_response("The new delay.", Delay),
             "malformed-json",
             "bad-field",
             "not-a-secondary",
@@ -266,25 +270,30 @@ def _add_delay(router: APIRouter, node: Node, forwarder: Forwarder) -> None:
             "unsupported-media-type",
             "no-answer",
         ),
-        openapi_extra={**json_body(DelayChange, _EXAMPLE), "parameters": _PARAMETERS.described},
+        openapi_extra={
+            **describe_json_body(DelayChange, _EXAMPLE),
+            "parameters": _PARAMETERS.openapi_spec,
+        },
         summary="Change a secondary's injected delay",
     )
     async def set_delay(request: Request) -> Response:
         """Also limits the wait of entries that are already delayed. A restart resets the delay."""
         headers = request.scope["headers"]
         url = _NODE(_PARAMETERS.parse(request.scope["query_string"]))
-        if url is not None and not requests_forwarding(headers):
-            raise _NODE.refusal(f"requires the header {PASS_ON.name}: 1.")
+        if url is not None and not opts_in_to_forwarding(headers):
+            raise _NODE.invalid_error(f"requires the header {FORWARDING_OPT_IN.name}: 1.")
         if url is not None and url not in (node.url, *node.members):
-            raise _NODE.refusal(f"is {quoted(url)}, and must be one of {', '.join(node.members)}.")
+            raise _NODE.invalid_error(
+                f"is {quote_for_error(url)}, and must be one of {', '.join(node.members)}."
+            )
         body = await read_small_body(request.receive, headers)
         if url is not None and url != node.url:
-            forwarded = await forwarder.to(
-                url, "PUT", DELAY_PATH, headers=headers, body=body, within_s=_FORWARD_TIMEOUT_S
+            forwarded = await forwarder.forward_once(
+                url, "PUT", DELAY_PATH, headers=headers, body=body, timeout_s=_FORWARD_TIMEOUT_S
             )
-            return response_of(forwarded)
+            return to_fastapi_response(forwarded)
         _require_secondary(node)
-        change = read_object(body, DelayChange, _EXAMPLE)
+        change = parse_json_object(body, DelayChange, _EXAMPLE)
         seconds = change.seconds + 0.0  # -0.0 becomes 0.0
         node.set_delay(seconds, for_s=None if change.for_s is UNSET else change.for_s)
         return json_response(Delay(seconds))
@@ -292,7 +301,7 @@ def _add_delay(router: APIRouter, node: Node, forwarder: Forwarder) -> None:
 
 def _require_secondary(node: Node) -> None:
     if node.role is Role.MASTER:
-        raise refusal(
+        raise http_error(
             "not-a-secondary",
             "This node is the master, and only a secondary has a delay. Send this to a secondary; "
             "GET /health lists them.",

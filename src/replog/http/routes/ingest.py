@@ -26,29 +26,29 @@ from replog.http.api_schema import (
     Parameter,
     Parameters,
     Schema,
-    answer,
-    one_word,
-    operation,
-    problem_response,
-    responses,
+    describe_json_response,
+    describe_operation,
+    describe_problem_response,
+    describe_responses,
+    enum_parameter,
 )
-from replog.http.auth import Access, refused_for
-from replog.http.body import ClientGone, read_body
-from replog.http.forwarding import can_forward, problem_in
+from replog.http.auth import Access, missing_role_error
+from replog.http.body import ClientDisconnectedError, read_body
+from replog.http.forwarding import can_forward, problem_name
 from replog.http.limits import Limits
-from replog.http.problems import PROBLEMS, Problem, ProblemError, ProblemType, refusal
+from replog.http.problems import PROBLEMS, HttpError, ProblemDetails, ProblemType, http_error
 from replog.http.responses import (
     INGEST_PATH,
     JSON_HEADER,
-    WholeAnswer,
+    CompleteResponse,
     log_refused_append,
-    send_answer,
-    whole_problem,
+    problem_response,
+    send_response,
 )
-from replog.http.routes.append import Append, AppendRoute, Finish
-from replog.http.routes.append_body import AppendRequest, keys_of_batch
+from replog.http.routes.append import AppendInProgress, AppendRoute, ResponseCallback
+from replog.http.routes.append_body import AppendRequest, expand_batch_key
 from replog.http.routes.append_options import TOPIC
-from replog.http.routes.ingest_body import PROTOBUF, Batch, Delivery, inflate, parse_batches
+from replog.http.routes.ingest_body import PROTOBUF, Delivery, IngestBatch, inflate, parse_batches
 from replog.http.server.parser import RequestHead
 from replog.node.status import Role, says
 from replog.tokens import Holder, Right
@@ -63,16 +63,16 @@ APPEND_TIMEOUT_S: Final = 8.0
 INLINE_BYTES_MAX: Final = 32 * 1024
 """Parsing a smaller body of JSON or text costs about as much as handing it to a thread."""
 
-_MEMBER_NAME = r'[^"\\\x00-\x1f]+'
+_FIELD_NAME_PATTERN = r'[^"\\\x00-\x1f]+'
 _SPLIT = Parameter(
     "split",
     "The name of a JSON field that holds an array. Each element of that array is stored as one "
     "entry, and the other fields of the object are dropped.",
-    {"type": "string", "pattern": f"^{_MEMBER_NAME}$"},
-    lambda text: text if re.fullmatch(_MEMBER_NAME, text) else None,
+    {"type": "string", "pattern": f"^{_FIELD_NAME_PATTERN}$"},
+    lambda text: text if re.fullmatch(_FIELD_NAME_PATTERN, text) else None,
     "the name of a JSON member, without quotes or backslashes",
 )
-_DEDUPE = one_word("dedupe", "Stores requests with identical bodies only once.", ("body",))
+_DEDUPE = enum_parameter("dedupe", "Stores requests with identical bodies only once.", ("body",))
 _TIMEOUT = Parameter(
     "timeout",
     "This parameter is ignored. It is accepted because kube-apiserver adds it.",
@@ -81,8 +81,10 @@ _TIMEOUT = Parameter(
 )
 _TOPIC = replace(
     TOPIC,
-    meaning=f"The topic of all entries. For OTLP, add `{OTLP_SUFFIX}` to the path after the topic.",
-    place="path",
+    description=(
+        f"The topic of all entries. For OTLP, add `{OTLP_SUFFIX}` to the path after the topic."
+    ),
+    location="path",
 )
 _PARAMETERS = Parameters(_TOPIC, _SPLIT, _DEDUPE, _TIMEOUT)
 
@@ -109,7 +111,7 @@ class _AppendResponse(msgspec.Struct, frozen=True):
 
 
 @dataclass(slots=True)
-class _Stored:
+class _IngestProgress:
     """The records of one request that are committed so far."""
 
     delivery: Delivery
@@ -118,20 +120,20 @@ class _Stored:
     count: int = 0
     truncated: int = 0
 
-    def add(self, batch: Batch, response: WholeAnswer) -> WholeAnswer | None:
+    def add(self, batch: IngestBatch, response: CompleteResponse) -> CompleteResponse | None:
         """Count an appended batch, or return the response to the request if the append failed."""
         result = msgspec.json.decode(response.body, type=_AppendResponse)
-        name = problem_in(response)
+        name = problem_name(response)
         if name == "idempotency-key-reused" and self.delivery.is_binary_cloud_event:
             result = _AppendResponse(result.id, result.id)  # Only the event's headers differ.
         elif response.status != 200:
-            return _failure(response, name, result.detail, stored=self.count)
+            return _failure_response(response, name, result.detail, stored_count=self.count)
         self.first, self.last = self.first or result.first, result.last
         self.count += len(batch.messages)
         self.truncated += batch.truncated
         return None
 
-    def success(self) -> WholeAnswer:
+    def success_response(self) -> CompleteResponse:
         if not self.delivery.is_otlp:
             optional = self.first or UNSET, self.last or UNSET, self.truncated or UNSET
             header = JSON_HEADER
@@ -140,7 +142,7 @@ class _Stored:
             header, body = JSON_HEADER, b"{}"
         else:
             header, body = (b"content-type", PROTOBUF.encode()), b""
-        return WholeAnswer(200, [header, (b"content-length", b"%d" % len(body))], body)
+        return CompleteResponse(200, [header, (b"content-length", b"%d" % len(body))], body)
 
 
 class IngestRoute:
@@ -156,21 +158,25 @@ class IngestRoute:
         self._parser = ThreadPoolExecutor(1, thread_name_prefix="replog-ingest")
         self.truncated_records = 0
 
-    def begin_at_once(self, head: RequestHead, body: bytes, finish: Finish) -> Append | None:
+    def begin_without_task(
+        self, head: RequestHead, body: bytes, on_response: ResponseCallback
+    ) -> AppendInProgress | None:
         """Begin a small request at the master without a task; None leaves it to `__call__`."""
         if self._appends.node.role is not Role.MASTER or len(body) > self._inline_bytes_max:
             return None
-        with suppress(ProblemError):
-            delivery = _delivery(head.raw_path, head.query, head.fields)
+        with suppress(HttpError):
+            delivery = _parse_delivery(head.raw_path, head.query, head.fields)
             if delivery.is_otlp or delivery.encoding != "identity":
                 return None
             batches = parse_batches(body.removeprefix(BYTE_ORDER_MARK), delivery, self._limits)
             if len(batches) == 1 and not (batch := batches[0]).truncated:
-                stored = _Stored(delivery)
+                progress = _IngestProgress(delivery)
                 return self._appends.begin_parsed(
-                    _request(batch, delivery),
+                    _append_request(batch, delivery),
                     batch.size,
-                    lambda response: finish(stored.add(batch, response) or stored.success()),
+                    lambda response: on_response(
+                        progress.add(batch, response) or progress.success_response()
+                    ),
                     self._access.author(head.fields),
                     may_forward=can_forward(head.fields),
                 )
@@ -179,45 +185,45 @@ class IngestRoute:
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         try:
             response = await self._ingest(scope, receive)
-        except ProblemError as error:
+        except HttpError as error:
             problem = error.problem
             log_refused_append(scope.get("client"), problem)
             self._appends.outcomes[problem.kind.name] += 1
             if problem.status == 503:
                 problem = replace(problem, kind=_as_503(problem.kind))
-            response = whole_problem(problem)
-        except ClientGone:
+            response = problem_response(problem)
+        except ClientDisconnectedError:
             return
-        await send_answer(send, response.status, response.headers, response.body)
+        await send_response(send, response.status, response.headers, response.body)
 
-    async def _ingest(self, scope: Scope, receive: Receive) -> WholeAnswer:
+    async def _ingest(self, scope: Scope, receive: Receive) -> CompleteResponse:
         if scope["method"] != "POST":
             detail = f"{INGEST_PATH}TOPIC takes POST, not {scope['method']}."
             allow = ((b"allow", b"POST"),)
-            raise ProblemError(Problem(PROBLEMS["method-not-allowed"], detail, headers=allow))
-        delivery = _delivery(scope["raw_path"], scope["query_string"], dict(scope["headers"]))
+            raise HttpError(ProblemDetails(PROBLEMS["method-not-allowed"], detail, headers=allow))
+        delivery = _parse_delivery(scope["raw_path"], scope["query_string"], dict(scope["headers"]))
         author = self._access.author(delivery.fields)
         if not author.may(Right.APPEND, delivery.topic):
-            raise refused_for(author, Right.APPEND)
+            raise missing_role_error(author, Right.APPEND)
         batches = await self._read(receive, delivery)
-        stored = _Stored(delivery)
+        progress = _IngestProgress(delivery)
         try:
             while batches:
                 batch = batches.popleft()
-                self._appends.arriving.give_back(batch.size)  # It counts as a waiting append now.
+                self._appends.body_budget.release(batch.size)  # It counts as a waiting append now.
                 response = await self._append(batch, delivery, author)
-                if (failure := stored.add(batch, response)) is not None:
+                if (failure := progress.add(batch, response)) is not None:
                     return failure
         finally:
-            self._appends.arriving.give_back(sum(batch.size for batch in batches))
-            if truncated := stored.truncated:
+            self._appends.body_budget.release(sum(batch.size for batch in batches))
+            if truncated := progress.truncated:
                 self.truncated_records += truncated
                 log.warning("truncated %d oversized records of topic %s", truncated, delivery.topic)
-        return stored.success()
+        return progress.success_response()
 
-    async def _read(self, receive: Receive, delivery: Delivery) -> deque[Batch]:
+    async def _read(self, receive: Receive, delivery: Delivery) -> deque[IngestBatch]:
         """Read and parse the body. The caller gives the sizes of the batches back to the budget."""
-        budget, size_max = self._appends.arriving, self._limits.batch_body_bytes_max
+        budget, size_max = self._appends.body_budget, self._limits.batch_body_bytes_max
         run = asyncio.get_running_loop().run_in_executor
         body = await read_body(receive, delivery.fields, size_max, budget=budget)
         if delivery.encoding != "identity":
@@ -225,52 +231,54 @@ class IngestRoute:
             try:
                 body = await run(self._parser, inflate, body, delivery.encoding, size_max)
             finally:
-                budget.give_back(size)
-            budget.take(len(body))
+                budget.release(size)
+            budget.reserve(len(body))
         try:
             if len(body) <= self._inline_bytes_max and not delivery.is_otlp:
                 batches = parse_batches(body, delivery, self._limits)
             else:
                 batches = await run(self._parser, parse_batches, body, delivery, self._limits)
         finally:
-            budget.give_back(len(body))
-        budget.take(sum(batch.size for batch in batches))
+            budget.release(len(body))
+        budget.reserve(sum(batch.size for batch in batches))
         return deque(batches)
 
-    async def _append(self, batch: Batch, delivery: Delivery, author: Holder) -> WholeAnswer:
+    async def _append(
+        self, batch: IngestBatch, delivery: Delivery, author: Holder
+    ) -> CompleteResponse:
         node = self._appends.node
         may_forward = can_forward(delivery.fields)
         is_forwardable = may_forward and (node.has_failover or node.master_url is not None)
-        request = _request(batch, delivery)
+        request = _append_request(batch, delivery)
         if node.role is Role.MASTER or is_forwardable:
             try:
                 return await self._appends.submit(
                     request, batch.size, author, may_forward=may_forward
                 )
-            except ProblemError as error:
+            except HttpError as error:
                 problem = error.problem
         else:
-            problem = Problem(
+            problem = ProblemDetails(
                 PROBLEMS["not-ready"], "This node cannot forward the request to a master."
             )
         self._appends.outcomes[problem.kind.name] += 1
-        return whole_problem(problem)
+        return problem_response(problem)
 
 
-def _delivery(raw_path: bytes, query: bytes, fields: Mapping[bytes, bytes]) -> Delivery:
-    """Validate everything but the body. Raises: ProblemError."""
+def _parse_delivery(raw_path: bytes, query: bytes, fields: Mapping[bytes, bytes]) -> Delivery:
+    """Validate everything but the body. Raises: HttpError."""
     path = unquote(raw_path, errors="surrogateescape")  # The topic rules refuse surrogates.
     topic = path.removesuffix(OTLP_SUFFIX)[len(INGEST_PATH) :]
     if not topic:
         detail = f"The path must name a topic, as in {INGEST_PATH}audit."
-        raise refusal("bad-parameter", detail, parameter=_TOPIC.name)
-    given = _PARAMETERS.parse(query)
+        raise http_error("bad-parameter", detail, parameter=_TOPIC.name)
+    params = _PARAMETERS.parse(query)
     media_type = fields.get(b"content-type", b"").partition(b";")[0]
     delivery = Delivery(
-        topic=_TOPIC.read(topic),
+        topic=_TOPIC.parse_or_raise(topic),
         is_otlp=path.endswith(OTLP_SUFFIX),
-        split=_SPLIT(given),
-        dedupes_body=_DEDUPE(given) is not None,
+        split=_SPLIT(params),
+        dedupes_body=_DEDUPE(params) is not None,
         media_type=media_type.strip().lower().decode("latin-1"),
         fields=fields,
     )
@@ -278,20 +286,22 @@ def _delivery(raw_path: bytes, query: bytes, fields: Mapping[bytes, bytes]) -> D
     return delivery
 
 
-def _request(batch: Batch, delivery: Delivery) -> AppendRequest:
+def _append_request(batch: IngestBatch, delivery: Delivery) -> AppendRequest:
     count = len(batch.messages)
     return AppendRequest(
         tuple(batch.messages),
         concern=None,
         timeout_s=APPEND_TIMEOUT_S,
-        keys=() if batch.key is None else keys_of_batch(batch.key, count),
+        keys=() if batch.key is None else expand_batch_key(batch.key, count),
         is_batch=True,
         topics=(delivery.topic,) * count,
     )
 
 
-def _failure(response: WholeAnswer, name: str, detail: str, *, stored: int) -> WholeAnswer:
-    """Return the response to an append that failed after `stored` records of the request."""
+def _failure_response(
+    response: CompleteResponse, name: str, detail: str, *, stored_count: int
+) -> CompleteResponse:
+    """Return the response to an append that failed after `stored_count` records of the request."""
     if 400 <= response.status < 500 and name not in ("not-the-master", "ask-the-master"):
         return response
     kind = PROBLEMS.get(name, PROBLEMS["outcome-unknown"])  # A 202 has no problem type.
@@ -299,17 +309,17 @@ def _failure(response: WholeAnswer, name: str, detail: str, *, stored: int) -> W
         kind = PROBLEMS["not-ready"]
     if kind.name == "outcome-unknown":
         detail = "The nodes did not confirm the records in time, but may have stored them. Retry."
-    if stored:
+    if stored_count:
         kind = replace(kind, is_retryable=False)  # `retryable` promises that nothing was stored.
-        detail = f"The first {stored} records were stored. The next batch failed: {detail}"
-    return whole_problem(Problem(_as_503(kind), detail))
+        detail = f"The first {stored_count} records were stored. The next batch failed: {detail}"
+    return problem_response(ProblemDetails(_as_503(kind), detail))
 
 
 def _as_503(kind: ProblemType) -> ProblemType:
     return replace(kind, status=503, retry_after_s=kind.retry_after_s or 1)
 
 
-_TRANSIENT = (
+_TRANSIENT_PROBLEMS = (
     *("outcome-unknown", "no-answer", "no-quorum", "superseded", "log-found-elsewhere", "damaged"),
     *("overloaded", "not-ready", "stopping", "disk-full", "internal-error"),
 )
@@ -319,12 +329,12 @@ _ANY_JSON: Schema = {
     "items": {},
 }
 
-INGEST = operation(
+INGEST_OPERATION = describe_operation(
     "ingest",
     "Store records from a log shipper or webhook",
     "Stores each JSON value, array element, line of text, CloudEvent or OTLP log record as one "
     "entry. Any node accepts the request. A large request is stored as several batches.",
-    takes=_PARAMETERS,
+    parameters=_PARAMETERS,
     body={
         "description": "JSON, JSON lines, text, CloudEvents or OTLP. It may be compressed.",
         "content": {
@@ -332,15 +342,15 @@ INGEST = operation(
             "text/plain": {"schema": {"type": "string", "description": "One record per line."}},
         },
     },
-    answers={
-        **responses(
-            answer(
+    responses={
+        **describe_responses(
+            describe_json_response(
                 "All records are committed. An OTLP request gets an empty OTLP response instead "
                 "of this body.",
                 Ingested,
             ),
             *("malformed-json", "malformed-text", "too-large", "unsupported-media-type"),
         ),
-        503: problem_response([_as_503(PROBLEMS[name]) for name in _TRANSIENT]),
+        503: describe_problem_response([_as_503(PROBLEMS[name]) for name in _TRANSIENT_PROBLEMS]),
     },
 )

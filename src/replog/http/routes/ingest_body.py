@@ -1,7 +1,7 @@
 """Turn the body of an ingestion request into batches of messages.
 
 These functions share no state with the node, so they can run in a thread. Each raises
-`ProblemError` for a body that it refuses.
+`HttpError` for a body that it refuses.
 """
 
 from __future__ import annotations
@@ -22,24 +22,24 @@ from urllib.parse import unquote_to_bytes
 import msgspec
 
 from replog.core.text import BYTE_ORDER_MARK
-from replog.http.json_body import quoted
+from replog.http.json_body import quote_for_error
 from replog.http.limits import ENTRY_GROWTH_BYTES, Limits
-from replog.http.problems import refusal
+from replog.http.problems import http_error
 from replog.http.routes.ingest_json import (
+    array_elements,
     compact,
-    elements,
+    escape_invalid_utf8,
     escape_lone_surrogates,
-    valid_utf8,
-    values,
+    split_values,
 )
 from replog.http.routes.ingest_otlp import otlp_records
 from replog.storage.format import encode_message
 
 RECORDS_MAX: Final = 200_000
 PROTOBUF: Final = "application/x-protobuf"
-DELIVERY_IDS: Final = (b"idempotency-key", b"webhook-id", b"x-github-delivery", b"ce-id")
+DELIVERY_ID_HEADERS: Final = (b"idempotency-key", b"webhook-id", b"x-github-delivery", b"ce-id")
 
-_UNLABELLED: Final = ("", "application/x-www-form-urlencoded")
+_UNSPECIFIED_MEDIA_TYPES: Final = ("", "application/x-www-form-urlencoded")
 """libcurl labels every body as a form, unless the program sets a content type."""
 
 _GZIP_MAGIC: Final = b"\x1f\x8b\x08"
@@ -75,11 +75,14 @@ class Delivery:
 
     def check_format(self) -> None:
         """Refuse a content type or encoding that cannot be read."""
-        kind = f"The content type {quoted(self.media_type)} is not supported."
-        is_text = self.media_type in _UNLABELLED or self.media_type.startswith("text/")
+        kind = f"The content type {quote_for_error(self.media_type)} is not supported."
+        is_text = self.media_type in _UNSPECIFIED_MEDIA_TYPES or self.media_type.startswith("text/")
         is_wide = _WIDE_CHARSET.search(self.fields.get(b"content-type", b"")) is not None
         if self.encoding not in ("identity", "gzip", "deflate"):
-            detail = f"The encoding {quoted(self.encoding)} is not supported. Use gzip or deflate."
+            detail = (
+                f"The encoding {quote_for_error(self.encoding)} is not supported. "
+                "Use gzip or deflate."
+            )
         elif is_wide and not self.is_binary_cloud_event:
             detail = "UTF-16 and UTF-32 are not supported. Send the body as UTF-8."
         elif self.is_json:
@@ -93,11 +96,11 @@ class Delivery:
             return
         else:
             detail = f"{kind} Send JSON or lines of text, or OTLP to a path that ends in /v1/logs."
-        raise refusal("unsupported-media-type", detail)
+        raise http_error("unsupported-media-type", detail)
 
 
 @dataclass(slots=True)
-class Batch:
+class IngestBatch:
     """The messages of one append, with their total size and the number that were truncated."""
 
     messages: list[bytes]
@@ -115,10 +118,10 @@ def inflate(body: bytes, encoding: str, size_max: int) -> bytes:
         else:
             inflated = _inflate_deflate(body, size_max)
     except (gzip.BadGzipFile, EOFError, zlib.error) as error:
-        raise refusal("malformed-text", f"The body is not valid {encoding}: {error}.") from error
+        raise http_error("malformed-text", f"The body is not valid {encoding}: {error}.") from error
     if len(inflated) > size_max:
         detail = f"The decompressed body exceeds {size_max} bytes. Send smaller batches."
-        raise refusal("too-large", detail, limit=size_max)
+        raise http_error("too-large", detail, limit=size_max)
     return inflated.removeprefix(BYTE_ORDER_MARK)
 
 
@@ -132,77 +135,81 @@ def _inflate_deflate(body: bytes, size_max: int) -> bytes:
     return inflated
 
 
-def parse_batches(body: bytes, delivery: Delivery, limits: Limits) -> list[Batch]:
+def parse_batches(body: bytes, delivery: Delivery, limits: Limits) -> list[IngestBatch]:
     """Parse the whole body into batches that each fit the limits of an append."""
     if body.startswith(_GZIP_MAGIC) and not delivery.is_binary_cloud_event:
         detail = "The body is gzip data. Compress it once, and send Content-Encoding: gzip."
-        raise refusal("malformed-text", detail)
+        raise http_error("malformed-text", detail)
     try:
-        batches = _parse(body, delivery, limits)
+        batches = _parse_with_surrogate_fallback(body, delivery, limits)
     except (ValueError, RecursionError, msgspec.DecodeError) as error:
         cause = "it is nested too deeply" if isinstance(error, RecursionError) else str(error)[:200]
         detail = f"The body is not valid {'OTLP' if delivery.is_otlp else 'JSON'}: {cause}."
         is_protobuf = delivery.is_otlp and not delivery.is_json
-        raise refusal("malformed-text" if is_protobuf else "malformed-json", detail) from error
+        raise http_error("malformed-text" if is_protobuf else "malformed-json", detail) from error
     _assign_keys(batches, body, delivery)
     return batches
 
 
-def _parse(body: bytes, delivery: Delivery, limits: Limits) -> list[Batch]:
+def _parse_with_surrogate_fallback(
+    body: bytes, delivery: Delivery, limits: Limits
+) -> list[IngestBatch]:
     try:
-        return _batches(_records(body, delivery), limits)
+        return _group_into_batches(_extract_records(body, delivery), limits)
     except msgspec.DecodeError:
         # JavaScript writes a lone surrogate when it cuts a string inside an emoji. That is valid
         # JSON, but msgspec refuses it, and the sender would drop its whole batch.
         escaped = escape_lone_surrogates(body)
         if escaped == body:
             raise
-    return _batches(_records(escaped, delivery), limits)
+    return _group_into_batches(_extract_records(escaped, delivery), limits)
 
 
-def _batches(records: Iterable[bytes], limits: Limits) -> list[Batch]:
+def _group_into_batches(records: Iterable[bytes], limits: Limits) -> list[IngestBatch]:
     message_bytes_max, total_max = limits.message_bytes_max, limits.request_bytes_max
-    batches: list[Batch] = []
-    batch, room_bytes, room_entries, total = Batch([]), 0, 0, 0
+    batches: list[IngestBatch] = []
+    batch, free_bytes, free_entries, total = IngestBatch([]), 0, 0, 0
     for count, record in enumerate(records, 1):
-        is_cut = len(record) > message_bytes_max
-        if is_cut:
+        is_truncated = len(record) > message_bytes_max
+        if is_truncated:
             total += len(record)  # OTLP repeats a resource in each record, so this bounds the work.
-        message = encode_message((_stand_in(record, limits) if is_cut else record).decode())
+        message = encode_message(
+            (_truncated_record(record, limits) if is_truncated else record).decode()
+        )
         size = len(message)
         total += size
         if count > RECORDS_MAX or total > total_max:
             limit, unit = (RECORDS_MAX, "records") if count > RECORDS_MAX else (total_max, "bytes")
             detail = f"The entries of this request exceed {limit} {unit}. Send smaller batches."
-            raise refusal("too-large", detail, limit=limit)
-        room_bytes -= size + ENTRY_GROWTH_BYTES
-        if room_bytes < 0 or not room_entries:
-            batches.append(batch := Batch([]))
-            room_bytes = limits.batch_body_bytes_max - size - ENTRY_GROWTH_BYTES
-            room_entries = limits.batch_entries_max
-        room_entries -= 1
+            raise http_error("too-large", detail, limit=limit)
+        free_bytes -= size + ENTRY_GROWTH_BYTES
+        if free_bytes < 0 or not free_entries:
+            batches.append(batch := IngestBatch([]))
+            free_bytes = limits.batch_body_bytes_max - size - ENTRY_GROWTH_BYTES
+            free_entries = limits.batch_entries_max
+        free_entries -= 1
         batch.messages.append(message)
         batch.size += size
-        batch.truncated += is_cut
+        batch.truncated += is_truncated
     return batches
 
 
-def _stand_in(record: bytes, limits: Limits) -> bytes:
+def _truncated_record(record: bytes, limits: Limits) -> bytes:
     """Describe a record that is too large. Refusing it would make the sender drop its batch."""
     head = record[: limits.message_bytes_max // 16].decode(errors="ignore")
     digest = sha256(record).hexdigest()
-    stand_in = msgspec.json.encode(
+    placeholder = msgspec.json.encode(
         {"truncated": True, "bytes": len(record), "sha256": digest, "head": head}
     )
-    if len(stand_in) > (limit := limits.message_bytes_max):
+    if len(placeholder) > (limit := limits.message_bytes_max):
         detail = f"A record exceeds the message limit of {limit} bytes, even when truncated."
-        raise refusal("too-large", detail, limit=limit)
-    return stand_in
+        raise http_error("too-large", detail, limit=limit)
+    return placeholder
 
 
-def _assign_keys(batches: list[Batch], body: bytes, delivery: Delivery) -> None:
+def _assign_keys(batches: list[IngestBatch], body: bytes, delivery: Delivery) -> None:
     """Give the batches idempotency keys that only the same delivery of the same body has."""
-    ids = [delivery.fields.get(name, b"") for name in DELIVERY_IDS]
+    ids = [delivery.fields.get(name, b"") for name in DELIVERY_ID_HEADERS]
     if not any(ids) and not delivery.dedupes_body:
         return
     source = delivery.fields.get(b"ce-source", b"")
@@ -216,14 +223,16 @@ def _assign_keys(batches: list[Batch], body: bytes, delivery: Delivery) -> None:
         batch.key = f"ingest-{request.hexdigest()[:32]}"
 
 
-def _records(body: bytes, delivery: Delivery) -> Iterable[bytes]:
+def _extract_records(body: bytes, delivery: Delivery) -> Iterable[bytes]:
     """Return the text of each record as valid UTF-8."""
     if delivery.is_otlp and not delivery.is_json:
         return otlp_records(body, is_json=False)
-    is_json = delivery.is_json or (delivery.media_type in _UNLABELLED and _is_one_document(body))
+    is_json = delivery.is_json or (
+        delivery.media_type in _UNSPECIFIED_MEDIA_TYPES and _is_one_document(body)
+    )
     if delivery.is_binary_cloud_event:
-        return [_structured_event(body, delivery, is_json=is_json)]
-    body = valid_utf8(body, is_json=is_json)
+        return [_to_structured_event(body, delivery, is_json=is_json)]
+    body = escape_invalid_utf8(body, is_json=is_json)
     if delivery.is_otlp:
         return otlp_records(body, is_json=True)
     if is_json:
@@ -240,38 +249,38 @@ def _is_one_document(body: bytes) -> bool:
 
 def _json_records(body: bytes, split: str | None) -> Iterator[bytes]:
     may_split = split is not None or b'"EventList"' in body
-    for value in values(body):
-        records: Iterable[bytes] = elements(value) if value[0] == ord("[") else (value,)
+    for value in split_values(body):
+        records: Iterable[bytes] = array_elements(value) if value[0] == ord("[") else (value,)
         if may_split:
-            records = chain.from_iterable(_split(record, split) for record in records)
+            records = chain.from_iterable(_split_record(record, split) for record in records)
         for record in records:
             yield _decode_string(record).encode() if record[0] == _QUOTE else record
 
 
-def _split(record: bytes, name: str | None) -> Iterable[bytes]:
+def _split_record(record: bytes, name: str | None) -> Iterable[bytes]:
     """Return the elements of the record's array `name`, or the record if it has no such array."""
     if not record.startswith(b"{"):
         return (record,)
     # kube-apiserver drops the query from its webhook URL, so it cannot ask for `split`.
-    is_list = b'"EventList"' in record and _member(record, "kind") == b'"EventList"'
-    if is_list and _member(record, "apiVersion").startswith(b'"audit.k8s.io/'):
+    is_list = b'"EventList"' in record and _field_json(record, "kind") == b'"EventList"'
+    if is_list and _field_json(record, "apiVersion").startswith(b'"audit.k8s.io/'):
         name = "items"
-    array = b"" if name is None else _member(record, name)
-    return elements(array) if array.startswith(b"[") else (record,)
+    array = b"" if name is None else _field_json(record, name)
+    return array_elements(array) if array.startswith(b"[") else (record,)
 
 
-def _member(record: bytes, name: str) -> bytes:
+def _field_json(record: bytes, name: str) -> bytes:
     """Return the JSON text of one member of an object, or no bytes if it is missing."""
-    return bytes(msgspec.structs.astuple(_member_decoder(name).decode(record))[0])
+    return bytes(msgspec.structs.astuple(_field_decoder(name).decode(record))[0])
 
 
 @lru_cache(maxsize=32)
-def _member_decoder(name: str) -> msgspec.json.Decoder[msgspec.Struct]:
+def _field_decoder(name: str) -> msgspec.json.Decoder[msgspec.Struct]:
     fields = [("value", msgspec.Raw, msgspec.Raw())]
     return msgspec.json.Decoder(msgspec.defstruct("_Member", fields, rename={"value": name}))
 
 
-def _structured_event(body: bytes, delivery: Delivery, *, is_json: bool) -> bytes:
+def _to_structured_event(body: bytes, delivery: Delivery, *, is_json: bool) -> bytes:
     """Convert a CloudEvent from binary mode to structured mode, which keeps its attributes."""
     event: dict[str, object] = {
         name[3:].decode("latin-1"): unquote_to_bytes(value).decode(errors="backslashreplace")
@@ -281,7 +290,7 @@ def _structured_event(body: bytes, delivery: Delivery, *, is_json: bool) -> byte
     if delivery.media_type:
         event["datacontenttype"] = delivery.fields[b"content-type"].decode("latin-1")
     if body and is_json:
-        event["data"] = msgspec.Raw(compact(valid_utf8(body, is_json=True)))
+        event["data"] = msgspec.Raw(compact(escape_invalid_utf8(body, is_json=True)))
     elif body:
         event["data_base64"] = b64encode(body).decode()
     return msgspec.json.encode(event)

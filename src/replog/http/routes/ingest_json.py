@@ -1,7 +1,7 @@
 """Split JSON text into values without building a Python object for each nested value.
 
 msgspec validates and compacts each value. It cannot stop after one value of several, or after a
-number of elements, so `_scan` finds the boundaries in those cases. Invalid JSON raises
+number of elements, so `_split_by_brackets` finds the boundaries in those cases. Invalid JSON raises
 `msgspec.DecodeError`, or `RecursionError` if it is nested too deeply.
 """
 
@@ -15,7 +15,7 @@ from functools import partial
 
 import msgspec
 
-_ELEMENTS_AT_ONCE = 400_000
+_DECODED_ELEMENTS_MAX = 400_000
 """msgspec needs about 50 bytes for each element, and `[0,0,…]` can have millions of them."""
 
 _VALUE_START = re.compile(rb"[^ \t\r\n]")
@@ -41,14 +41,14 @@ compact: partial[bytes] = partial(msgspec.json.format, indent=-1)
 """Validate one JSON value, and remove the white space between its tokens."""
 
 
-def valid_utf8(data: bytes, *, is_json: bool) -> bytes:
+def escape_invalid_utf8(data: bytes, *, is_json: bool) -> bytes:
     r"""Replace each byte that is not UTF-8 with `\xNN`, whose backslash is escaped in JSON."""
     with suppress(UnicodeDecodeError):
         if data.isascii() or data.decode():
             return data
     escapes = _JSON_ESCAPES if is_json else _TEXT_ESCAPES
     # Escaping is slow. Other threads can take the GIL between the chunks.
-    chunks = (data[at : at + _CHUNK_BYTES] for at in range(0, len(data), _CHUNK_BYTES))
+    chunks = (data[offset : offset + _CHUNK_BYTES] for offset in range(0, len(data), _CHUNK_BYTES))
     texts = codecs.iterdecode(chunks, "utf-8", "surrogateescape")
     return b"".join(text.translate(escapes).encode() for text in texts)
 
@@ -63,7 +63,7 @@ def escape_lone_surrogates(text: bytes) -> bytes:
     return bytes(result) + text[start:]
 
 
-def values(text: bytes) -> Iterator[bytes]:
+def split_values(text: bytes) -> Iterator[bytes]:
     """Yield the compact values of a sequence, which may or may not have one value on each line."""
     start = 0
     with suppress(msgspec.DecodeError):
@@ -77,23 +77,23 @@ def values(text: bytes) -> Iterator[bytes]:
     try:
         yield compact(rest)
     except msgspec.DecodeError:
-        yield from map(compact, _scan(rest, _VALUE_START))
+        yield from map(compact, _split_by_brackets(rest, _VALUE_START))
 
 
-def elements(array: bytes) -> Iterator[bytes]:
+def array_elements(array: bytes) -> Iterator[bytes]:
     """Return the elements of an array that is known to be valid."""
-    if len(array) <= 2 * _ELEMENTS_AT_ONCE or array.count(b",") < _ELEMENTS_AT_ONCE:
+    if len(array) <= 2 * _DECODED_ELEMENTS_MAX or array.count(b",") < _DECODED_ELEMENTS_MAX:
         return map(bytes, _decode_array(array))
-    return _scan(array[1:-1], _ELEMENT_START)
+    return _split_by_brackets(array[1:-1], _ELEMENT_START)
 
 
-def _scan(text: bytes, value_start: re.Pattern[bytes]) -> Iterator[bytes]:
+def _split_by_brackets(text: bytes, value_start: re.Pattern[bytes]) -> Iterator[bytes]:
     """Cut `text` into values by counting brackets. The values are not validated."""
     masked = text.replace(b"\\\\", b"__").replace(b'\\"', b"__")  # Every quote is a delimiter now.
     end = 0
-    while found := value_start.search(masked, end):
-        start, end, depth = found.start(), len(text), 0
-        tokens = _BRACKET_OR_RUN if found[0] in b"[{" else _SCALAR
+    while match := value_start.search(masked, end):
+        start, end, depth = match.start(), len(text), 0
+        tokens = _BRACKET_OR_RUN if match[0] in b"[{" else _SCALAR
         for token in tokens.finditer(masked, start):
             depth += _DEPTH_STEPS.get(masked[token.start()], 0)
             if depth <= 0:

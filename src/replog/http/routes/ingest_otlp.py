@@ -16,7 +16,7 @@ from typing import Final, Protocol, Self
 import msgspec
 from msgspec.json import encode
 
-from replog.http.routes.ingest_json import compact, elements, valid_utf8
+from replog.http.routes.ingest_json import array_elements, compact, escape_invalid_utf8
 
 _DEPTH_MAX: Final = 100
 """How deeply values may nest. The protobuf libraries have the same limit."""
@@ -24,7 +24,7 @@ _DEPTH_MAX: Final = 100
 _COPIED_BYTES_MAX: Final = 32 * 1024 * 1024
 """Each level of nesting copies a value, so its size times its depth is limited as well."""
 
-_NUMBERS: Final = {
+_FIELD_NUMBERS: Final = {
     "resourceLogs": 1, "resource": 1, "scopeLogs": 2, "scope": 1, "name": 1, "logRecords": 2,
     "timeUnixNano": 1, "severityNumber": 2, "severityText": 3, "body": 5, "traceId": 9,
     "spanId": 10, "observedTimeUnixNano": 11, "eventName": 12, "key": 1, "value": 2, "values": 1,
@@ -32,24 +32,24 @@ _NUMBERS: Final = {
     "kvlistValue": 6, "bytesValue": 7, "attributes": 1,
 }  # fmt: skip
 """The numbers of the fields that are read, by their names in JSON (opentelemetry-proto)."""
-_NUMBER_MAX: Final = max(_NUMBERS.values())
+_FIELD_NUMBER_MAX: Final = max(_FIELD_NUMBERS.values())
 _RECORD_ATTRIBUTES: Final = 6
 """`attributes` is the only name that has another number in a log record than elsewhere."""
 
-_VALUE_FIELDS: Final = tuple(name for name in _NUMBERS if name.endswith("Value"))
+_VALUE_FIELDS: Final = tuple(name for name in _FIELD_NUMBERS if name.endswith("Value"))
 _NOT_FINITE: Final = {"nan": "NaN", "inf": "Infinity", "-inf": "-Infinity"}
 _VARINT, _FIXED64, _BYTES, _FIXED32 = 0, 1, 2, 5
 _WIRE_TYPES: Final = {"boolValue": _VARINT, "intValue": _VARINT, "doubleValue": _FIXED64}
 
 
-class _Message(Protocol):
+class _OtlpMessage(Protocol):
     """A message in either encoding. A missing field has its default value, as in protobuf."""
 
     size: int
 
     def has(self, name: str) -> bool: ...
-    def one(self, name: str) -> Self: ...
-    def each(self, name: str, number: int | None = None, /) -> Iterator[Self]: ...
+    def submessage(self, name: str) -> Self: ...
+    def repeated(self, name: str, number: int | None = None, /) -> Iterator[Self]: ...
     def text(self, name: str) -> str: ...
     def integer(self, name: str) -> int: ...
     def nanoseconds(self, name: str) -> int: ...
@@ -57,49 +57,53 @@ class _Message(Protocol):
     def binary(self, name: str, as_text: Callable[[bytes], str]) -> str: ...
 
 
-class _Protobuf:
+class _ProtobufMessage:
     def __init__(self, data: memoryview) -> None:
         self._data = data
         self.size = len(data)
-        self._last = {tag: value for tag, value in self._fields() if tag >> 3 <= _NUMBER_MAX}
+        self._last_value_by_tag = {
+            tag: value for tag, value in self._fields() if tag >> 3 <= _FIELD_NUMBER_MAX
+        }
 
     def _fields(self) -> Iterator[tuple[int, memoryview]]:
-        data, at = self._data, 0
-        while at < len(data):
-            tag, start = _varint(data, at)
+        data, offset = self._data, 0
+        while offset < len(data):
+            tag, start = _read_varint(data, offset)
             wire_type = tag & 7
             if tag >> 3 == 0 or wire_type not in (_VARINT, _FIXED64, _BYTES, _FIXED32):
                 raise ValueError("a protobuf field has an invalid tag")
             if wire_type == _BYTES:
-                size, start = _varint(data, start)
-                at = start + size
+                size, start = _read_varint(data, start)
+                offset = start + size
             elif wire_type == _VARINT:
-                at = _varint(data, start)[1]
+                offset = _read_varint(data, start)[1]
             else:
-                at = start + (8 if wire_type == _FIXED64 else 4)
-            if at > len(data):
+                offset = start + (8 if wire_type == _FIXED64 else 4)
+            if offset > len(data):
                 raise ValueError("a protobuf field is incomplete")
-            yield tag, data[start:at]
+            yield tag, data[start:offset]
 
     def _get(self, name: str, wire_type: int, default: bytes = b"") -> memoryview:
-        return self._last.get(_NUMBERS[name] << 3 | wire_type) or memoryview(default)
+        return self._last_value_by_tag.get(_FIELD_NUMBERS[name] << 3 | wire_type) or memoryview(
+            default
+        )
 
     def has(self, name: str) -> bool:
-        return _NUMBERS[name] << 3 | _WIRE_TYPES.get(name, _BYTES) in self._last
+        return _FIELD_NUMBERS[name] << 3 | _WIRE_TYPES.get(name, _BYTES) in self._last_value_by_tag
 
-    def one(self, name: str) -> Self:
+    def submessage(self, name: str) -> Self:
         return type(self)(self._get(name, _BYTES))
 
-    def each(self, name: str, number: int | None = None) -> Iterator[Self]:
-        wanted = (number or _NUMBERS[name]) << 3 | _BYTES
-        fields = self._fields() if wanted in self._last else ()
-        return (type(self)(value) for tag, value in fields if tag == wanted)
+    def repeated(self, name: str, number: int | None = None) -> Iterator[Self]:
+        wanted_tag = (number or _FIELD_NUMBERS[name]) << 3 | _BYTES
+        fields = self._fields() if wanted_tag in self._last_value_by_tag else ()
+        return (type(self)(value) for tag, value in fields if tag == wanted_tag)
 
     def text(self, name: str) -> str:
-        return valid_utf8(bytes(self._get(name, _BYTES)), is_json=False).decode()
+        return escape_invalid_utf8(bytes(self._get(name, _BYTES)), is_json=False).decode()
 
     def integer(self, name: str) -> int:
-        value = _varint(self._get(name, _VARINT, b"\0"), 0)[0]
+        value = _read_varint(self._get(name, _VARINT, b"\0"), 0)[0]
         return value - (value >> 63 << 64)
 
     def nanoseconds(self, name: str) -> int:
@@ -112,26 +116,26 @@ class _Protobuf:
         return as_text(bytes(self._get(name, _BYTES)))
 
 
-def _varint(data: memoryview, at: int) -> tuple[int, int]:
-    """Return the number at `at`, and the position after it."""
-    if at < len(data) and data[at] < 128:
-        return data[at], at + 1
+def _read_varint(data: memoryview, offset: int) -> tuple[int, int]:
+    """Return the number at `offset`, and the position after it."""
+    if offset < len(data) and data[offset] < 128:
+        return data[offset], offset + 1
     value = 0
-    for count, byte in enumerate(data[at : at + 10]):
+    for count, byte in enumerate(data[offset : offset + 10]):
         value |= (byte & 127) << 7 * count
         if byte < 128:
-            return value % 2**64, at + count + 1
+            return value % 2**64, offset + count + 1
     raise ValueError("a protobuf number is incomplete")
 
 
-_OTHER_NAMES: Final = {
+_REJECTED_SPELLINGS: Final = {
     "scopeLogs": ("scope_logs", "instrumentationLibraryLogs"),
     "logRecords": ("log_records", "logs"),
 }
 """Names from the .proto files and from drafts of OTLP. Ignoring them would drop records."""
 
 _NULL: Final = msgspec.Raw(b"null")
-_JSON_NAMES: Final = (*_NUMBERS, *chain.from_iterable(_OTHER_NAMES.values()))
+_JSON_NAMES: Final = (*_FIELD_NUMBERS, *chain.from_iterable(_REJECTED_SPELLINGS.values()))
 _decode_fields = msgspec.json.Decoder(
     msgspec.defstruct("_Fields", [(name, msgspec.Raw, _NULL) for name in _JSON_NAMES], gc=False)
 ).decode
@@ -140,7 +144,7 @@ _decode_integer = msgspec.json.Decoder(int | bool | str).decode
 _decode_double = msgspec.json.Decoder(float | str).decode
 
 
-class _Json:
+class _JsonMessage:
     """OTLP/JSON, in which numbers may be strings and binary fields are already text."""
 
     def __init__(self, data: bytes | msgspec.Raw) -> None:
@@ -154,17 +158,17 @@ class _Json:
     def has(self, name: str) -> bool:
         return bool(getattr(self._fields, name) != _NULL)
 
-    def one(self, name: str) -> Self:
+    def submessage(self, name: str) -> Self:
         return type(self)(self._get(name, b"{}"))
 
-    def each(self, name: str, _number: int | None = None, /) -> Iterator[Self]:
-        for other in _OTHER_NAMES.get(name, ()):
+    def repeated(self, name: str, _number: int | None = None, /) -> Iterator[Self]:
+        for other in _REJECTED_SPELLINGS.get(name, ()):
             if self.has(other) and not self.has(name):
                 raise ValueError(f"{other} must be named {name}")
         array = bytes(self._get(name, b"[]"))
         if not array.startswith(b"["):
             raise ValueError(f"{name} is not an array")
-        return map(type(self), elements(array))
+        return map(type(self), array_elements(array))
 
     def text(self, name: str) -> str:
         return _decode_text(self._get(name, b'""'))
@@ -194,53 +198,57 @@ def otlp_records(body: bytes, *, is_json: bool) -> Iterator[bytes]:
     Raises:
         ValueError, msgspec.DecodeError: the body is not an export request.
     """
-    request: _Message = _Json(body or b"{}") if is_json else _Protobuf(memoryview(body))
+    request: _OtlpMessage = (
+        _JsonMessage(body or b"{}") if is_json else _ProtobufMessage(memoryview(body))
+    )
     if not request.has("resourceLogs") and (compact(body or b"{}") != b"{}" if is_json else body):
         raise ValueError("it has no resourceLogs")  # Success would hide that records were dropped.
-    for resource_logs in request.each("resourceLogs"):
-        resource = _object(resource_logs.one("resource").each("attributes"))
-        for scope_logs in resource_logs.each("scopeLogs"):
-            scope = scope_logs.one("scope").text("name")
-            for record in scope_logs.each("logRecords"):
-                members = {
-                    "time": _time(record.nanoseconds("timeUnixNano")),
-                    "observed_time": _time(record.nanoseconds("observedTimeUnixNano")),
+    for resource_logs in request.repeated("resourceLogs"):
+        resource = _encode_key_values(resource_logs.submessage("resource").repeated("attributes"))
+        for scope_logs in resource_logs.repeated("scopeLogs"):
+            scope = scope_logs.submessage("scope").text("name")
+            for record in scope_logs.repeated("logRecords"):
+                fields = {
+                    "time": _format_time(record.nanoseconds("timeUnixNano")),
+                    "observed_time": _format_time(record.nanoseconds("observedTimeUnixNano")),
                     "severity": record.text("severityText"),
                     "severity_number": record.integer("severityNumber"),
                     "event": record.text("eventName"),
-                    "body": _unless(b"null", _value(record.one("body"), 0)),
-                    "attributes": _unless(
-                        b"{}", _object(record.each("attributes", _RECORD_ATTRIBUTES))
+                    "body": _raw_unless_empty(
+                        b"null", _encode_any_value(record.submessage("body"), 0)
+                    ),
+                    "attributes": _raw_unless_empty(
+                        b"{}", _encode_key_values(record.repeated("attributes", _RECORD_ATTRIBUTES))
                     ),
                     "trace_id": record.binary("traceId", bytes.hex),
                     "span_id": record.binary("spanId", bytes.hex),
                     "scope": scope,
-                    "resource": _unless(b"{}", resource),
+                    "resource": _raw_unless_empty(b"{}", resource),
                 }
-                yield encode({name: value for name, value in members.items() if value})
+                yield encode({name: value for name, value in fields.items() if value})
 
 
-def _unless(empty: bytes, value: bytes) -> msgspec.Raw | None:
+def _raw_unless_empty(empty: bytes, value: bytes) -> msgspec.Raw | None:
     return None if value == empty else msgspec.Raw(value)
 
 
-def _time(unix_ns: int) -> str | None:
+def _format_time(unix_ns: int) -> str | None:
     seconds, nanoseconds = divmod(unix_ns, 10**9)
     moment = datetime.fromtimestamp(seconds, UTC).isoformat().removesuffix("+00:00")
     return f"{moment}.{nanoseconds:09}Z" if unix_ns else None
 
 
-def _value(value: _Message, depth: int) -> bytes:
+def _encode_any_value(value: _OtlpMessage, depth: int) -> bytes:
     """Return an `AnyValue` as plain JSON."""
     if depth > _DEPTH_MAX or depth * value.size > _COPIED_BYTES_MAX:
         raise ValueError("a value is nested too deeply")
     plain: object
     match name := next(filter(value.has, _VALUE_FIELDS), ""):
         case "arrayValue":
-            items = value.one(name).each("values")
-            return b"[%b]" % _joined(_value(item, depth + 1) for item in items)
+            items = value.submessage(name).repeated("values")
+            return b"[%b]" % _join_with_commas(_encode_any_value(item, depth + 1) for item in items)
         case "kvlistValue":
-            return _object(value.one(name).each("values"), depth + 1)
+            return _encode_key_values(value.submessage(name).repeated("values"), depth + 1)
         case "stringValue":
             plain = value.text(name)
         case "boolValue":
@@ -257,12 +265,15 @@ def _value(value: _Message, depth: int) -> bytes:
     return encode(plain)
 
 
-def _object(pairs: Iterable[_Message], depth: int = 0) -> bytes:
-    members = (encode(pair.text("key")) + b":" + _value(pair.one("value"), depth) for pair in pairs)
-    return b"{%b}" % _joined(members)
+def _encode_key_values(pairs: Iterable[_OtlpMessage], depth: int = 0) -> bytes:
+    fields = (
+        encode(pair.text("key")) + b":" + _encode_any_value(pair.submessage("value"), depth)
+        for pair in pairs
+    )
+    return b"{%b}" % _join_with_commas(fields)
 
 
-def _joined(parts: Iterable[bytes]) -> bytes:
+def _join_with_commas(parts: Iterable[bytes]) -> bytes:
     """Join with commas. Unlike `bytes.join`, this does not hold all parts at once."""
     joined = bytearray()
     for part in parts:

@@ -20,26 +20,33 @@ from replog.core.membership import Member, Members
 from replog.core.state import LinkPhase
 from replog.core.types import NodeId
 from replog.core.write_concern import majority
-from replog.http.api_schema import Parameter, Parameters, answer, json_body, read_object, responses
+from replog.http.api_schema import (
+    Parameter,
+    Parameters,
+    describe_json_body,
+    describe_json_response,
+    describe_responses,
+    parse_json_object,
+)
 from replog.http.body import read_small_body
 from replog.http.forwarding import Forwarder, can_forward
-from replog.http.json_body import quoted, require_json
-from replog.http.peer_client import NoAnswerError, PeerClient
-from replog.http.problems import ProblemError, refusal
-from replog.http.responses import json_response, response_of
+from replog.http.json_body import quote_for_error, require_json
+from replog.http.peer_client import NoResponseError, PeerClient
+from replog.http.problems import HttpError, http_error
+from replog.http.responses import json_response, to_fastapi_response
 from replog.node.node import Node
 from replog.node.status import Health, Role, says
 
 MEMBERS_PATH: Final = "/members"
-LEADING_PATH: Final = "/members/master"
+MASTER_PATH: Final = "/members/master"
 
 QUERY_TIMEOUT_S: Final = 1.0
 CHANGE_TIMEOUT_S: Final = 10.0
 TRANSFER_TIMEOUT_S: Final = 1.5
 """Longer than the second after which the core aborts a leadership transfer and resumes appends."""
-DONE_WITHIN_S: Final = 1.0
+COMMIT_TIMEOUT_S: Final = 1.0
 """If a change takes longer than this to commit, the response is 202."""
-PAUSE_S: Final = 0.05
+POLL_INTERVAL_S: Final = 0.05
 
 _EXAMPLE = '{"node": "http://127.0.0.1:8003"}'
 
@@ -92,14 +99,16 @@ _NODE = Parameter(
 )
 _PARAMETERS = Parameters(_NODE)
 
-_DONE = answer("The change is committed. The body is the new membership.", MembersView)
-_PENDING = answer(
+_COMMITTED_RESPONSE = describe_json_response(
+    "The change is committed. The body is the new membership.", MembersView
+)
+_PENDING_RESPONSE = describe_json_response(
     "The change is not committed yet, and may be lost if the master changes.", MembersView
 )
-_REFUSED = ("fixed-master", "change-refused", "no-answer", "not-ready")
-_BAD_BODY = ("malformed-json", "bad-field", "too-large", "unsupported-media-type")
+_CHANGE_PROBLEMS = ("fixed-master", "change-refused", "no-answer", "not-ready")
+_BODY_PROBLEMS = ("malformed-json", "bad-field", "too-large", "unsupported-media-type")
 
-_Change = Callable[[Members], Awaitable[bool | None]]
+_ApplyChange = Callable[[Members], Awaitable[bool | None]]
 """Applies a membership change on the master.
 
 Returns whether the change is committed, or None if the request must go to the next master.
@@ -114,13 +123,13 @@ class _JoiningNodeHealth(msgspec.Struct):
     log_id: str | None
 
 
-def members_router(node: Node, exchange: PeerClient, forwarder: Forwarder) -> APIRouter:
-    """Return the membership routes. `exchange` checks a new node before it is added."""
+def members_router(node: Node, peer_client: PeerClient, forwarder: Forwarder) -> APIRouter:
+    """Return the membership routes. `peer_client` checks a new node before it is added."""
     router = APIRouter(tags=["cluster"])
 
     @router.get(
         MEMBERS_PATH,
-        responses=responses(answer("All nodes.", MembersView)),
+        responses=describe_responses(describe_json_response("All nodes.", MembersView)),
         summary="List the members of the cluster",
     )
     async def members(request: Request) -> Response:
@@ -134,21 +143,26 @@ def members_router(node: Node, exchange: PeerClient, forwarder: Forwarder) -> AP
             and url is not None
             and can_forward(dict(request["headers"]))
         ):
-            with suppress(ProblemError):
-                response = await forwarder.to(url, "GET", MEMBERS_PATH, within_s=QUERY_TIMEOUT_S)
+            with suppress(HttpError):
+                response = await forwarder.forward_once(
+                    url, "GET", MEMBERS_PATH, timeout_s=QUERY_TIMEOUT_S
+                )
                 if response.status == 200:
-                    return response_of(response)
+                    return to_fastapi_response(response)
         return json_response(members_view(node))
 
-    _add_changes(router, _Changes(node, exchange, forwarder))
+    _add_change_routes(router, _MembershipChanges(node, peer_client, forwarder))
     return router
 
 
-def _add_changes(router: APIRouter, changes: _Changes) -> None:
+def _add_change_routes(router: APIRouter, changes: _MembershipChanges) -> None:
     @router.post(
         MEMBERS_PATH,
-        responses={**responses(_DONE, *_BAD_BODY, *_REFUSED), 202: _PENDING},
-        openapi_extra=json_body(NodeNamed, _EXAMPLE),
+        responses={
+            **describe_responses(_COMMITTED_RESPONSE, *_BODY_PROBLEMS, *_CHANGE_PROBLEMS),
+            202: _PENDING_RESPONSE,
+        },
+        openapi_extra=describe_json_body(NodeNamed, _EXAMPLE),
         summary="Add a node",
     )
     async def add(request: Request) -> Response:
@@ -158,16 +172,18 @@ def _add_changes(router: APIRouter, changes: _Changes) -> None:
         an empty data directory.
         """
         body = await read_small_body(request.receive, request.scope["headers"])
-        url = _url(read_object(body, NodeNamed, _EXAMPLE).node)
-        return await changes.make(request, partial(changes.add, url), body)
+        url = _parse_node_url(parse_json_object(body, NodeNamed, _EXAMPLE).node)
+        return await changes.run_on_master(request, partial(changes.add, url), body)
 
     @router.delete(
         MEMBERS_PATH,
         responses={
-            **responses(_DONE, "unknown-node", "unsupported-media-type", *_REFUSED),
-            202: _PENDING,
+            **describe_responses(
+                _COMMITTED_RESPONSE, "unknown-node", "unsupported-media-type", *_CHANGE_PROBLEMS
+            ),
+            202: _PENDING_RESPONSE,
         },
-        openapi_extra={"parameters": _PARAMETERS.described},
+        openapi_extra={"parameters": _PARAMETERS.openapi_spec},
         summary="Remove a node",
     )
     async def remove(request: Request) -> Response:
@@ -180,38 +196,42 @@ def _add_changes(router: APIRouter, changes: _Changes) -> None:
                 "The node parameter is missing. Use DELETE "
                 f"{MEMBERS_PATH}?node=http://127.0.0.1:8003"
             )
-            raise refusal("bad-parameter", text, parameter="node")
-        return await changes.make(request, partial(changes.remove, name))
+            raise http_error("bad-parameter", text, parameter="node")
+        return await changes.run_on_master(request, partial(changes.remove, name))
 
     @router.put(
-        LEADING_PATH,
-        responses=responses(_DONE, *_BAD_BODY, "unknown-node", *_REFUSED),
-        openapi_extra=json_body(NodeNamed, _EXAMPLE),
+        MASTER_PATH,
+        responses=describe_responses(
+            _COMMITTED_RESPONSE, *_BODY_PROBLEMS, "unknown-node", *_CHANGE_PROBLEMS
+        ),
+        openapi_extra=describe_json_body(NodeNamed, _EXAMPLE),
         summary="Transfer leadership",
     )
-    async def lead(request: Request) -> Response:
+    async def transfer_leadership(request: Request) -> Response:
         """Makes the given voter the master. Appends wait briefly during the transfer."""
         body = await read_small_body(request.receive, request.scope["headers"])
-        name = read_object(body, NodeNamed, _EXAMPLE).node
-        return await changes.make(request, partial(changes.lead, name), body)
+        name = parse_json_object(body, NodeNamed, _EXAMPLE).node
+        return await changes.run_on_master(request, partial(changes.transfer_to, name), body)
 
 
-class _Changes:
-    """Membership changes and leadership transfers. `make` runs one of them on the master.
+class _MembershipChanges:
+    """Membership changes and leadership transfers. `run_on_master` runs one of them on the master.
 
-    A change that is unsafe or impossible raises ProblemError and changes nothing.
+    A change that is unsafe or impossible raises HttpError and changes nothing.
     """
 
-    def __init__(self, node: Node, exchange: PeerClient, forwarder: Forwarder) -> None:
+    def __init__(self, node: Node, peer_client: PeerClient, forwarder: Forwarder) -> None:
         self._node = node
-        self._exchange = exchange
+        self._peer_client = peer_client
         self._forwarder = forwarder
 
-    async def make(self, request: Request, change: _Change, body: bytes = b"") -> Response:
+    async def run_on_master(
+        self, request: Request, change: _ApplyChange, body: bytes = b""
+    ) -> Response:
         """Apply `change` if this node is the master, or else forward the request to the master."""
         node = self._node
 
-        async def here() -> Response | None:
+        async def apply_locally() -> Response | None:
             is_done = None if node.listed is None else await change(node.listed)
             if is_done is None:
                 return None
@@ -220,91 +240,99 @@ class _Changes:
         if not (node.has_failover or node.will_elect):
             raise _fixed_master_error(node)
         try:
-            return await self._forwarder.at_master(request, here, body, within_s=CHANGE_TIMEOUT_S)
-        except ProblemError:
+            return await self._forwarder.serve_on_master(
+                request, apply_locally, body, timeout_s=CHANGE_TIMEOUT_S
+            )
+        except HttpError:
             if node.role is Role.MASTER and node.listed is None:
                 raise _no_membership_error() from None
             raise
 
-    async def add(self, url: str, listed: Members) -> bool:
-        known = _find(url, listed)
-        if known is not None:
-            vote = "" if known.has_vote else ", and becomes a voter when it has caught up"
-            raise refusal("change-refused", f"{url} is already a member{vote}.")
-        await self._check_joining_node(url, listed)
+    async def add(self, url: str, membership: Members) -> bool:
+        existing = _find_member(url, membership)
+        if existing is not None:
+            vote = "" if existing.has_vote else ", and becomes a voter when it has caught up"
+            raise http_error("change-refused", f"{url} is already a member{vote}.")
+        await self._check_joining_node(url, membership)
         self._node.change_members(joins=url)
         return await self._wait_for_commit(
-            lambda now: any(one.has_vote and one.peer_url == url for one in now.nodes)
+            lambda committed: any(
+                member.has_vote and member.peer_url == url for member in committed.nodes
+            )
         )
 
-    async def remove(self, name: str, listed: Members) -> bool | None:
+    async def remove(self, name: str, membership: Members) -> bool | None:
         # A node whose removal is not committed yet is still known, so a retry gets 202 again.
-        leaving = _find(name, self._node.committed_members or listed) or _require_member(
-            name, listed
+        leaving = _find_member(name, self._node.committed_members or membership) or _require_member(
+            name, membership
         )
         health = self._node.health()
         if leaving.has_vote:
-            _require_majority_without(leaving, listed, health)
+            _require_majority_without(leaving, membership, health)
         if leaving.node_id == health.node_id:
             await self._transfer_leadership(None)
             return None
         self._node.change_members(leaves=leaving.node_id)
-        return await self._wait_for_commit(lambda now: leaving.node_id not in _ids(now))
+        return await self._wait_for_commit(
+            lambda committed: leaving.node_id not in _member_ids(committed)
+        )
 
-    async def lead(self, name: str, listed: Members) -> bool | None:
-        wanted = _require_member(name, listed)
+    async def transfer_to(self, name: str, membership: Members) -> bool | None:
+        transferee = _require_member(name, membership)
         health = self._node.health()
-        if wanted.node_id == health.node_id:
+        if transferee.node_id == health.node_id:
             return True
-        if not wanted.has_vote:
-            text = f"{wanted.url} is not a voter yet. It becomes one when it has caught up."
-            raise refusal("change-refused", text)
-        if wanted.node_id not in _reachable_ids(health):
-            text = f"The master cannot reach {wanted.url}. Start that node, then retry."
-            raise refusal("change-refused", text)
-        await self._transfer_leadership(wanted)
+        if not transferee.has_vote:
+            text = f"{transferee.url} is not a voter yet. It becomes one when it has caught up."
+            raise http_error("change-refused", text)
+        if transferee.node_id not in _reachable_ids(health):
+            text = f"The master cannot reach {transferee.url}. Start that node, then retry."
+            raise http_error("change-refused", text)
+        await self._transfer_leadership(transferee)
         return None
 
-    async def _transfer_leadership(self, to: Member | None) -> None:
-        transferee = None if to is None else to.node_id
+    async def _transfer_leadership(self, target: Member | None) -> None:
+        transferee = None if target is None else target.node_id
         if not await self._node.hand_over(transferee, within_s=TRANSFER_TIMEOUT_S):
-            what = "No other node took over" if to is None else f"{to.url} did not take over"
-            raise refusal(
+            cause = (
+                "No other node took over" if target is None else f"{target.url} did not take over"
+            )
+            raise http_error(
                 "change-refused",
-                f"{what} in time, so {self._node.url} is still the master and accepts appends. "
+                f"{cause} in time, so {self._node.url} is still the master and accepts appends. "
                 "Retry when `replog status` shows that all nodes have caught up.",
             )
 
     async def _wait_for_commit(self, is_done: Callable[[Members], bool]) -> bool:
-        """Return whether the committed membership satisfies `is_done` within `DONE_WITHIN_S`."""
-        for _ in range(round(DONE_WITHIN_S / PAUSE_S)):
+        """Return whether the committed membership satisfies `is_done` within `COMMIT_TIMEOUT_S`."""
+        for _ in range(round(COMMIT_TIMEOUT_S / POLL_INTERVAL_S)):
             committed = self._node.committed_members
             if committed is not None and is_done(committed):
                 return True
-            await asyncio.sleep(PAUSE_S)
+            await asyncio.sleep(POLL_INTERVAL_S)
         return False
 
-    async def _check_joining_node(self, url: str, listed: Members) -> None:
+    async def _check_joining_node(self, url: str, membership: Members) -> None:
         """Raise `change-refused` unless `url` is a reachable, new secondary without another log."""
-        start = f"Start it with `replog serve --role secondary` and an empty directory at {url}"
+        advice = f"Start it with `replog serve --role secondary` and an empty directory at {url}"
         try:
             async with asyncio.timeout(QUERY_TIMEOUT_S):
-                response = await self._exchange(url, "GET", "/health")
-            its = msgspec.json.decode(response.body, type=_JoiningNodeHealth)
-        except (NoAnswerError, TimeoutError) as error:
+                response = await self._peer_client(url, "GET", "/health")
+            health = msgspec.json.decode(response.body, type=_JoiningNodeHealth)
+        except (NoResponseError, TimeoutError) as error:
             reason = str(error) or "the request timed out"
-            text = f"The master cannot reach a node at {url}: {reason}. {start}, then retry."
-            raise refusal("change-refused", text) from error
+            text = f"The master cannot reach a node at {url}: {reason}. {advice}, then retry."
+            raise http_error("change-refused", text) from error
         except msgspec.DecodeError as error:
-            text = f"The server at {url} is not a replog node. {start}, then retry."
-            raise refusal("change-refused", text) from error
-        known = _find(its.node_id, listed)
-        if known is not None:
-            text = f"The node at {url} is already a member, as {known.url}."
-            raise refusal("change-refused", text)
-        if its.role == Role.MASTER or its.log_id not in (None, self._node.log_id):
-            text = f"The node at {url} has a log of its own. {start}, then retry."
-            raise refusal("change-refused", text)
+            text = f"The server at {url} is not a replog node. {advice}, then retry."
+            raise http_error("change-refused", text) from error
+        existing = _find_member(health.node_id, membership)
+        if existing is not None:
+            text = f"The node at {url} is already a member, as {existing.url}."
+            raise http_error("change-refused", text)
+        if health.role == Role.MASTER or health.log_id not in (None, self._node.log_id):
+            text = f"The node at {url} has a log of its own. {advice}, then retry."
+            raise http_error("change-refused", text)
 
 
 # --- the membership view --------------------------------------------------------------------
@@ -312,31 +340,35 @@ class _Changes:
 
 def members_view(node: Node) -> MembersView:
     """Return the membership as this node sees it."""
-    health, listed = node.health(), node.listed
-    seen = {key: one for one in health.secondaries for key in (one.url, one.node_id)}
+    health, membership = node.health(), node.listed
+    secondaries = {key: item for item in health.secondaries for key in (item.url, item.node_id)}
     master_id = _master_id(health)
     rows = []
-    for one in _members_without_failover(node, health) if listed is None else listed.nodes:
-        is_own = one.node_id == health.node_id
-        there = seen.get(one.node_id) or seen.get(one.url)
-        lag = there.lag if there is not None else None
+    for item in _members_without_failover(node, health) if membership is None else membership.nodes:
+        is_self = item.node_id == health.node_id
+        secondary = secondaries.get(item.node_id) or secondaries.get(item.url)
+        lag = secondary.lag if secondary is not None else None
         rows.append(
             MemberView(
-                url=one.url,
-                peer_url=None if listed is None else one.peer_url,
-                node_id=one.node_id or None,
-                vote=one.has_vote,
-                master=one.node_id == master_id,
-                health="HEALTHY" if is_own else there.health if there is not None else None,
-                lag=0 if is_own and health.role is Role.MASTER else lag,
+                url=item.url,
+                peer_url=None if membership is None else item.peer_url,
+                node_id=item.node_id or None,
+                vote=item.has_vote,
+                master=item.node_id == master_id,
+                health="HEALTHY"
+                if is_self
+                else secondary.health
+                if secondary is not None
+                else None,
+                lag=0 if is_self and health.role is Role.MASTER else lag,
             )
         )
-    if listed is None:
+    if membership is None:
         return MembersView(None, tuple(rows))
     committed = node.committed_members
-    is_committed = committed is not None and committed.nodes == listed.nodes
+    is_committed = committed is not None and committed.nodes == membership.nodes
     return MembersView(
-        listed.number, tuple(rows), is_committed if node.role is Role.MASTER else None
+        membership.number, tuple(rows), is_committed if node.role is Role.MASTER else None
     )
 
 
@@ -349,22 +381,22 @@ def _master_id(health: Health) -> str | None:
 
 def _members_without_failover(node: Node, health: Health) -> Sequence[Member]:
     """Return the members of a cluster without failover, in which only the master is a voter."""
-    ids = {one.url: one.node_id for one in health.secondaries}
+    ids = {secondary.url: secondary.node_id for secondary in health.secondaries}
     ids[node.url] = health.node_id
     if health.master is not None and health.master.url is not None:
         ids[health.master.url] = health.master.node_id
     return [
-        Member(ids.get(url) or NodeId(""), url, url, has_vote=not place)
-        for place, url in enumerate(node.members)
+        Member(ids.get(url) or NodeId(""), url, url, has_vote=not index)
+        for index, url in enumerate(node.members)
     ]
 
 
 # --- preconditions --------------------------------------------------------------------------
 
 
-def _fixed_master_error(node: Node) -> ProblemError:
+def _fixed_master_error(node: Node) -> HttpError:
     where = node.url if node.role is Role.MASTER else node.master_url
-    return refusal(
+    return http_error(
         "fixed-master",
         f"The master of this log is fixed{f': {where}' if where else ''}. Restart it with "
         "`--failover on` and at least two secondaries. When all of them have caught up, they "
@@ -372,8 +404,8 @@ def _fixed_master_error(node: Node) -> ProblemError:
     )
 
 
-def _no_membership_error() -> ProblemError:
-    return refusal(
+def _no_membership_error() -> HttpError:
+    return http_error(
         "not-ready",
         "The membership can change only after all initial secondaries have caught up and can "
         "reach each other. `replog status` shows which node is missing. Start that node and "
@@ -381,18 +413,23 @@ def _no_membership_error() -> ProblemError:
     )
 
 
-def _require_majority_without(leaving: Member, listed: Members, health: Health) -> None:
+def _require_majority_without(leaving: Member, membership: Members, health: Health) -> None:
     """Reject a removal that would leave too few reachable voters to commit anything."""
-    left = [one for one in listed.nodes if one.has_vote and one.node_id != leaving.node_id]
-    if not left:
+    remaining_voters = [
+        voter for voter in membership.nodes if voter.has_vote and voter.node_id != leaving.node_id
+    ]
+    if not remaining_voters:
         text = f"{leaving.url} is the only voter. Add another node first."
-        raise refusal("change-refused", text)
-    unreachable = [one.url for one in left if one.node_id not in _reachable_ids(health)]
-    needed = majority(len(left))
-    if len(left) - len(unreachable) < needed:
-        raise refusal(
+        raise http_error("change-refused", text)
+    unreachable = [
+        voter.url for voter in remaining_voters if voter.node_id not in _reachable_ids(health)
+    ]
+    needed = majority(len(remaining_voters))
+    if len(remaining_voters) - len(unreachable) < needed:
+        raise http_error(
             "change-refused",
-            f"Without {leaving.url}, appends would need {needed} of {len(left)} voters, but the "
+            f"Without {leaving.url}, appends would need {needed} of {len(remaining_voters)} "
+            "voters, but the "
             f"master cannot reach {' and '.join(unreachable)}. Start or remove those nodes "
             "first.",
         )
@@ -400,33 +437,48 @@ def _require_majority_without(leaving: Member, listed: Members, health: Health) 
 
 def _reachable_ids(health: Health) -> set[str | None]:
     """Return the node ids of the master and its healthy, streaming secondaries."""
-    there = (one for one in health.secondaries if one.link == "streaming")
-    return {health.node_id, *(one.node_id for one in there if one.health == "HEALTHY")}
+    streaming = (secondary for secondary in health.secondaries if secondary.link == "streaming")
+    return {
+        health.node_id,
+        *(secondary.node_id for secondary in streaming if secondary.health == "HEALTHY"),
+    }
 
 
-def _ids(listed: Members) -> set[NodeId]:
-    return {one.node_id for one in listed.nodes}
+def _member_ids(membership: Members) -> set[NodeId]:
+    return {member.node_id for member in membership.nodes}
 
 
-def _find(name: str, listed: Members) -> Member | None:
+def _find_member(name: str, membership: Members) -> Member | None:
     """Return the member whose URL, peer URL or node_id is `name`, if any."""
     with suppress(ValueError):
         name = node_url(name)
-    return next((one for one in listed.nodes if name in (one.url, one.peer_url, one.node_id)), None)
+    return next(
+        (
+            member
+            for member in membership.nodes
+            if name in (member.url, member.peer_url, member.node_id)
+        ),
+        None,
+    )
 
 
-def _require_member(name: str, listed: Members) -> Member:
-    found = _find(name, listed)
-    if found is None:
-        there = ", ".join(one.url for one in listed.nodes)
-        raise refusal("unknown-node", f"{quoted(name)} is not a member. The members are: {there}.")
-    return found
+def _require_member(name: str, membership: Members) -> Member:
+    match = _find_member(name, membership)
+    if match is None:
+        member_urls = ", ".join(member.url for member in membership.nodes)
+        raise http_error(
+            "unknown-node",
+            f"{quote_for_error(name)} is not a member. The members are: {member_urls}.",
+        )
+    return match
 
 
-def _url(text: str) -> str:
+def _parse_node_url(text: str) -> str:
     try:
         return node_url(text)
     except ValueError:
-        raise refusal(
-            "bad-field", f"{quoted(text)} is not a valid node URL. Send {_EXAMPLE}.", field="node"
+        raise http_error(
+            "bad-field",
+            f"{quote_for_error(text)} is not a valid node URL. Send {_EXAMPLE}.",
+            field="node",
         ) from None

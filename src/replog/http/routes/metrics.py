@@ -18,7 +18,7 @@ from fastapi.responses import Response
 from replog import __version__
 from replog.core.consumers import NO_CONSUMERS, Consumers
 from replog.core.types import EntryId
-from replog.http.api_schema import responses, text_answer
+from replog.http.api_schema import describe_responses, describe_text_response
 from replog.http.routes.append import AppendRoute
 from replog.http.routes.ingest import IngestRoute
 from replog.http.routes.stream import Subscribers
@@ -32,7 +32,21 @@ if TYPE_CHECKING:
 
 CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 
-BOUNDS_S: Final = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0)
+BUCKET_BOUNDS_S: Final = (
+    0.0005,
+    0.001,
+    0.0025,
+    0.005,
+    0.01,
+    0.025,
+    0.05,
+    0.1,
+    0.25,
+    0.5,
+    1.0,
+    2.5,
+    5.0,
+)
 """The bucket bounds of the latency histograms. A fast disk falls into the lowest buckets."""
 
 
@@ -43,11 +57,11 @@ class MetricsSnapshot(msgspec.Struct, frozen=True):
     consumers: Consumers
     is_ready: bool
     data_dir: str
-    waiting: int
-    followers: int
+    waiting_appends: int
+    subscribers: int
     outcomes: Mapping[str, int]
     truncated_records: int
-    masters: int
+    master_changes: int
     entries: int
     written_bytes: int
     certificate_expires_s: float | None
@@ -59,14 +73,16 @@ def metrics_router(
     node: Node,
     appends: AppendRoute,
     ingest: IngestRoute,
-    followers: Subscribers,
+    subscribers: Subscribers,
     certificate: Certificate | None,
 ) -> APIRouter:
     router = APIRouter(tags=["operations"])
 
     @router.get(
         "/metrics",
-        responses=responses(text_answer("The metrics, in the Prometheus text format 0.0.4.")),
+        responses=describe_responses(
+            describe_text_response("The metrics, in the Prometheus text format 0.0.4.")
+        ),
         summary="Get Prometheus metrics",
     )
     async def metrics() -> Response:
@@ -77,11 +93,11 @@ def metrics_router(
             consumers=node.consumers if node.role is Role.MASTER else NO_CONSUMERS,
             is_ready=not node.readiness(),
             data_dir=node.data_dir,
-            waiting=appends.waiting.count,
-            followers=followers.count,
+            waiting_appends=appends.waiting.count,
+            subscribers=subscribers.count,
             outcomes=dict(appends.outcomes),
             truncated_records=ingest.truncated_records,
-            masters=timeline.masters,
+            master_changes=timeline.masters,
             entries=timeline.entries,
             written_bytes=node.written_bytes,
             certificate_expires_s=None if certificate is None else certificate.expires_s,
@@ -123,10 +139,10 @@ def _gauges(snapshot: MetricsSnapshot) -> Iterator[Metric]:
     version.add_metric([__version__], 1)
     yield version
     is_master = health.role is Role.MASTER
-    damaged = sum((one.last_id or health.last_id) - one.first_id + 1 for one in health.damage)
+    damaged = sum((item.last_id or health.last_id) - item.first_id + 1 for item in health.damage)
     disk = os.statvfs(snapshot.data_dir)
     segments = os.scandir(os.path.join(snapshot.data_dir, "segments"))
-    for name, meaning, value in (
+    for name, description, value in (
         ("is_master", "1 if this node is the master, otherwise 0.", is_master),
         ("has_master", "1 if this node is the master or is connected to one.", _has_master(health)),
         ("ready", "1 if the node is ready, as reported by /readyz.", snapshot.is_ready),
@@ -140,24 +156,24 @@ def _gauges(snapshot: MetricsSnapshot) -> Iterator[Metric]:
         (
             "log_bytes",
             "The total size of the segment files, in bytes.",
-            sum(one.stat().st_size for one in segments),
+            sum(item.stat().st_size for item in segments),
         ),
         (
             "disk_free_bytes",
             "Free space on the disk of the data directory, in bytes.",
             disk.f_bavail * disk.f_frsize,
         ),
-        ("waiting_appends", "Appends that are waiting for a response.", snapshot.waiting),
-        ("followers", "Subscribers: open streams and long polls.", snapshot.followers),
+        ("waiting_appends", "Appends that are waiting for a response.", snapshot.waiting_appends),
+        ("followers", "Subscribers: open streams and long polls.", snapshot.subscribers),
         ("damaged_entries", "Corrupt entries that have not been repaired yet.", max(0, damaged)),
     ):
-        yield GaugeMetricFamily(f"replog_{name}", meaning, value=float(value))
+        yield GaugeMetricFamily(f"replog_{name}", description, value=float(value))
     if snapshot.certificate_expires_s is not None:
-        name, meaning = (
+        name, description = (
             "certificate_expiry_timestamp_seconds",
             "When the node's TLS certificate expires, as a Unix timestamp.",
         )
-        yield GaugeMetricFamily(f"replog_{name}", meaning, value=snapshot.certificate_expires_s)
+        yield GaugeMetricFamily(f"replog_{name}", description, value=snapshot.certificate_expires_s)
 
 
 def _has_master(health: Health) -> bool:
@@ -177,10 +193,10 @@ def _secondary_metrics(health: Health) -> Iterator[Metric]:
         "The number of entries that this secondary is behind the master.",
         labels=["peer"],
     )
-    for seen in health.secondaries:
-        up.add_metric([seen.url], float(seen.link == "streaming"))
-        if seen.lag is not None:
-            lag.add_metric([seen.url], seen.lag)
+    for secondary in health.secondaries:
+        up.add_metric([secondary.url], float(secondary.link == "streaming"))
+        if secondary.lag is not None:
+            lag.add_metric([secondary.url], secondary.lag)
     yield up
     yield lag
 
@@ -188,13 +204,13 @@ def _secondary_metrics(health: Health) -> Iterator[Metric]:
 def _consumer_metrics(consumers: Consumers, committed_id: EntryId) -> Iterator[Metric]:
     from prometheus_client.core import GaugeMetricFamily  # noqa: PLC0415
 
-    labels, meaning = ["consumer"], "Entries that the consumer has not processed yet."
-    lag = GaugeMetricFamily("replog_consumer_lag_entries", meaning, labels=labels)
-    meaning = "Entries on the consumer's dead-letter list."
-    failed = GaugeMetricFamily("replog_consumer_failed_entries", meaning, labels=labels)
-    for name, one in consumers.items():
-        lag.add_metric([name], max(committed_id - one.handled_id, 0))
-        failed.add_metric([name], len(one.failed))
+    labels, description = ["consumer"], "Entries that the consumer has not processed yet."
+    lag = GaugeMetricFamily("replog_consumer_lag_entries", description, labels=labels)
+    description = "Entries on the consumer's dead-letter list."
+    failed = GaugeMetricFamily("replog_consumer_failed_entries", description, labels=labels)
+    for name, consumer in consumers.items():
+        lag.add_metric([name], max(committed_id - consumer.handled_id, 0))
+        failed.add_metric([name], len(consumer.failed))
     yield lag
     yield failed
 
@@ -206,24 +222,28 @@ def _counters(snapshot: MetricsSnapshot) -> Iterator[Metric]:
     )
 
     masters = "New epochs that this node has seen since it started."
-    yield CounterMetricFamily("replog_master_changes", masters, value=snapshot.masters)
+    yield CounterMetricFamily("replog_master_changes", masters, value=snapshot.master_changes)
     entries = "Entries appended to this node's log since it started."
     yield CounterMetricFamily("replog_appended_entries", entries, value=snapshot.entries)
     size = "Bytes written to this node's log since it started."
     yield CounterMetricFamily("replog_appended_bytes", size, value=snapshot.written_bytes)
-    cut = "Ingested records that exceeded the message limit."
-    yield CounterMetricFamily("replog_truncated_records", cut, value=snapshot.truncated_records)
+    truncated = "Ingested records that exceeded the message limit."
+    yield CounterMetricFamily(
+        "replog_truncated_records", truncated, value=snapshot.truncated_records
+    )
     requests = CounterMetricFamily(
         "replog_requests", "Completed append requests, by outcome.", labels=["outcome"]
     )
     for outcome, count in sorted(snapshot.outcomes.items()):
         requests.add_metric([outcome], count)
     yield requests
-    for name, meaning, durations in (
+    for name, description, durations in (
         ("append", "Append latency from request to response, in seconds.", snapshot.appends),
         ("sync", "The duration of each fsync of the log, in seconds.", snapshot.syncs),
     ):
-        buckets = [*zip(map(str, BOUNDS_S), durations.up_to(BOUNDS_S), strict=True)]
+        buckets = [*zip(map(str, BUCKET_BOUNDS_S), durations.up_to(BUCKET_BOUNDS_S), strict=True)]
         buckets.append(("+Inf", durations.count))
-        full = f"replog_{name}_duration_seconds"
-        yield HistogramMetricFamily(full, meaning, buckets=buckets, sum_value=durations.total_s)
+        metric_name = f"replog_{name}_duration_seconds"
+        yield HistogramMetricFamily(
+            metric_name, description, buckets=buckets, sum_value=durations.total_s
+        )

@@ -14,27 +14,38 @@ from fastapi.responses import HTMLResponse, PlainTextResponse, Response
 from replog.http.api_schema import (
     Parameter,
     Schema,
-    components,
-    problem_response,
-    responses,
-    text_answer,
+    component_schemas,
+    describe_problem_response,
+    describe_responses,
+    describe_text_response,
 )
 from replog.http.problem_types import PROBLEMS, problem_index, problem_page, problem_schema
-from replog.http.problems import refusal
+from replog.http.problems import http_error
 from replog.http.responses import Entry, json_response
-from replog.http.routes.acks import ACKS, ACKS_HEAD
-from replog.http.routes.append import APPEND, Appended, AppendedBatch, Pending, PendingBatch
+from replog.http.routes.acks import ACKS_OPERATION, HEAD_ACKS_OPERATION
+from replog.http.routes.append import (
+    APPEND_OPERATION,
+    Appended,
+    AppendedBatch,
+    Pending,
+    PendingBatch,
+)
 from replog.http.routes.append_body import APPEND_SCHEMA, BATCH_SCHEMA, BatchEntry
-from replog.http.routes.append_options import CONCERN
+from replog.http.routes.append_options import WRITE_CONCERN_SCHEMA
 from replog.http.routes.cluster import ClusterView
 from replog.http.routes.consumers import ConsumerView, LeaseAsked, LeasedView, PlaceTold
 from replog.http.routes.health import Delay, DelayChange, Liveness, Readiness, health_schemas
-from replog.http.routes.ingest import INGEST, Ingested
+from replog.http.routes.ingest import INGEST_OPERATION, Ingested
 from replog.http.routes.members import MembersView, NodeNamed
 from replog.http.routes.pages import PAGE_HEADERS, docs_page
-from replog.http.routes.read_openapi import HEAD, HEAD_ENTRY, READ, READ_ENTRY
+from replog.http.routes.read_openapi import (
+    HEAD_ENTRY_OPERATION,
+    HEAD_OPERATION,
+    READ_ENTRY_OPERATION,
+    READ_OPERATION,
+)
 from replog.http.routes.segments import SegmentsView
-from replog.http.routes.stream import FOLLOW, HEAD_FOLLOW
+from replog.http.routes.stream import HEAD_STREAM_OPERATION, STREAM_OPERATION
 from replog.http.routes.trim import TrimmedView, TrimTo
 from replog.node.status import Receipt
 from replog.storage.topic_index import Topic
@@ -54,11 +65,11 @@ returns 405 `method-not-allowed` with `Allow`, and an unknown path returns 404 `
 """
 
 LOG_PATHS: dict[str, object] = {
-    "/logs": {"get": READ, "head": HEAD, "post": APPEND},
-    "/logs/stream": {"get": FOLLOW, "head": HEAD_FOLLOW},
-    "/logs/{id}": {"get": READ_ENTRY, "head": HEAD_ENTRY},
-    "/logs/{id}/acks": {"get": ACKS, "head": ACKS_HEAD},
-    "/ingest/{topic}": {"post": INGEST},
+    "/logs": {"get": READ_OPERATION, "head": HEAD_OPERATION, "post": APPEND_OPERATION},
+    "/logs/stream": {"get": STREAM_OPERATION, "head": HEAD_STREAM_OPERATION},
+    "/logs/{id}": {"get": READ_ENTRY_OPERATION, "head": HEAD_ENTRY_OPERATION},
+    "/logs/{id}/acks": {"get": ACKS_OPERATION, "head": HEAD_ACKS_OPERATION},
+    "/ingest/{topic}": {"post": INGEST_OPERATION},
 }
 """The routes that bypass FastAPI, and so must be added to the document explicitly."""
 
@@ -91,7 +102,7 @@ _OPERATION_IDS = {
 """The names of FastAPI's routes in generated clients. Renaming one breaks those clients."""
 
 
-_TYPES = (
+_SCHEMA_TYPES = (
     *(Entry, BatchEntry, Appended, AppendedBatch, Pending, PendingBatch, Receipt),
     *(SegmentsView, ClusterView, MembersView, NodeNamed, Delay, DelayChange, Liveness, Readiness),
     *(TrimTo, TrimmedView, Topic, Ingested),
@@ -105,8 +116,8 @@ def schemas() -> dict[str, Schema]:
     return {
         "Append": APPEND_SCHEMA,
         "Batch": BATCH_SCHEMA,
-        "Concern": CONCERN,
-        **components(_TYPES),
+        "Concern": WRITE_CONCERN_SCHEMA,
+        **component_schemas(_SCHEMA_TYPES),
         **health_schemas(),
         "Problem": problem_schema(),
     }
@@ -132,9 +143,9 @@ def openapi_document(app: FastAPI) -> dict[str, object]:
             "password": {"type": "http", "scheme": "basic", "description": "Any user name."},
         },
         "responses": {
-            "MethodNotAllowed": problem_response([PROBLEMS["method-not-allowed"]]),
-            "NotFound": problem_response([PROBLEMS["not-found"]]),
-            "UpgradeRequired": problem_response([PROBLEMS["upgrade-required"]]),
+            "MethodNotAllowed": describe_problem_response([PROBLEMS["method-not-allowed"]]),
+            "NotFound": describe_problem_response([PROBLEMS["not-found"]]),
+            "UpgradeRequired": describe_problem_response([PROBLEMS["upgrade-required"]]),
         },
     }
     return document
@@ -147,7 +158,7 @@ _PROBLEM_NAME = Parameter(
     "The last segment of an error's `type`.",
     {"type": "string", "enum": [*PROBLEMS]},
     str,
-    place="path",
+    location="path",
 )
 # This is not a route argument, because FastAPI would then also import pydantic version 1.
 
@@ -159,48 +170,52 @@ def documentation_router(url: str) -> APIRouter:
     @router.get(
         "/problems",
         response_class=PlainTextResponse,
-        responses=responses(text_answer("One error type per line.")),
+        responses=describe_responses(describe_text_response("One error type per line.")),
         summary="List error types",
     )
     async def problems() -> Response:
         """Lists every error type that a node can return, with its status code and title."""
-        return _page(problem_index())
+        return _text_response(problem_index())
 
     @router.get(
         "/problems/{name}",
         response_class=PlainTextResponse,
-        responses=responses(text_answer("The error's status code, cause and fix."), "not-found"),
-        openapi_extra={"parameters": [_PROBLEM_NAME.described]},
+        responses=describe_responses(
+            describe_text_response("The error's status code, cause and fix."), "not-found"
+        ),
+        openapi_extra={"parameters": [_PROBLEM_NAME.openapi_spec]},
         summary="Explain an error type",
     )
     async def problem(request: Request) -> Response:
         """Returns the page that an error's `type` points to."""
         name = request.path_params["name"]
         if name not in PROBLEMS:
-            raise refusal("not-found", "There is no such error type. GET /problems lists them all.")
-        return _page(problem_page(PROBLEMS[name]))
+            raise http_error(
+                "not-found", "There is no such error type. GET /problems lists them all."
+            )
+        return _text_response(problem_page(PROBLEMS[name]))
 
     @router.get("/openapi.json", include_in_schema=False)
     async def openapi(request: Request) -> Response:
-        return json_response(_document(request.app))
+        return json_response(_cached_document(request.app))
 
     @router.get("/docs", include_in_schema=False)
     async def docs(request: Request) -> Response:
-        return HTMLResponse(_docs(request.app, url), headers=PAGE_HEADERS)
+        return HTMLResponse(_cached_docs_page(request.app, url), headers=PAGE_HEADERS)
 
     return router
 
 
 @cache  # Building it blocks the event loop for 10 ms.
-def _document(app: FastAPI) -> dict[str, object]:
+def _cached_document(app: FastAPI) -> dict[str, object]:
     return openapi_document(app)
 
 
 @cache
-def _docs(app: FastAPI, url: str) -> str:
-    return docs_page(_document(app), url)
+def _cached_docs_page(app: FastAPI, url: str) -> str:
+    return docs_page(_cached_document(app), url)
 
 
-def _page(text: str) -> Response:
+def _text_response(text: str) -> Response:
     """Return a plain-text page, which is readable in both a terminal and a browser."""
     return PlainTextResponse(text, headers=PAGE_HEADERS)

@@ -19,7 +19,7 @@ from replog import __version__
 from replog.core.text import printable
 from replog.http.auth import Access
 from replog.http.routes.console import console_page
-from replog.http.routes.read_request import preferred
+from replog.http.routes.read_request import negotiate_media_type
 from replog.node.node import Node
 from replog.node.status import Health
 
@@ -68,17 +68,17 @@ def pages_router(node: Node, access: Access) -> APIRouter:
     router = APIRouter(include_in_schema=False)
 
     @router.get("/")
-    async def start(request: Request) -> Response:
+    async def start_page(request: Request) -> Response:
         accept = dict(request.scope["headers"]).get(b"accept")
         title = f"Replicated log {__version__}"
-        state = _facts(node.health())
+        state = _status_lines(node.health())
         headers = {**PAGE_HEADERS, "vary": "Accept"}
-        if preferred(accept, ("text/plain", "text/html")) == "text/html":
+        if negotiate_media_type(accept, ("text/plain", "text/html")) == "text/html":
             return HTMLResponse(_start_page(title, state), headers=headers)
         return PlainTextResponse(_start_text(title, state), headers=headers)
 
     @router.get("/console")
-    async def page() -> Response:
+    async def console() -> Response:
         text, policy = console_page()
         # The page looks for another node when this one dies. Strangers do not learn of the others.
         others = node.members if access.is_open else ()
@@ -95,7 +95,7 @@ def pages_router(node: Node, access: Access) -> APIRouter:
 
 # --- the first page ------------------------------------------------------------------------
 
-_WAYS = (
+_START_PAGE_LINKS = (
     ("console", "all nodes and their logs, live, in a browser"),
     ("logs?last=10", "the newest entries; GET /logs reads the log and POST /logs appends"),
     ("health", "the state of this node and its peers"),
@@ -105,7 +105,7 @@ _WAYS = (
 )
 
 
-def _facts(health: Health) -> list[str]:
+def _status_lines(health: Health) -> list[str]:
     """Return the node's role and state, a line each, as text."""
     state = [
         f"Role: {health.role}",
@@ -115,21 +115,21 @@ def _facts(health: Health) -> list[str]:
     ]
     if health.master is not None and health.master.url is not None:
         state.append(f"Master: {health.master.url}")
-    return [printable(fact) for fact in state]
+    return [printable(line) for line in state]
 
 
 def _start_text(title: str, state: list[str]) -> str:
-    ways = [f"/{path:14} {meaning}" for path, meaning in _WAYS]
-    return "\n".join((title, *state, "", *ways, ""))
+    links = [f"/{path:14} {description}" for path, description in _START_PAGE_LINKS]
+    return "\n".join((title, *state, "", *links, ""))
 
 
 def _start_page(title: str, state: list[str]) -> str:
-    ways = [
-        f'<tr><td><a href="{path}">/{path}</a></td><td>{meaning}</td></tr>'
-        for path, meaning in _WAYS
+    links = [
+        f'<tr><td><a href="{path}">/{path}</a></td><td>{description}</td></tr>'
+        for path, description in _START_PAGE_LINKS
     ]
-    lines = [f"<p>{escape(fact)}</p>" for fact in state]
-    return html_page(title, "\n".join((f"<h1>{title}</h1>", *lines, "<table>", *ways, "</table>")))
+    lines = [f"<p>{escape(line)}</p>" for line in state]
+    return html_page(title, "\n".join((f"<h1>{title}</h1>", *lines, "<table>", *links, "</table>")))
 
 
 # --- the OpenAPI document as HTML ----------------------------------------------------------
@@ -166,17 +166,17 @@ def docs_page(document: Mapping[str, object], url: str) -> str:
 
     Its lines for curl ask the node at `url`.
     """
-    info = _members(document["info"])
+    info = _as_mapping(document["info"])
     body = "\n".join(
         (
             f"<h1>{escape(str(info['title']))} {escape(str(info['version']))}</h1>",
             _INTRODUCTION,
-            *_contents(document),
+            *_render_contents(document),
             _AUTHENTICATION.format(url=escape(url)),
             '<h2 id="conventions">Conventions</h2>',
-            f"<p>{_marked(str(info.get('description', '')))}</p>",
-            *_operations(document, url),
-            *_schemas(document),
+            f"<p>{_render_markdown(str(info.get('description', '')))}</p>",
+            *_render_operations(document, url),
+            *_render_schemas(document),
         )
     )
     return html_page(str(info["title"]), body)
@@ -197,21 +197,21 @@ class _Route(NamedTuple):
 
     def text(self, field: str) -> str:
         """Return a text field of the operation as HTML."""
-        return _marked(str(self.operation.get(field, "")))
+        return _render_markdown(str(self.operation.get(field, "")))
 
 
 def _routes_by_group(document: Mapping[str, object]) -> dict[str, list[_Route]]:
     """Return the routes by the title of their group."""
     groups: dict[str, list[_Route]] = {title: [] for title in _GROUPS}
     titles = {segment: title for title, segments in _GROUPS.items() for segment in segments}
-    for path, item in _members(document["paths"]).items():
-        for method, operation in _members(item).items():
+    for path, item in _as_mapping(document["paths"]).items():
+        for method, operation in _as_mapping(item).items():
             title = titles.get(path.split("/")[1], "Other routes")
-            groups.setdefault(title, []).append(_Route(method, path, _members(operation)))
+            groups.setdefault(title, []).append(_Route(method, path, _as_mapping(operation)))
     return groups
 
 
-def _contents(document: Mapping[str, object]) -> Iterator[str]:
+def _render_contents(document: Mapping[str, object]) -> Iterator[str]:
     yield "<table>"
     for title, routes in _routes_by_group(document).items():
         yield f'<tr><th colspan="2">{title}</th></tr>'
@@ -224,20 +224,20 @@ def _contents(document: Mapping[str, object]) -> Iterator[str]:
     yield "</table>"
 
 
-def _operations(document: Mapping[str, object], url: str) -> Iterator[str]:
+def _render_operations(document: Mapping[str, object], url: str) -> Iterator[str]:
     for title, routes in _routes_by_group(document).items():
         yield f"<h2>{title}</h2>"
         for route in routes:
-            command = _curl(route.method, url + route.path, route.operation, document)
+            command = _curl_example(route.method, url + route.path, route.operation, document)
             yield f'<h3 id="{route.anchor}">{route.label} {route.text("summary")}</h3>'
             yield f"<p>{route.text('description')}</p>"
             yield f"<pre>{escape(command)}</pre>"
-            yield from _body(route.operation)
-            yield from _parameters(route.operation)
-            yield from _responses(route.operation)
+            yield from _render_body(route.operation)
+            yield from _render_parameters(route.operation)
+            yield from _render_responses(route.operation)
 
 
-def _curl(
+def _curl_example(
     method: str, url: str, operation: Mapping[str, object], document: Mapping[str, object]
 ) -> str:
     for name, value in _EXAMPLES.items():
@@ -248,13 +248,13 @@ def _curl(
         return f"curl -I {url}"
     if method == "delete":
         return f"curl -X DELETE '{url}?node={_EXAMPLES['node']}'"
-    body = _json_body(operation)
-    schema = _members(body.get("schema", {}))
-    of = schema.get("oneOf")
-    if isinstance(of, list):
-        schema = _members(of[0])
+    body = _json_body_spec(operation)
+    schema = _as_mapping(body.get("schema", {}))
+    alternatives = schema.get("oneOf")
+    if isinstance(alternatives, list):
+        schema = _as_mapping(alternatives[0])
     name = str(schema.get("$ref", "")).rpartition("/")[2]
-    example = _members(_all_schemas(document).get(name, {})).get("example", {})
+    example = _as_mapping(_all_schemas(document).get(name, {})).get("example", {})
     example = body.get("example", example)
     verb = "" if method == "post" else f"-X {method.upper()} "
     return (
@@ -263,85 +263,87 @@ def _curl(
     )
 
 
-def _parameters(operation: Mapping[str, object]) -> Iterator[str]:
+def _render_parameters(operation: Mapping[str, object]) -> Iterator[str]:
     parameters = operation.get("parameters", [])
     if not isinstance(parameters, list) or not parameters:
         return
     yield "<details><summary>Parameters</summary>"
     yield "<table><tr><th>Parameter</th><th>In</th><th>Description</th></tr>"
     for value in parameters:
-        parameter = _members(value)
+        parameter = _as_mapping(value)
         yield (
             f"<tr><td><code>{escape(str(parameter['name']))}</code></td>"
             f"<td>{escape(str(parameter['in']))}</td>"
-            f"<td>{_marked(str(parameter.get('description', '')))}</td></tr>"
+            f"<td>{_render_markdown(str(parameter.get('description', '')))}</td></tr>"
         )
     yield "</table></details>"
 
 
-def _body(operation: Mapping[str, object]) -> Iterator[str]:
-    schema = _members(_json_body(operation).get("schema", {}))
+def _render_body(operation: Mapping[str, object]) -> Iterator[str]:
+    schema = _as_mapping(_json_body_spec(operation).get("schema", {}))
     if schema:
-        text = _marked(str(_members(operation["requestBody"]).get("description", "")))
-        yield f"<p>Body: {_kind(schema)}. {text}</p>"
+        text = _render_markdown(str(_as_mapping(operation["requestBody"]).get("description", "")))
+        yield f"<p>Body: {_render_type(schema)}. {text}</p>"
 
 
-def _responses(operation: Mapping[str, object]) -> Iterator[str]:
+def _render_responses(operation: Mapping[str, object]) -> Iterator[str]:
     yield "<details><summary>Responses</summary>"
     yield "<table><tr><th>Status</th><th>Description</th></tr>"
-    for status, value in _members(operation["responses"]).items():
-        response = _members(value)
-        meaning = _marked(str(response.get("description", "")))
-        content = _members(response.get("content", {}))
-        json_schema = _members(_members(content.get("application/json", {})).get("schema", {}))
+    for status, value in _as_mapping(operation["responses"]).items():
+        response = _as_mapping(value)
+        description = _render_markdown(str(response.get("description", "")))
+        content = _as_mapping(response.get("content", {}))
+        json_schema = _as_mapping(
+            _as_mapping(content.get("application/json", {})).get("schema", {})
+        )
         if json_schema:
-            meaning += f" Body: {_kind(json_schema)}."
-        headers = _members(response.get("headers", {}))
+            description += f" Body: {_render_type(json_schema)}."
+        headers = _as_mapping(response.get("headers", {}))
         for name, header in headers.items():
-            text = _marked(str(_members(header).get("description", "")))
-            meaning += f"<br><code>{escape(name)}</code>: {text}"
-        yield f"<tr><td>{escape(status)}</td><td>{meaning}</td></tr>"
+            text = _render_markdown(str(_as_mapping(header).get("description", "")))
+            description += f"<br><code>{escape(name)}</code>: {text}"
+        yield f"<tr><td>{escape(status)}</td><td>{description}</td></tr>"
     yield "</table></details>"
 
 
-def _schemas(document: Mapping[str, object]) -> Iterator[str]:
+def _render_schemas(document: Mapping[str, object]) -> Iterator[str]:
     yield '<h2 id="schemas">Schemas</h2>'
     for name, value in _all_schemas(document).items():
-        schema = _members(value)
+        schema = _as_mapping(value)
         yield f'<h3 id="{escape(name)}">{escape(name)}</h3>'
-        yield f"<p>{_marked(str(schema.get('description', '')))}</p>"
-        members = _members(schema.get("properties", {}))
-        if not members:
-            yield f"<p>{_kind(schema)}</p>"
+        yield f"<p>{_render_markdown(str(schema.get('description', '')))}</p>"
+        properties = _as_mapping(schema.get("properties", {}))
+        if not properties:
+            yield f"<p>{_render_type(schema)}</p>"
             continue
         yield "<details><summary>Fields</summary>"
         yield "<table><tr><th>Field</th><th>Type</th><th>Description</th></tr>"
-        for member, described in members.items():
-            meaning = _marked(str(_members(described).get("description", "")))
+        for field_name, field_schema in properties.items():
+            description = _render_markdown(str(_as_mapping(field_schema).get("description", "")))
             yield (
-                f"<tr><td><code>{escape(member)}</code></td>"
-                f"<td>{_kind(_members(described))}</td><td>{meaning}</td></tr>"
+                f"<tr><td><code>{escape(field_name)}</code></td>"
+                f"<td>{_render_type(_as_mapping(field_schema))}</td><td>{description}</td></tr>"
             )
         yield "</table></details>"
 
 
-def _kind(schema: Mapping[str, object]) -> str:
+def _render_type(schema: Mapping[str, object]) -> str:
     """Return what a value of `schema` is, in a few words with links."""
     if "$ref" in schema:
-        return _reference(schema)
+        return _render_schema_link(schema)
     if "const" in schema:
         return f"<code>{escape(json.dumps(schema['const']))}</code>"
-    of = schema.get("oneOf") or schema.get("anyOf")
-    if isinstance(of, list):
-        return " or ".join(_kind(_members(one)) for one in of)
+    alternatives = schema.get("oneOf") or schema.get("anyOf")
+    if isinstance(alternatives, list):
+        return " or ".join(_render_type(_as_mapping(one)) for one in alternatives)
     types = schema.get("type", "value")
     or_null = " or null" if isinstance(types, list) else ""
-    words = schema.get("enum")
-    if isinstance(words, list):
-        return ", ".join(f"<code>{escape(str(word))}</code>" for word in words) + or_null
+    choices = schema.get("enum")
+    if isinstance(choices, list):
+        return ", ".join(f"<code>{escape(str(word))}</code>" for word in choices) + or_null
     kind = escape(str(types[0] if isinstance(types, list) else types))
     if kind == "array":
-        return f"array of {_kind(_members(schema.get('items', {})))}{or_null}"
+        return f"array of {_render_type(_as_mapping(schema.get('items', {})))}{or_null}"
     lowest, highest = schema.get("minimum"), schema.get("maximum")
     bounds = "" if lowest is None else f" from {lowest}"
     if highest is not None:
@@ -350,26 +352,26 @@ def _kind(schema: Mapping[str, object]) -> str:
 
 
 def _all_schemas(document: Mapping[str, object]) -> Mapping[str, object]:
-    return _members(_members(document.get("components", {})).get("schemas", {}))
+    return _as_mapping(_as_mapping(document.get("components", {})).get("schemas", {}))
 
 
-def _json_body(operation: Mapping[str, object]) -> Mapping[str, object]:
+def _json_body_spec(operation: Mapping[str, object]) -> Mapping[str, object]:
     """Return how an operation takes JSON; empty where it does not."""
-    content = _members(_members(operation.get("requestBody", {})).get("content", {}))
-    return _members(content.get("application/json", {}))
+    content = _as_mapping(_as_mapping(operation.get("requestBody", {})).get("content", {}))
+    return _as_mapping(content.get("application/json", {}))
 
 
-def _reference(schema: Mapping[str, object]) -> str:
+def _render_schema_link(schema: Mapping[str, object]) -> str:
     name = escape(str(schema.get("$ref", "")).rpartition("/")[2])
     return f'<a href="#{name}">{name}</a>'
 
 
-def _marked(text: str) -> str:
+def _render_markdown(text: str) -> str:
     """Return `text` escaped, with `code` between back-ticks and paragraphs kept."""
     parts = escape(text).replace("\n\n", "<p>").split("`")
     return "".join(f"<code>{part}</code>" if i % 2 else part for i, part in enumerate(parts))
 
 
-def _members(value: object) -> Mapping[str, object]:
+def _as_mapping(value: object) -> Mapping[str, object]:
     assert isinstance(value, Mapping), value
     return value

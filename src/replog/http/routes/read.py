@@ -24,19 +24,19 @@ from starlette.types import Receive, Scope, Send
 
 from replog.core.errors import DamagedLogError, ReplogError, StorageError
 from replog.core.types import NO_ENTRY, EntryId
-from replog.http.body import read_nothing
-from replog.http.cursors import cursor_of
+from replog.http.body import discard_body
+from replog.http.cursors import format_cursor
 from replog.http.problems import (
     PROBLEMS,
-    Problem,
-    ProblemError,
-    refusal,
-    refuse_trimmed,
-    unreadable,
+    HttpError,
+    ProblemDetails,
+    http_error,
+    raise_if_trimmed,
+    translate_read_error,
 )
-from replog.http.responses import NO_STORE, WholeAnswer, send_answer
+from replog.http.responses import NO_STORE, CompleteResponse, send_response
 from replog.http.routes.read_request import (
-    ANY_TAG,
+    WILDCARD_ETAG,
     ReadHeaders,
     ReadRequest,
     ResponseFormat,
@@ -53,7 +53,7 @@ from replog.storage.topic_index import EVERY_ENTRY
 
 log = logging.getLogger("replog.http")
 
-GZIP_FROM_BYTES: Final = 1024
+GZIP_BYTES_MIN: Final = 1024
 """Smaller bodies are not compressed, because they already fit into one packet."""
 
 GZIP_INLINE_BYTES_MAX: Final = 32 * 1024
@@ -65,14 +65,14 @@ That takes 0.1 ms, about as long as handing them to a thread.
 GZIP_LEVEL: Final = 1
 """On short messages it takes a sixth of the time of level 6, and the result is a third larger."""
 
-BEGINNINGS_MAX: Final = 2
+CONCURRENT_FIRST_CHUNKS_MAX: Final = 2
 """The number of reads that may fetch their first chunk from disk at once.
 
 A burst of reads would otherwise delay appends, and the first chunks of a thousand reads would need
 150 MiB.
 """
 
-AHEAD_MAX: Final = 16
+READ_AHEAD_RESPONSES_MAX: Final = 16
 """The number of streamed responses up to which the next chunk is read ahead.
 
 Read-ahead keeps two chunks in memory per response, which is too much when many clients stall.
@@ -91,36 +91,36 @@ WaitUntilVisible = Callable[[EntryId, float], Awaitable[None]]
 WaitForTopic = Callable[[str, EntryId, float], Awaitable[None]]
 """Returns when an entry from the id on matches the topic filter, or after the given seconds."""
 
-_Pieces = AsyncGenerator[tuple[bytes, bool], None]
+_BodyChunks = AsyncGenerator[tuple[bytes, bool], None]
 """The chunks of a response body, each with a flag that marks the last one."""
 
 
-def first_from(asked: EntryId, node: Node) -> EntryId:
+def resolve_start_id(requested_id: EntryId, node: Node) -> EntryId:
     """Return the id at which to start reading. 1 means the log start, even after a trim.
 
     Raises:
-        ProblemError: trimmed, if `asked` is before the log start. This includes 1 if the node has
-            lost segment files, because another node may still have those entries.
+        HttpError: trimmed, if `requested_id` is before the log start. This includes 1 if the node
+            has lost segment files, because another node may still have those entries.
     """
-    if asked == 1 and not node.lacks_files:
+    if requested_id == 1 and not node.lacks_files:
         return node.first_id
-    refuse_trimmed(asked, node.first_id)
-    return asked
+    raise_if_trimmed(requested_id, node.first_id)
+    return requested_id
 
 
-class _Selection(msgspec.Struct, frozen=True, gc=False):
+class _ResponseRange(msgspec.Struct, frozen=True, gc=False):
     """The id range and format of a response. The range is empty if `last` is below `first`.
 
     Attributes:
-        is_one: The response is a single entry rather than a list.
-        is_fixed: The response never changes for this log, so it gets an ETag.
+        is_single_entry: The response is a single entry rather than a list.
+        is_immutable: The response never changes for this log, so it gets an ETag.
     """
 
     first: EntryId
     last: EntryId
-    form: ResponseFormat
-    is_one: bool
-    is_fixed: bool
+    format: ResponseFormat
+    is_single_entry: bool
+    is_immutable: bool
 
     def text(self, lines: bytes, *, is_first: bool = True, is_last: bool = True) -> bytes:
         """Convert entry lines into a chunk of the response body.
@@ -128,9 +128,9 @@ class _Selection(msgspec.Struct, frozen=True, gc=False):
         JSON escapes newlines within an entry, so each newline can be replaced with the comma
         between two array elements.
         """
-        if self.form is ResponseFormat.LINES:
+        if self.format is ResponseFormat.LINES:
             return lines
-        if self.is_one:
+        if self.is_single_entry:
             return lines[:-1]
         elements = lines.replace(b"\n", b",")
         if is_last:
@@ -138,15 +138,15 @@ class _Selection(msgspec.Struct, frozen=True, gc=False):
         return b"[" + elements if is_first else elements
 
 
-class _Body(msgspec.Struct, frozen=True, gc=False):
+class _BufferedBody(msgspec.Struct, frozen=True, gc=False):
     """A complete, uncompressed body, and the hash of the log after its last entry."""
 
-    part: _Selection
+    id_range: _ResponseRange
     text: bytes
     hash: bytes
 
 
-class _Range(NamedTuple):
+class _MatchRange(NamedTuple):
     """The ids that a filtered read sends. `last` matches, unless it is below `first`."""
 
     first: EntryId
@@ -155,12 +155,12 @@ class _Range(NamedTuple):
     """The first match that `limit` cuts off."""
 
 
-_NO_MATCH: Final = _Range(EntryId(1), NO_ENTRY, None)
+_NO_MATCH: Final = _MatchRange(EntryId(1), NO_ENTRY, None)
 
 
 async def _search_range(
     request: ReadRequest, search: Search, first: EntryId, end: EntryId
-) -> _Range:
+) -> _MatchRange:
     """Find the range, starting at a match so that the first piece of the response comes quickly."""
     if request.last:
         start = await search.first_of_last(request.last, first, end)
@@ -169,11 +169,11 @@ async def _search_range(
     if not start:
         return _NO_MATCH
     if request.limit is None:
-        return _Range(start, await search.first_of_last(1, start, end), None)
-    return _Range(start, *await search.page(start, end, request.limit))
+        return _MatchRange(start, await search.first_of_last(1, start, end), None)
+    return _MatchRange(start, *await search.page(start, end, request.limit))
 
 
-def _needs_gzip_thread(body: _Body, read_headers: ReadHeaders) -> bool:
+def _needs_gzip_thread(body: _BufferedBody, read_headers: ReadHeaders) -> bool:
     return read_headers.may_gzip and len(body.text) > GZIP_INLINE_BYTES_MAX
 
 
@@ -186,24 +186,26 @@ class ReadRoutes:
         self._node = node
         self._wait_until_visible = wait_until_visible
         self._wait_for_topic = wait_for_topic
-        self._first_chunk_slots = asyncio.Semaphore(BEGINNINGS_MAX)
+        self._first_chunk_slots = asyncio.Semaphore(CONCURRENT_FIRST_CHUNKS_MAX)
         self._streamed_responses = 0
 
-    def now(self, head: RequestHead) -> WholeAnswer | None:
+    def read_without_task(self, head: RequestHead) -> CompleteResponse | None:
         """Return the response to a GET, or None if it needs `read` for waiting or disk I/O."""
         try:
             request, read_headers = (
                 parse_request(head.path, head.query),
                 parse_read_headers(head.headers),
             )
-            point = self._node.read_point_now() if request.waits_for_nothing else None
+            point = self._node.read_point_now() if request.can_skip_waiting else None
             if point is None:
                 return None
-            first = self._first_now(request, point.committed_id)
-            part, headers = self._part(request, read_headers.form, point, first, point.committed_id)
-        except ProblemError:
+            first = self._first_id_without_since(request, point.committed_id)
+            id_range, headers = self._select_range(
+                request, read_headers.format, point, first, point.committed_id
+            )
+        except HttpError:
             return None
-        body = self._body_from_memory(part)
+        body = self._body_from_memory(id_range)
         return (
             None
             if body is None or _needs_gzip_thread(body, read_headers)
@@ -211,39 +213,45 @@ class ReadRoutes:
         )
 
     async def read(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Serve `/logs` or `/logs/{id}`. Raises ProblemError or ClientGone before responding."""
+        """Serve `/logs` or `/logs/{id}`. Raises HttpError or ClientDisconnectedError before
+        responding.
+        """
         request = parse_request(scope["path"], scope["query_string"])
         read_headers = parse_read_headers(scope["headers"])
-        await read_nothing(receive)
+        await discard_body(receive)
         if request.search is not None or request.topic not in {None, EVERY_ENTRY}:
             await self._read_filtered(request, read_headers, scope, send)
             return
         if request.wait_s is not None:
             await self._wait_until_visible(request.first or self._node.first_id, request.wait_s)
         point = await self._wait_for_read_point(request.freshness)
-        last = await self._last(request, point.committed_id)
-        first = await self._first(request, last)
-        part, headers = self._part(request, read_headers.form, point, first, last)
-        body = self._body_from_memory(part, request.topic)
+        last = await self._resolve_last_id(request, point.committed_id)
+        first = await self._resolve_first_id(request, last)
+        id_range, headers = self._select_range(request, read_headers.format, point, first, last)
+        body = self._body_from_memory(id_range, request.topic)
         if body is None:
-            chunks = self._entries(part, request)
-            await self._send_from_disk(part, headers, read_headers, scope, send, chunks=chunks)
+            chunks = self._entries(id_range, request)
+            await self._send_from_disk(id_range, headers, read_headers, scope, send, chunks=chunks)
             return
         if _needs_gzip_thread(body, read_headers):
-            answer = await asyncio.to_thread(self._complete_response, body, headers, read_headers)
+            response = await asyncio.to_thread(self._complete_response, body, headers, read_headers)
         else:
-            answer = self._complete_response(body, headers, read_headers)
-        await send_answer(send, answer.status, answer.headers, answer.body)
+            response = self._complete_response(body, headers, read_headers)
+        await send_response(send, response.status, response.headers, response.body)
 
-    def _entries(self, part: _Selection, request: ReadRequest) -> AsyncGenerator[bytes, None]:
+    def _entries(
+        self, id_range: _ResponseRange, request: ReadRequest
+    ) -> AsyncGenerator[bytes, None]:
         if request.topic is None:
-            return self._node.entries(part.first, part.last)
-        return self._node.topics.entries(request.topic, part.first, part.last, request.wanted)
+            return self._node.entries(id_range.first, id_range.last)
+        return self._node.topics.entries(
+            request.topic, id_range.first, id_range.last, request.metadata_fields
+        )
 
     async def _read_filtered(
         self, request: ReadRequest, read_headers: ReadHeaders, scope: Scope, send: Send
     ) -> None:
-        """Serve a read with a topic filter or search terms. Raises: ProblemError."""
+        """Serve a read with a topic filter or search terms. Raises: HttpError."""
         topics, topic = self._node.topics, request.topic or EVERY_ENTRY
         search = None if request.search is None else Search(topics, request.search, request.topic)
         try:
@@ -252,8 +260,8 @@ class ReadRoutes:
                     topic, request.first or self._node.first_id, request.wait_s
                 )
             point = await self._wait_for_read_point(request.freshness)
-            committed = await self._last(request, point.committed_id)
-            first = await self._first(replace(request, last=None), committed)
+            committed = await self._resolve_last_id(request, point.committed_id)
+            first = await self._resolve_first_id(replace(request, last=None), committed)
             # Clients send last=0 to learn where the log ends. That must not wait for the index.
             if request.last == 0:
                 last, next_id = NO_ENTRY, None
@@ -262,27 +270,29 @@ class ReadRoutes:
             else:
                 first, last, next_id = await _search_range(request, search, first, committed)
         except StorageError as error:
-            raise unreadable(error) from error
+            raise translate_read_error(error) from error
         except ReadInterruptedError as error:
-            raise ProblemError(Problem(PROBLEMS["stopping"], str(error))) from error
-        part = _Selection(first, last, read_headers.form, is_one=False, is_fixed=False)
-        headers = self._headers(
-            request, read_headers.form, point, next_id or max(request.first or 1, committed + 1)
+            raise HttpError(ProblemDetails(PROBLEMS["stopping"], str(error))) from error
+        id_range = _ResponseRange(
+            first, last, read_headers.format, is_single_entry=False, is_immutable=False
+        )
+        headers = self._response_headers(
+            request, read_headers.format, point, next_id or max(request.first or 1, committed + 1)
         )
         if request.limit and next_id is not None:
             headers.append((b"link", request.next_link(next_id)))
-        body = self._body_from_memory(part, topic)
+        body = self._body_from_memory(id_range, topic)
         if body is None:
             entries = partial(topics.entries, topic) if search is None else search.entries
-            chunks = entries(first, last, request.wanted)
-            await self._send_from_disk(part, headers, read_headers, scope, send, chunks=chunks)
+            chunks = entries(first, last, request.metadata_fields)
+            await self._send_from_disk(id_range, headers, read_headers, scope, send, chunks=chunks)
         else:
-            answer = self._complete_response(body, headers, read_headers)
-            await send_answer(send, answer.status, answer.headers, answer.body)
+            response = self._complete_response(body, headers, read_headers)
+            await send_response(send, response.status, response.headers, response.body)
 
     async def _topic_range(
         self, request: ReadRequest, topic: str, first: EntryId, end: EntryId
-    ) -> _Range:
+    ) -> _MatchRange:
         topics = self._node.topics
         if request.last:
             first = await topics.first_of_last(topic, request.last, end)
@@ -290,112 +300,114 @@ class ReadRoutes:
         if not last or last < first:
             return _NO_MATCH
         if request.limit is None:
-            return _Range(first, last, None)
-        return _Range(first, *await topics.page(topic, first, last, request.limit))
+            return _MatchRange(first, last, None)
+        return _MatchRange(first, *await topics.page(topic, first, last, request.limit))
 
     async def _wait_for_read_point(self, freshness: Freshness) -> ReadPoint:
         """Wait until the read's consistency requirements are met, and return its read point.
 
         Raises:
-            ProblemError: not-fresh, no-master or too-far-behind.
+            HttpError: not-fresh, no-master or too-far-behind.
         """
         point = await self._node.read_point(freshness)
         if point.is_met:
             return point
         committed = point.committed_id
         if freshness.min_id > committed:
-            raise refusal(
+            raise http_error(
                 "not-fresh",
                 f"Entry {freshness.min_id} did not arrive before the timeout. The last visible "
                 f"entry on this node is {committed}.",
                 committed=committed,
             )
         lag_s, allowed_s = point.lag_s, freshness.max_lag_s
-        is_late = allowed_s is not None and (lag_s is None or lag_s > allowed_s)
-        if freshness.is_linearizable and not is_late:
-            raise refusal(
+        exceeds_max_lag = allowed_s is not None and (lag_s is None or lag_s > allowed_s)
+        if freshness.is_linearizable and not exceeds_max_lag:
+            raise http_error(
                 "no-master",
                 "This node did not receive the master's confirmation, or the entries that the "
                 "master has committed, before the timeout.",
                 committed=committed,
             )
         lag_ms = None if lag_s is None else round(lag_s * 1000)
-        since = (
+        lag_text = (
             ("has not been caught up with the master since it started")
             if lag_ms is None
             else f"was last caught up with the master {lag_ms} ms ago"
         )
-        raise refusal(
+        raise http_error(
             "too-far-behind",
-            f"This node {since}, which exceeds max_lag_ms.",
+            f"This node {lag_text}, which exceeds max_lag_ms.",
             committed=committed,
             lag_ms=lag_ms,
         )
 
-    async def _last(self, request: ReadRequest, committed: EntryId) -> EntryId:
+    async def _resolve_last_id(self, request: ReadRequest, committed: EntryId) -> EntryId:
         """Return the last committed id that was stored before the request's `until` time."""
         if request.until_ms is None:
             return committed
         try:
             first_later_id = await self._node.first_since(request.until_ms)
         except StorageError as error:
-            raise unreadable(error) from error
+            raise translate_read_error(error) from error
         return EntryId(min(committed, first_later_id - 1))
 
-    async def _first(self, request: ReadRequest, committed: EntryId) -> EntryId:
+    async def _resolve_first_id(self, request: ReadRequest, committed: EntryId) -> EntryId:
         if request.since_ms is None:
-            return self._first_now(request, committed)
+            return self._first_id_without_since(request, committed)
         try:
             return await self._node.first_since(request.since_ms)
         except StorageError as error:
-            raise unreadable(error) from error
+            raise translate_read_error(error) from error
 
-    def _first_now(self, request: ReadRequest, committed: EntryId) -> EntryId:
+    def _first_id_without_since(self, request: ReadRequest, committed: EntryId) -> EntryId:
         first_id = self._node.first_id
-        if request.first is not None and not request.is_one:
-            return first_from(request.first, self._node)
+        if request.first is not None and not request.is_single_entry:
+            return resolve_start_id(request.first, self._node)
         if request.first is not None:
-            refuse_trimmed(request.first, first_id)
+            raise_if_trimmed(request.first, first_id)
             return request.first
         if request.last is not None:
             return EntryId(max(first_id, committed + 1 - request.last))
         return first_id
 
-    def _part(
+    def _select_range(
         self,
         request: ReadRequest,
-        form: ResponseFormat,
+        response_format: ResponseFormat,
         point: ReadPoint,
         first: EntryId,
         end: EntryId,
-    ) -> tuple[_Selection, Headers]:
+    ) -> tuple[_ResponseRange, Headers]:
         """Return the range to send, which stops at `end` or earlier, and the response headers.
 
         Raises:
-            ProblemError: unknown-id.
+            HttpError: unknown-id.
         """
         committed, limit = point.committed_id, request.limit
-        if request.is_one and first > committed:
-            raise refusal(
+        if request.is_single_entry and first > committed:
+            raise http_error(
                 "unknown-id",
                 f"Entry {first} was not found. The last visible entry on this node is "
                 f"{committed}. Give min_id={first} to wait for it.",
                 committed=committed,
             )
         last = end if limit is None else EntryId(min(end, first + limit - 1))
-        is_fixed = request.is_repeatable and last - first + 1 == limit and request.topic is None
-        headers = self._headers(request, form, point, max(first, last + 1))
-        if limit and last < end and not request.is_one:
+        is_immutable = request.is_cacheable and last - first + 1 == limit and request.topic is None
+        headers = self._response_headers(request, response_format, point, max(first, last + 1))
+        if limit and last < end and not request.is_single_entry:
             headers.append((b"link", request.next_link(last + 1)))
-        return _Selection(first, last, form, request.is_one, is_fixed), headers
+        return _ResponseRange(
+            first, last, response_format, request.is_single_entry, is_immutable
+        ), headers
 
-    def _headers(
-        self, request: ReadRequest, form: ResponseFormat, point: ReadPoint, next_id: int
+    def _response_headers(
+        self, request: ReadRequest, response_format: ResponseFormat, point: ReadPoint, next_id: int
     ) -> Headers:
         """Return the `Log-*` headers, with a `Log-Next` cursor that points at `next_id`."""
         committed, head = point.committed_id, self._node.head
         headers = [
-            (b"content-type", form.value[1]),
+            (b"content-type", response_format.value[1]),
             (b"log-committed", b"%d" % committed),
             (b"log-head", f"{head.last_id};{head.hash.hex()}".encode()),
             (b"log-first", b"%d" % self._node.first_id),
@@ -404,39 +416,47 @@ class ReadRoutes:
         ]
         log_id = self._node.log_id
         if log_id is not None:
-            headers.append((b"log-next", cursor_of(next_id, log_id)))
+            headers.append((b"log-next", format_cursor(next_id, log_id)))
         if point.lag_s is not None:
             headers.append((b"log-lag", b"%.3f" % point.lag_s))
         if not point.has_master:
             headers.append(_MASTER_UNREACHABLE)
         return headers
 
-    def _body_from_memory(self, part: _Selection, topic: str | None = None) -> _Body | None:
+    def _body_from_memory(
+        self, id_range: _ResponseRange, topic: str | None = None
+    ) -> _BufferedBody | None:
         """Return the response body from memory, or None if it must be read from disk."""
-        if part.last < part.first:
-            return _Body(part, b"[]" if part.form is ResponseFormat.JSON else b"", b"")
+        if id_range.last < id_range.first:
+            return _BufferedBody(
+                id_range, b"[]" if id_range.format is ResponseFormat.JSON else b"", b""
+            )
         if topic is not None:
             return None
-        page = self._node.page_at_hand(part.first, part.last)
-        return None if page is None else _Body(part, part.text(page.lines), page.hash)
+        page = self._node.page_at_hand(id_range.first, id_range.last)
+        return (
+            None if page is None else _BufferedBody(id_range, id_range.text(page.lines), page.hash)
+        )
 
     def _complete_response(
-        self, body: _Body, headers: Headers, read_headers: ReadHeaders
-    ) -> WholeAnswer:
+        self, body: _BufferedBody, headers: Headers, read_headers: ReadHeaders
+    ) -> CompleteResponse:
         """Return the complete response, compressed if it is large enough to benefit."""
         text = body.text
-        is_gzip = read_headers.may_gzip and len(text) >= GZIP_FROM_BYTES
-        if self._check_not_modified(body.part, headers, read_headers, body.hash, is_gzip=is_gzip):
-            return WholeAnswer(304, headers[1:], b"")
+        is_gzip = read_headers.may_gzip and len(text) >= GZIP_BYTES_MIN
+        if self._check_not_modified(
+            body.id_range, headers, read_headers, body.hash, is_gzip=is_gzip
+        ):
+            return CompleteResponse(304, headers[1:], b"")
         if is_gzip:
             headers.append(_GZIP)
             text = zlib.compress(text, GZIP_LEVEL, _GZIP_WINDOW_BITS)
         headers.append((b"content-length", b"%d" % len(text)))
-        return WholeAnswer(200, headers, text)
+        return CompleteResponse(200, headers, text)
 
     def _check_not_modified(
         self,
-        part: _Selection,
+        id_range: _ResponseRange,
         headers: Headers,
         read_headers: ReadHeaders,
         hash_: bytes,
@@ -447,21 +467,21 @@ class ReadRoutes:
 
         If the client accepts gzip, the ETag of either coding matches (RFC 9110, section 13.1.2).
         """
-        is_any = read_headers.known == ANY_TAG
-        if not part.is_fixed:
+        is_any = read_headers.if_none_match == WILDCARD_ETAG
+        if not id_range.is_immutable:
             headers.append(NO_STORE)
             return is_any
-        tag = self._etag(part, hash_, is_gzip=is_gzip)
-        is_known = is_any or tag in read_headers.known
-        if read_headers.known and read_headers.may_gzip and not is_known:
-            other = self._etag(part, hash_, is_gzip=not is_gzip)
-            if other in read_headers.known:
-                tag, is_known = other, True
+        tag = self._etag(id_range, hash_, is_gzip=is_gzip)
+        is_match = is_any or tag in read_headers.if_none_match
+        if read_headers.if_none_match and read_headers.may_gzip and not is_match:
+            other = self._etag(id_range, hash_, is_gzip=not is_gzip)
+            if other in read_headers.if_none_match:
+                tag, is_match = other, True
         headers += _NO_CACHE, (b"etag", tag)
-        return is_known
+        return is_match
 
-    def _etag(self, part: _Selection, hash_: bytes, *, is_gzip: bool) -> bytes:
-        """Return the strong entity tag of `part` (RFC 9110, section 8.8.3).
+    def _etag(self, id_range: _ResponseRange, hash_: bytes, *, is_gzip: bool) -> bytes:
+        """Return the strong entity tag of `id_range` (RFC 9110, section 8.8.3).
 
         The hash covers all earlier bytes of the log. The log id, the range and the hash therefore
         identify the entries, whatever happens to the log later.
@@ -469,15 +489,19 @@ class ReadRoutes:
         Args:
             hash_: The hash of the log at the end of the batch that contains the last entry.
         """
-        form = part.form.value[0] + (".entry" if part.is_one else "") + (".gzip" if is_gzip else "")
-        range_ = f"{part.first}-{part.last}"
-        return f'"{self._node.log_id}.{range_}.{hash_.hex()[:32]}.{form}"'.encode()
+        response_format = (
+            id_range.format.value[0]
+            + (".entry" if id_range.is_single_entry else "")
+            + (".gzip" if is_gzip else "")
+        )
+        range_ = f"{id_range.first}-{id_range.last}"
+        return f'"{self._node.log_id}.{range_}.{hash_.hex()[:32]}.{response_format}"'.encode()
 
     # --- from the disk ----------------------------------------------------------------------
 
     async def _send_from_disk(
         self,
-        part: _Selection,
+        id_range: _ResponseRange,
         headers: Headers,
         read_headers: ReadHeaders,
         scope: Scope,
@@ -489,58 +513,60 @@ class ReadRoutes:
         complete.
 
         Args:
-            chunks: The entry lines, as described in `_pieces`.
+            chunks: The entry lines, as described in `_encode_body_chunks`.
 
         Raises:
-            ProblemError: The first chunk could not be read, and nothing was sent.
+            HttpError: The first chunk could not be read, and nothing was sent.
         """
         try:
-            hash_ = await self._node.hash_at(part.last) if part.is_fixed else b""
+            hash_ = await self._node.hash_at(id_range.last) if id_range.is_immutable else b""
             if self._check_not_modified(
-                part, headers, read_headers, hash_, is_gzip=read_headers.may_gzip
+                id_range, headers, read_headers, hash_, is_gzip=read_headers.may_gzip
             ):
-                await send_answer(send, 304, headers[1:], b"")
+                await send_response(send, 304, headers[1:], b"")
                 return
             if read_headers.may_gzip:
                 headers.append(_GZIP)
-            async with aclosing(_pieces(part, chunks, is_gzip=read_headers.may_gzip)) as pieces:
-                await self._send_pieces(pieces, headers, scope, send)
+            async with aclosing(
+                _encode_body_chunks(id_range, chunks, is_gzip=read_headers.may_gzip)
+            ) as body_chunks:
+                await self._send_chunks(body_chunks, headers, scope, send)
         except StorageError as error:
-            raise unreadable(error) from error
+            raise translate_read_error(error) from error
         except ReadInterruptedError as error:
-            raise ProblemError(Problem(PROBLEMS["stopping"], str(error))) from error
+            raise HttpError(ProblemDetails(PROBLEMS["stopping"], str(error))) from error
 
-    async def _send_pieces(
-        self, pieces: _Pieces, headers: Headers, scope: Scope, send: Send
+    async def _send_chunks(
+        self, body_chunks: _BodyChunks, headers: Headers, scope: Scope, send: Send
     ) -> None:
         """Send the chunks at the rate at which the client reads them."""
         async with self._first_chunk_slots:
-            piece, is_last = await anext(pieces)
+            chunk, is_last = await anext(body_chunks)
         if is_last:
-            headers.append((b"content-length", b"%d" % len(piece)))
+            headers.append((b"content-length", b"%d" % len(chunk)))
         await send({"type": "http.response.start", "status": 200, "headers": headers})
         self._streamed_responses += 1
         try:
             while not is_last and scope["method"] != "HEAD":
-                await send({"type": "http.response.body", "body": piece, "more_body": True})
-                piece = b""
+                await send({"type": "http.response.body", "body": chunk, "more_body": True})
+                chunk = b""
                 # An empty send waits until the client has read most of the chunk.
-                if self._streamed_responses > AHEAD_MAX:
-                    await send({"type": "http.response.body", "body": piece, "more_body": True})
-                piece, is_last = await anext(pieces)
+                if self._streamed_responses > READ_AHEAD_RESPONSES_MAX:
+                    await send({"type": "http.response.body", "body": chunk, "more_body": True})
+                chunk, is_last = await anext(body_chunks)
         # The response has no end, so the server closes the connection.
         except ReplogError as error:
             level = logging.INFO if isinstance(error, ReadInterruptedError) else logging.ERROR
             log.log(level, "a read was aborted partway through the response: %s", error)
         else:
-            await send({"type": "http.response.body", "body": piece})
+            await send({"type": "http.response.body", "body": chunk})
         finally:
             self._streamed_responses -= 1
 
 
-async def _pieces(
-    part: _Selection, chunks: AsyncGenerator[bytes, None], *, is_gzip: bool
-) -> _Pieces:
+async def _encode_body_chunks(
+    id_range: _ResponseRange, chunks: AsyncGenerator[bytes, None], *, is_gzip: bool
+) -> _BodyChunks:
     """Yield the response body in chunks.
 
     If this raises, the output so far is unterminated, so a client cannot mistake it for complete.
@@ -553,24 +579,25 @@ async def _pieces(
         DamagedLogError: `chunks` raised it, or ended early.
     """
     compressor = zlib.compressobj(GZIP_LEVEL, zlib.DEFLATED, _GZIP_WINDOW_BITS) if is_gzip else None
-    seen, is_last = part.first - 1, False
+    last_seen_id, is_last = id_range.first - 1, False
     async with aclosing(chunks):
         async for lines in chunks:
-            is_first = seen < part.first
-            seen = id_of_last(lines)
-            assert seen <= part.last, (seen, part.last)
-            is_last = seen == part.last
-            piece = part.text(lines, is_first=is_first, is_last=is_last)
+            is_first = last_seen_id < id_range.first
+            last_seen_id = id_of_last(lines)
+            assert last_seen_id <= id_range.last, (last_seen_id, id_range.last)
+            is_last = last_seen_id == id_range.last
+            chunk = id_range.text(lines, is_first=is_first, is_last=is_last)
             del lines  # Free the memory before waiting for the client or the disk.
             if compressor is not None:
-                piece = await asyncio.to_thread(compressor.compress, piece)
+                chunk = await asyncio.to_thread(compressor.compress, chunk)
                 if is_last:
-                    piece += compressor.flush()
-            handed_on = [piece]
-            del piece
-            if handed_on[0] or is_last:
-                yield handed_on.pop(), is_last
+                    chunk += compressor.flush()
+            outgoing = [chunk]
+            del chunk
+            if outgoing[0] or is_last:
+                yield outgoing.pop(), is_last
     if not is_last:
         raise DamagedLogError(
-            f"expected entries up to id {part.last}, but the data read ends at id {seen}"
+            f"expected entries up to id {id_range.last}, "
+            f"but the data read ends at id {last_seen_id}"
         )

@@ -1,4 +1,4 @@
-"""The OpenAPI description of `GET` and `HEAD` for `/logs` and `/logs/{id}`."""
+"""The OpenAPI description of `GET` and `HEAD_OPERATION` for `/logs` and `/logs/{id}`."""
 
 from __future__ import annotations
 
@@ -7,15 +7,15 @@ from collections.abc import Mapping
 from replog.http.api_schema import (
     Responses,
     Schema,
-    headers_of,
-    operation,
-    reference,
-    responses,
+    describe_headers,
+    describe_operation,
+    describe_responses,
+    schema_reference,
 )
 from replog.http.responses import Entry
 from replog.http.routes.read_request import ENTRY_PARAMETERS, PARAMETERS
 
-_HEADERS = {
+_RESPONSE_HEADER_DOCS = {
     "Log-Committed": "The last id that was visible to this read, such as `1042`.",
     "Log-Head": (
         "The last id on this node's disk and the hash of the log at that id, as in `1042;9c2a…`. "
@@ -42,14 +42,14 @@ _HEADERS = {
         "It identifies the log, the id range, the hash, the format and the content coding."
     ),
 }
-_LINK = {
+_LINK_HEADER_DOC = {
     "Link": "A link to the next page, sent if there are more entries than `limit`: "
     '`<logs?from=…&limit=…>; rel="next"`.'
 }
-_CODING = {
+_CONTENT_ENCODING_DOC = {
     "Content-Encoding": ("`gzip` if the client accepts it and the body is large enough to benefit.")
 }
-_LINES: Schema = {
+_NDJSON_SCHEMA: Schema = {
     "type": "string",
     "description": "One entry per line, in the same format as the array elements.",
     "contentMediaType": "application/x-ndjson",
@@ -72,61 +72,69 @@ def _read_responses(
     description: str, *names: str, entries: Schema | None = None, headers: Mapping[str, str]
 ) -> Responses:
     """Return the OpenAPI responses of a read. Without `entries`, they describe a HEAD request."""
-    success: Schema = {"description": description, "headers": headers_of({**headers, **_CODING})}
+    success: Schema = {
+        "description": description,
+        "headers": describe_headers({**headers, **_CONTENT_ENCODING_DOC}),
+    }
     if entries is not None:
-        lines = {"schema": _LINES, "example": '{"id":1,"message":"This is a test log entry."}\n'}
+        lines = {
+            "schema": _NDJSON_SCHEMA,
+            "example": '{"id":1,"message":"This is a test log entry."}\n',
+        }
         success["content"] = {"application/json": entries, "application/x-ndjson": lines}
-    described = responses(success, *_PROBLEMS, *names, has_body=entries is not None)
+    described = describe_responses(success, *_PROBLEMS, *names, has_body=entries is not None)
     described[304] = {
         "description": "Not modified: If-None-Match matches the response's ETag.",
-        "headers": headers_of(headers),
+        "headers": describe_headers(headers),
     }
     return described
 
 
-READ = operation(
+READ_OPERATION = describe_operation(
     "read_log",
     "Read the log",
     "Returns the entries that were committed when the read started, in order, as a JSON array or "
     "one entry per line. If corruption is found during the read, the connection is closed, so a "
     "truncated response never looks complete.",
-    takes=PARAMETERS,
-    answers=_read_responses(
+    parameters=PARAMETERS,
+    responses=_read_responses(
         "The entries, or `[]` if there are none.",
         "overloaded",
         entries={
-            "schema": {"type": "array", "items": reference(Entry)},
+            "schema": {"type": "array", "items": schema_reference(Entry)},
             "example": [_EXAMPLE],
         },
-        headers={**_HEADERS, **_LINK},
+        headers={**_RESPONSE_HEADER_DOCS, **_LINK_HEADER_DOC},
     ),
 )
 
-HEAD = operation(
+HEAD_OPERATION = describe_operation(
     "head_log",
     "Get the range of the log",
     "Returns only the headers of GET /logs with the same parameters.",
-    takes=PARAMETERS,
-    answers=_read_responses("The headers.", "overloaded", headers={**_HEADERS, **_LINK}),
-)
-
-READ_ENTRY = operation(
-    "read_entry",
-    "Read one entry",
-    "Returns a committed entry by id. Entries never change, so the response has an ETag.",
-    takes=ENTRY_PARAMETERS,
-    answers=_read_responses(
-        "The entry.",
-        "unknown-id",
-        entries={"schema": reference(Entry), "example": _EXAMPLE},
-        headers=_HEADERS,
+    parameters=PARAMETERS,
+    responses=_read_responses(
+        "The headers.", "overloaded", headers={**_RESPONSE_HEADER_DOCS, **_LINK_HEADER_DOC}
     ),
 )
 
-HEAD_ENTRY = operation(
+READ_ENTRY_OPERATION = describe_operation(
+    "read_entry",
+    "Read one entry",
+    "Returns a committed entry by id. Entries never change, so the response has an ETag.",
+    parameters=ENTRY_PARAMETERS,
+    responses=_read_responses(
+        "The entry.",
+        "unknown-id",
+        entries={"schema": schema_reference(Entry), "example": _EXAMPLE},
+        headers=_RESPONSE_HEADER_DOCS,
+    ),
+)
+
+HEAD_ENTRY_OPERATION = describe_operation(
     "head_entry",
     "Check whether an entry exists",
     "Returns only the headers of GET /logs/{id}.",
-    takes=ENTRY_PARAMETERS,
-    answers=_read_responses("The headers.", "unknown-id", headers=_HEADERS),
+    parameters=ENTRY_PARAMETERS,
+    responses=_read_responses("The headers.", "unknown-id", headers=_RESPONSE_HEADER_DOCS),
 )

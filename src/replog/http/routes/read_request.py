@@ -18,22 +18,22 @@ from replog.core.types import EntryId
 from replog.http.api_schema import (
     Parameter,
     Parameters,
-    one_word,
-    seconds,
-    whole_number,
+    enum_parameter,
+    integer_parameter,
+    seconds_parameter,
 )
 from replog.http.problems import (
-    refusal,
+    http_error,
 )
-from replog.http.responses import BELOW_LOGS, LOGS_PATH
-from replog.http.routes.append_options import topic_fault
+from replog.http.responses import LOGS_PATH, LOGS_PATH_PREFIX
+from replog.http.routes.append_options import why_topic_is_invalid
 from replog.node.status import ANY, Freshness
 from replog.storage.entry_metadata import LEAF, TOPICS, MetadataFields
 from replog.storage.format import TOPIC_BYTES_MAX
 from replog.storage.search import SearchTerms
 from replog.storage.topic_index import EVERY_ENTRY
 
-FRESH_WITHIN_S = 10
+CONSISTENCY_TIMEOUT_S = 10
 """The default time that a read waits for its consistency requirements."""
 
 SEARCH_BYTES_MAX = 1024
@@ -43,7 +43,7 @@ ACCEPT_BYTES_MAX = 1024
 """A longer `Accept` or `Accept-Encoding` header is ignored. Browsers send about 150 bytes."""
 
 _ETAG = re.compile(rb'(?:W/)?("[^"]*")')
-ANY_TAG = (b"*",)
+WILDCARD_ETAG = (b"*",)
 _QUALITY = re.compile(r"0(?:\.[0-9]{0,3})?|1(?:\.0{0,3})?")
 _TIMESTAMP = re.compile(
     r"([0-9]{4}-[0-9]{2}-[0-9]{2})"
@@ -68,28 +68,28 @@ def _parse_time_ms(text: str) -> int | None:
         return None
     day, time, second, fraction, sign, hours, minutes = match.groups(default="")
     try:
-        since = datetime.fromisoformat(f"{day}T{time or '00:00'}{second}+00:00") - _UNIX_EPOCH
+        since_epoch = datetime.fromisoformat(f"{day}T{time or '00:00'}{second}+00:00") - _UNIX_EPOCH
     except ValueError:
         return None
     if sign:
         if int(hours) > 23 or int(minutes) > 59:
             return None
         offset = timedelta(hours=int(hours), minutes=int(minutes))
-        since += offset if sign == "-" else -offset
+        since_epoch += offset if sign == "-" else -offset
     unit = int("1" + "0" * len(fraction))
-    return since // timedelta(milliseconds=1) - (-int(fraction or 0) * 1000 // unit)
+    return since_epoch // timedelta(milliseconds=1) - (-int(fraction or 0) * 1000 // unit)
 
 
-_ID = whole_number("id", "The id of the entry.", minimum=1, place="path")
-_FROM = whole_number(
+_ID = integer_parameter("id", "The id of the entry.", minimum=1, location="path")
+_FROM = integer_parameter(
     "from",
     "The first id to read. 1 means the oldest available entry. An id past the end of the log "
     "returns an empty list.",
     minimum=1,
     default=1,
 )
-_LIMIT = whole_number("limit", "The maximum number of entries to return.")
-_LAST = whole_number(
+_LIMIT = integer_parameter("limit", "The maximum number of entries to return.")
+_LAST = integer_parameter(
     "last",
     "Return the last N committed entries. Cannot be combined with `from`, `since` or `wait`.",
 )
@@ -105,28 +105,28 @@ _SINCE = Parameter(
 _UNTIL = replace(
     _SINCE,
     name="until",
-    meaning=(
+    description=(
         "Return entries stored before this time, in the same format as `since`. Cannot be "
         "combined with `wait`."
     ),
-    must_be=_SINCE.must_be.replace("since=", "until="),
+    valid_values=_SINCE.valid_values.replace("since=", "until="),
 )
-_WAIT = seconds(
+_WAIT = seconds_parameter(
     "wait",
     "Long polling: the maximum number of seconds to wait for entry `from` to become visible.",
     maximum=300,
 )
-_MIN_ID = whole_number(
+_MIN_ID = integer_parameter(
     "min_id",
     "Wait until this entry is visible on this node. Pass the id from an append's response to read "
     "your own writes on any node.",
 )
-_MAX_LAG_MS = whole_number(
+_MAX_LAG_MS = integer_parameter(
     "max_lag_ms",
     "Bounds staleness: this node must have been caught up with the master within this many "
     "milliseconds.",
 )
-_LEVEL = one_word(
+_LEVEL = enum_parameter(
     "level",
     "The read consistency level. `committed` returns what this node knows to be committed. "
     "`master` confirms with the master first, which makes the read linearizable.",
@@ -136,7 +136,7 @@ _LEVEL = one_word(
 
 
 def _topic_filter(text: str) -> str | None:
-    is_valid = text == EVERY_ENTRY or topic_fault(text.removesuffix("*")) is None
+    is_valid = text == EVERY_ENTRY or why_topic_is_invalid(text.removesuffix("*")) is None
     return text if is_valid else None
 
 
@@ -152,10 +152,10 @@ TOPIC = Parameter(
 )
 
 
-def _search_parameter(name: str, meaning: str) -> Parameter[str]:
+def _search_parameter(name: str, description: str) -> Parameter[str]:
     return Parameter(
         name,
-        f"{meaning} `limit` and `last` count matching entries. Cannot be combined with `wait`.",
+        f"{description} `limit` and `last` count matching entries. Cannot be combined with `wait`.",
         {"type": "string", "minLength": 1, "maxLength": SEARCH_BYTES_MAX},
         lambda text: text if 0 < len(text.encode()) <= SEARCH_BYTES_MAX else None,
         f"text of 1 to {SEARCH_BYTES_MAX} bytes of UTF-8",
@@ -166,7 +166,7 @@ _BY = _search_parameter("by", "Return only the entries that the token with this 
 _CONTAINS = _search_parameter(
     "contains", "Return only the entries whose message contains this literal text."
 )
-_CASE = one_word(
+_CASE = enum_parameter(
     "case",
     "Set this to `ignore` to make `contains` case-insensitive.",
     ("match", "ignore"),
@@ -184,7 +184,7 @@ def _parse_metadata_fields(text: str) -> MetadataFields | None:
     return MetadataFields(**dict.fromkeys(names, True)) if is_known else None
 
 
-WITH = Parameter(
+WITH_FIELDS = Parameter(
     "with",
     "A comma-separated list of extra fields: `topic`, `time` (when the entry was stored, by the "
     "master's clock), `by` (the name of the token that appended it), or `all`. Fields that an "
@@ -196,30 +196,44 @@ WITH = Parameter(
 )
 
 
-def shown_with(
-    topic: str | None, wanted: MetadataFields | None
+def resolve_filter_and_fields(
+    topic: str | None, metadata_fields: MetadataFields | None
 ) -> tuple[str | None, MetadataFields]:
     """Return the topic filter and the metadata fields. A filter of None means a plain read."""
-    if wanted is None:
+    if metadata_fields is None:
         return topic, TOPICS
-    return topic or EVERY_ENTRY, wanted if topic is None else replace_in(wanted, topic=True)
+    return topic or EVERY_ENTRY, metadata_fields if topic is None else replace_in(
+        metadata_fields, topic=True
+    )
 
 
-_TIMEOUT = seconds(
+_TIMEOUT = seconds_parameter(
     "timeout",
     "Seconds to wait for `min_id`, `max_lag_ms` and `level` to be satisfied. 0 does not wait.",
     maximum=3600,
-    default=FRESH_WITHIN_S,
+    default=CONSISTENCY_TIMEOUT_S,
 )
 _FRESHNESS = (_MIN_ID, _MAX_LAG_MS, _LEVEL, _TIMEOUT)
-_FRESHNESS_NAMES = frozenset(one.name for one in _FRESHNESS)
+_FRESHNESS_NAMES = frozenset(parameter.name for parameter in _FRESHNESS)
 PARAMETERS = Parameters(
-    _FROM, _LIMIT, _LAST, _SINCE, _UNTIL, _WAIT, TOPIC, _BY, _CONTAINS, _CASE, WITH, *_FRESHNESS
+    _FROM,
+    _LIMIT,
+    _LAST,
+    _SINCE,
+    _UNTIL,
+    _WAIT,
+    TOPIC,
+    _BY,
+    _CONTAINS,
+    _CASE,
+    WITH_FIELDS,
+    *_FRESHNESS,
 )
-ENTRY_PARAMETERS = Parameters(_ID, WITH, *_FRESHNESS)
+ENTRY_PARAMETERS = Parameters(_ID, WITH_FIELDS, *_FRESHNESS)
 
-_KEPT_IN_LINKS = tuple(
-    one.name for one in (_UNTIL, _WAIT, TOPIC, _BY, _CONTAINS, _CASE, WITH, *_FRESHNESS)
+_NEXT_LINK_PARAMETERS = tuple(
+    parameter.name
+    for parameter in (_UNTIL, _WAIT, TOPIC, _BY, _CONTAINS, _CASE, WITH_FIELDS, *_FRESHNESS)
 )
 
 
@@ -233,7 +247,7 @@ class ResponseFormat(Enum):
     LINES = ("lines", b"application/x-ndjson")
 
 
-_FORMS = {
+_FORMAT_BY_MEDIA_TYPE = {
     "application/json": ResponseFormat.JSON,
     "application/x-ndjson": ResponseFormat.LINES,
     "application/ndjson": ResponseFormat.LINES,
@@ -247,15 +261,15 @@ class ReadHeaders:
 
     Attributes:
         may_gzip: The client accepts gzip and does not prefer an uncompressed response.
-        known: The entity tags from `If-None-Match`, or `ANY_TAG` for `*`.
+        if_none_match: The entity tags from `If-None-Match`, or `WILDCARD_ETAG` for `*`.
     """
 
-    form: ResponseFormat
+    format: ResponseFormat
     may_gzip: bool
-    known: tuple[bytes, ...]
+    if_none_match: tuple[bytes, ...]
 
 
-PLAIN = ReadHeaders(ResponseFormat.JSON, may_gzip=False, known=())
+DEFAULT_READ_HEADERS = ReadHeaders(ResponseFormat.JSON, may_gzip=False, if_none_match=())
 
 
 @dataclass(frozen=True, slots=True)
@@ -269,10 +283,10 @@ class ReadRequest:
         since_ms: Selects entries stored at or after this time.
         until_ms: Selects entries stored before this time.
         wait_s: How long to wait for the first entry.
-        kept: The percent-encoded parameters to repeat in the link to the next page.
-        is_one: The response is the single entry `first` rather than a list.
+        next_link_query: The percent-encoded parameters to repeat in the link to the next page.
+        is_single_entry: The response is the single entry `first` rather than a list.
         topic: The topic filter. "*" matches all entries.
-        wanted: The metadata fields to include. They apply only if `topic` is set.
+        metadata_fields: The metadata fields to include. They apply only if `topic` is set.
         search: The conditions on author and text, if there are any.
     """
 
@@ -282,20 +296,20 @@ class ReadRequest:
     since_ms: int | None = None
     wait_s: float | None = None
     freshness: Freshness = ANY
-    kept: str = ""
-    is_one: bool = False
+    next_link_query: str = ""
+    is_single_entry: bool = False
     topic: str | None = None
-    wanted: MetadataFields = TOPICS
+    metadata_fields: MetadataFields = TOPICS
     until_ms: int | None = None
     search: SearchTerms | None = None
 
     @property
-    def is_repeatable(self) -> bool:
+    def is_cacheable(self) -> bool:
         """Whether a full page for this request never changes, and so can have an ETag."""
         return bool(self.limit) and self.last is None and self.wait_s is None
 
     @property
-    def waits_for_nothing(self) -> bool:
+    def can_skip_waiting(self) -> bool:
         others = (self.wait_s, self.since_ms, self.until_ms, self.topic, self.search)
         return self.freshness is ANY and others == (None, None, None, None, None)
 
@@ -304,27 +318,32 @@ class ReadRequest:
 
         The URL is relative, so that it also works behind a proxy that adds a path prefix.
         """
-        return f'<logs?from={first}&limit={self.limit}{self.kept}>; rel="next"'.encode()
+        return f'<logs?from={first}&limit={self.limit}{self.next_link_query}>; rel="next"'.encode()
 
 
-EVERYTHING = ReadRequest()
+WHOLE_LOG_REQUEST = ReadRequest()
 
 
 def parse_request(path: str, query: bytes) -> ReadRequest:
-    """Parse a request for `/logs` or `/logs/{id}`. Raises: ProblemError."""
+    """Parse a request for `/logs` or `/logs/{id}`. Raises: HttpError."""
     if path == LOGS_PATH:
         return parse_read(query)
-    return parse_entry(EntryId(_ID.read(path.removeprefix(BELOW_LOGS))), query)
+    return parse_entry(EntryId(_ID.parse_or_raise(path.removeprefix(LOGS_PATH_PREFIX))), query)
 
 
 def parse_entry(entry: EntryId, query: bytes) -> ReadRequest:
-    """Parse the query of `GET /logs/{id}`. Raises: ProblemError."""
+    """Parse the query of `GET /logs/{id}`. Raises: HttpError."""
     if not query:  # the common case
-        return ReadRequest(entry, limit=1, is_one=True)
-    given = ENTRY_PARAMETERS.parse(query)
-    topic, wanted = shown_with(None, WITH(given))
+        return ReadRequest(entry, limit=1, is_single_entry=True)
+    params = ENTRY_PARAMETERS.parse(query)
+    topic, metadata_fields = resolve_filter_and_fields(None, WITH_FIELDS(params))
     return ReadRequest(
-        entry, limit=1, freshness=_freshness(given), is_one=True, topic=topic, wanted=wanted
+        entry,
+        limit=1,
+        freshness=_parse_freshness(params),
+        is_single_entry=True,
+        topic=topic,
+        metadata_fields=metadata_fields,
     )
 
 
@@ -332,57 +351,60 @@ def parse_read(query: bytes) -> ReadRequest:
     """Parse the query of `GET /logs`.
 
     Raises:
-        ProblemError: bad-parameter.
+        HttpError: bad-parameter.
     """
     if not query:
-        return EVERYTHING
-    given = PARAMETERS.parse(query)
-    first, last, since_ms = _FROM(given), _LAST(given), _SINCE(given)
-    _refuse_together(given, _LAST, (_FROM, _SINCE, _WAIT))
-    _refuse_together(given, _SINCE, (_FROM, _WAIT))
-    _refuse_together(given, _UNTIL, (_WAIT,))
-    _refuse_together(given, _WAIT, (_BY, _CONTAINS))
-    search = SearchTerms(_BY(given), _CONTAINS(given), ignores_case=_CASE(given) == "ignore")
-    topic, wanted = shown_with(TOPIC(given), WITH(given))
+        return WHOLE_LOG_REQUEST
+    params = PARAMETERS.parse(query)
+    first, last, since_ms = _FROM(params), _LAST(params), _SINCE(params)
+    _refuse_combination(params, _LAST, (_FROM, _SINCE, _WAIT))
+    _refuse_combination(params, _SINCE, (_FROM, _WAIT))
+    _refuse_combination(params, _UNTIL, (_WAIT,))
+    _refuse_combination(params, _WAIT, (_BY, _CONTAINS))
+    search = SearchTerms(_BY(params), _CONTAINS(params), ignores_case=_CASE(params) == "ignore")
+    topic, metadata_fields = resolve_filter_and_fields(TOPIC(params), WITH_FIELDS(params))
     return ReadRequest(
         None if first is None else EntryId(first),
-        _LIMIT(given),
+        _LIMIT(params),
         last,
         since_ms,
-        _WAIT(given),
-        _freshness(given),
-        "".join(f"&{name}={quote(given[name])}" for name in _KEPT_IN_LINKS if name in given),
+        _WAIT(params),
+        _parse_freshness(params),
+        "".join(
+            f"&{name}={quote(params[name])}" for name in _NEXT_LINK_PARAMETERS if name in params
+        ),
         topic=topic,
-        wanted=wanted,
-        until_ms=_UNTIL(given),
+        metadata_fields=metadata_fields,
+        until_ms=_UNTIL(params),
         search=search if search.by or search.contains else None,
     )
 
 
-def _freshness(given: Mapping[str, str]) -> Freshness:
-    if _FRESHNESS_NAMES.isdisjoint(given):  # the common case
+def _parse_freshness(params: Mapping[str, str]) -> Freshness:
+    if _FRESHNESS_NAMES.isdisjoint(params):  # the common case
         return ANY
-    min_id, max_lag_ms, timeout_s = _MIN_ID(given), _MAX_LAG_MS(given), _TIMEOUT(given)
-    is_linearizable = _LEVEL(given) == "master"
+    min_id, max_lag_ms, timeout_s = _MIN_ID(params), _MAX_LAG_MS(params), _TIMEOUT(params)
+    is_linearizable = _LEVEL(params) == "master"
     if min_id is None and max_lag_ms is None and not is_linearizable:
         return ANY
     return Freshness(
         EntryId(min_id or 0),
         is_linearizable=is_linearizable,
         max_lag_s=None if max_lag_ms is None else max_lag_ms / 1000,
-        timeout_s=FRESH_WITHIN_S if timeout_s is None else timeout_s,
+        timeout_s=CONSISTENCY_TIMEOUT_S if timeout_s is None else timeout_s,
     )
 
 
-def _refuse_together(
-    given: Mapping[str, str], one: Parameter[object], others: Iterable[Parameter[object]]
+def _refuse_combination(
+    params: Mapping[str, str], parameter: Parameter[object], others: Iterable[Parameter[object]]
 ) -> None:
     for other in others:
-        if one.name in given and other.name in given:
-            raise refusal(
+        if parameter.name in params and other.name in params:
+            raise http_error(
                 "bad-parameter",
-                f"The parameters {one.name} and {other.name} do not go together; give one of them.",
-                parameter=one.name,
+                f"The parameters {parameter.name} and {other.name} do not go together; "
+                "give one of them.",
+                parameter=parameter.name,
             )
 
 
@@ -390,31 +412,31 @@ def parse_read_headers(headers: Iterable[tuple[bytes, bytes]]) -> ReadHeaders:
     """Parse `Accept`, `Accept-Encoding` and `If-None-Match`. Header names must be lower case.
 
     Raises:
-        ProblemError: not-acceptable.
+        HttpError: not-acceptable.
     """
     accept: bytes | None = None
-    encoding = known = b""
+    encoding = if_none_match = b""
     for name, value in headers:
         if name == b"accept":
             accept = value if accept is None else accept + b"," + value
         elif name == b"accept-encoding":
             encoding = encoding + b"," + value if encoding else value
         elif name == b"if-none-match":
-            known = known + b"," + value if known else value
-    if not encoding and not known and accept in (None, b"*/*"):
-        return PLAIN
-    media_type = preferred(accept, tuple(_FORMS))
+            if_none_match = if_none_match + b"," + value if if_none_match else value
+    if not encoding and not if_none_match and accept in (None, b"*/*"):
+        return DEFAULT_READ_HEADERS
+    media_type = negotiate_media_type(accept, tuple(_FORMAT_BY_MEDIA_TYPE))
     if media_type is None:
-        raise refusal(
+        raise http_error(
             "not-acceptable",
             "The Accept header allows neither application/json nor application/x-ndjson, the only "
             "formats for entries. Omit Accept, or request one of the two.",
         )
-    tags = ANY_TAG if known.strip() == b"*" else tuple(_ETAG.findall(known))
-    return ReadHeaders(_FORMS[media_type], _may_gzip(encoding), tags)
+    tags = WILDCARD_ETAG if if_none_match.strip() == b"*" else tuple(_ETAG.findall(if_none_match))
+    return ReadHeaders(_FORMAT_BY_MEDIA_TYPE[media_type], _may_gzip(encoding), tags)
 
 
-def preferred(accept: bytes | None, offered: Sequence[str]) -> str | None:
+def negotiate_media_type(accept: bytes | None, offered: Sequence[str]) -> str | None:
     """Return the media type in `offered` that `accept` prefers, or None if none is acceptable.
 
     This follows RFC 9110, section 12.5.1. Ties go to the first type offered, which is therefore
@@ -425,7 +447,7 @@ def preferred(accept: bytes | None, offered: Sequence[str]) -> str | None:
     """
     if accept is None or not accept.strip() or len(accept) > ACCEPT_BYTES_MAX:
         return offered[0]
-    weights = _weights(accept)
+    weights = _parse_accept_weights(accept)
 
     def weight(media_type: str) -> float:
         """Return the weight of the most specific range that matches."""
@@ -440,21 +462,21 @@ def _may_gzip(accept_encoding: bytes) -> bool:
     """Return whether the client accepts gzip (RFC 9110, section 12.5.3)."""
     if not accept_encoding or len(accept_encoding) > ACCEPT_BYTES_MAX:
         return False
-    weights = _weights(accept_encoding)
+    weights = _parse_accept_weights(accept_encoding)
     gzip = weights.get("gzip", weights.get("x-gzip", weights.get("*", 0.0)))
     return gzip > 0 and gzip >= weights.get("identity", 0.0)
 
 
-def _weights(accept: bytes) -> dict[str, float]:
+def _parse_accept_weights(accept: bytes) -> dict[str, float]:
     """Return the weight of each lower-cased item in an Accept-style header. 0 means rejected."""
     weights: dict[str, float] = {}
     for part in accept.decode("latin-1").lower().split(","):
-        name, *parameters = (piece.strip() for piece in part.split(";"))
-        weights[name] = max(weights.get(name, 0.0), _quality(parameters))
+        name, *parameters = (token.strip() for token in part.split(";"))
+        weights[name] = max(weights.get(name, 0.0), _parse_quality(parameters))
     return weights
 
 
-def _quality(parameters: Iterable[str]) -> float:
+def _parse_quality(parameters: Iterable[str]) -> float:
     """Return the value of the first `q` parameter: 1 if there is none, and 0 if it is malformed."""
     for parameter in parameters:
         key, _, value = parameter.partition("=")

@@ -22,18 +22,18 @@ from replog.http.api_schema import (
     Parameter,
     Responses,
     Schema,
-    answer,
-    headers_of,
-    responses,
-    whole_number,
+    describe_headers,
+    describe_json_response,
+    describe_responses,
+    integer_parameter,
 )
 from replog.http.problems import (
     PROBLEMS,
-    Problem,
-    ProblemError,
-    refusal,
-    refuse_trimmed,
-    unreadable,
+    HttpError,
+    ProblemDetails,
+    http_error,
+    raise_if_trimmed,
+    translate_read_error,
 )
 from replog.http.responses import NO_STORE, json_response
 from replog.http.server.parser import Headers
@@ -46,16 +46,16 @@ log = logging.getLogger("replog.http")
 
 SEGMENTS_PATH: Final = "/segments"
 
-_ONE_RANGE = re.compile(r"bytes=([0-9]{0,15})-([0-9]{0,15})", re.IGNORECASE)
+_SINGLE_RANGE = re.compile(r"bytes=([0-9]{0,15})-([0-9]{0,15})", re.IGNORECASE)
 
-_ID = whole_number("id", "The first id of the segment.", minimum=1, place="path")
+_ID = integer_parameter("id", "The first id of the segment.", minimum=1, location="path")
 _RANGE = Parameter(
     "Range",
     "`bytes=1000-` skips the first 1000 bytes. A request for several ranges returns the whole "
     "segment.",
     {"type": "string"},
     str,
-    place="header",
+    location="header",
 )
 
 
@@ -83,84 +83,89 @@ def segments_router(node: Node) -> APIRouter:
 
     @router.get(
         SEGMENTS_PATH,
-        responses=responses(
-            answer("All segments that have committed entries.", SegmentsView), "damaged"
+        responses=describe_responses(
+            describe_json_response("All segments that have committed entries.", SegmentsView),
+            "damaged",
         ),
         summary="List segment files",
     )
     async def segments() -> Response:
         """Returns the committed size of each segment, so that a backup can resume on any node."""
-        return json_response(_view(node.log_id, await _committed(node)))
+        return json_response(_segments_view(node.log_id, await _committed_segments(node)))
 
     @router.get(
         SEGMENTS_PATH + "/{id}",
         responses=_SEGMENT_RESPONSES,
-        openapi_extra={"parameters": [_ID.described, _RANGE.described]},
+        openapi_extra={"parameters": [_ID.openapi_spec, _RANGE.openapi_spec]},
         summary="Download a segment file",
     )
     async def segment(request: Request) -> Response:
         """Returns the committed batches, in the format of docs/internals/storage-format.md."""
-        first_id = EntryId(_ID.read(request.path_params["id"]))
-        refuse_trimmed(first_id, node.first_id)
-        found = [one for one in await _committed(node) if one.first_id == first_id]
-        if not found:
+        first_id = EntryId(_ID.parse_or_raise(request.path_params["id"]))
+        raise_if_trimmed(first_id, node.first_id)
+        matches = [
+            candidate
+            for candidate in await _committed_segments(node)
+            if candidate.first_id == first_id
+        ]
+        if not matches:
             text = f"No segment with committed entries begins with entry {first_id}"
-            raise refusal("not-found", f"{text}. GET {SEGMENTS_PATH} lists the segments.")
-        size = found[0].end.offset
-        start, stop = range_of(request.headers.get("range", ""), size)
+            raise http_error("not-found", f"{text}. GET {SEGMENTS_PATH} lists the segments.")
+        size = matches[0].end.offset
+        start, stop = parse_range(request.headers.get("range", ""), size)
         headers = [
             (b"content-type", b"application/x-ndjson"),
             (b"content-length", b"%d" % (stop - start)),
             (b"accept-ranges", b"bytes"),
             NO_STORE,
         ]
-        is_part = stop - start < size
-        if is_part:
+        is_partial = stop - start < size
+        if is_partial:
             headers.append((b"content-range", b"bytes %d-%d/%d" % (start, stop - 1, size)))
-        pieces = node.segment(first_id, start, stop)
+        chunks = node.segment(first_id, start, stop)
         try:
-            first = await anext(pieces)
+            first = await anext(chunks)
         except StorageError as error:
-            raise unreadable(error) from error
+            raise translate_read_error(error) from error
         except ReadInterruptedError as error:
-            raise ProblemError(Problem(PROBLEMS["stopping"], str(error))) from error
-        return _SegmentResponse(206 if is_part else 200, headers, first, pieces)
+            raise HttpError(ProblemDetails(PROBLEMS["stopping"], str(error))) from error
+        return _SegmentResponse(206 if is_partial else 200, headers, first, chunks)
 
     return router
 
 
-async def _committed(node: Node) -> tuple[CommittedSegment, ...]:
+async def _committed_segments(node: Node) -> tuple[CommittedSegment, ...]:
     try:
         return await node.segments()
     except StorageError as error:
-        raise unreadable(error) from error
+        raise translate_read_error(error) from error
 
 
-def _view(log_id: LogId | None, found: tuple[CommittedSegment, ...]) -> SegmentsView:
+def _segments_view(log_id: LogId | None, segments: tuple[CommittedSegment, ...]) -> SegmentsView:
     return SegmentsView(
         log_id,
         tuple(
             SegmentView(
-                one.first_id,
-                one.end.head.last_id,
-                one.end.offset,
-                one.end.head.hash.hex(),
-                one.is_sealed,
+                segment.first_id,
+                segment.end.head.last_id,
+                segment.end.offset,
+                segment.end.head.hash.hex(),
+                segment.is_sealed,
             )
-            for one in found
+            for segment in segments
         ),
     )
 
 
-def range_of(header: str, size: int) -> tuple[int, int]:
+def parse_range(header: str, size: int) -> tuple[int, int]:
     """Return the byte range `[start, stop)` that a Range header selects (RFC 9110, section 14.2).
 
     A missing or unsupported header selects all `size` bytes.
 
     Raises:
-        ProblemError: range-not-satisfiable.
+        HttpError: range-not-satisfiable.
     """
-    match = _ONE_RANGE.fullmatch(header.strip())
+    match = _SINGLE_RANGE.fullmatch(header.strip())
     if match is None or not (match[1] or match[2]):
         return 0, size
     if not match[1]:
@@ -170,8 +175,8 @@ def range_of(header: str, size: int) -> tuple[int, int]:
         if match[2] and int(match[2]) < start:
             return 0, size
     if start >= size:
-        raise ProblemError(
-            Problem(
+        raise HttpError(
+            ProblemDetails(
                 PROBLEMS["range-not-satisfiable"],
                 f"The requested range is not available: only {size} bytes of this segment are "
                 "committed so far.",
@@ -198,8 +203,8 @@ class _SegmentResponse(Response):
         await send({"type": "http.response.body", "body": self._first, "more_body": True})
         try:
             async with aclosing(self._rest):
-                async for piece in self._rest:
-                    await send({"type": "http.response.body", "body": piece, "more_body": True})
+                async for chunk in self._rest:
+                    await send({"type": "http.response.body", "body": chunk, "more_body": True})
         # The response has no end, so the server closes the connection.
         except ReplogError as error:
             log.warning("a segment download was aborted partway through: %s", error)
@@ -207,7 +212,7 @@ class _SegmentResponse(Response):
             await send({"type": "http.response.body", "body": b""})
 
 
-_BYTES: Schema = {
+_SEGMENT_CONTENT: Schema = {
     "application/x-ndjson": {
         "schema": {
             "type": "string",
@@ -218,22 +223,22 @@ _BYTES: Schema = {
 }
 _HEADERS = {"Accept-Ranges": "`bytes`."}
 _SEGMENT_RESPONSES: Responses = {
-    **responses(
+    **describe_responses(
         {
             "description": "All committed bytes of the segment.",
-            "headers": headers_of(_HEADERS),
-            "content": _BYTES,
+            "headers": describe_headers(_HEADERS),
+            "content": _SEGMENT_CONTENT,
         },
         *("not-found", "trimmed", "range-not-satisfiable", "damaged", "stopping"),
     ),
     206: {
         "description": "The requested byte range.",
-        "headers": headers_of(
+        "headers": describe_headers(
             {
                 **_HEADERS,
                 "Content-Range": ("The range and the total size, as in `bytes 1000-1999/2000`."),
             }
         ),
-        "content": _BYTES,
+        "content": _SEGMENT_CONTENT,
     },
 }

@@ -23,18 +23,23 @@ from replog.core.types import NO_ENTRY, EntryId
 from replog.http.api_schema import (
     Parameters,
     Schema,
-    headers_of,
-    operation,
-    responses,
-    whole_number,
+    describe_headers,
+    describe_operation,
+    describe_responses,
+    integer_parameter,
 )
-from replog.http.body import read_nothing
+from replog.http.body import discard_body
 from replog.http.cursors import CURSOR_LOG_KEY
-from replog.http.problems import ProblemError, refusal
-from replog.http.responses import CLOSE, IS_SHARED, NO_STORE, send_answer
-from replog.http.routes.read import first_from
-from replog.http.routes.read_request import TOPIC, WITH, preferred, shown_with
-from replog.http.routes.topic_router import TopicRouter, Watch, wake
+from replog.http.problems import HttpError, http_error
+from replog.http.responses import CONNECTION_CLOSE, NO_STORE, SHARED_BODY_KEY, send_response
+from replog.http.routes.read import resolve_start_id
+from replog.http.routes.read_request import (
+    TOPIC,
+    WITH_FIELDS,
+    negotiate_media_type,
+    resolve_filter_and_fields,
+)
+from replog.http.routes.topic_router import TopicRouter, TopicWatch, wake
 from replog.node.node import Node
 from replog.node.reads import ReadInterruptedError
 from replog.storage.entry_metadata import TOPICS, MetadataFields
@@ -43,7 +48,7 @@ from replog.storage.topic_index import EVERY_ENTRY, TopicsNotReadyError
 
 log = logging.getLogger("replog.http")
 
-_FROM = whole_number(
+_FROM = integer_parameter(
     "from",
     "The id of the first entry to send. 1 means the oldest available entry, and the id may be "
     "past the end of the log. By default, only entries that become visible after the request are "
@@ -51,58 +56,58 @@ _FROM = whole_number(
     minimum=1,
 )
 _LAST_EVENT_ID = replace(
-    whole_number(
+    integer_parameter(
         "Last-Event-ID",
         "The id of the last entry received, or 0 for none. The stream resumes after it, "
         "overriding `from`. Browsers send this header automatically when they reconnect.",
-        place="header",
+        location="header",
     ),
-    must_be="the id of the last entry that was received, or 0 if none was received",
+    valid_values="the id of the last entry that was received, or 0 if none was received",
 )
-PARAMETERS = Parameters(_FROM, TOPIC, WITH, _LAST_EVENT_ID)
+PARAMETERS = Parameters(_FROM, TOPIC, WITH_FIELDS, _LAST_EVENT_ID)
 
 _EVENT_ID: Final = re.compile(rb"^id: [0-9]+$", re.MULTILINE)
 
-INDEX_PAUSE_S: Final = 1.0
+INDEX_POLL_INTERVAL_S: Final = 1.0
 """How often a topic subscriber checks whether the topic index has been built."""
 
-RETRY_MS: Final = 1000
+RECONNECT_DELAY_MS: Final = 1000
 """The reconnection delay that browsers are told to use. A node restarts in less time."""
 
-RETRY_REFUSED_MS: Final = 5000
+REFUSED_RECONNECT_DELAY_MS: Final = 5000
 """The reconnection delay after the node has rejected a subscriber."""
 
-HEARTBEAT_S: Final = 5.0
+HEARTBEAT_INTERVAL_S: Final = 5.0
 """The longest time that a stream stays idle before a heartbeat is sent."""
 
-SLOW_S: Final = 30.0
+SEND_TIMEOUT_S: Final = 30.0
 """A subscriber that takes longer than this to read a chunk is disconnected."""
 
-BYE_S: Final = 1.0
+FINAL_EVENT_TIMEOUT_S: Final = 1.0
 """How long to wait for a slow subscriber to accept the final `bye` event."""
 
-SENDING_BYTES_MAX: Final = 64 * 1024 * 1024
+IN_FLIGHT_BYTES_MAX: Final = 64 * 1024 * 1024
 """The budget for chunks in flight to all subscribers.
 
 Each gets an equal share, and at least one entry.
 """
 
-STRETCHES_MAX: Final = 4
+CACHED_READS_MAX: Final = 4
 """The number of recent reads cached for other subscribers. Most subscribers are at the same id."""
 
-SLICE: Final = 16
+WAKE_GROUP_SIZE: Final = 16
 """The number of subscribers woken together, which block the event loop for less than 0.5 ms."""
 
-REST: Final = 6.0
+PAUSE_FACTOR: Final = 6.0
 """While an append is pending, a round pauses after each slice for this multiple of its run time."""
 
-REST_S_MAX: Final = 0.003
+GROUP_PAUSE_S_MAX: Final = 0.003
 """The longest pause after a slice. It keeps a round of 2,000 subscribers to half a second."""
 
-ROUND_REST_S_MAX: Final = 0.1
+ROUND_PAUSE_S_MAX: Final = 0.1
 """With no append pending, a round pauses once at its end, for its run time up to this limit."""
 
-SLICE_READ_WAIT_S: Final = 0.005
+GROUP_READ_WAIT_S: Final = 0.005
 """How long a slice waits for a read that it started. Otherwise the following slices would queue up
 behind that read, and then all run at once."""
 
@@ -110,7 +115,7 @@ behind that read, and then all run at once."""
 # --- what is sent ---------------------------------------------------------------------------
 
 
-class StreamForm(Enum):
+class StreamFormat(Enum):
     """A stream format. The value is its media type."""
 
     EVENTS = "text/event-stream"
@@ -119,12 +124,12 @@ class StreamForm(Enum):
     @property
     def heartbeat(self) -> bytes:
         """The keep-alive message: an SSE comment, or an empty line."""
-        return b": \n\n" if self is StreamForm.EVENTS else b"\n"
+        return b": \n\n" if self is StreamFormat.EVENTS else b"\n"
 
 
-OFFERED = (
-    StreamForm.EVENTS.value,
-    StreamForm.LINES.value,
+STREAM_MEDIA_TYPES = (
+    StreamFormat.EVENTS.value,
+    StreamFormat.LINES.value,
     "application/jsonl",
     "application/ndjson",
 )
@@ -141,7 +146,7 @@ class StreamEndReason(StrEnum):
     TRIMMED = "trimmed"
 
 
-def beginning(first: EntryId, *, retry_ms: int = RETRY_MS) -> bytes:
+def sse_preamble(first: EntryId, *, retry_ms: int = RECONNECT_DELAY_MS) -> bytes:
     """Return the preamble of an event stream that starts at entry `first`.
 
     An id without data is not an event, but it sets the browser's Last-Event-ID. A browser that is
@@ -150,7 +155,7 @@ def beginning(first: EntryId, *, retry_ms: int = RETRY_MS) -> bytes:
     return b"retry: %d\nid: %d\n\n" % (retry_ms, first - 1)
 
 
-def events(lines: bytes) -> bytes:
+def encode_sse_events(lines: bytes) -> bytes:
     """Return entry lines as Server-Sent Events, each with its id.
 
     JSON escapes newlines within an entry, so each entry fits in a single `data` line
@@ -165,7 +170,7 @@ def events(lines: bytes) -> bytes:
     )
 
 
-def bye(reason: StreamEndReason, next_id: EntryId) -> bytes:
+def encode_bye_event(reason: StreamEndReason, next_id: EntryId) -> bytes:
     """Return the final event of a stream, with the reason and the id at which to resume."""
     return b'event: bye\ndata: {"reason":"%b","next":%d}\n\n' % (reason.encode(), next_id)
 
@@ -180,12 +185,14 @@ class SharedChunk:
         self._lines = lines
         self._events: bytes | None = None
 
-    def body(self, form: StreamForm) -> bytes:
-        """Return the entries in `form`. The event encoding is computed on first use and cached."""
-        if form is StreamForm.LINES:
+    def body(self, stream_format: StreamFormat) -> bytes:
+        """Return the entries in `stream_format`. The event encoding is computed on first use and
+        cached.
+        """
+        if stream_format is StreamFormat.LINES:
             return self._lines
         if self._events is None:
-            self._events = events(self._lines)
+            self._events = encode_sse_events(self._lines)
         return self._events
 
 
@@ -193,7 +200,7 @@ class SharedChunk:
 
 
 @dataclass(frozen=True, slots=True)
-class Selection:
+class StreamSelection:
     """What a stream delivers. Subscribers with equal selections share their reads.
 
     Attributes:
@@ -201,10 +208,10 @@ class Selection:
     """
 
     topic: str | None = None
-    wanted: MetadataFields = TOPICS
+    metadata_fields: MetadataFields = TOPICS
 
 
-WHOLE_LOG: Final = Selection()
+WHOLE_LOG: Final = StreamSelection()
 
 
 class Subscribers:
@@ -223,32 +230,34 @@ class Subscribers:
 
     def __init__(self, node: Node, *, followers_max: int) -> None:
         self._node = node
-        self._followers_max = followers_max
+        self._subscribers_max = followers_max
         self._waiting: dict[asyncio.Future[None], EntryId] = {}
-        self._rounds: asyncio.Task[None] | None = None
-        self._stop: asyncio.Task[None] | None = None
-        self._stretches: dict[tuple[Selection, EntryId, EntryId], asyncio.Task[SharedChunk]] = {}
+        self._rounds_task: asyncio.Task[None] | None = None
+        self._stop_task: asyncio.Task[None] | None = None
+        self._cached_reads: dict[
+            tuple[StreamSelection, EntryId, EntryId], asyncio.Task[SharedChunk]
+        ] = {}
         self._latest_read: asyncio.Task[SharedChunk] | None = None
         self.router = TopicRouter(
-            node, wait_until_visible=self.wait, wake_in_slices=self._wake_in_slices
+            node, wait_until_visible=self.wait, wake_in_groups=self._wake_in_groups
         )
         self._disk_read_lock = asyncio.Lock()
         self.count = 0
         self.shown_id = NO_ENTRY
 
     @contextmanager
-    def place(self) -> Iterator[None]:
+    def occupy_slot(self) -> Iterator[None]:
         """Occupy a subscriber slot while the context is open.
 
         Raises:
-            ProblemError: overloaded or stopping.
+            HttpError: overloaded or stopping.
         """
         if self._node.stopping.is_set():
-            raise refusal("stopping", "The node is stopping. Reconnect after it has restarted.")
-        if self.count >= self._followers_max:
-            raise refusal(
+            raise http_error("stopping", "The node is stopping. Reconnect after it has restarted.")
+        if self.count >= self._subscribers_max:
+            raise http_error(
                 "overloaded",
-                f"This node has reached its limit of {self._followers_max} streams and long "
+                f"This node has reached its limit of {self._subscribers_max} streams and long "
                 "polls. Use another node, or try again later.",
             )
         self.count += 1
@@ -260,100 +269,100 @@ class Subscribers:
     async def wait_until_visible(self, id: EntryId, seconds: float) -> None:
         """Wait at most `seconds` for entry `id` in a long poll.
 
-        Raise ProblemError if overloaded.
+        Raise HttpError if overloaded.
         """
         if id > self._node.feed.shown_id and seconds > 0:
-            with self.place():
+            with self.occupy_slot():
                 await self.wait(id, seconds)
 
     async def wait_for_topic(self, topic: str, first: EntryId, seconds: float) -> None:
         """Let a read wait at most `seconds` for an entry from `first` on that matches `topic`.
 
-        Raises: ProblemError, StorageError.
+        Raises: HttpError, StorageError.
         """
         clock = asyncio.get_running_loop().time
-        ends_at = clock() + seconds
+        deadline = clock() + seconds
         with self.router.watch(topic) as watch:
             while not self._node.stopping.is_set():
                 if first < watch.complete_from:
-                    unknown_to = EntryId(watch.complete_from - 1)
-                    if await self._node.topics.ids(topic, first, unknown_to, count=1):
+                    last_unrouted_id = EntryId(watch.complete_from - 1)
+                    if await self._node.topics.ids(topic, first, last_unrouted_id, count=1):
                         return
-                    first = EntryId(unknown_to + 1)
-                elif watch.ids_from(first) or clock() >= ends_at:
+                    first = EntryId(last_unrouted_id + 1)
+                elif watch.ids_from(first) or clock() >= deadline:
                     return
                 else:
-                    with self.place():
-                        await watch.wait(ends_at - clock())
+                    with self.occupy_slot():
+                        await watch.wait(deadline - clock())
 
     async def wait(self, id: EntryId, seconds: float) -> None:
         """Return in the round in which `id` is visible, after `seconds`, or when the node stops."""
         if self._node.stopping.is_set():
             return
         loop = asyncio.get_running_loop()
-        if self._stop is None:
-            self._stop = loop.create_task(self._wake_at_stop())
-        woken = loop.create_future()
+        if self._stop_task is None:
+            self._stop_task = loop.create_task(self._wake_at_stop())
+        waiter = loop.create_future()
         if not self._waiting:
             self._node.feed.subscribe(self._begin_rounds)
-        self._waiting[woken] = id
-        timer = loop.call_later(seconds, wake, woken)
+        self._waiting[waiter] = id
+        timer = loop.call_later(seconds, wake, waiter)
         if id <= self._node.feed.shown_id:
             self._begin_rounds()
         try:
-            await woken
+            await waiter
         finally:
             timer.cancel()
-            del self._waiting[woken]
+            del self._waiting[waiter]
             if not self._waiting:
                 self._node.feed.unsubscribe(self._begin_rounds)
 
     async def _wake_at_stop(self) -> None:
         """Wake all subscribers at once on shutdown, because the server waits only 0.3 s."""
         await self._node.stopping.wait()
-        for woken in self._waiting:
-            wake(woken)
+        for waiter in self._waiting:
+            wake(waiter)
 
     def _begin_rounds(self) -> None:
-        if self._rounds is None:
-            self._rounds = asyncio.get_running_loop().create_task(self._wake_in_rounds())
+        if self._rounds_task is None:
+            self._rounds_task = asyncio.get_running_loop().create_task(self._wake_in_rounds())
 
     async def _wake_in_rounds(self) -> None:
         """Run rounds until no waiting subscriber has a visible entry left to receive."""
         while True:
             self.shown_id = self._node.feed.shown_id
-            due = [woken for woken, id_ in self._waiting.items() if id_ <= self.shown_id]
+            due = [waiter for waiter, id_ in self._waiting.items() if id_ <= self.shown_id]
             if not due:
-                self._rounds = None
+                self._rounds_task = None
                 return
-            await self._wake_in_slices(due)
+            await self._wake_in_groups(due)
 
-    async def _wake_in_slices(self, due: Sequence[asyncio.Future[None]]) -> None:
+    async def _wake_in_groups(self, due: Sequence[asyncio.Future[None]]) -> None:
         """Wake a slice at a time. Rest between slices while an append waits, else at the end."""
-        unrested_s = 0.0
-        for start in range(0, len(due), SLICE):
-            began = time.perf_counter()  # The loop's clock does not advance within a callback.
+        pause_owed_s = 0.0
+        for start in range(0, len(due), WAKE_GROUP_SIZE):
+            started_at = time.perf_counter()  # The loop's clock does not advance within a callback.
             self._latest_read = None
-            for woken in due[start : start + SLICE]:
-                wake(woken)
+            for waiter in due[start : start + WAKE_GROUP_SIZE]:
+                wake(waiter)
             await asyncio.sleep(0)  # The slice runs, and then everything else that is ready.
-            took_s = time.perf_counter() - began
-            if start + SLICE < len(due):
+            elapsed_s = time.perf_counter() - started_at
+            if start + WAKE_GROUP_SIZE < len(due):
                 await self._wait_for_latest_read()
             if self._node.has_waiting_appends:
-                await asyncio.sleep(min(REST_S_MAX, REST * took_s))
+                await asyncio.sleep(min(GROUP_PAUSE_S_MAX, PAUSE_FACTOR * elapsed_s))
             else:
-                unrested_s += took_s
-        await asyncio.sleep(min(ROUND_REST_S_MAX, unrested_s))
+                pause_owed_s += elapsed_s
+        await asyncio.sleep(min(ROUND_PAUSE_S_MAX, pause_owed_s))
 
     async def _wait_for_latest_read(self) -> None:
         if self._latest_read is not None:
-            await asyncio.wait([self._latest_read], timeout=SLICE_READ_WAIT_S)
+            await asyncio.wait([self._latest_read], timeout=GROUP_READ_WAIT_S)
 
-    async def stretch(
+    async def read_chunk(
         self,
         first: EntryId,
-        selection: Selection = WHOLE_LOG,
+        selection: StreamSelection = WHOLE_LOG,
         *,
         last: EntryId | None = None,
         ids: list[EntryId] | None = None,
@@ -369,30 +378,30 @@ class Subscribers:
             ReadInterruptedError: the node stops.
         """
         key = selection, first, self.shown_id if last is None else last
-        reading = self._stretches.pop(key, None)
-        if reading is None:
+        read_task = self._cached_reads.pop(key, None)
+        if read_task is None:
             read = self._read(*key, ids)
-            self._latest_read = reading = asyncio.get_running_loop().create_task(read)
-        self._stretches[key] = reading  # The least recently used read comes first.
-        if len(self._stretches) > STRETCHES_MAX:
-            del self._stretches[next(iter(self._stretches))]
+            self._latest_read = read_task = asyncio.get_running_loop().create_task(read)
+        self._cached_reads[key] = read_task  # The least recently used read comes first.
+        if len(self._cached_reads) > CACHED_READS_MAX:
+            del self._cached_reads[next(iter(self._cached_reads))]
         try:
-            return await asyncio.shield(reading)  # A disconnect must not cancel it for others.
+            return await asyncio.shield(read_task)  # A disconnect must not cancel it for others.
         except Exception:
-            self._stretches.pop(key, None)  # The next subscriber tries again.
+            self._cached_reads.pop(key, None)  # The next subscriber tries again.
             raise
 
     async def _read(
-        self, selection: Selection, first: EntryId, last: EntryId, ids: list[EntryId] | None
+        self, selection: StreamSelection, first: EntryId, last: EntryId, ids: list[EntryId] | None
     ) -> SharedChunk:
         topic, topics = selection.topic, self._node.topics
         if topic is None:
             lines = await self._read_plain(first, last)
         elif ids is not None:
             async with self._disk_read_lock:
-                lines, _ = await topics.lines(topic, ids, selection.wanted)
+                lines, _ = await topics.lines(topic, ids, selection.metadata_fields)
         else:
-            chunks = topics.entries(topic, first, last, selection.wanted)
+            chunks = topics.entries(topic, first, last, selection.metadata_fields)
             async with self._disk_read_lock, aclosing(chunks):
                 lines = await anext(chunks, b"")
         lines = self._limit_to_share(lines)
@@ -413,7 +422,7 @@ class Subscribers:
 
     def _limit_to_share(self, lines: bytes) -> bytes:
         """Truncate `lines` to one subscriber's share of the send budget, but at least one line."""
-        share = SENDING_BYTES_MAX // max(1, self.count)
+        share = IN_FLIGHT_BYTES_MAX // max(1, self.count)
         if len(lines) <= share:
             return lines
         return lines[: lines.rfind(b"\n", 0, share) + 1 or lines.find(b"\n") + 1]
@@ -421,76 +430,80 @@ class Subscribers:
 
 # --- the route ------------------------------------------------------------------------------
 
-_Parts = AsyncGenerator[tuple[bytes, EntryId], None]
+_StreamChunks = AsyncGenerator[tuple[bytes, EntryId], None]
 """Chunks for one subscriber, each with the id at which its stream continues."""
 
 
 class StreamRoutes:
     """Serves `/logs/stream`."""
 
-    def __init__(self, node: Node, followers: Subscribers) -> None:
+    def __init__(self, node: Node, subscribers: Subscribers) -> None:
         self._node = node
-        self.followers = followers
+        self.subscribers = subscribers
 
-    async def follow(self, scope: Scope, receive: Receive, send: Send) -> None:
+    async def stream(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Serve `GET` or `HEAD /logs/stream`.
 
-        Raises ProblemError or ClientGone before responding.
+        Raises HttpError or ClientDisconnectedError before responding.
         """
-        given = PARAMETERS.parse(scope["query_string"])
-        selection = Selection(*shown_with(TOPIC(given), WITH(given)))
+        params = PARAMETERS.parse(scope["query_string"])
+        selection = StreamSelection(*resolve_filter_and_fields(TOPIC(params), WITH_FIELDS(params)))
         accept = b",".join(value for name, value in scope["headers"] if name == b"accept")
-        form = _negotiate_format(accept)
-        if form is StreamForm.EVENTS and CURSOR_LOG_KEY in scope:
+        stream_format = _negotiate_format(accept)
+        if stream_format is StreamFormat.EVENTS and CURSOR_LOG_KEY in scope:
             send = _with_cursors(send, scope[CURSOR_LOG_KEY])
-        first, resumed = _FROM(given), _LAST_EVENT_ID.in_headers(scope["headers"])
-        await read_nothing(receive)
-        if resumed is not None:
-            first = resumed + 1
+        first, last_event_id = _FROM(params), _LAST_EVENT_ID.parse_header(scope["headers"])
+        await discard_body(receive)
+        if last_event_id is not None:
+            first = last_event_id + 1
         # `shown_id` would be too low on a node that has just started, and replay old entries.
         if first is None:
             first = (await self._node.read_point()).committed_id + 1
-        first = first_from(EntryId(first), self._node)
+        first = resolve_start_id(EntryId(first), self._node)
         headers = [
-            (b"content-type", form.value.encode()),
+            (b"content-type", stream_format.value.encode()),
             NO_STORE,
             (b"vary", b"accept"),
             (b"x-accel-buffering", b"no"),  # Disables buffering in nginx.
             (b"log-committed", b"%d" % self._node.feed.shown_id),
         ]
         if scope["method"] == "HEAD":
-            await send_answer(send, 200, headers, b"")
+            await send_response(send, 200, headers, b"")
             return
-        headers.append(CLOSE)
+        headers.append(CONNECTION_CLOSE)
         try:
-            with self.followers.place():
+            with self.subscribers.occupy_slot():
                 start = {"type": "http.response.start", "status": 200, "headers": headers}
-                await send({**start, IS_SHARED: True})
-                await self._send_entries(EntryId(first), form, send, selection)
-        except ProblemError as error:
-            if StreamForm.EVENTS.value.encode() not in accept:
+                await send({**start, SHARED_BODY_KEY: True})
+                await self._send_entries(EntryId(first), stream_format, send, selection)
+        except HttpError as error:
+            if StreamFormat.EVENTS.value.encode() not in accept:
                 raise
             # An `EventSource` reconnects only after a 200 response, so report the error as an
             # event.
             reason, first = StreamEndReason(error.problem.kind.name), EntryId(first)
-            body = beginning(first, retry_ms=RETRY_REFUSED_MS) + bye(reason, first)
-            await send_answer(send, 200, headers, body)
+            body = sse_preamble(first, retry_ms=REFUSED_RECONNECT_DELAY_MS) + encode_bye_event(
+                reason, first
+            )
+            await send_response(send, 200, headers, body)
 
     async def _send_entries(
-        self, next_id: EntryId, form: StreamForm, send: Send, selection: Selection
+        self, next_id: EntryId, stream_format: StreamFormat, send: Send, selection: StreamSelection
     ) -> None:
         """Send entries from `next_id` on until the node ends the stream, then send the reason."""
         reason = StreamEndReason.STOPPING
         if selection.topic is None or selection.topic == EVERY_ENTRY:
-            parts = self._parts(next_id, form, selection)
+            chunks = self._log_chunks(next_id, stream_format, selection)
         else:
-            parts = self._topic_parts(next_id, form, selection, selection.topic)
+            chunks = self._topic_chunks(next_id, stream_format, selection, selection.topic)
         try:
-            await _send_part(send, beginning(next_id) if form is StreamForm.EVENTS else b"")
-            async with aclosing(parts):
-                async for body, after in parts:
-                    await _send_part(send, body)
-                    next_id = after  # Advance only after sending, because `bye` reports it.
+            await _send_chunk(
+                send, sse_preamble(next_id) if stream_format is StreamFormat.EVENTS else b""
+            )
+            async with aclosing(chunks):
+                async for body, after_chunk_id in chunks:
+                    await _send_chunk(send, body)
+                    next_id = after_chunk_id  # Advance only after sending: `bye` reports it.
         except ReadInterruptedError:
             pass
         except TrimmedError as error:
@@ -504,62 +517,66 @@ class StreamRoutes:
         except TimeoutError:
             log.info("a stream ends at entry %d: the client reads too slowly", next_id)
             reason = StreamEndReason.SLOW
-        if form is StreamForm.LINES and reason in {
+        if stream_format is StreamFormat.LINES and reason in {
             StreamEndReason.DAMAGED,
             StreamEndReason.TRIMMED,
         }:
             return  # NDJSON has no error event, so abort the connection instead.
-        final_chunk = bye(reason, next_id) if form is StreamForm.EVENTS else b""
+        final_chunk = (
+            encode_bye_event(reason, next_id) if stream_format is StreamFormat.EVENTS else b""
+        )
         with suppress(TimeoutError):  # A stalled client is disconnected.
-            async with asyncio.timeout(BYE_S):
+            async with asyncio.timeout(FINAL_EVENT_TIMEOUT_S):
                 await send({"type": "http.response.body", "body": final_chunk})
 
-    async def _parts(self, next_id: EntryId, form: StreamForm, selection: Selection) -> _Parts:
+    async def _log_chunks(
+        self, next_id: EntryId, stream_format: StreamFormat, selection: StreamSelection
+    ) -> _StreamChunks:
         """Yield the entries from `next_id` on as they become visible, each time with the next id.
 
         Raises: StorageError, ReadInterruptedError.
         """
-        followers, stopping = self.followers, self._node.stopping
+        subscribers, stopping = self.subscribers, self._node.stopping
         while not stopping.is_set():
-            await followers.wait(next_id, HEARTBEAT_S)
-            if next_id <= followers.shown_id:
-                stretch = await followers.stretch(next_id, selection)
-                body, next_id = stretch.body(form), stretch.next_id
-                del stretch  # A stalled client must not keep both encodings in memory.
+            await subscribers.wait(next_id, HEARTBEAT_INTERVAL_S)
+            if next_id <= subscribers.shown_id:
+                chunk = await subscribers.read_chunk(next_id, selection)
+                body, next_id = chunk.body(stream_format), chunk.next_id
+                del chunk  # A stalled client must not keep both encodings in memory.
                 yield body, next_id
             elif not stopping.is_set():
-                yield form.heartbeat, next_id
+                yield stream_format.heartbeat, next_id
 
-    async def _topic_parts(
-        self, next_id: EntryId, form: StreamForm, selection: Selection, topic: str
-    ) -> _Parts:
-        """Yield like `_parts`, but only the entries that match the filter `topic`."""
+    async def _topic_chunks(
+        self, next_id: EntryId, stream_format: StreamFormat, selection: StreamSelection, topic: str
+    ) -> _StreamChunks:
+        """Yield like `_log_chunks`, but only the entries that match the filter `topic`."""
         stopping, clock = self._node.stopping, asyncio.get_running_loop().time
-        heartbeat_at = clock() + HEARTBEAT_S
-        with self.followers.router.watch(topic) as watch:
+        heartbeat_at = clock() + HEARTBEAT_INTERVAL_S
+        with self.subscribers.router.watch(topic) as watch:
             while not stopping.is_set():
                 wait_s = max(0.0, heartbeat_at - clock())
                 chunk = await self._next_chunk(watch, selection, next_id, wait_s)
-                body, next_id = chunk.body(form), chunk.next_id
+                body, next_id = chunk.body(stream_format), chunk.next_id
                 del chunk  # A stalled client must not hold the other form, too.
                 if body or (clock() >= heartbeat_at and not stopping.is_set()):
-                    yield body or form.heartbeat, next_id
-                    heartbeat_at = clock() + HEARTBEAT_S
+                    yield body or stream_format.heartbeat, next_id
+                    heartbeat_at = clock() + HEARTBEAT_INTERVAL_S
 
     async def _next_chunk(
-        self, watch: Watch, selection: Selection, first: EntryId, wait_s: float
+        self, watch: TopicWatch, selection: StreamSelection, first: EntryId, wait_s: float
     ) -> SharedChunk:
         """Return matching entries from `first` on, or an empty chunk after waiting for some."""
-        followers, routed_id = self.followers, self.followers.router.routed_id
+        subscribers, routed_id = self.subscribers, self.subscribers.router.routed_id
         if self._node.feed.shown_id < routed_id:  # Damage hides entries until it is repaired.
-            await followers.wait(routed_id, wait_s)
+            await subscribers.wait(routed_id, wait_s)
         elif first < watch.complete_from:
             try:
-                return await followers.stretch(first, selection, last=routed_id)
+                return await subscribers.read_chunk(first, selection, last=routed_id)
             except TopicsNotReadyError:  # The index is being built.
-                await watch.wait(INDEX_PAUSE_S)
+                await watch.wait(INDEX_POLL_INTERVAL_S)
         elif ids := watch.ids_from(first):
-            return await followers.stretch(ids[0], selection, last=ids[-1], ids=ids)
+            return await subscribers.read_chunk(ids[0], selection, last=ids[-1], ids=ids)
         else:
             first = max(first, EntryId(routed_id + 1))
             await watch.wait(wait_s)
@@ -577,28 +594,29 @@ def _with_cursors(send: Send, log: bytes) -> Send:
     return send_with_cursors
 
 
-async def _send_part(send: Send, body: bytes) -> None:
-    """Send a chunk. Raise TimeoutError if the client does not read it within `SLOW_S`."""
-    async with asyncio.timeout(SLOW_S):
+async def _send_chunk(send: Send, body: bytes) -> None:
+    """Send a chunk. Raise TimeoutError if the client does not read it within `SEND_TIMEOUT_S`."""
+    async with asyncio.timeout(SEND_TIMEOUT_S):
         await send({"type": "http.response.body", "body": body, "more_body": True})
 
 
-def _negotiate_format(accept: bytes) -> StreamForm:
-    media_type = preferred(accept, OFFERED)
+def _negotiate_format(accept: bytes) -> StreamFormat:
+    media_type = negotiate_media_type(accept, STREAM_MEDIA_TYPES)
     if media_type is None:
-        raise refusal(
+        raise http_error(
             "not-acceptable",
-            f"A stream is {OFFERED[0]} or {OFFERED[1]}, and the Accept header allows neither. "
+            f"A stream is {STREAM_MEDIA_TYPES[0]} or {STREAM_MEDIA_TYPES[1]}, "
+            "and the Accept header allows neither. "
             "Omit Accept, or request one of the two.",
         )
-    return StreamForm.EVENTS if media_type == StreamForm.EVENTS.value else StreamForm.LINES
+    return StreamFormat.EVENTS if media_type == StreamFormat.EVENTS.value else StreamFormat.LINES
 
 
 # --- in the OpenAPI document ----------------------------------------------------------------
 
-_SUCCESS: Schema = {
+_SUCCESS_RESPONSE: Schema = {
     "description": "An endless stream of entries.",
-    "headers": headers_of(
+    "headers": describe_headers(
         {
             "Log-Committed": "The last visible id when the stream started, such as `1042`.",
             "Vary": "`Accept`.",
@@ -607,7 +625,7 @@ _SUCCESS: Schema = {
     ),
 }
 
-_EVENTS: Schema = {
+_SSE_SCHEMA: Schema = {
     "type": "string",
     "description": (
         "Each event has the entry's id in `id`, and the entry in `data`. A `bye` event ends the "
@@ -617,7 +635,7 @@ _EVENTS: Schema = {
     "contentMediaType": "text/event-stream",
 }
 
-_LINES: Schema = {
+_NDJSON_SCHEMA: Schema = {
     "type": "string",
     "description": "One entry per line. An empty line is sent as a heartbeat after 5 idle seconds.",
     "contentMediaType": "application/x-ndjson",
@@ -625,32 +643,34 @@ _LINES: Schema = {
 
 _CONTENT: Schema = {
     "text/event-stream": {
-        "schema": _EVENTS,
+        "schema": _SSE_SCHEMA,
         "example": 'retry: 1000\n\nid: 1\ndata: {"id":1,"message":"This is a test log entry."}\n\n'
         'event: bye\ndata: {"reason":"stopping","next":2}\n\n',
     },
     "application/x-ndjson": {
-        "schema": _LINES,
+        "schema": _NDJSON_SCHEMA,
         "example": '{"id":1,"message":"This is a test log entry."}\n',
     },
 }
 
 _PROBLEMS = ("bad-header", "not-acceptable", "not-ready", "other-log", "trimmed")
 
-FOLLOW = operation(
+STREAM_OPERATION = describe_operation(
     "follow_log",
     "Stream the log",
     "Streams entries as they become visible on this node, in order and without duplicates, as "
     "Server-Sent Events or one entry per line. A client that resumes after its last entry misses "
     "nothing.",
-    takes=PARAMETERS,
-    answers=responses({**_SUCCESS, "content": _CONTENT}, *_PROBLEMS, "overloaded", "stopping"),
+    parameters=PARAMETERS,
+    responses=describe_responses(
+        {**_SUCCESS_RESPONSE, "content": _CONTENT}, *_PROBLEMS, "overloaded", "stopping"
+    ),
 )
 
-HEAD_FOLLOW = operation(
+HEAD_STREAM_OPERATION = describe_operation(
     "head_stream",
     "The headers of GET /logs/stream",
     "Returns only the headers, without opening a stream.",
-    takes=PARAMETERS,
-    answers=responses(_SUCCESS, *_PROBLEMS, has_body=False),
+    parameters=PARAMETERS,
+    responses=describe_responses(_SUCCESS_RESPONSE, *_PROBLEMS, has_body=False),
 )

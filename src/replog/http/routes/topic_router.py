@@ -33,7 +33,7 @@ def wake(waiter: asyncio.Future[None]) -> None:
 
 
 @dataclass(slots=True)
-class Watch:
+class TopicWatch:
     """The recent entries of one topic filter, shared by its subscribers.
 
     Invariant: `ids` holds every matching id from `complete_from` to the router's `routed_id`.
@@ -42,7 +42,7 @@ class Watch:
     complete_from: EntryId
     ids: list[EntryId] = field(default_factory=list)
     waiters: set[asyncio.Future[None]] = field(default_factory=set)
-    users: int = 0
+    subscriber_count: int = 0
 
     def ids_from(self, first: EntryId) -> list[EntryId]:
         return self.ids[bisect_left(self.ids, first) :]
@@ -78,32 +78,32 @@ class TopicRouter:
         node: Node,
         *,
         wait_until_visible: Callable[[EntryId, float], Awaitable[None]],
-        wake_in_slices: Callable[[Sequence[asyncio.Future[None]]], Awaitable[None]],
+        wake_in_groups: Callable[[Sequence[asyncio.Future[None]]], Awaitable[None]],
     ) -> None:
         self._node = node
         self._wait_until_visible = wait_until_visible
-        self._wake_in_slices = wake_in_slices
-        self._watches: dict[str, Watch] = {}
+        self._wake_in_groups = wake_in_groups
+        self._watches: dict[str, TopicWatch] = {}
         self._prefix_lengths: set[int] = set()
         self._task: asyncio.Task[None] | None = None
         self._has_logged_failure = False
         self.routed_id = NO_ENTRY
 
     @contextmanager
-    def watch(self, topic: str) -> Iterator[Watch]:
+    def watch(self, topic: str) -> Iterator[TopicWatch]:
         """Collect the new entries of a topic or a prefix while the context is open."""
         if self._task is None:
             self.routed_id = self._node.feed.shown_id
             self._task = asyncio.get_running_loop().create_task(self._run())
-        watch = self._watches.setdefault(topic, Watch(EntryId(self.routed_id + 1)))
+        watch = self._watches.setdefault(topic, TopicWatch(EntryId(self.routed_id + 1)))
         if topic.endswith("*"):
             self._prefix_lengths.add(len(topic) - 1)
-        watch.users += 1
+        watch.subscriber_count += 1
         try:
             yield watch
         finally:
-            watch.users -= 1
-            if not watch.users:
+            watch.subscriber_count -= 1
+            if not watch.subscriber_count:
                 del self._watches[topic]
             if not self._watches:
                 self._task.cancel()
@@ -129,12 +129,12 @@ class TopicRouter:
                 for watch in changed:
                     watch.complete_from, watch.ids = EntryId(last + 1), []
             self.routed_id = last
-            await self._wake_in_slices([waiter for watch in changed for waiter in watch.waiters])
+            await self._wake_in_groups([waiter for watch in changed for waiter in watch.waiters])
         for watch in self._watches.values():
             for waiter in watch.waiters:
                 wake(waiter)
 
-    def _route(self, batches: list[Topics], first: EntryId, last: EntryId) -> list[Watch]:
+    def _route(self, batches: list[Topics], first: EntryId, last: EntryId) -> list[TopicWatch]:
         """Add the ids from `first` to `last` to the matching watches, and return those watches."""
         matched: dict[str, list[EntryId]] = {}
         watches, lengths = self._watches, self._prefix_lengths
@@ -144,5 +144,5 @@ class TopicRouter:
                     if topic in watches:
                         matched.setdefault(topic, []).extend(ids)
         for topic, matched_ids in matched.items():
-            watches[topic].add([one for one in matched_ids if first <= one <= last])
+            watches[topic].add([entry_id for entry_id in matched_ids if first <= entry_id <= last])
         return [watches[topic] for topic in matched]

@@ -16,13 +16,13 @@ from replog.http.api_schema import (
     Parameter,
     Parameters,
     Schema,
-    answer,
-    one_word,
-    reference,
-    responses,
-    whole_number,
+    describe_json_response,
+    describe_responses,
+    enum_parameter,
+    integer_parameter,
+    schema_reference,
 )
-from replog.http.problems import unreadable
+from replog.http.problems import translate_read_error
 from replog.http.responses import json_response
 from replog.node.node import Node
 from replog.storage.topic_index import Topic
@@ -36,14 +36,14 @@ _PREFIX = Parameter(
 _AFTER = Parameter(
     "after", "List only topics whose names sort after this one.", _PREFIX.schema, str
 )
-_LIMIT = whole_number(
+_LIMIT = integer_parameter(
     "limit",
     "The maximum number of topics to return.",
     minimum=1,
     maximum=PAGE_MAX,
     default=PAGE_MAX,
 )
-_SORT = one_word(
+_SORT = enum_parameter(
     "sort",
     "`name` sorts by the UTF-8 bytes of the name. `count` puts the topics with the most entries "
     "first, and ignores `after`.",
@@ -51,33 +51,41 @@ _SORT = one_word(
     default="name",
 )
 _PARAMETERS = Parameters(_PREFIX, _AFTER, _LIMIT, _SORT)
-_NEXT = {"Link": 'The next page when sorting by name: `<topics?after=…>; rel="next"`.'}
+_LINK_HEADER_DOC = {"Link": 'The next page when sorting by name: `<topics?after=…>; rel="next"`.'}
 
 
 def topics_router(node: Node) -> APIRouter:
     router = APIRouter(tags=["log"])
-    listed: Schema = {"type": "array", "items": reference(Topic)}
+    list_schema: Schema = {"type": "array", "items": schema_reference(Topic)}
     examples = {"a topic with two entries": [{"topic": "order-17", "count": 2, "last_id": 5}]}
 
     @router.get(
         TOPICS_PATH,
-        responses=responses(answer("The topics.", listed, _NEXT, examples), "not-ready", "damaged"),
-        openapi_extra={"parameters": _PARAMETERS.described},
+        responses=describe_responses(
+            describe_json_response("The topics.", list_schema, _LINK_HEADER_DOC, examples),
+            "not-ready",
+            "damaged",
+        ),
+        openapi_extra={"parameters": _PARAMETERS.openapi_spec},
         summary="List topics",
     )
     async def topics(request: Request) -> Response:
         """Returns each topic with its number of committed entries and its last id."""
-        given = _PARAMETERS.parse(request.scope["query_string"])
-        prefix, after, limit = _PREFIX(given) or "", _AFTER(given) or "", _LIMIT(given) or PAGE_MAX
+        params = _PARAMETERS.parse(request.scope["query_string"])
+        prefix, after, limit = (
+            _PREFIX(params) or "",
+            _AFTER(params) or "",
+            _LIMIT(params) or PAGE_MAX,
+        )
         try:
-            if _SORT(given) == "count":
+            if _SORT(params) == "count":
                 return json_response(await node.topics.busiest(prefix, count=limit))
-            found = await node.topics.names(prefix, after=after, count=limit + 1)
+            page = await node.topics.names(prefix, after=after, count=limit + 1)
         except StorageError as error:
-            raise unreadable(error) from error
-        response = json_response(found[:limit])
-        if len(found) > limit:
-            query = {**given, "after": found[limit - 1].topic}
+            raise translate_read_error(error) from error
+        response = json_response(page[:limit])
+        if len(page) > limit:
+            query = {**params, "after": page[limit - 1].topic}
             response.headers["link"] = f'<topics?{urlencode(query)}>; rel="next"'
         return response
 

@@ -13,20 +13,25 @@ from fastapi import APIRouter, Request
 from fastapi.responses import Response
 
 from replog.core.types import EntryId
-from replog.http.api_schema import answer, json_body, read_object, responses
+from replog.http.api_schema import (
+    describe_json_body,
+    describe_json_response,
+    describe_responses,
+    parse_json_object,
+)
 from replog.http.body import read_small_body
 from replog.http.forwarding import Forwarder, can_forward
-from replog.http.problems import refusal
-from replog.http.responses import json_response, response_of
+from replog.http.problems import http_error
+from replog.http.responses import json_response, to_fastapi_response
 from replog.node.node import Node
 from replog.node.status import Role, says
 
 TRIM_PATH: Final = "/trim"
 
 FORWARD_TIMEOUT_S: Final = 10.0
-DONE_WITHIN_S: Final = 2.0
+TRIM_TIMEOUT_S: Final = 2.0
 """If the trim takes longer than this, the response is 202."""
-PAUSE_S: Final = 0.05
+POLL_INTERVAL_S: Final = 0.05
 
 _EXAMPLE = '{"to": 25}'
 
@@ -53,50 +58,51 @@ def trim_router(node: Node, forwarder: Forwarder) -> APIRouter:
     @router.post(
         TRIM_PATH,
         responses={
-            **responses(
-                answer("The master has deleted the older segments.", TrimmedView),
+            **describe_responses(
+                describe_json_response("The master has deleted the older segments.", TrimmedView),
                 *("malformed-json", "bad-field", "too-large", "unsupported-media-type"),
                 *("no-answer", "not-ready", "unknown-id"),
             ),
-            202: answer(
+            202: describe_json_response(
                 "The trim is pending until a majority of the nodes has recorded it.", TrimmedView
             ),
         },
-        openapi_extra=json_body(TrimTo, _EXAMPLE),
+        openapi_extra=describe_json_body(TrimTo, _EXAMPLE),
         summary="Delete the oldest entries",
     )
     async def trim(request: Request) -> Response:
         """Permanently deletes whole segments on every node. `GET /segments` lists the segments."""
         headers = request.scope["headers"]
         body = await read_small_body(request.receive, headers)
-        to = EntryId(read_object(body, TrimTo, _EXAMPLE).to)
+        keep_from_id = EntryId(parse_json_object(body, TrimTo, _EXAMPLE).to)
         if node.role is not Role.MASTER:
             if node.master_url is None or not can_forward(dict(headers)):
-                raise refusal(
+                raise http_error(
                     "not-ready",
                     "This node does not currently know which node is the master. Retry later.",
                 )
-            forwarded = await forwarder.to(
+            forwarded = await forwarder.forward_once(
                 node.master_url,
                 "POST",
                 TRIM_PATH,
                 headers=headers,
                 body=body,
-                within_s=FORWARD_TIMEOUT_S,
+                timeout_s=FORWARD_TIMEOUT_S,
             )
-            return response_of(forwarded)
+            return to_fastapi_response(forwarded)
         last_id = node.feed.shown_id
-        if to > max(1, last_id):
+        if keep_from_id > max(1, last_id):
             text = (
-                f"The log ends with entry {last_id}, before the requested id {to}, so nothing was "
+                f"The log ends with entry {last_id}, before the requested id {keep_from_id}, "
+                "so nothing was "
                 "deleted."
             )
-            raise refusal("unknown-id", text, committed=last_id)
-        first_id = node.trim(to)
-        for _ in range(round(DONE_WITHIN_S / PAUSE_S)):
+            raise http_error("unknown-id", text, committed=last_id)
+        first_id = node.trim(keep_from_id)
+        for _ in range(round(TRIM_TIMEOUT_S / POLL_INTERVAL_S)):
             if node.is_trimmed(first_id):
                 return json_response(TrimmedView(first_id))
-            await asyncio.sleep(PAUSE_S)
+            await asyncio.sleep(POLL_INTERVAL_S)
         return json_response(TrimmedView(first_id), status=202)
 
     return router

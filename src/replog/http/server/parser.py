@@ -14,19 +14,19 @@ from urllib.parse import unquote
 import httptools
 import msgspec
 
-from replog.http.problems import ProblemError, refusal
+from replog.http.problems import HttpError, http_error
 
 HEADERS_MAX: Final = 100
 HEAD_BYTES_MAX: Final = 16 * 1024
 """Bytes of a request line and its headers."""
 
-KNOWN_MAX: Final = 1024
-KNOWN_BYTES_MAX: Final = 1024
+CACHED_HEADS_MAX: Final = 1024
+CACHED_HEAD_BYTES_MAX: Final = 1024
 """These two limits keep the cache of parsed heads to a few MB. Most heads have 60 to 200 bytes."""
 
-END: Final = b"\r\n\r\n"
+HEAD_TERMINATOR: Final = b"\r\n\r\n"
 
-WHOLE_SERVER: Final = "*"
+ASTERISK_TARGET: Final = "*"
 """The target of `OPTIONS *`, which refers to the server as a whole (RFC 9112, section 3.2.4)."""
 
 _HOST: Final = re.compile(
@@ -45,10 +45,10 @@ class RequestHead(msgspec.Struct, frozen=True):
         headers: The headers, with lower-case names.
         fields: The headers by name. If a name is repeated, the last value wins.
         body_size: The Content-Length, or None if the body is chunked.
-        is_last: The connection closes after the response.
+        closes_connection: The connection closes after the response.
         awaits_continue: The client waits for `100 Continue` before it sends the body.
         offers_upgrade: The client asks to switch to another protocol.
-        notes: A cache for what routes derive from this head.
+        route_cache: A cache for what routes derive from this head.
     """
 
     method: str
@@ -60,21 +60,21 @@ class RequestHead(msgspec.Struct, frozen=True):
     fields: Mapping[bytes, bytes]
     size: int
     body_size: int | None
-    is_last: bool
+    closes_connection: bool
     awaits_continue: bool
     offers_upgrade: bool
-    notes: dict[str, object] = {}
+    route_cache: dict[str, object] = {}
 
 
 class HeadParser:
     """Parses and authorizes heads, with a cache because clients often repeat the same head."""
 
     def __init__(self, check: Callable[[RequestHead], None] = lambda _: None) -> None:
-        """`check` authorizes a head, and raises ProblemError to reject it."""
+        """`check` authorizes a head, and raises HttpError to reject it."""
         self._check = check
         self._cache: dict[bytes, RequestHead] = {}
 
-    def forget(self) -> None:
+    def clear_cache(self) -> None:
         """Clear the cache, so that every head is authorized again after the tokens change."""
         self._cache.clear()
 
@@ -84,8 +84,8 @@ class HeadParser:
         if head is None:
             head = parse_head(data)
             self._check(head)
-            if len(data) <= KNOWN_BYTES_MAX:
-                if len(self._cache) >= KNOWN_MAX:
+            if len(data) <= CACHED_HEAD_BYTES_MAX:
+                if len(self._cache) >= CACHED_HEADS_MAX:
                     self._cache.clear()  # Heads that are in use are soon cached again.
                 self._cache[data] = head
         return head
@@ -95,42 +95,42 @@ def parse_head(data: bytes) -> RequestHead:
     """Parse a request head. `data` must end with its first empty line.
 
     Raises:
-        ProblemError: bad-request, headers-too-large or unknown-transfer-coding. The connection must
+        HttpError: bad-request, headers-too-large or unknown-transfer-coding. The connection must
             then be closed, because the start of the next request is unknown.
     """
-    found = _HeadCallbacks()
-    parser = httptools.HttpRequestParser(found)
+    callbacks = _HeadCallbacks()
+    parser = httptools.HttpRequestParser(callbacks)
     try:
         parser.feed_data(data)
     except httptools.HttpParserUpgrade:
         pass  # The head is parsed. The connection handles the upgrade.
     except httptools.HttpParserError as error:
-        _check_transfer_coding(found.headers)
-        raise _bad_request(f"{error}.") from error
+        _check_transfer_coding(callbacks.headers)
+        raise _bad_request_error(f"{error}.") from error
     method, version = parser.get_method(), parser.get_http_version()
     if version not in ("1.0", "1.1"):
-        raise _bad_request(f"The HTTP version {version} is not supported.")
+        raise _bad_request_error(f"The HTTP version {version} is not supported.")
     if method == b"CONNECT":
-        raise _bad_request("CONNECT is for proxies.")
-    headers = found.headers
+        raise _bad_request_error("CONNECT is for proxies.")
+    headers = callbacks.headers
     if len(headers) > HEADERS_MAX:
-        raise too_large()
+        raise headers_too_large_error()
     fields = dict(headers)
     _check_host(headers, fields, version)
     is_chunked = b"transfer-encoding" in fields
     if is_chunked:
         _check_transfer_coding(headers)
         if version == "1.0":
-            raise _bad_request("HTTP/1.0 does not support chunked encoding.")
+            raise _bad_request_error("HTTP/1.0 does not support chunked encoding.")
     try:
-        url = httptools.parse_url(found.url)
+        url = httptools.parse_url(callbacks.url)
         raw_path = url.path or b"/"  # `http://host` has no path (RFC 9112, section 3.2.2).
         path = unquote(raw_path.decode("ascii"))
-        if not path.startswith("/") and (method, path) != (b"OPTIONS", WHOLE_SERVER):
-            raise _bad_request("The URL is invalid.")
+        if not path.startswith("/") and (method, path) != (b"OPTIONS", ASTERISK_TARGET):
+            raise _bad_request_error("The URL is invalid.")
     except (httptools.HttpParserError, UnicodeDecodeError) as error:
-        raise _bad_request("The URL is invalid.") from error
-    options = _options(headers) if b"connection" in fields else ()
+        raise _bad_request_error("The URL is invalid.") from error
+    options = _connection_options(headers) if b"connection" in fields else ()
     is_http_1_1 = version == "1.1"
     return RequestHead(
         method=method.decode("ascii"),
@@ -142,14 +142,14 @@ def parse_head(data: bytes) -> RequestHead:
         fields=fields,
         size=len(data),
         body_size=None if is_chunked else int(fields.get(b"content-length", b"0")),
-        is_last=not is_http_1_1 or b"close" in options,
+        closes_connection=not is_http_1_1 or b"close" in options,
         awaits_continue=is_http_1_1 and fields.get(b"expect", b"").lower() == b"100-continue",
         offers_upgrade=is_http_1_1 and b"upgrade" in options and b"upgrade" in fields,
     )
 
 
-def too_large() -> ProblemError:
-    return refusal(
+def headers_too_large_error() -> HttpError:
+    return http_error(
         "headers-too-large",
         f"The request has more than {HEADERS_MAX} headers, or its request line and headers exceed "
         f"{HEAD_BYTES_MAX} bytes; send fewer or shorter headers.",
@@ -175,32 +175,32 @@ def _check_host(headers: Headers, fields: Mapping[bytes, bytes], version: str) -
     host = fields.get(b"host")
     if host is None:
         if version == "1.1":
-            raise _bad_request("The header Host is missing.")
+            raise _bad_request_error("The header Host is missing.")
     elif _HOST.fullmatch(host) is None:
-        raise _bad_request("The header Host is not a valid host or host:port.")
+        raise _bad_request_error("The header Host is not a valid host or host:port.")
     elif len(fields) < len(headers) and [name for name, _ in headers].count(b"host") > 1:
-        raise _bad_request("The header Host is given twice.")
+        raise _bad_request_error("The header Host is given twice.")
 
 
 def _check_transfer_coding(headers: Headers) -> None:
     """Reject every transfer coding except chunked (RFC 9112, section 6.1)."""
     codings = [value.lower() for name, value in headers if name == b"transfer-encoding"]
     if codings not in ([], [b"chunked"]):
-        raise refusal(
+        raise http_error(
             "unknown-transfer-coding",
             "The only supported Transfer-Encoding is chunked. Send the body in chunks, or with a "
             "Content-Length.",
         )
 
 
-def _options(headers: Headers) -> frozenset[bytes]:
+def _connection_options(headers: Headers) -> frozenset[bytes]:
     """Return the options in the Connection header (RFC 9110, section 7.6.1)."""
-    given = b",".join(value for name, value in headers if name == b"connection")
-    return frozenset(option.strip(b" \t").lower() for option in given.split(b","))
+    joined = b",".join(value for name, value in headers if name == b"connection")
+    return frozenset(option.strip(b" \t").lower() for option in joined.split(b","))
 
 
-def _bad_request(what: str) -> Exception:
-    return refusal("bad-request", f"{what} Send HTTP/1.1, with the URL percent-encoded.")
+def _bad_request_error(cause: str) -> Exception:
+    return http_error("bad-request", f"{cause} Send HTTP/1.1, with the URL percent-encoded.")
 
 
 # --- chunked bodies (RFC 9112, section 7.1) -------------------------------------------------------
@@ -208,13 +208,13 @@ def _bad_request(what: str) -> Exception:
 LINE_BYTES_MAX: Final = 4096
 """The limit on a chunk-size line with its extensions, and on a trailer line."""
 
-AT_ONCE: Final = 500
+CHUNKS_PER_CALL_MAX: Final = 500
 """Chunks decoded per call, in about 0.5 ms. One socket read can contain 50,000 tiny chunks."""
 
 FRAMING_FACTOR: Final = 3
 """The allowed bytes of framing and trailers per byte of data. Two-byte chunks need 2.5."""
 
-_SIZE: Final = re.compile(rb"([0-9A-Fa-f]{1,15})(?:[ \t]*;[^\r\n\0]*)?")
+_CHUNK_SIZE_LINE: Final = re.compile(rb"([0-9A-Fa-f]{1,15})(?:[ \t]*;[^\r\n\0]*)?")
 
 
 class _ChunkState(Enum):
@@ -222,78 +222,78 @@ class _ChunkState(Enum):
     DATA = auto()
     END_OF_DATA = auto()
     TRAILERS = auto()
-    NOTHING = auto()
+    DONE = auto()
 
 
 class ChunkedDecoder:
     """An incremental decoder for one chunked body."""
 
-    __slots__ = ("_framing_bytes", "_left", "_part", "_size")
+    __slots__ = ("_chunk_bytes_left", "_framing_bytes", "_size", "_state")
 
     def __init__(self) -> None:
-        self._part = _ChunkState.SIZE
-        self._left = self._size = self._framing_bytes = 0
+        self._state = _ChunkState.SIZE
+        self._chunk_bytes_left = self._size = self._framing_bytes = 0
 
     @property
     def has_ended(self) -> bool:
-        return self._part is _ChunkState.NOTHING
+        return self._state is _ChunkState.DONE
 
-    def take(self, data: bytes, start: int) -> tuple[bytes, int]:
+    def decode(self, data: bytes, start: int) -> tuple[bytes, int]:
         """Decode `data` from `start`, and return the body bytes and the index at which to continue.
 
-        Trailers are discarded. One call decodes at most about `AT_ONCE` chunks.
+        Trailers are discarded. One call decodes at most about `CHUNKS_PER_CALL_MAX` chunks.
 
         Raises:
-            ProblemError: bad-request.
+            HttpError: bad-request.
         """
-        pieces: list[bytes] = []
-        for _ in range(2 * AT_ONCE):
-            if self._part is _ChunkState.NOTHING or start == len(data):
+        chunks: list[bytes] = []
+        for _ in range(2 * CHUNKS_PER_CALL_MAX):
+            if self._state is _ChunkState.DONE or start == len(data):
                 break
-            if self._part is _ChunkState.DATA:
-                piece = data[start : start + self._left]
-                pieces.append(piece)
-                start += len(piece)
-                self._size += len(piece)
-                self._left -= len(piece)
-                if not self._left:
-                    self._part = _ChunkState.END_OF_DATA
+            if self._state is _ChunkState.DATA:
+                chunk = data[start : start + self._chunk_bytes_left]
+                chunks.append(chunk)
+                start += len(chunk)
+                self._size += len(chunk)
+                self._chunk_bytes_left -= len(chunk)
+                if not self._chunk_bytes_left:
+                    self._state = _ChunkState.END_OF_DATA
                 continue
             stop = data.find(b"\r\n", start, start + LINE_BYTES_MAX)
             if stop < 0:
                 if len(data) - start >= LINE_BYTES_MAX:
-                    raise refusal(
+                    raise http_error(
                         "bad-request", "A chunk-size or trailer line in the body is too long."
                     )
                 break
-            self._take_line(data[start:stop])
+            self._decode_line(data[start:stop])
             start = stop + 2
-        return b"".join(pieces), start
+        return b"".join(chunks), start
 
-    def _take_line(self, line: bytes) -> None:
+    def _decode_line(self, line: bytes) -> None:
         self._framing_bytes += len(line) + 2
-        if self._part is _ChunkState.SIZE:
-            found = _SIZE.fullmatch(line)
-            if found is None:
-                raise refusal(
+        if self._state is _ChunkState.SIZE:
+            match = _CHUNK_SIZE_LINE.fullmatch(line)
+            if match is None:
+                raise http_error(
                     "bad-request", "A chunk size in the body is not a hexadecimal number."
                 )
-            self._left = int(found[1], 16)
-            self._part = _ChunkState.DATA if self._left else _ChunkState.TRAILERS
-        elif self._part is _ChunkState.END_OF_DATA:
+            self._chunk_bytes_left = int(match[1], 16)
+            self._state = _ChunkState.DATA if self._chunk_bytes_left else _ChunkState.TRAILERS
+        elif self._state is _ChunkState.END_OF_DATA:
             if line:
-                raise refusal(
+                raise http_error(
                     "bad-request", "A chunk of the body is longer than its declared size."
                 )
-            self._part = _ChunkState.SIZE
+            self._state = _ChunkState.SIZE
         elif line:
             # A proxy might end the body here (request smuggling).
             if b"\r" in line or b"\n" in line:
-                raise refusal("bad-request", "A trailer contains a bare CR or LF.")
+                raise http_error("bad-request", "A trailer contains a bare CR or LF.")
         else:
-            self._part = _ChunkState.NOTHING
+            self._state = _ChunkState.DONE
         if self._framing_bytes > HEAD_BYTES_MAX + FRAMING_FACTOR * self._size:
-            raise refusal(
+            raise http_error(
                 "bad-request",
                 "The chunked body is nearly all framing, with very little data; use larger chunks.",
             )
