@@ -53,7 +53,7 @@ def test_hello_has_no_head_and_the_report_waits_for_the_stored_epoch() -> None:
     desk = Desk(2, note=1)
     hello = sent(desk.step(ev.LinkOpened(LINK)))
     who = (1, NodeId("s"), LogId("log"), Epoch(1), NodeId("m"), 0.0)
-    assert hello == [Hello(*who, committed_id=EntryId(1), answers=True)]
+    assert hello == [Hello(*who, committed_id=EntryId(1), responds_to_heartbeats=True)]
     newer = Welcome(LogId("log"), NodeId("n"), Epoch(2), "http://n", ())
     effects = desk.receive(newer)
     assert do.StoreEpoch(Epoch(2), NodeId("n")) in effects
@@ -78,7 +78,7 @@ def test_follower_refuses_an_invalid_welcome(welcome: Welcome, kind: RefusalKind
     assert isinstance(refusal, Refusal)
     assert refusal.kind is kind
     assert is_closed(effects)
-    assert desk.core.state.link is None
+    assert desk.core.state.leader_link is None
 
 
 def test_a_newer_link_closes_the_earlier_and_waits_for_its_running_write() -> None:
@@ -114,18 +114,18 @@ def test_commit_update_from_another_epoch_or_link_is_ignored() -> None:
     assert desk.receive(CommitUpdate(Epoch(7), EntryId(1))) == []
     desk.step(ev.LinkOpened(LinkId(2)))
     assert desk.receive(CommitUpdate(Epoch(1), EntryId(1)), link=LinkId(2)) == []
-    assert desk.core.visible == 0
+    assert desk.core.visible_id == 0
     assert do.MakeVisible(EntryId(1)) in desk.receive(CommitUpdate(Epoch(1), EntryId(1)))
 
 
 def test_committed_entries_hidden_by_damage_are_not_truncated() -> None:
     desk = Desk(2, note=4, damage=(damage(3, 3),))
-    assert desk.core.visible == 2
+    assert desk.core.visible_id == 2
     desk.step(ev.LinkOpened(LINK))
     assert sent(desk.receive(WELCOME)) == [
         LogReport(LOG[1].head, EntryId(4), (damage(3, 3),), log_end=LOG[1].head.position)
     ]
-    desk.receive(StreamStart(LOG[1].head), frame([LOG[2]]), FetchEnd(LOG[2].head, found=True))
+    desk.receive(StreamStart(LOG[1].head), frame([LOG[2]]), FetchEnd(LOG[2].head, is_found=True))
     desk.step(ev.DamageRepaired(damage(3, 3), LOG[3].head), ev.LinkClosed(LINK, "gone"))
     desk.step(ev.LinkOpened(LinkId(2)))
     assert sent(desk.receive(WELCOME, link=LinkId(2))) == [LogReport(LOG[3].head, EntryId(4))]
@@ -173,7 +173,9 @@ def test_batch_that_neither_follows_nor_is_a_duplicate_closes_the_link(stranger:
     desk = Desk()
     desk.stream()
     desk.store(LOG[0], LOG[1])
-    assert not desk.core.state.receive_buffer.is_storing, "what may be stored would be stored now"
+    assert not desk.core.state.receive_buffer.is_persisting, (
+        "what may be stored would be stored now"
+    )
     assert desk.receive(frame([stranger])) == [do.FindHeads(LINK, (stranger.head,))]
     effects = desk.step(ev.HeadsFound(LINK, (stranger.head,), (False,)))
     assert is_closed(effects)
@@ -251,7 +253,7 @@ def test_uncommitted_entries_are_not_visible() -> None:
     desk = Desk()
     desk.stream()
     desk.store(LOG[0], LOG[1], committed=1)
-    assert desk.core.visible == 1
+    assert desk.core.visible_id == 1
     effects = desk.receive(CommitUpdate(Epoch(1), EntryId(2)))
     assert effects == [do.StoreCommitId(EntryId(2)), do.MakeVisible(EntryId(2))]
 
@@ -261,13 +263,13 @@ def test_commit_update_shows_only_durable_and_matched_entries() -> None:
     desk.step(ev.LinkOpened(LINK))
     desk.receive(WELCOME)
     desk.receive(CommitUpdate(Epoch(1), EntryId(9)))
-    assert desk.core.visible == 0, "nothing is proven on this link yet"
+    assert desk.core.visible_id == 0, "nothing is proven on this link yet"
     desk.receive(StreamStart(LOG[1].head))
-    assert desk.core.visible == 2
+    assert desk.core.visible_id == 2
     desk.receive(frame([LOG[2]]))
-    assert desk.core.visible == 2, "on its way to the disk"
+    assert desk.core.visible_id == 2, "on its way to the disk"
     desk.step(ev.Persisted(LOG[2].head))
-    assert desk.core.visible == 3
+    assert desk.core.visible_id == 3
 
 
 def test_read_waits_for_all_entries_that_were_durable_on_its_arrival() -> None:
@@ -277,7 +279,7 @@ def test_read_waits_for_all_entries_that_were_durable_on_its_arrival() -> None:
     assert desk.step(ev.ReadRequested(RequestId(1))) == []
     desk.store(LOG[1], committed=0)
     effects = desk.receive(CommitUpdate(Epoch(1), EntryId(1)))
-    assert answers(effects) == [do.AnswerRead(RequestId(1), EntryId(1), has_master=True)]
+    assert answers(effects) == [do.AnswerRead(RequestId(1), EntryId(1), has_leader=True)]
 
 
 def test_a_read_is_released_without_a_master_when_the_link_ends() -> None:
@@ -286,7 +288,7 @@ def test_a_read_is_released_without_a_master_when_the_link_ends() -> None:
     desk.store(LOG[0])
     desk.step(ev.ReadRequested(RequestId(1)))
     effects = desk.step(ev.LinkClosed(LINK, "gone"))
-    assert answers(effects) == [do.AnswerRead(RequestId(1), EntryId(0), has_master=False)]
+    assert answers(effects) == [do.AnswerRead(RequestId(1), EntryId(0), has_leader=False)]
 
 
 def test_silent_leader_times_out_only_by_ticks() -> None:
@@ -299,7 +301,7 @@ def test_silent_leader_times_out_only_by_ticks() -> None:
     assert not answers(desk.step(ev.Ticked(Tick(899))))
     effects = desk.step(ev.Ticked(Tick(900)))
     assert is_closed(effects)
-    assert answers(effects) == [do.AnswerRead(RequestId(1), EntryId(0), has_master=False)]
+    assert answers(effects) == [do.AnswerRead(RequestId(1), EntryId(0), has_leader=False)]
 
 
 @pytest.mark.parametrize("end", [ev.StopRequested(), ev.PersistFailed("EIO")])
@@ -308,9 +310,9 @@ def test_a_stop_releases_reads_as_without_a_master(end: ev.Event) -> None:
     desk.stream()
     desk.store(LOG[0])
     desk.step(ev.ReadRequested(RequestId(1)))
-    released = do.AnswerRead(RequestId(1), EntryId(0), has_master=False)
+    released = do.AnswerRead(RequestId(1), EntryId(0), has_leader=False)
     assert answers(desk.step(end)) == [released]
-    later = do.AnswerRead(RequestId(2), EntryId(0), has_master=False)
+    later = do.AnswerRead(RequestId(2), EntryId(0), has_leader=False)
     assert answers(desk.step(ev.ReadRequested(RequestId(2)))) == [later]
 
 
@@ -328,7 +330,7 @@ def test_a_read_does_not_wait_for_what_turns_out_damaged() -> None:
     desk.store(LOG[0], LOG[1], LOG[2], committed=1)
     assert not answers(desk.step(ev.ReadRequested(RequestId(1))))
     effects = desk.step(ev.DamageFound(damage(2, 2)))
-    assert answers(effects) == [do.AnswerRead(RequestId(1), EntryId(1), has_master=True)]
+    assert answers(effects) == [do.AnswerRead(RequestId(1), EntryId(1), has_leader=True)]
 
 
 # --- R12, full disks ------------------------------------------------------------------------
@@ -344,9 +346,9 @@ def test_a_delay_is_latency_not_throughput_and_delays_batches_only() -> None:
     assert not persists(desk.step(ev.Ticked(Tick(100))))
     assert persists(desk.step(ev.Ticked(Tick(101)))) == [do.PersistBatches((frame([LOG[0]]),))]
     desk.step(ev.Persisted(LOG[0].head))
-    assert desk.core.visible == 0
+    assert desk.core.visible_id == 0
     desk.receive(CommitUpdate(Epoch(1), EntryId(1)))
-    assert desk.core.visible == 1, "news are not delayed"
+    assert desk.core.visible_id == 1, "news are not delayed"
     assert persists(desk.step(ev.Ticked(Tick(151)))) == [do.PersistBatches((frame([LOG[1]]),))]
 
 
@@ -388,7 +390,7 @@ def test_commit_index_from_another_epoch_is_ignored(epoch: int) -> None:
     desk.stream()
     desk.store(LOG[0])
     assert desk.receive(CommitUpdate(Epoch(epoch), EntryId(1))) == []
-    assert desk.core.visible == 0
+    assert desk.core.visible_id == 0
 
 
 def test_removing_the_delay_releases_the_held_batches() -> None:
@@ -454,19 +456,19 @@ def test_sender_verifies_its_bytes_after_a_bad_bytes_refusal() -> None:
         ReadIndexResponse(Epoch(1), 1, EntryId(2)),
         StreamStart(LOG[1].head),
         Truncate(LOG[0].head),
-        FetchEnd(GENESIS, found=True),
+        FetchEnd(GENESIS, is_found=True),
     ],
 )
 def test_commit_update_before_a_welcome_is_ignored(message: Message) -> None:
     desk = greeting()
     effects = desk.receive(message, link=OTHER)
-    assert (sent(effects), is_closed(effects), desk.core.visible) == ([], False, 0)
+    assert (sent(effects), is_closed(effects), desk.core.visible_id) == ([], False, 0)
 
 
 def test_heartbeat_before_a_welcome_is_answered_but_its_commit_index_is_ignored() -> None:
     desk = greeting()
     effects = desk.receive(Heartbeat(Epoch(1), committed_id=EntryId(2)), link=OTHER)
-    assert (sent(effects), desk.core.visible) == ([Heartbeat(Epoch(1))], 0)
+    assert (sent(effects), desk.core.visible_id) == ([Heartbeat(Epoch(1))], 0)
 
 
 @pytest.mark.parametrize(
@@ -480,14 +482,14 @@ def test_heartbeat_before_a_welcome_is_answered_but_its_commit_index_is_ignored(
 def test_commit_update_of_another_epoch_changes_nothing(message: Message) -> None:
     desk = streaming()
     desk.receive(message)
-    assert desk.core.visible == 0
+    assert desk.core.visible_id == 0
 
 
 def test_heartbeat_carries_the_commit_index() -> None:
     desk = streaming()
     desk.receive(Heartbeat(Epoch(1), committed_id=EntryId(1)))
-    assert desk.core.visible == 1
-    assert desk.core.has_master
+    assert desk.core.visible_id == 1
+    assert desk.core.has_leader
 
 
 def test_batches_before_a_welcome_or_of_another_epoch_end_their_link() -> None:
@@ -542,7 +544,7 @@ def test_batches_of_an_ended_stream_are_ignored_without_closing_the_link() -> No
     assert not persists(desk.step(ev.Ticked(Tick(1))))
     started = desk.receive(StreamStart(LOG[0].head))
     assert sent(started) == [Fetch(LOG[0].head, EntryId(2))]
-    assert desk.core.state.durable == LOG[1].head
+    assert desk.core.state.durable_head == LOG[1].head
 
 
 def test_storing_an_earlier_epoch_does_not_trigger_a_report() -> None:
@@ -561,7 +563,7 @@ def test_full_disk_is_logged_once_and_recovers_automatically() -> None:
     assert said(desk.step(refused)) == []
     assert persists(desk.step(ev.Ticked(Tick(150))))
     desk.step(ev.Persisted(LOG[2].head))
-    assert desk.core.state.durable == LOG[2].head
+    assert desk.core.state.durable_head == LOG[2].head
 
 
 def test_delayed_store_does_not_log_a_full_disk_again() -> None:
@@ -590,11 +592,11 @@ def test_damage_is_logged_once_and_repaired_in_place_or_as_the_new_tail() -> Non
     assert said(desk.step(found)) == []
     repaired = desk.step(ev.DamageRepaired(damage(2, 2), LOG[3].head))
     assert said(repaired) == ["the log was repaired from entry 2 on"]
-    assert desk.core.state.durable == LOG[3].head
+    assert desk.core.state.durable_head == LOG[3].head
     desk = streaming(2)
     desk.step(ev.DamageFound(damage(2, None)))
     desk.step(ev.DamageRepaired(damage(2, None), LOG[3].head))
-    assert desk.core.state.durable == LOG[3].head
+    assert desk.core.state.durable_head == LOG[3].head
 
 
 def test_follower_raises_on_a_leader_event() -> None:
@@ -614,7 +616,7 @@ def test_remembered_log_lines_are_bounded_when_errors_keep_changing() -> None:
     for number in range(2 * LOGGED_LINES_MAX):
         effects = desk.receive(Refusal(RefusalKind.OTHER_LOG, f"reason {number}"))
         assert said(effects) == [f"the master refused this node: reason {number}"]
-    assert len(desk.core._handshake._logged) <= LOGGED_LINES_MAX
+    assert len(desk.core._handshake._logged_lines) <= LOGGED_LINES_MAX
 
 
 @pytest.mark.parametrize(

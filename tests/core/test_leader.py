@@ -23,7 +23,7 @@ from replog.core.messages import (
     Heartbeat,
     LogReport,
     Message,
-    ProbeAnswer,
+    ProbeResponse,
     ReadIndexRequest,
     Refusal,
     RefusalKind,
@@ -99,7 +99,7 @@ def test_a_secondary_counts_on_its_present_link_only() -> None:
     world.settle()
     assert isinstance(world.outcome(first), Stored)
     world.cut(1)
-    assert world.master.replicas.counted() == [1, 1]
+    assert world.master.replicas.durable_ids() == [1, 1]
     late = world.append("y", w=2, timeout=0)
     world.cut(2)
     world.settle()
@@ -116,7 +116,7 @@ def test_the_head_of_an_acknowledgement_is_compared_before_it_counts() -> None:
     effects = world.master.step(ev.Received(link, Acknowledgement(other.head)))
     assert is_closed(effects)
     assert world.outcome(request) is None
-    assert world.master.replicas.peers[0].shown_state is LinkState.DIVERGED
+    assert world.master.replicas.peers[0].display_state is LinkState.DIVERGED
 
 
 def test_a_damaged_secondary_counts_up_to_its_damage_only() -> None:
@@ -130,7 +130,7 @@ def test_a_damaged_secondary_counts_up_to_its_damage_only() -> None:
     head = world.nodes[0].disk.head
     world.step(0, ev.Received(link, Acknowledgement(head, EntryId(2))))
     assert world.outcome(waiting) is None
-    assert world.master.replicas.counted() == [2, 1]
+    assert world.master.replicas.durable_ids() == [2, 1]
 
 
 def test_a_damaged_master_counts_nobody_beyond_its_own_damage() -> None:
@@ -170,7 +170,7 @@ def test_followers_alone_do_not_meet_a_write_concern_if_the_leader_is_damaged() 
         wire.to_master.clear()
         for ack in acks:
             world.step(0, ev.Received(link, ack))
-    assert [peer.counted_id for peer in world.master.replicas.peers] == [2, 2]
+    assert [peer.intact_match_id for peer in world.master.replicas.peers] == [2, 2]
     assert world.outcome(waiting) is None
 
 
@@ -212,7 +212,7 @@ def test_disconnect_at_any_stage_gets_no_response_and_leaves_no_state(stage: int
     world.run(50)
     world.check_at_rest()
     assert world.outcome(request) is None
-    assert world.master.appending.is_idle
+    assert world.master.appends.is_idle
     assert (b"x" in world.nodes[0].disk.messages()) == (stage > 0)
 
 
@@ -240,7 +240,9 @@ def test_failed_fdatasync_reports_in_doubt_and_stores_nothing_more() -> None:
     queued = world.append("y", w=1)
     world.step(0, ev.PersistFailed("EIO"))
     outcome = world.outcome(running)
-    assert outcome == Pending(EntryId(1), EntryId(1), 1, (), doubt=InDoubtReason.DISK_FAILED)
+    assert outcome == Pending(
+        EntryId(1), EntryId(1), 1, (), in_doubt_reason=InDoubtReason.DISK_FAILED
+    )
     assert refusal(world.outcome(queued)) is RefusalReason.STOPPING
     assert len(world.nodes[0].jobs) == 1, "nothing more is handed to the disk"
 
@@ -254,10 +256,10 @@ def test_full_disk_refuses_unstored_appends_and_recovers_automatically() -> None
     assert refusal(world.outcome(second)) is RefusalReason.DISK_FULL
     assert refusal(world.outcome(world.append("z"))) is RefusalReason.DISK_FULL
     world.run(1000)
-    assert world.master.disk_refuses, "it is told for as long as it lasts"
+    assert world.master.disk_error, "it is told for as long as it lasts"
     world.nodes[0].disk.is_full = False
     world.run(200)
-    assert not world.master.disk_refuses, "nobody had to append for that"
+    assert not world.master.disk_error, "nobody had to append for that"
     again = world.append("again")
     world.settle()
     assert world.outcome(again) == Stored(EntryId(1), EntryId(1), 3, 3)
@@ -312,12 +314,12 @@ def test_cost_of_a_disconnect_does_not_depend_on_the_number_of_waiters(
         requests = list(map(RequestId, range(count)))
         for request in requests:
             master.step(ev.AppendRequested(request, (b'"x"',), 1, None, keys))
-        is_idle = master.appending.is_idle
+        is_idle = master.appends.is_idle
         assert not is_idle
         began = time.process_time()
         for request in reversed(requests):
             master.step(ev.RequestAbandoned(request))
-        assert master.appending.is_idle
+        assert master.appends.is_idle
         return time.process_time() - began
 
     few, many = min(hang_up(200) for _ in range(3)), min(hang_up(2000) for _ in range(2))
@@ -342,8 +344,8 @@ def link_of(world: World, place: int = 0) -> LinkId:
         ev.InvalidFrameReceived(GONE, "no message"),
         ev.HeadsFound(GONE, (GENESIS,), (True,)),
         ev.LinkClosed(GONE, "gone"),
-        ev.KeysLoaded((), number=99),
-        ev.KeysConfirmed(ev.RequestId(1), None, is_same=False, number=99),
+        ev.KeysLoaded((), generation=99),
+        ev.KeysConfirmed(ev.RequestId(1), None, has_same_messages=False, generation=99),
     ],
 )
 def test_leader_ignores_messages_from_a_closed_link(event: ev.Event) -> None:
@@ -380,9 +382,9 @@ def test_leader_closes_the_link_on_an_unexpected_message(message: Message) -> No
     [
         Acknowledgement(GENESIS),
         Fetch(GENESIS, None),
-        ProbeAnswer(EntryId(1), GENESIS, None),
+        ProbeResponse(EntryId(1), GENESIS, None),
         Batches(Epoch(1), GENESIS, LOG[0].head, EntryId(0), b"x"),
-        FetchEnd(GENESIS, found=True),
+        FetchEnd(GENESIS, is_found=True),
         ReadIndexRequest(Epoch(1), 1),
     ],
 )
@@ -426,8 +428,8 @@ def test_another_format_is_refused_and_shown_until_the_next_link() -> None:
     assert isinstance(answer, Refusal)
     assert answer.kind is RefusalKind.FORMAT
     peer = world.master.replicas.peers[1]
-    assert peer.shown_state is LinkState.REFUSED
-    assert peer.counted_id == 0
+    assert peer.display_state is LinkState.REFUSED
+    assert peer.intact_match_id == 0
 
 
 def test_a_master_is_superseded_once() -> None:
@@ -442,9 +444,11 @@ def test_a_master_is_superseded_once() -> None:
 def test_leader_that_dials_itself_reports_it_and_keeps_leading() -> None:
     """As with http://localhost:8000 among the secondaries of http://127.0.0.1:8000."""
     world = serving_world()
-    effects = world.master.step(ev.Received(link_of(world), world.master.refuse_master()))
+    effects = world.master.step(
+        ev.Received(link_of(world), world.master.refusal_for_other_leader())
+    )
     assert any("is this master itself under another name" in text for text in said(effects))
-    assert not world.master.reign.superseded
+    assert not world.master.reign.superseded_reason
 
 
 def test_a_report_before_a_hello_ends_the_link() -> None:

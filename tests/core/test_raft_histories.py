@@ -66,13 +66,13 @@ def change(world: World, name: str) -> None:
     outside = [one for one in world.nodes if one not in names]
     if len(names) > 3 and world.random.random() < 0.5:
         leaves = world.nodes[name].disk.node_id
-        world.deliver(world.master, MemberChangeRequested(leaves=leaves))
+        world.deliver(world.master, MemberChangeRequested(remove_node_id=leaves))
     elif names and (outside or len(names) < 5):
         joins = outside[0] if outside else "abcdefg"[len(names)]
         if joins not in world.nodes:
             world.add(joins)
             world.start(joins)
-        world.deliver(world.master, MemberChangeRequested(joins=joins))
+        world.deliver(world.master, MemberChangeRequested(add_peer_url=joins))
 
 
 def hurt(world: World, name: str) -> None:

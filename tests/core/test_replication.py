@@ -98,7 +98,7 @@ def test_a_paused_secondary_is_declared_down_by_ticks() -> None:
     for _ in range(5):
         world.step(0, ev.Ticked(Tick(world.master.state.now + 100)))
     assert world.master.replicas.peers[0].link is None
-    assert world.master.replicas.reachable() == 1
+    assert world.master.replicas.count_active_nodes() == 1
 
 
 def test_silent_new_link_times_out_even_if_the_follower_was_already_unhealthy() -> None:
@@ -130,7 +130,7 @@ def test_send_result_from_before_a_new_report_is_ignored() -> None:
     two = world.nodes[0].disk.log[1]
     stale = ev.BatchesSent(link, two.head, 100, EntryId(0), after=world.nodes[0].disk.log[0].head)
     world.step(0, stale)
-    assert world.master.replicas.peers[0].sent == GENESIS
+    assert world.master.replicas.peers[0].sent_head == GENESIS
 
 
 # --- R3: rejoin -----------------------------------------------------------------------------
@@ -178,9 +178,9 @@ def test_divergent_committed_entry_stops_the_link_without_truncation(
     world.nodes[1].core = world._new_core(1)  # It shows what is another history (P3).
     world.dial_all()
     world.settle()
-    assert world.master.replicas.peers[0].shown_state is LinkState.DIVERGED
+    assert world.master.replicas.peers[0].display_state is LinkState.DIVERGED
     assert world.nodes[1].disk.log == LOG[:2] + own
-    detail = world.master.replicas.peers[0].problem
+    detail = world.master.replicas.peers[0].last_error
     assert str(own[-1].head) in detail
     assert str(LOG[-1].head) in detail
 
@@ -267,8 +267,8 @@ def test_followers_own_refusal_does_not_supersede_the_leader(
     (link, _) = world.wires
     world.step(0, ev.Received(link, Refusal(kind, "why")))
     first, second = world.master.replicas.peers
-    assert (first.shown_state, first.problem, first.link) == (state, "why", None)
-    assert second.shown_state is LinkState.STREAMING
+    assert (first.display_state, first.last_error, first.link) == (state, "why", None)
+    assert second.display_state is LinkState.STREAMING
     request = world.append("x", w=2)
     world.settle()
     assert world.outcome(request) == Stored(EntryId(1), EntryId(1), 2, 3)
@@ -278,17 +278,17 @@ def test_displayed_state_follows_the_link_until_a_refusal() -> None:
     world = World(1)
     world.begin()
     (peer,) = world.master.replicas.peers
-    shown = [peer.shown_state]
+    shown = [peer.display_state]
     world.dial(1)
-    shown.append(peer.shown_state)
+    shown.append(peer.display_state)
     world.settle()
-    shown.append(peer.shown_state)
+    shown.append(peer.display_state)
     world.step(0, ev.Received(LinkId(1), Refusal(RefusalKind.DIVERGED, "why")))
-    shown.append(peer.shown_state)
+    shown.append(peer.display_state)
     world.dial(1)
-    shown.append(peer.shown_state)
+    shown.append(peer.display_state)
     world.settle()
-    shown.append(peer.shown_state)
+    shown.append(peer.display_state)
     assert shown == ["down", "greeting", "streaming", "diverged", "diverged", "streaming"]
 
 
@@ -308,7 +308,7 @@ def test_lookup_for_an_earlier_report_does_not_match_the_next() -> None:
     effects = world.master.step(ev.Received(link, LogReport(heads[1], EntryId(0))))
     assert effects == [do.FindHeads(link, heads[1:])]
     assert world.master.step(ev.HeadsFound(link, heads[:1], (True,))) == []
-    assert (peer.state, peer.counted_id) == (LinkState.PROVING, 0)
+    assert (peer.state, peer.intact_match_id) == (LinkState.PROBING, 0)
     effects = world.master.step(ev.HeadsFound(link, heads[1:], (True,)))
     assert StreamStart(heads[1]) in sent(effects)
-    assert peer.counted_id == 2
+    assert peer.intact_match_id == 2

@@ -6,7 +6,7 @@ PURE.
 from __future__ import annotations
 
 from replog.core.append.deduplication import KeyWindow
-from replog.core.append.refusals import unread, unserved
+from replog.core.append.refusals import key_lookup_refusal, not_serving_refusal
 from replog.core.effects import Effect, RefusalReason, Refused
 from replog.core.events import LinkId, RequestId
 from replog.core.messages import FetchEnd
@@ -28,39 +28,41 @@ def two_reads(*, barrier: int | None) -> FreshReads:
 
 
 def test_abandoned_read_is_not_served_expired_or_failed() -> None:
-    assert [read.request for read in two_reads(barrier=None).reached(EntryId(5))] == [SECOND]
-    assert list(two_reads(barrier=None).expired(Tick(9))) == [SECOND]
-    assert list(two_reads(barrier=1).unanswerable()) == [SECOND]
+    assert [read.request for read in two_reads(barrier=None).pop_visible(EntryId(5))] == [SECOND]
+    assert list(two_reads(barrier=None).pop_expired(Tick(9))) == [SECOND]
+    assert list(two_reads(barrier=1).pop_read_index_waiters()) == [SECOND]
 
 
 def test_abandoned_read_does_not_wait_for_a_read_index() -> None:
     reads = two_reads(barrier=1)
-    reads.marked(1, EntryId(7))
-    assert reads.reached(EntryId(6)) == []
-    assert [read.request for read in reads.reached(EntryId(7))] == [SECOND]
+    reads.apply_read_index(1, EntryId(7))
+    assert reads.pop_visible(EntryId(6)) == []
+    assert [read.request for read in reads.pop_visible(EntryId(7))] == [SECOND]
     assert not reads.waiting
 
 
 def test_refusal_says_why_a_key_cannot_be_looked_up() -> None:
-    assert unread("no space").reason is RefusalReason.DISK_FULL
-    assert unread("").reason is RefusalReason.DAMAGED
-    late = unserved(Refused(RefusalReason.DAMAGED, "damage was found"))
+    assert key_lookup_refusal("no space").reason is RefusalReason.DISK_FULL
+    assert key_lookup_refusal("").reason is RefusalReason.DAMAGED
+    late = not_serving_refusal(Refused(RefusalReason.DAMAGED, "damage was found"))
     assert late.reason is RefusalReason.NOT_READY
     assert late.detail.startswith("damage was found; until then")
 
 
 def test_no_fetch_starts_while_a_repair_is_being_stored_or_without_damage() -> None:
     out: list[Effect] = []
-    LogRepair([]).begin(LinkId(1), Tick(0), out)
-    LogRepair([damage(2, 2)], is_storing=True).begin(LinkId(1), Tick(0), out)
-    LogRepair([damage(2, 2)]).heard(LinkId(1), FetchEnd(GENESIS, found=True), Tick(0), out)
+    LogRepair([]).fetch_now(LinkId(1), Tick(0), out)
+    LogRepair([damage(2, 2)], is_storing=True).fetch_now(LinkId(1), Tick(0), out)
+    LogRepair([damage(2, 2)]).handle_fetch_response(
+        LinkId(1), FetchEnd(GENESIS, is_found=True), Tick(0), out
+    )
     assert out == []
 
 
 def test_key_window_can_move_past_all_of_its_keys() -> None:
-    window = KeyWindow(entries=2)
+    window = KeyWindow(size_entries=2)
     window.load([(EntryId(1), "a"), (EntryId(2), "b")])
-    window.stored([], last_id=EntryId(3))
-    assert len(window._ids) == 1
-    window.stored([], last_id=EntryId(10))
-    assert len(window._ids) == 0
+    window.record_batch([], last_id=EntryId(3))
+    assert len(window._ids_by_hash) == 1
+    window.record_batch([], last_id=EntryId(10))
+    assert len(window._ids_by_hash) == 0

@@ -34,7 +34,7 @@ def test_silent_unknown_peer_is_disconnected_and_the_leader_stays() -> None:
         assert not closed(at(desk, second))
     desk.receive(Heartbeat(Epoch(1)))
     assert closed(at(desk, 10)) == [STRANGER]
-    assert desk.core.state.link == LINK
+    assert desk.core.state.leader_link == LINK
     assert not sent(desk.receive(Fetch(GENESIS, None), link=STRANGER))
 
 
@@ -64,15 +64,15 @@ def test_longest_idle_unknown_peer_is_dropped_at_the_limit() -> None:
     assert closed(desk.step(ev.LinkOpened(LinkId(500)))) == [101]
     newer = Welcome(LogId("log"), NodeId("n"), Epoch(2), "http://n", ())
     desk.receive(newer, link=LinkId(500))
-    assert desk.core.state.link == 500, "a master gets through"
+    assert desk.core.state.leader_link == 500, "a master gets through"
 
 
 def test_heartbeat_of_an_unknown_peer_does_not_move_the_commit_index() -> None:
     desk = Desk(2)
     desk.stream()
     desk.step(ev.LinkOpened(STRANGER))
-    desk.receive(Heartbeat(Epoch(1), committed_id=EntryId(2), at=Tick(1)), link=STRANGER)
-    assert desk.core.visible == 0
+    desk.receive(Heartbeat(Epoch(1), committed_id=EntryId(2), follower_tick=Tick(1)), link=STRANGER)
+    assert desk.core.visible_id == 0
 
 
 def test_follower_awaiting_its_welcome_receives_heartbeats() -> None:

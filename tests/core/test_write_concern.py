@@ -12,13 +12,13 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from replog.core.append.acks import Waiters
+from replog.core.append.acks import AckWaiters
 from replog.core.append.batcher import BATCH_BYTES_TARGET, Batcher, encoded_size
 from replog.core.append.request import Append
 from replog.core.events import AppendRequested, RequestId
 from replog.core.failure_detector import SUSPECTED_AFTER, UNHEALTHY_AFTER, FailureDetector, Health
-from replog.core.messages import ProbeAnswer
-from replog.core.progress import HISTORY_MAX, MatchSearch, new_peer
+from replog.core.messages import ProbeResponse
+from replog.core.progress import ACK_HISTORY_MAX, MatchSearch, new_peer
 from replog.core.types import GENESIS, EntryId, Epoch, Head, Tick, ticks
 from replog.core.write_concern import WriteConcern, acknowledged_id, copies_needed, majority
 from replog.storage.batches import encode_batch
@@ -84,7 +84,7 @@ def waiting(
 def test_waiters_are_met_expired_and_abandoned_as_a_plain_list_would_be(
     asks: list[Ask], steps: list[tuple[str, int, int]]
 ) -> None:
-    waiters = Waiters()
+    waiters = AckWaiters()
     plain: dict[int, Append] = {}
     for number, ask in enumerate(asks, start=1):
         due = None if ask.deadline is None else Tick(ask.deadline)
@@ -95,23 +95,23 @@ def test_waiters_are_met_expired_and_abandoned_as_a_plain_list_would_be(
     for kind, first, second in steps:
         if kind == "hold":
             durable[first] = EntryId(max(durable[first], second))
-            met = {w.asked.request for w in waiters.done(partial(_held_by, durable))}
+            met = {w.event.request for w in waiters.pop_acknowledged(partial(_held_by, durable))}
             wanted = {
                 number
                 for number, w in plain.items()
-                if sum(last >= w.last_id for last in durable) >= w.copies
+                if sum(last >= w.last_id for last in durable) >= w.required_copies
             }
         elif kind == "time":
             now = Tick(now + first)
             committed = min(durable[:2])
-            late = waiters.expired(now, durable=durable[0], committed=committed)
-            met = {w.asked.request for w in late}
+            late = waiters.pop_expired(now, durable=durable[0], committed=committed)
+            met = {w.event.request for w in late}
             wanted = {
                 number
                 for number, w in plain.items()
                 if w.deadline is not None
                 and w.deadline <= now
-                and w.last_id <= (committed if w.asked.timeout == 0 else durable[0])
+                and w.last_id <= (committed if w.event.timeout == 0 else durable[0])
             }
         else:
             met = {RequestId(first)} if waiters.abandon(RequestId(first)) else set()
@@ -129,7 +129,7 @@ def _held_by(durable: list[EntryId], copies: int) -> EntryId:
 @pytest.mark.parametrize("way", ["done", "abandon", "expired"])
 def test_completed_waiters_leave_no_state(way: str) -> None:
     """P10: ten thousand answered appends with an hour to go must not be remembered."""
-    waiters = Waiters()
+    waiters = AckWaiters()
     waiters.add(waiting(0, 1, 3, None))
     for number in range(1, 10_001):
         due = Tick(0) if way == "expired" else ticks(3600)
@@ -137,12 +137,12 @@ def test_completed_waiters_leave_no_state(way: str) -> None:
         waiters.add(waiting(number, last_id, 3 if way != "done" else 1, due))
         if way == "done":
             durable = [last_id, EntryId(0), EntryId(0)]
-            met = waiters.done(partial(_held_by, durable))
+            met = waiters.pop_acknowledged(partial(_held_by, durable))
             assert len(list(met)) == 1
         elif way == "abandon":
             assert waiters.abandon(RequestId(number))
         else:
-            assert len(list(waiters.expired(Tick(0), durable=last_id, committed=last_id))) == 1
+            assert len(list(waiters.pop_expired(Tick(0), durable=last_id, committed=last_id))) == 1
     assert len(waiters.waiting) == 1
     assert len(waiters._deadlines) < 100
     assert sum(map(len, waiters._by_copies.values())) < 100
@@ -165,8 +165,8 @@ def test_a_batch_closes_at_its_target_unless_one_request_alone_is_larger() -> No
     formed = []
     first_id = EntryId(1)
     while batches.queue:
-        formed.append([len(message) for message in batches.form(first_id)])
-        first_id = EntryId(batches.take_running()[-1].last_id + 1)
+        formed.append([len(message) for message in batches.form_batch(first_id)])
+        first_id = EntryId(batches.take_in_flight()[-1].last_id + 1)
     assert formed == [[sizes[0]], [400_000, 400_000], [400_000, 10]]
     assert first_id == 6
 
@@ -202,13 +202,13 @@ def test_keys_count_toward_the_size_of_a_batch() -> None:
     messages = (b'""',) * len(keys)
     assert encoded_size(messages, keys) > BATCH_BYTES_TARGET
     batches = queued(messages, messages, messages, (b"x" * 10,), keys=keys)
-    assert len(batches.form(EntryId(1))) == len(keys)
+    assert len(batches.form_batch(EntryId(1))) == len(keys)
 
 
 def test_one_request_gets_consecutive_ids() -> None:
     batches = queued(*((b"a", b"b", b"c") for _ in range(3)))
-    batches.form(EntryId(5))
-    runs = [(append.first_id, append.last_id) for append in batches.take_running()]
+    batches.form_batch(EntryId(5))
+    runs = [(append.first_id, append.last_id) for append in batches.take_in_flight()]
     assert runs == [(5, 7), (8, 10), (11, 13)]
 
 
@@ -235,30 +235,32 @@ def test_the_search_finds_exactly_the_last_common_batch(
     own = {GENESIS, *(batch.head for batch in log(shared, mine, "mine"))}
     own_last_id = EntryId(max(head.last_id for head in own))
     ends = [GENESIS, *(batch.head for batch in log(shared, theirs, "theirs"))]
-    search = MatchSearch(differs=ends[-1])
+    search = MatchSearch(mismatched_head=ends[-1])
     questions = 0
     while True:
         questions += 1
         assert questions <= 2 * len(ends).bit_length() + 6
-        probe = search.next_probe(own_last_id=own_last_id)
+        probe = search.next_probe_id(own_last_id=own_last_id)
         below = [end for end in ends if end.last_id <= probe]
         level = [end for end in below[:-1] if end.last_id == below[-1].last_id]
         beyond = [end for end in ends if end.last_id > probe]
-        search.probed = ProbeAnswer(probe, below[-1], beyond[0] if beyond else None, tuple(level))
+        search.last_response = ProbeResponse(
+            probe, below[-1], beyond[0] if beyond else None, tuple(level)
+        )
         asked = (*level, below[-1], *beyond[:1])
-        if search.learn(asked, tuple(end in own for end in asked)):
+        if search.narrow(asked, tuple(end in own for end in asked)):
             break
-    assert search.shared == next(end for end in reversed(ends) if end in own)
+    assert search.matched_head == next(end for end in reversed(ends) if end in own)
 
 
 # --- health ---------------------------------------------------------------------------------
 
 
 SIGNS = {
-    "contact": lambda peer: peer.contact(ticks(100.0)),
+    "contact": lambda peer: peer.record_contact(ticks(100.0)),
     "silence": lambda peer: peer.tick(UNHEALTHY_AFTER),
     "a short silence": lambda peer: peer.tick(SUSPECTED_AFTER),
-    "a lost link": lambda peer: peer.link_lost(),
+    "a lost link": lambda peer: peer.record_link_loss(),
 }
 
 
@@ -267,7 +269,7 @@ SIGNS = {
 def test_health_improves_only_on_contact_and_fails_only_on_silence(
     before: Health, sign: str
 ) -> None:
-    peer = FailureDetector(silent_since=Tick(0), state=before)
+    peer = FailureDetector(last_contact_at=Tick(0), state=before)
     has_changed = SIGNS[sign](peer)
     worst = {"contact": Health.HEALTHY, "silence": Health.UNHEALTHY}.get(sign, Health.SUSPECTED)
     order = list(Health)
@@ -296,11 +298,11 @@ def test_a_span_is_rounded_up_to_whole_ticks(seconds: float, expected: int) -> N
 def test_silence_is_measured_in_ticks_since_the_last_contact(
     silent_s: float, health: Health
 ) -> None:
-    peer = FailureDetector(silent_since=Tick(0))
-    assert peer.contact(ticks(10.0))
+    peer = FailureDetector(last_contact_at=Tick(0))
+    assert peer.record_contact(ticks(10.0))
     peer.tick(Tick(ticks(10.0) + ticks(silent_s)))
     assert peer.state is health
-    assert peer.link_lost() is (health is Health.HEALTHY)
+    assert peer.record_link_loss() is (health is Health.HEALTHY)
 
 
 # --- since when -----------------------------------------------------------------------------------
@@ -310,23 +312,23 @@ def test_held_since_is_the_time_of_the_covering_acknowledgement() -> None:
     peer = new_peer(0, "http://s", Tick(0))
     peer.start_stream(head(2), committed=EntryId(2), now=Tick(10))
     for last_id, now in ((4, 20), (9, 30)):
-        peer.frame_sent(head(last_id), 100, committed=EntryId(2))
+        peer.record_sent_frame(head(last_id), 100, committed=EntryId(2))
         peer.acknowledge(head(last_id), now=Tick(now))
-    since = [peer.held_since(EntryId(number)) for number in (1, 2, 3, 4, 5, 9, 10)]
+    since = [peer.acknowledged_at(EntryId(number)) for number in (1, 2, 3, 4, 5, 9, 10)]
     assert since == [10, 10, 20, 20, 30, 30, None]
-    peer.link_closed()
-    assert peer.held_since(EntryId(1)) is None
+    peer.end_link()
+    assert peer.acknowledged_at(EntryId(1)) is None
 
 
 def test_old_acknowledgement_times_are_forgotten() -> None:
     peer = new_peer(0, "http://s", Tick(0))
     peer.start_stream(head(0), committed=EntryId(0), now=Tick(0))
-    for last_id in range(1, 3 * HISTORY_MAX):
-        peer.frame_sent(head(last_id), 100, committed=EntryId(0))
+    for last_id in range(1, 3 * ACK_HISTORY_MAX):
+        peer.record_sent_frame(head(last_id), 100, committed=EntryId(0))
         peer.acknowledge(head(last_id), now=Tick(last_id))
-    assert len(peer.history) == HISTORY_MAX
-    assert peer.held_since(EntryId(1)) is None
-    assert peer.held_since(EntryId(3 * HISTORY_MAX - 1)) == 3 * HISTORY_MAX - 1
+    assert len(peer.ack_history) == ACK_HISTORY_MAX
+    assert peer.acknowledged_at(EntryId(1)) is None
+    assert peer.acknowledged_at(EntryId(3 * ACK_HISTORY_MAX - 1)) == 3 * ACK_HISTORY_MAX - 1
 
 
 def head(last_id: int) -> Head:

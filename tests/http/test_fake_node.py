@@ -52,7 +52,7 @@ of_both = each("start", [_fake, _real])
 
 @pytest.fixture(autouse=True)
 def _slow_disks_are_no_hanging_ones(monkeypatch):
-    monkeypatch.setattr("replog.core.append.pipeline.LATE_AFTER", ticks(DEADLINE_S))
+    monkeypatch.setattr("replog.core.append.pipeline.TIMEOUT_GRACE_PERIOD", ticks(DEADLINE_S))
 
 
 async def _until_committed(node):

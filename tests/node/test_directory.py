@@ -83,7 +83,7 @@ def test_directory_keeps_the_secondary_role_until_take_over_completes(tmp_path):
         directory.store_epoch(StoreEpoch(Epoch(1001), directory.state.node_id, has_lost_tail=True))
         directory.close()
     directory = open_directory(disk, path, role=Role.MASTER, take_over=True)
-    directory.store_loss(StoreTailLoss(is_settled=True))
+    directory.store_loss(StoreTailLoss(is_resolved=True))
     assert not directory.is_taking_over
     directory.close()
     open_directory(disk, path, role=Role.MASTER, take_over=False).close()

@@ -211,7 +211,7 @@ async def test_truncation_is_refused_while_the_segment_cannot_be_opened(bench):
     [
         StoreEpoch(Epoch(5), NodeId("m")),
         StoreMembers(("http://a",)),
-        StoreTailLoss(is_settled=True),
+        StoreTailLoss(is_resolved=True),
     ],
 )
 async def test_node_state_write_is_retried_until_it_succeeds(bench, job):
@@ -249,9 +249,9 @@ async def test_repair_fails_when_the_range_is_still_damaged(bench, tmp_path, mon
 async def test_accepted_loss_is_persisted_when_a_newer_update_supersedes_it(bench):
     bench.disk.refuses = ("node.json",)
     accepted = Position(Epoch(3), EntryId(2))
-    bench.writer.submit(StoreTailLoss(is_settled=True, accepted=accepted))
+    bench.writer.submit(StoreTailLoss(is_resolved=True, accepted_loss=accepted))
     await until(lambda: bench.disk.refused >= 1, "it waits")
-    bench.writer.submit(StoreTailLoss(is_settled=False))
+    bench.writer.submit(StoreTailLoss(is_resolved=False))
     bench.disk.refuses = ()
     await until(lambda: bench.directory.state.accepted == accepted, "it is noted")
     assert bench.directory.state.is_loss_unsettled, "the newest counts"
@@ -267,7 +267,7 @@ async def test_stop_abandons_a_truncation_that_waits_for_space(bench):
 
 async def test_appends_do_not_wait_for_a_state_update_on_a_full_disk(bench):
     bench.disk.refuses = ("node.json",)
-    bench.writer.submit(StoreTailLoss(is_settled=True))
+    bench.writer.submit(StoreTailLoss(is_resolved=True))
     bench.writer.submit(StoreMembers(("http://old",)))
     bench.writer.submit(Persist(EntryId(4), (b'"4"',), Epoch(1), EntryId(3)))
     await until(lambda: any(isinstance(e, Persisted) for e in bench.events), "it is stored")

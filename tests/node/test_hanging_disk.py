@@ -18,7 +18,7 @@ WRITE_OR_SYNC = pytest.mark.parametrize("call", ["write", "sync"])
 @pytest.fixture(autouse=True)
 def _soon(monkeypatch):
     monkeypatch.setattr("replog.node.host_monitor.HANGS_AFTER_S", 0.2)
-    monkeypatch.setattr("replog.core.append.pipeline.LATE_AFTER", ticks(0.2))
+    monkeypatch.setattr("replog.core.append.pipeline.TIMEOUT_GRACE_PERIOD", ticks(0.2))
     monkeypatch.setattr("replog.node.node.STOP_WITHIN_S", 0.2)
 
 
@@ -43,7 +43,7 @@ async def test_master_reports_a_hung_disk_serves_reads_and_recovers(nodes, call)
         waiting = asyncio.ensure_future(master.append("two", w=1, timeout_s=0.1))
         await says_so(master)
         assert await master.ids() == [1]
-        in_doubt = Pending(EntryId(2), EntryId(2), 1, (), doubt=InDoubtReason.DISK_HANGS)
+        in_doubt = Pending(EntryId(2), EntryId(2), 1, (), in_doubt_reason=InDoubtReason.DISK_HANGS)
         assert await waiting == in_doubt
     finally:
         disk.hangs_at = ""
@@ -88,7 +88,7 @@ async def test_node_with_a_hung_disk_stops_and_answers_waiting_appends(nodes):
         waiting = asyncio.ensure_future(master.append("two", w=1))
         await until(lambda: disk.is_hanging, "it is on its way")
         master.node.request_stop()
-        in_doubt = Pending(EntryId(2), EntryId(2), 1, (), doubt=InDoubtReason.DISK_HANGS)
+        in_doubt = Pending(EntryId(2), EntryId(2), 1, (), in_doubt_reason=InDoubtReason.DISK_HANGS)
         assert await asyncio.wait_for(waiting, 5) == in_doubt
         await asyncio.wait_for(nodes.stop("master"), 5)
     finally:

@@ -37,7 +37,7 @@ def hang(monkeypatch):
             return advance(index, last_id)
 
         monkeypatch.setattr(TopicIndex, "advance", hanging)
-        monkeypatch.setattr("replog.core.append.pipeline.LATE_AFTER", ticks(0.2))
+        monkeypatch.setattr("replog.core.append.pipeline.TIMEOUT_GRACE_PERIOD", ticks(0.2))
         return goes_on
 
     return start

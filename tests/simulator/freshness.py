@@ -82,7 +82,7 @@ class FreshnessChecker:
             )
             if now > until:
                 raise_violation("P4", f"{read} received {answer} at {now}: after its timeout")
-        if answer.is_met:
+        if answer.is_fresh_enough:
             if visible_id < read.min_id:
                 raise_violation("P4", f"{read} received {answer} at {now}")
             is_fresh = not read.is_linearizable or visible_id >= read.committed_id

@@ -141,7 +141,7 @@ def _check_linearizable_reads(world: World, deadline: int) -> None:
 
 
 def _is_met(read: Read) -> bool:
-    return read.answer is not None and read.answer.is_met
+    return read.answer is not None and read.answer.is_fresh_enough
 
 
 def _needs_retry(world: World, read: Read | None) -> bool:

@@ -14,7 +14,7 @@ from random import Random
 from replog.core import effects, events
 from replog.core.config import RaftConfig, StoredState
 from replog.core.errors import DamagedLogError, ReplogError, TrimmedError
-from replog.core.messages import Batches, Damage, FetchEnd, ProbeAnswer
+from replog.core.messages import Batches, Damage, FetchEnd, ProbeResponse
 from replog.core.raft import Raft
 from replog.core.types import GENESIS, EntryId, Epoch, Head, Incarnation, LogId, NodeId, Tick
 from replog.node.bootstrap import shown_at_start
@@ -151,10 +151,10 @@ class StoredNode(Node):
             epoch_owner=state.epoch_owner,
             head=log.last_good,
             committed_id=log.known_committed,
-            shown_id=shown_at_start(log),
+            visible_id=shown_at_start(log),
             damage=log.damage,
             members=log.members,
-            urls=state.members,
+            member_urls=state.members,
             max_membership_number=state.list_number,
             has_lost_tail=state.is_loss_unsettled,
             consumers=log.consumers.all,
@@ -218,7 +218,7 @@ class StoredNode(Node):
                 return [events.HeadsFound(link, heads, log.contains_each(heads))]
             case effects.AnswerProbe(link, id_):
                 below, above = log.around(id_)
-                return [effects.Send(link, ProbeAnswer(id_, below, above, log.level_with(below)))]
+                return [effects.Send(link, ProbeResponse(id_, below, above, log.level_with(below)))]
             case effects.LoadKeys(first, last, number):
                 return [events.KeysLoaded(log.keys.between(first, last), number)]
             case effects.ConfirmKeys(request, messages, keys, candidates, number, topics):
@@ -248,24 +248,26 @@ class StoredNode(Node):
         log, link = self.directory.log, effect.link
         after = effect.after or log.start_of_segment(effect.through)
         if after is None or not log.contains(after):
-            return [effects.Send(link, FetchEnd(after or GENESIS, found=False))]
+            return [effects.Send(link, FetchEnd(after or GENESIS, is_found=False))]
         run = log.read_batches(after, through=effect.through, size_max=FRAME_BYTES_MAX)
         if run is None:
-            return [effects.Send(link, FetchEnd(after, found=True))]
+            return [effects.Send(link, FetchEnd(after, is_found=True))]
         head, payload = run
         sent = Batches(effect.epoch, after, head, effect.committed_id, payload)
-        return [effects.Send(link, sent), effects.Send(link, FetchEnd(head, found=True))]
+        return [effects.Send(link, sent), effects.Send(link, FetchEnd(head, is_found=True))]
 
     def _handle_read_error(self, effect: effects.Effect, error: DamagedLogError) -> list:
         match effect:
             case effects.AnswerFetch(link, after) if isinstance(error, TrimmedError):
-                return [effects.Send(link, FetchEnd(after or GENESIS, found=False))]
+                return [effects.Send(link, FetchEnd(after or GENESIS, is_found=False))]
             case effects.SendBatches(link, after, _, _, _, committed):
                 return [events.BatchesSent(link, after, 0, committed, after)]
             case effects.LoadKeys(_, _, number):
                 return [events.KeysLoaded(None, number)]
             case effects.ConfirmKeys(request, _, _, _, number, _):
-                return [events.KeysConfirmed(request, None, is_same=False, number=number)]
+                return [
+                    events.KeysConfirmed(request, None, has_same_messages=False, generation=number)
+                ]
             case effects.FindTopic(topic, _, number):
                 return [events.TopicFound(topic, None, number)]
         self.out.append(effects.CloseLink(effect.link, f"the log cannot be read: {error}"))

@@ -30,7 +30,7 @@ from replog.core.events import (
     LogStartChanged,
     TopicFound,
 )
-from replog.core.messages import Batches, Damage, FetchEnd, ProbeAnswer
+from replog.core.messages import Batches, Damage, FetchEnd, ProbeResponse
 from replog.core.types import GENESIS, EntryId
 from replog.storage.log import Log
 from tests.simulator.clock import seconds
@@ -105,7 +105,7 @@ class SimReader:
                     self.report_damage()
                     equivalent_heads = self._log.level_with(below)
                     self._node.send(
-                        effect.link, ProbeAnswer(effect.id, below, above, equivalent_heads)
+                        effect.link, ProbeResponse(effect.id, below, above, equivalent_heads)
                     )
                 case AnswerFetch():
                     self._answer_fetch(effect)
@@ -125,14 +125,16 @@ class SimReader:
         except DamagedLogError as error:
             self.report_damage()
             if isinstance(error, TrimmedError) and isinstance(effect, AnswerFetch):
-                self._node.send(effect.link, FetchEnd(effect.after or GENESIS, found=False))
+                self._node.send(effect.link, FetchEnd(effect.after or GENESIS, is_found=False))
             elif isinstance(effect, LoadKeys):
-                self._node.deliver(KeysLoaded(None, effect.number))
+                self._node.deliver(KeysLoaded(None, effect.generation))
             elif isinstance(effect, FindTopic):
-                self._node.deliver(TopicFound(effect.topic, None, effect.number))
+                self._node.deliver(TopicFound(effect.topic, None, effect.generation))
             elif isinstance(effect, ConfirmKeys):
                 self._node.deliver(
-                    KeysConfirmed(effect.request, None, is_same=False, number=effect.number)
+                    KeysConfirmed(
+                        effect.request, None, has_same_messages=False, generation=effect.generation
+                    )
                 )
             elif not isinstance(effect, SendBatches):
                 self._node.close_link(effect.link, f"the log cannot be read: {error}")
@@ -149,7 +151,7 @@ class SimReader:
             candidates=effect.candidates,
             topics=effect.topics,
         )
-        self._node.deliver(KeysConfirmed(effect.request, found, is_same, effect.number))
+        self._node.deliver(KeysConfirmed(effect.request, found, is_same, effect.generation))
 
     def report_damage(self) -> None:
         """Report newly found damage to the core (R13)."""
@@ -172,7 +174,7 @@ class SimReader:
         after = effect.after or log.start_of_segment(effect.through)
         if after is None or not log.contains(after):
             self.report_damage()
-            self._node.send(effect.link, FetchEnd(after or GENESIS, found=False))
+            self._node.send(effect.link, FetchEnd(after or GENESIS, is_found=False))
             return
         bytes_left = min(effect.size_max, self._node.world.profile.window)
         while bytes_left > 0:
@@ -185,7 +187,7 @@ class SimReader:
             )
             bytes_left -= len(payload)
             after = head
-        self._node.send(effect.link, FetchEnd(after, found=True))
+        self._node.send(effect.link, FetchEnd(after, is_found=True))
 
     def _send_batches(self, effect: SendBatches) -> None:
         sim_link = self._node.links.get(effect.link)

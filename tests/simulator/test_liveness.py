@@ -47,7 +47,7 @@ def await_successor(world: World, old: Node, *, within_s: float) -> float:
 
 
 def transfer_leadership(world: World, name: str) -> None:
-    world.deliver(world.master, LeaderTransferRequested(to=name))
+    world.deliver(world.master, LeaderTransferRequested(transferee=name))
     world.run_until(lambda: world.master is world.nodes[name] and voters(world))
     world.run(2.0)
 
@@ -67,7 +67,7 @@ def test_a_healthy_majority_gets_a_leader_after_disk_faults_and_outages(seed: in
     world.disk_faults = {name: random.choice((*DiskFault, None)) for name in world.nodes}
     world.append(first.name, b"during the fault")
     if random.random() < 0.5:
-        world.deliver(first, MemberChangeRequested(leaves=random.choice(followers(world))))
+        world.deliver(first, MemberChangeRequested(remove_node_id=random.choice(followers(world))))
     if random.random() < 0.5:
         world.stop(first.name, power=random.random() < 0.5)
     world.run(random.choice((5.0, 60.0)))
@@ -151,7 +151,7 @@ def test_a_join_ends_with_the_leadership_that_accepted_it() -> None:
     world = cluster(5)
     first = world.master.name
     world.add("d")
-    world.deliver(world.master, MemberChangeRequested(joins="d"))
+    world.deliver(world.master, MemberChangeRequested(add_peer_url="d"))
     transfer_leadership(world, followers(world)[0])
     world.start("d")
     transfer_leadership(world, first)
@@ -163,7 +163,7 @@ def test_a_removal_waits_while_the_remaining_voters_have_no_majority() -> None:
     leaving, failed = followers(world)
     world.stop(failed, power=False)
     world.run(0.1)
-    world.deliver(world.master, MemberChangeRequested(leaves=leaving))
+    world.deliver(world.master, MemberChangeRequested(remove_node_id=leaving))
     world.run(5.0)
     world.append(world.master.name, b"stored", concern="majority")
     world.run_until(lambda: world.outcomes[b"stored"])
@@ -177,7 +177,7 @@ def test_a_membership_is_committed_only_once_a_majority_has_stored_it() -> None:
     leader = world.master.core.leader
     leaving, slow = followers(world)
     world.disk_faults = {slow: DiskFault.HUNG}
-    world.deliver(world.master, MemberChangeRequested(leaves=leaving))
+    world.deliver(world.master, MemberChangeRequested(remove_node_id=leaving))
     world.run(1.0)
     assert (len(leader.members.nodes), len(leader.committed_members.nodes)) == (2, 3)
     world.disk_faults.clear()

@@ -6,7 +6,7 @@ import pytest
 
 from replog.core.append.request import Append
 from replog.core.effects import Refused, Stored
-from replog.core.topics import TopicEnds
+from replog.core.topics import TopicLastIdCache
 from tests.simulator import actions
 from tests.simulator.history import run
 from tests.simulator.keyed_appends import draw_write_options
@@ -57,14 +57,17 @@ def test_append_is_stored_exactly_when_all_its_conditions_hold(sent):
 
 
 def first_condition(append):
-    expect = append.asked.expect
+    expect = append.event.expect
     return dict(list(expect.items())[:1]) if isinstance(expect, dict) else {}
 
 
 @pytest.mark.usefixtures("sent")
 @pytest.mark.parametrize(
     "bug",
-    [(Append, "conditions", property(first_condition)), (TopicEnds, "stored", lambda *_: None)],
+    [
+        (Append, "topic_conditions", property(first_condition)),
+        (TopicLastIdCache, "record_batch", lambda *_: None),
+    ],
     ids=["only the first condition is checked", "the ends of topics are never updated"],
 )
 def test_simulator_finds_a_planted_bug_in_conditions(bug, monkeypatch):

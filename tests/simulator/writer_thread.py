@@ -218,7 +218,7 @@ class SimWriter:
         result: Event = TruncateRefused()
         try:
             while not self._try_change(
-                lambda: self._directory.log.cut(effect.to, is_spare=effect.is_spare)
+                lambda: self._directory.log.cut(effect.to, is_spare=effect.is_uncommitted)
             ):
                 self._node.deliver(StoreDelayed("no space"))
                 yield seconds(1.0)

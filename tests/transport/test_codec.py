@@ -27,7 +27,7 @@ from replog.core.messages import (
     LogReport,
     Message,
     Probe,
-    ProbeAnswer,
+    ProbeResponse,
     ReadIndexRequest,
     ReadIndexResponse,
     Refusal,
@@ -67,7 +67,9 @@ MESSAGES = {
         LogReport, heads, ids, st.lists(damages, max_size=3).map(tuple), has_lost_tail=st.booleans()
     ),
     Probe: st.builds(Probe, ids),
-    ProbeAnswer: st.builds(ProbeAnswer, ids, heads, st.none() | heads, st.lists(heads).map(tuple)),
+    ProbeResponse: st.builds(
+        ProbeResponse, ids, heads, st.none() | heads, st.lists(heads).map(tuple)
+    ),
     Fetch: st.builds(Fetch, heads, st.none() | ids),
     FetchEnd: st.builds(FetchEnd, heads, st.booleans()),
     Truncate: st.builds(Truncate, heads),

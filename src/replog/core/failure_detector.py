@@ -29,27 +29,27 @@ class FailureDetector:
         ever_heard: whether the peer has been heard from at all.
     """
 
-    silent_since: Tick
+    last_contact_at: Tick
     state: Health = Health.SUSPECTED
-    ever_heard: bool = False
+    has_had_contact: bool = False
 
-    def contact(self, now: Tick) -> bool:
+    def record_contact(self, now: Tick) -> bool:
         """Record that the peer was heard from. Return whether its health changed."""
-        self.silent_since = now
-        self.ever_heard = True
-        return self.state is not Health.HEALTHY and self._become(Health.HEALTHY)
+        self.last_contact_at = now
+        self.has_had_contact = True
+        return self.state is not Health.HEALTHY and self._set_state(Health.HEALTHY)
 
-    def link_lost(self) -> bool:
+    def record_link_loss(self) -> bool:
         """Record that the connection closed. Return whether the health changed."""
-        return self.state is Health.HEALTHY and self._become(Health.SUSPECTED)
+        return self.state is Health.HEALTHY and self._set_state(Health.SUSPECTED)
 
     def tick(self, now: Tick) -> bool:
         """Apply the timeouts. Return whether the health changed."""
-        silence = now - self.silent_since
+        silence = now - self.last_contact_at
         if silence >= UNHEALTHY_AFTER:
-            return self._become(Health.UNHEALTHY)
-        return silence >= SUSPECTED_AFTER and self.link_lost()  # same effect as a lost link
+            return self._set_state(Health.UNHEALTHY)
+        return silence >= SUSPECTED_AFTER and self.record_link_loss()  # same effect as a lost link
 
-    def _become(self, state: Health) -> bool:
+    def _set_state(self, state: Health) -> bool:
         before, self.state = self.state, state
         return before is not state

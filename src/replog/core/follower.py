@@ -52,7 +52,7 @@ from replog.core.events import (
 from replog.core.failure_detector import HEARTBEAT_INTERVAL, FailureDetector, Health
 from replog.core.handshake import Handshake
 from replog.core.messages import (
-    FETCH_BYTES,
+    FETCH_BYTES_MAX,
     Acknowledgement,
     Batches,
     CommitUpdate,
@@ -82,7 +82,7 @@ from replog.core.types import (
     Tick,
 )
 
-_committed_id: Callable[[Batches], EntryId] = attrgetter("committed_id")
+_get_committed_id: Callable[[Batches], EntryId] = attrgetter("committed_id")
 
 
 class Follower:
@@ -95,16 +95,16 @@ class Follower:
 
     def __init__(self, state: RaftState, *, delay: Tick) -> None:
         self.state = state
-        self.health = FailureDetector(silent_since=state.now)
+        self.health = FailureDetector(last_contact_at=state.now)
         self.delay = delay
         self._handshake = Handshake(self.state, self.health)
-        self.reading = FollowerReads(self.state, self.health)
+        self.reads = FollowerReads(self.state, self.health)
         self.is_disk_full = False
         self._next_heartbeat = state.now
 
     def start(self) -> list[Effect]:
         """Return the startup effects: show the stored commit index and log known damage."""
-        out: list[Effect] = [MakeVisible(self.visible)]
+        out: list[Effect] = [MakeVisible(self.visible_id)]
         out += [
             LogMessage(LogLevel.ERROR, describe_damage(damage))
             for damage in self.state.repair.damage
@@ -114,14 +114,14 @@ class Follower:
     # --- interface for `Raft` -----------------------------------------------------------
 
     @property
-    def has_master(self) -> bool:
+    def has_leader(self) -> bool:
         """Whether a leader is connected and was heard from recently (R11)."""
-        return self.reading.has_master
+        return self.reads.has_leader
 
     @property
-    def visible(self) -> EntryId:
+    def visible_id(self) -> EntryId:
         """The last id that readers may see."""
-        return self.state.visible
+        return self.state.visible_id
 
     def set_epoch_and_vote(self, epoch: Epoch, owner: NodeId, out: list[Effect]) -> None:
         """Persist an epoch and a vote; see `Handshake.set_epoch_and_vote`."""
@@ -138,24 +138,26 @@ class Follower:
         out: list[Effect] = []
         match event:
             case Received():
-                self._received(event.link, event.message, out)
+                self._handle_message(event.link, event.message, out)
             case Persisted():
-                self._persisted(event.head, out)
+                self._handle_persisted(event.head, out)
             case Ticked():
                 self._handle_tick(event.now, out)
             case ReadRequested():
-                self.reading.requested(event, out)
+                self.reads.handle_read(event, out)
             case RequestAbandoned():
-                self.reading.abandon(event.request)
+                self.reads.abandon(event.request)
             case BytesReceived():
-                if event.link == self.state.link:  # on other links only complete messages count
-                    self.health.contact(self.state.now)
+                if (
+                    event.link == self.state.leader_link
+                ):  # on other links only complete messages count
+                    self.health.record_contact(self.state.now)
             case Written() | MembersChanged():
                 pass  # Nothing is acknowledged before it is durable.
             case _:
                 self._handle_rare_event(event, out)
-        self._advance(out)
-        self.state.receive_buffer.store(self.state.now, out)
+        self._advance_visible_id(out)
+        self.state.receive_buffer.maybe_persist(self.state.now, out)
         return out
 
     def _handle_rare_event(self, event: Event, out: list[Effect]) -> None:
@@ -163,52 +165,54 @@ class Follower:
         state = self.state
         match event:
             case LinkOpened():
-                self._handshake.opened(event.link, self.delay, out)
+                self._handshake.handle_link_opened(event.link, self.delay, out)
             case LinkClosed():
-                self._handshake.closed(event.link, event.reason, out)
+                self._handshake.handle_link_closed(event.link, event.reason, out)
             case InvalidFrameReceived():
                 self._handle_invalid_frame(event, out)
             case StoreDelayed():
                 self.is_disk_full = True  # the node has already logged it
             case EpochStored():
                 self.is_disk_full = False
-                self._handshake.epoch_stored(event.epoch, out)
+                self._handshake.handle_epoch_stored(event.epoch, out)
             case PersistRefused():
                 is_same_stream = state.phase is LinkPhase.STREAMING
-                state.receive_buffer.refused(state.now, is_same_stream=is_same_stream)
+                state.receive_buffer.handle_persist_refused(
+                    state.now, is_same_stream=is_same_stream
+                )
                 if event.is_full and not self.is_disk_full:
                     self.is_disk_full = True
                     out.append(
                         LogMessage(LogLevel.ERROR, f"the disk is full: {event.reason}; retrying")
                     )
-                self._handshake.maybe_report(out)
+                self._handshake.maybe_send_report(out)
             case HeadsFound():
                 self._handle_heads_found(event, out)
             case LogTruncated():
                 self.is_disk_full = False
-                self.reading.clip(event.head.last_id)
+                self.reads.lower_targets(event.head.last_id)
                 self._handshake.handle_truncated(event.head, out)
             case TruncateRefused():
                 self._handshake.handle_truncate_refused(out)
             case DamageFound():
                 self._handle_damage_found(event.damage, out)
-            case LogStartChanged() | DamageRepaired() | RepairFailed() if state.repair.told(
-                event, state.now, out
+            case LogStartChanged() | DamageRepaired() | RepairFailed() if (
+                state.repair.handle_log_start_event(event, state.now, out)
             ):
-                out += map(self._acknowledgement, self._leader_links(LinkPhase.STREAMING))
+                out += map(self._make_acknowledgement, self._leader_links(LinkPhase.STREAMING))
             case DamageRepaired():
                 self._handle_damage_repaired(event, out)
             case RepairFailed():
-                state.repair.failed(state.now, event.reason, out)
-                if event.leads_elsewhere and state.repair.link == state.link:
+                state.repair.handle_repair_failed(state.now, event.reason, out)
+                if event.has_diverged and state.repair.fetch_link == state.leader_link:
                     self._handshake.handle_divergent_repair(event.damage, out)
-                self._handshake.maybe_report(out)
+                self._handshake.maybe_send_report(out)
             case DelayChanged():
                 self.delay = event.delay
-                state.receive_buffer.shorten(now=state.now, delay=event.delay)
-                if state.link is not None:
+                state.receive_buffer.shorten_delay(now=state.now, delay=event.delay)
+                if state.leader_link is not None:
                     # The leader must resize its send window for the new delay (R4).
-                    out.append(Send(state.link, self._heartbeat()))
+                    out.append(Send(state.leader_link, self._make_heartbeat()))
             case StopRequested() | PersistFailed():
                 state.is_stopping = True  # `_advance` then responds to waiting reads
             case _:
@@ -216,7 +220,7 @@ class Follower:
 
     def _is_from_leader(self, link: LinkId, epoch: Epoch) -> bool:
         """Return whether a message is from the current leader's link and epoch (R2)."""
-        return link == self.state.link and epoch == self.state.epoch
+        return link == self.state.leader_link and epoch == self.state.epoch
 
     def _update_leader_commit(self, link: LinkId, update: CommitUpdate | Heartbeat) -> bool:
         """Record the leader's commit index. Return False if the sender is not the leader."""
@@ -231,33 +235,36 @@ class Follower:
         It can only be higher if committed entries were lost and an operator accepted the loss.
         """
         state = self.state
-        if state.good_id >= committed_id:
-            state.lower_commit_id(max(committed_id, state.leader_commit))
+        if state.intact_id >= committed_id:
+            state.lower_commit_index(max(committed_id, state.leader_commit))
 
     def _handle_invalid_frame(self, event: InvalidFrameReceived, out: list[Effect]) -> None:
         """Close the link and tell the sender why, because its own copy may be corrupt (R5)."""
         if self._handshake.is_open(event.link):
             out.append(Send(event.link, Refusal(RefusalKind.BAD_BYTES, event.reason)))
-            self._handshake.close(event.link, event.reason, out)
+            self._handshake.close_link(event.link, event.reason, out)
 
-    def _received(self, link: LinkId, message: Message, out: list[Effect]) -> None:
+    def _handle_message(self, link: LinkId, message: Message, out: list[Effect]) -> None:
         state = self.state
-        if link == state.link:
-            self.health.contact(state.now)
+        if link == state.leader_link:
+            self.health.record_contact(state.now)
         elif self._handshake.is_open(link):
-            self._handshake.heard(link, is_question=isinstance(message, Probe | Fetch))
+            self._handshake.extend_idle_deadline(
+                link, is_question=isinstance(message, Probe | Fetch)
+            )
         else:
             return  # The link has already closed (R2).
         match message:
-            case Batches() | FetchEnd() if state.repair.is_asking and state.repair.heard(
-                link, message, state.now, out
+            case Batches() | FetchEnd() if (
+                state.repair.is_fetching
+                and state.repair.handle_fetch_response(link, message, state.now, out)
             ):
                 pass
             case Batches():
                 self._handle_batches(link, message, out)
             case CommitUpdate():
                 self._update_leader_commit(link, message)
-            case Heartbeat() if link != state.link:
+            case Heartbeat() if link != state.leader_link:
                 out.append(Send(link, Heartbeat(state.epoch)))  # the dialler times out silent links
             case Heartbeat():
                 is_matched = state.phase in {LinkPhase.STREAMING, LinkPhase.REPAIRING}
@@ -267,22 +274,22 @@ class Follower:
                 is_current = state.phase is LinkPhase.STREAMING and self._update_leader_commit(
                     link, message
                 )
-                if is_current and message.at:
+                if is_current and message.follower_tick:
                     self._apply_accepted_loss(message.committed_id)
-                    self.reading.heard(message.committed_id, at=message.at)
-                elif message.at and state.phase is LinkPhase.REPAIRING:
+                    self.reads.record_leader_commit(message.committed_id, at=message.follower_tick)
+                elif message.follower_tick and state.phase is LinkPhase.REPAIRING:
                     self._handshake.maybe_truncate_past_leader(link, message, out)
             case ReadIndexResponse():
                 if self._is_from_leader(link, message.epoch):
-                    self.reading.marked(message, out)
+                    self.reads.handle_read_index(message, out)
             case Welcome():
-                self._handshake.welcomed(link, message, out)
+                self._handshake.handle_welcome(link, message, out)
             case Probe():
                 out.append(AnswerProbe(link, message.id))
             case StreamStart():
-                self._handshake.stream_started(link, message.after, out)
+                self._handshake.handle_stream_start(link, message.after, out)
             case Truncate():
-                self._handshake.cut(link, message, out)
+                self._handshake.handle_truncate(link, message, out)
             case Fetch():
                 self._handle_fetch(link, message, out)
             case FetchEnd():
@@ -290,17 +297,17 @@ class Follower:
             case Refusal():
                 if message.kind is RefusalKind.BAD_BYTES:
                     out.append(VerifySent(link))
-                self._handshake.refused(message, out)
+                self._handshake.log_refusal(message, out)
             case _:
-                self._handshake.close(link, f"unexpected {type(message).__name__}", out)
+                self._handshake.close_link(link, f"unexpected {type(message).__name__}", out)
 
     # --- batches ------------------------------------------------------------------------
 
     def _handle_batches(self, link: LinkId, batches: Batches, out: list[Effect]) -> None:
         """Buffer the next batches, check others for duplicates, or close the link (R5)."""
         state = self.state
-        close = self._handshake.close
-        if link != state.link:
+        close = self._handshake.close_link
+        if link != state.leader_link:
             close(link, "batches arrived before the handshake finished", out)
         elif batches.epoch != state.epoch:
             close(
@@ -315,8 +322,8 @@ class Follower:
             )
         elif state.phase is LinkPhase.STREAMING:
             state.leader_commit = max(state.leader_commit, batches.committed_id)
-            if batches.after == state.receive_buffer.expected:
-                state.receive_buffer.take(batches, now=state.now, delay=self.delay)
+            if batches.after == state.receive_buffer.last_received_head:
+                state.receive_buffer.add(batches, now=state.now, delay=self.delay)
             else:
                 out.append(FindHeads(link, (batches.head,)))
         # Otherwise they belong to a stream that this node ended by sending a new report.
@@ -324,100 +331,103 @@ class Follower:
     def _handle_heads_found(self, event: HeadsFound, out: list[Effect]) -> None:
         """Acknowledge out-of-order batches if they are duplicates, or else close the link (R5)."""
         state = self.state
-        if event.link != state.link or state.phase is not LinkPhase.STREAMING:
+        if event.link != state.leader_link or state.phase is not LinkPhase.STREAMING:
             return
-        if event.present[0] and event.heads[0].last_id <= state.durable.last_id:
-            out.append(self._acknowledgement(event.link))
+        if event.present[0] and event.heads[0].last_id <= state.durable_head.last_id:
+            out.append(self._make_acknowledgement(event.link))
         else:
             reason = (
-                f"batches ending at {event.heads[0]} do not continue the log after {state.durable}"
+                f"batches ending at {event.heads[0]} do not continue the log after "
+                f"{state.durable_head}"
             )
-            self._handshake.close(event.link, reason, out)
+            self._handshake.close_link(event.link, reason, out)
 
-    def _persisted(self, head: Head, out: list[Effect]) -> None:
+    def _handle_persisted(self, head: Head, out: list[Effect]) -> None:
         """Acknowledge everything up to `head`, which is now durable (R5)."""
         state = self.state
         # Raise the commit index now, so that these entries can never be truncated (R3).
-        update = max(map(_committed_id, state.receive_buffer.storing), default=NO_ENTRY)
-        state.raise_commit_id(min(update, head.last_id))
-        state.receive_buffer.stored()
-        state.durable = head
+        update = max(map(_get_committed_id, state.receive_buffer.persisting), default=NO_ENTRY)
+        state.raise_commit_index(min(update, head.last_id))
+        state.receive_buffer.handle_persisted()
+        state.durable_head = head
         if self.is_disk_full:
             self.is_disk_full = False
             out.append(LogMessage(LogLevel.WARNING, "the disk accepts writes again"))
         if state.phase is LinkPhase.STREAMING:
             # The hash chain links these batches to the prefix that was matched on this link.
-            assert state.link is not None
+            assert state.leader_link is not None
             state.verified_id = head.last_id
-            out.append(self._acknowledgement(state.link))
-        self._handshake.maybe_report(out)
+            out.append(self._make_acknowledgement(state.leader_link))
+        self._handshake.maybe_send_report(out)
 
-    def _acknowledgement(self, link: LinkId) -> Send:
-        head, repair = self.state.durable, self.state.repair
-        if not (repair.damage or repair.missing):
+    def _make_acknowledgement(self, link: LinkId) -> Send:
+        head, repair = self.state.durable_head, self.state.repair
+        if not (repair.damage or repair.missing_range):
             return Send(link, Acknowledgement(head))
-        return Send(link, Acknowledgement(head, repair.damaged_from, repair.missing_id))
+        return Send(link, Acknowledgement(head, repair.damaged_from, repair.missing_through_id))
 
     def _handle_fetch(self, link: LinkId, fetch: Fetch, out: list[Effect]) -> None:
         """Send durable batches to a node that lost them, or to a restore (R8, R9, R13)."""
-        good = self.state.good_id
+        good = self.state.intact_id
         through = good if fetch.through is None else EntryId(min(fetch.through, good))
         epoch = self.state.epoch
-        out.append(AnswerFetch(link, fetch.after, through, FETCH_BYTES, epoch, self.visible))
+        out.append(AnswerFetch(link, fetch.after, through, FETCH_BYTES_MAX, epoch, self.visible_id))
 
     def _handle_damage_found(self, damage: Damage, out: list[Effect]) -> None:
-        if self.state.repair.found(damage, out):
+        if self.state.repair.add_damage(damage, out):
             # Hide the damaged entries, and stop reads from waiting for them (R13).
-            self.reading.damaged(self.state.good_id)
-            out.append(MakeVisible(self.visible))
-            self._handshake.rejoin(out)
+            self.reads.handle_damage_found(self.state.intact_id)
+            out.append(MakeVisible(self.visible_id))
+            self._handshake.restart_matching(out)
 
     def _handle_damage_repaired(self, event: DamageRepaired, out: list[Effect]) -> None:
         state = self.state
-        state.repair.repaired(event.damage)
-        if not state.repair.damage or event.head.last_id > state.durable.last_id:
-            state.durable = event.head  # with no damage left, this is the true end of the log
+        state.repair.handle_repaired(event.damage)
+        if not state.repair.damage or event.head.last_id > state.durable_head.last_id:
+            state.durable_head = event.head  # with no damage left, this is the true end of the log
         out.append(
             LogMessage(
                 LogLevel.WARNING, f"the log was repaired from entry {event.damage.first_id} on"
             )
         )
-        self._handshake.rejoin(out)
-        out.append(MakeVisible(self.visible))
+        self._handshake.restart_matching(out)
+        out.append(MakeVisible(self.visible_id))
 
     # --- visibility ---------------------------------------------------------------------
 
-    def _advance(self, out: list[Effect]) -> None:
+    def _advance_visible_id(self, out: list[Effect]) -> None:
         """Show the entries that are committed, durable here and matched with the leader (R7)."""
         state = self.state
-        shown = EntryId(min(state.leader_commit, state.durable.last_id, state.verified_id))
-        if shown > state.shown:
-            state.shown = shown
-            state.raise_commit_id(shown)
-            out += [StoreCommitId(shown), MakeVisible(state.visible)]
-        self.reading.advance(out)
+        shown = EntryId(min(state.leader_commit, state.durable_head.last_id, state.verified_id))
+        if shown > state.applied_id:
+            state.applied_id = shown
+            state.raise_commit_index(shown)
+            out += [StoreCommitId(shown), MakeVisible(state.visible_id)]
+        self.reads.serve_ready_reads(out)
 
     def _leader_links(self, *phases: LinkPhase) -> list[LinkId]:
         """Return the leader's link as a list if it is in one of `phases`, or else an empty list."""
-        link = self.state.link
+        link = self.state.leader_link
         return [link] if link is not None and self.state.phase in phases else []
 
     # --- time ---------------------------------------------------------------------------
 
-    def _heartbeat(self) -> Heartbeat:
-        return Heartbeat(self.state.epoch, self.delay * TICK_S, at=self.state.now)
+    def _make_heartbeat(self) -> Heartbeat:
+        return Heartbeat(self.state.epoch, self.delay * TICK_S, follower_tick=self.state.now)
 
     def _handle_tick(self, now: Tick, out: list[Effect]) -> None:
         state = self.state
         state.now = now
-        state.receive_buffer.release(now)
+        state.receive_buffer.release_delayed(now)
         self._handshake.tick(out)
         is_silent = self.health.tick(now) and self.health.state is Health.UNHEALTHY
-        if is_silent and state.link is not None:
+        if is_silent and state.leader_link is not None:
             # TCP may still consider the connection open, for example to a paused host (R11).
-            self._handshake.close(state.link, "no sign of life from the master for 5 s", out)
+            self._handshake.close_link(
+                state.leader_link, "no sign of life from the master for 5 s", out
+            )
         masters = self._leader_links(LinkPhase.REPAIRING, LinkPhase.STREAMING)
-        state.repair.tick((*state.opened, *masters), now, out)
-        if state.link is not None and now >= self._next_heartbeat:
+        state.repair.tick((*state.repair_links, *masters), now, out)
+        if state.leader_link is not None and now >= self._next_heartbeat:
             self._next_heartbeat = Tick(now + HEARTBEAT_INTERVAL)
-            out.append(Send(state.link, self._heartbeat()))
+            out.append(Send(state.leader_link, self._make_heartbeat()))

@@ -20,7 +20,7 @@ from replog.core.events import (
 )
 from replog.core.failure_detector import FailureDetector
 from replog.core.messages import (
-    FORMAT,
+    FORMAT_VERSION,
     Damage,
     Heartbeat,
     Hello,
@@ -33,7 +33,7 @@ from replog.core.messages import (
 from replog.core.state import LinkPhase, RaftState
 from replog.core.types import (
     NO_ENTRY,
-    TAKE_OVER_STEP,
+    TAKE_OVER_EPOCH_STEP,
     TICK_S,
     EntryId,
     Epoch,
@@ -44,7 +44,7 @@ from replog.core.types import (
     ticks,
 )
 
-GREETING_WITHIN = ticks(10.0)
+HANDSHAKE_TIMEOUT = ticks(10.0)
 """The idle timeout of a link on which no leader has sent `Welcome`."""
 
 FETCH_IDLE_TIMEOUT = ticks(600.0)
@@ -67,120 +67,122 @@ class Handshake:
         """The idle deadline of each link that has had no `Welcome`."""
         self._is_epoch_stored = True
         self._is_truncating = False
-        self._reports = 0
+        self._report_count = 0
         """The number of reports sent on the leader's current link."""
-        self._logged: set[str] = set()
+        self._logged_lines: set[str] = set()
 
     def is_open(self, link: LinkId) -> bool:
         """Return whether the link is open. Messages from a closed link must be ignored (R2)."""
-        return link == self._state.link or link in self._idle_deadlines
+        return link == self._state.leader_link or link in self._idle_deadlines
 
     # --- links --------------------------------------------------------------------------
 
-    def opened(self, link: LinkId, delay: Tick, out: list[Effect]) -> None:
+    def handle_link_opened(self, link: LinkId, delay: Tick, out: list[Effect]) -> None:
         """Send `Hello`. The head is reported only once the leader's epoch is stored (R2, R8)."""
         state = self._state
         if len(self._idle_deadlines) >= HANDSHAKES_MAX:
             nearest = min(self._idle_deadlines, key=self._idle_deadlines.__getitem__)
-            self.close(nearest, f"{HANDSHAKES_MAX} connections are still in their handshake", out)
-        self._idle_deadlines[link] = Tick(state.now + GREETING_WITHIN)
+            self.close_link(
+                nearest, f"{HANDSHAKES_MAX} connections are still in their handshake", out
+            )
+        self._idle_deadlines[link] = Tick(state.now + HANDSHAKE_TIMEOUT)
         hello = Hello(
-            FORMAT,
+            FORMAT_VERSION,
             state.node_id,
             state.log_id,
             state.epoch,
             state.epoch_owner,
             delay * TICK_S,
-            state.members,
-            state.lost_id,
-            state.known_committed,
+            state.member_urls,
+            state.lost_through_id,
+            state.commit_index,
             state.url if state.url != state.peer_url else "",
-            answers=True,
+            responds_to_heartbeats=True,
         )
         out.append(Send(link, hello))
 
-    def heard(self, link: LinkId, *, is_question: bool) -> None:
+    def extend_idle_deadline(self, link: LinkId, *, is_question: bool) -> None:
         """Extend the idle deadline of an open link that is not the leader's."""
         assert link in self._idle_deadlines, f"link {link} is gone, or a master's"
-        within = FETCH_IDLE_TIMEOUT if is_question else GREETING_WITHIN
+        within = FETCH_IDLE_TIMEOUT if is_question else HANDSHAKE_TIMEOUT
         self._idle_deadlines[link] = max(self._idle_deadlines[link], Tick(self._state.now + within))
 
     def tick(self, out: list[Effect]) -> None:
         """Close the links without a `Welcome` whose idle deadline has passed."""
         now = self._state.now
         for link in [link for link, until in self._idle_deadlines.items() if now >= until]:
-            self.close(link, "the handshake timed out", out)
+            self.close_link(link, "the handshake timed out", out)
 
-    def close(self, link: LinkId, reason: str, out: list[Effect]) -> None:
+    def close_link(self, link: LinkId, reason: str, out: list[Effect]) -> None:
         """Close a link. The dialler reconnects and starts a new handshake."""
         out.append(CloseLink(link, reason))
-        self.closed(link, reason, out)
+        self.handle_link_closed(link, reason, out)
 
-    def closed(self, link: LinkId, reason: str, out: list[Effect]) -> None:
+    def handle_link_closed(self, link: LinkId, reason: str, out: list[Effect]) -> None:
         """Forget a link, and drop its batches that are not already being persisted (R2)."""
         state = self._state
         self._idle_deadlines.pop(link, None)
-        if link != state.link:
+        if link != state.leader_link:
             return
-        state.link = None
-        self._reset_matching(LinkPhase.ALONE)
-        self._health.link_lost()
-        text = f"link to master {state.master_url} ended: {reason}"
+        state.leader_link = None
+        self._reset_matching(LinkPhase.DISCONNECTED)
+        self._health.record_link_loss()
+        text = f"link to master {state.leader_url} ended: {reason}"
         self._log_once(LogMessage(LogLevel.WARNING, text, LogEvent.LINK_LOST), out)
 
     def _log_once(self, message: LogMessage, out: list[Effect]) -> None:
         """Log a message only once until streaming starts, because redials would repeat it."""
-        if len(self._logged) >= LOGGED_LINES_MAX:
-            self._logged.clear()
-        if message.text not in self._logged:
-            self._logged.add(message.text)
+        if len(self._logged_lines) >= LOGGED_LINES_MAX:
+            self._logged_lines.clear()
+        if message.text not in self._logged_lines:
+            self._logged_lines.add(message.text)
             out.append(message)
 
-    def refused(self, refusal: Refusal, out: list[Effect]) -> None:
+    def log_refusal(self, refusal: Refusal, out: list[Effect]) -> None:
         """Log the leader's refusal, which may be repeated on every redial."""
         text = f"the master refused this node: {refusal.detail}"
         self._log_once(LogMessage(LogLevel.ERROR, text), out)
 
     # --- welcome and report -------------------------------------------------------------
 
-    def welcomed(self, link: LinkId, welcome: Welcome, out: list[Effect]) -> None:
+    def handle_welcome(self, link: LinkId, welcome: Welcome, out: list[Effect]) -> None:
         """Accept and persist a leader's epoch, or refuse that leader (R8)."""
         state = self._state
-        refusal = self._refusal(welcome)
+        refusal = self._check_welcome(welcome)
         if refusal is not None:
             text = f"refused master {welcome.url}: {refusal.detail}"
             self._log_once(LogMessage(LogLevel.WARNING, text, LogEvent.LINK_REFUSED), out)
             out.append(Send(link, refusal))
-            self.close(link, refusal.detail, out)
+            self.close_link(link, refusal.detail, out)
             return
-        if state.link is not None and state.link != link:
+        if state.leader_link is not None and state.leader_link != link:
             # Close the old link before reporting, or its late batches could move the head (R2).
-            self.close(state.link, "replaced by a new connection", out)
+            self.close_link(state.leader_link, "replaced by a new connection", out)
         self._idle_deadlines.pop(link, None)
-        if state.link != link:
-            self._reports = 0
-        state.link = link
-        state.master_url, state.master_peer_url = welcome.url, welcome.peer_url
-        state.elects = welcome.elects
-        self._health.contact(state.now)
+        if state.leader_link != link:
+            self._report_count = 0
+        state.leader_link = link
+        state.leader_url, state.leader_peer_url = welcome.url, welcome.peer_url
+        state.leader_has_failover = welcome.has_failover
+        self._health.record_contact(state.now)
         text = f"following master {welcome.url} in epoch {welcome.epoch}"
         fields: dict[str, str | int] = {"peer": welcome.url, "epoch": welcome.epoch}
         self._log_once(LogMessage(LogLevel.INFO, text, LogEvent.MASTER_ACCEPTED, fields), out)
         if state.log_id is None:
             state.log_id = welcome.log_id
             out.append(StoreLogId(welcome.log_id))
-        if state.members != welcome.members:
-            state.members = welcome.members
-            out.append(StoreMembers(welcome.members))
-        accepted = welcome.accepted
+        if state.member_urls != welcome.member_urls:
+            state.member_urls = welcome.member_urls
+            out.append(StoreMembers(welcome.member_urls))
+        accepted = welcome.accepted_loss
         if accepted is not None and state.epoch < accepted.epoch:
-            state.lower_commit_id(max(accepted.last_id, state.durable.last_id))
+            state.lower_commit_index(max(accepted.last_id, state.durable_head.last_id))
         owner = epoch_owner(welcome.node_id, welcome.incarnation)
         if (state.epoch, state.epoch_owner) != (welcome.epoch, owner):
             state.set_epoch(welcome.epoch, owner)
             self._is_epoch_stored = False
             out.append(StoreEpoch(welcome.epoch, owner))
-        self.rejoin(out)
+        self.restart_matching(out)
 
     def set_epoch_and_vote(self, epoch: Epoch, owner: NodeId, out: list[Effect]) -> None:
         """Persist an epoch and a vote, and reject leaders of lower epochs (Raft, section 3.4).
@@ -189,13 +191,13 @@ class Handshake:
         and so help commit, a batch that the candidate it votes for does not have.
         """
         state = self._state
-        if state.link is not None:
-            self.close(state.link, f"epoch {epoch} begins", out)
+        if state.leader_link is not None:
+            self.close_link(state.leader_link, f"epoch {epoch} begins", out)
         state.set_epoch(epoch, owner)
         self._is_epoch_stored = False
         out.append(StoreEpoch(epoch, owner))
 
-    def _refusal(self, welcome: Welcome) -> Refusal | None:
+    def _check_welcome(self, welcome: Welcome) -> Refusal | None:
         state = self._state
         if welcome.node_id == state.node_id:
             return Refusal(
@@ -206,7 +208,7 @@ class Handshake:
             detail = f"this node holds log {state.log_id}, not {welcome.log_id}"
             return Refusal(RefusalKind.OTHER_LOG, detail)
         # A node that has only heard of an epoch has not accepted a leader for it.
-        has_master = bool(state.epoch_owner) and not state.is_elected
+        has_master = bool(state.epoch_owner) and not state.uses_elections
         has_other_owner = has_master and state.epoch_owner != epoch_owner(
             welcome.node_id, welcome.incarnation
         )
@@ -218,68 +220,68 @@ class Handshake:
             return Refusal(RefusalKind.STALE_EPOCH, detail, state.epoch, state.epoch_owner)
         return None
 
-    def epoch_stored(self, epoch: Epoch, out: list[Effect]) -> None:
+    def handle_epoch_stored(self, epoch: Epoch, out: list[Effect]) -> None:
         """Report the log to the leader if the stored epoch is still the current one."""
         if epoch == self._state.epoch:
             self._is_epoch_stored = True
-            self.maybe_report(out)
+            self.maybe_send_report(out)
 
-    def rejoin(self, out: list[Effect]) -> None:
+    def restart_matching(self, out: list[Effect]) -> None:
         """Restart log matching on the leader's current link (R3)."""
-        if self._state.link is None:
+        if self._state.leader_link is None:
             return
-        self._reset_matching(LinkPhase.JOINING)
-        self.maybe_report(out)
+        self._reset_matching(LinkPhase.PREPARING_REPORT)
+        self.maybe_send_report(out)
 
     def _reset_matching(self, phase: LinkPhase) -> None:
         state = self._state
         state.phase = phase
         state.verified_id = NO_ENTRY
         state.leader_commit = NO_ENTRY
-        state.receive_buffer.restart(state.durable)
+        state.receive_buffer.restart(state.durable_head)
 
-    def maybe_report(self, out: list[Effect]) -> None:
+    def maybe_send_report(self, out: list[Effect]) -> None:
         """Send `LogReport` once the epoch is durable and no write can change the head (R2, R8)."""
         state = self._state
-        if state.phase is not LinkPhase.JOINING or not self._is_epoch_stored:
+        if state.phase is not LinkPhase.PREPARING_REPORT or not self._is_epoch_stored:
             return
-        if state.receive_buffer.is_storing or self._is_truncating or state.repair.is_storing:
+        if state.receive_buffer.is_persisting or self._is_truncating or state.repair.is_storing:
             return
-        assert state.link is not None
-        state.phase = LinkPhase.PROVING
-        state.receive_buffer.restart(state.durable)
-        head = state.good_head
+        assert state.leader_link is not None
+        state.phase = LinkPhase.PROBING
+        state.receive_buffer.restart(state.durable_head)
+        head = state.intact_head
         damage = tuple(state.repair.damage)
-        log_end = state.durable.position if damage else None
-        missing_id = state.repair.missing_id
-        details = (self._reports, log_end, missing_id, state.has_lost_tail)
-        report = LogReport(head, state.known_committed, damage, *details)
-        self._reports += 1
-        out.append(Send(state.link, report))
+        log_end = state.durable_head.position if damage else None
+        missing_id = state.repair.missing_through_id
+        details = (self._report_count, log_end, missing_id, state.has_lost_tail)
+        report = LogReport(head, state.commit_index, damage, *details)
+        self._report_count += 1
+        out.append(Send(state.leader_link, report))
 
     # --- outcomes of log matching -------------------------------------------------------
 
-    def stream_started(self, link: LinkId, after: Head, out: list[Effect]) -> None:
+    def handle_stream_start(self, link: LinkId, after: Head, out: list[Effect]) -> None:
         """Handle `StreamStart`: the log matches the leader's, so stream or repair (R7, R13)."""
         state = self._state
-        if link != state.link:
+        if link != state.leader_link:
             return
         if state.phase in {LinkPhase.STREAMING, LinkPhase.REPAIRING}:
             # The leader used a stale report, and may wait for a repair that is already done.
-            self.close(link, "the master started the replication stream twice", out)
+            self.close_link(link, "the master started the replication stream twice", out)
             return
-        if state.phase is not LinkPhase.PROVING:
+        if state.phase is not LinkPhase.PROBING:
             return
-        if after != state.good_head:
-            self.close(
+        if after != state.intact_head:
+            self.close_link(
                 link,
                 f"the replication stream starts after {after}, but this node's intact log ends "
-                f"at {state.good_head}",
+                f"at {state.intact_head}",
                 out,
             )
             return
         if not state.repair.damage:
-            self._logged.clear()
+            self._logged_lines.clear()
         state.verified_id = after.last_id
         state.receive_buffer.restart(after)
         if not state.repair.damage:
@@ -290,32 +292,34 @@ class Handshake:
             self._truncate(after, out)
         else:
             state.phase = LinkPhase.REPAIRING
-            state.repair.begin(link, state.now, out)
+            state.repair.fetch_now(link, state.now, out)
 
-    def cut(self, link: LinkId, cut: Truncate, out: list[Effect]) -> None:
+    def handle_truncate(self, link: LinkId, cut: Truncate, out: list[Effect]) -> None:
         """Truncate as the leader requests, or refuse if that would remove committed entries (R3).
 
         Committed entries may be removed only if the leader has trimmed all of them.
         """
         state, to = self._state, cut.to
-        if link != state.link or state.phase is not LinkPhase.PROVING:
+        if link != state.leader_link or state.phase is not LinkPhase.PROBING:
             return
-        if to.last_id > state.durable.last_id or to == state.durable:
+        if to.last_id > state.durable_head.last_id or to == state.durable_head:
             # The request is for an earlier report, and the truncation has already happened.
-            self.close(link, f"there is nothing to truncate after {to}", out)
+            self.close_link(link, f"there is nothing to truncate after {to}", out)
             return
-        held_id = min(state.known_committed, state.durable.last_id)  # the tail may be lost
+        held_id = min(state.commit_index, state.durable_head.last_id)  # the tail may be lost
         if to.last_id < held_id and cut.first_id <= held_id:
             detail = (
                 f"cannot truncate to {to}: entry {held_id} is known to be committed, and the "
-                f"head is {state.durable}"
+                f"head is {state.durable_head}"
             )
             out.append(Send(link, Refusal(RefusalKind.DIVERGED, detail)))
-            self.close(link, detail, out)
+            self.close_link(link, detail, out)
             return
         # An elected leader has every committed entry, unless an operator forced a take-over.
-        is_spare = state.is_elected and state.epoch - state.durable.epoch < TAKE_OVER_STEP
-        is_trimmed = state.durable.last_id < cut.first_id
+        is_spare = (
+            state.uses_elections and state.epoch - state.durable_head.epoch < TAKE_OVER_EPOCH_STEP
+        )
+        is_trimmed = state.durable_head.last_id < cut.first_id
         self._truncate(to, out, is_trimmed=is_trimmed, is_spare=is_spare)
 
     def maybe_truncate_past_leader(
@@ -323,8 +327,8 @@ class Handshake:
     ) -> None:
         """Truncate at a damaged range that extends past the end of a serving leader's log (R3)."""
         state = self._state
-        beyond = state.repair.beyond(link, heartbeat.committed_id)
-        if link == state.link and heartbeat.epoch == state.epoch and beyond is not None:
+        beyond = state.repair.damage_past_leader_log(link, heartbeat.committed_id)
+        if link == state.leader_link and heartbeat.epoch == state.epoch and beyond is not None:
             assert beyond.last_id is not None, "intact batches follow the range"
             self._truncate_or_refuse(beyond, EntryId(beyond.last_id + 1), out)
 
@@ -344,17 +348,17 @@ class Handshake:
         state = self._state
         if state.phase is not LinkPhase.REPAIRING:
             return
-        assert state.link is not None
-        if state.known_committed < differs_from:
+        assert state.leader_link is not None
+        if state.commit_index < differs_from:
             self._truncate(damage.before, out)
             return
         detail = (
             f"diverged: after the corrupt range at entry {damage.first_id}, this node's log "
-            f"differs from the master's, and entry {state.known_committed} is known to be "
+            f"differs from the master's, and entry {state.commit_index} is known to be "
             "committed"
         )
-        out.append(Send(state.link, Refusal(RefusalKind.DIVERGED, detail)))
-        self.close(state.link, detail, out)
+        out.append(Send(state.leader_link, Refusal(RefusalKind.DIVERGED, detail)))
+        self.close_link(state.leader_link, detail, out)
 
     def truncate_damaged_tail(self, out: list[Effect]) -> None:
         """Truncate damage that no intact batch follows, without waiting for a leader."""
@@ -366,29 +370,29 @@ class Handshake:
         self, to: Head, out: list[Effect], *, is_trimmed: bool = False, is_spare: bool = False
     ) -> None:
         self._is_truncating = True
-        if self._state.link is not None:
-            self._state.phase = LinkPhase.JOINING
+        if self._state.leader_link is not None:
+            self._state.phase = LinkPhase.PREPARING_REPORT
         out.append(TruncateLog(to, is_trimmed, is_spare))
 
     def handle_truncate_refused(self, out: list[Effect]) -> None:
         """Report again, because damage before the truncation point must be repaired first."""
         self._is_truncating = False
-        self.maybe_report(out)
+        self.maybe_send_report(out)
 
     def handle_truncated(self, head: Head, out: list[Effect]) -> None:
         """Adopt `head` as the end of the truncated log, and report again (R3, R14)."""
         state = self._state
         self._is_truncating = False
-        is_shorter = state.durable != head
-        state.durable = head
+        is_shorter = state.durable_head != head
+        state.durable_head = head
         # Truncating a damaged tail can remove visible entries. They reappear once refetched.
-        if head.last_id < state.shown:
-            state.shown = head.last_id
+        if head.last_id < state.applied_id:
+            state.applied_id = head.last_id
             out.append(MakeVisible(head.last_id))
         state.receive_buffer.restart(head)
-        state.repair.forget_from(head)
+        state.repair.forget_damage_after(head)
         if is_shorter:
             text = f"moved the entries after {head} to the quarantine"
             fields = {"last_id": head.last_id}
             out.append(LogMessage(LogLevel.WARNING, text, LogEvent.LOG_TRUNCATED, fields))
-        self.maybe_report(out)
+        self.maybe_send_report(out)

@@ -32,26 +32,26 @@ class FollowerReads:
     def __init__(self, state: RaftState, health: FailureDetector) -> None:
         self._state = state
         self._health = health
-        self._waiting = WaitingReads()
-        self._fresh = FreshReads()
-        self._has_targets = False
+        self._plain_reads = WaitingReads()
+        self._fresh_reads = FreshReads()
+        self._has_leader_targets = False
         self._request_number = 0
-        self._last_served_at = state.now
-        self._asked_at: Tick | None = None
+        self._last_streaming_at = state.now
+        self._request_sent_at: Tick | None = None
         self._next_request_at = state.now
-        self._leader_commit_at: tuple[EntryId, Tick] | None = None
+        self._commit_sample: tuple[EntryId, Tick] | None = None
         self.caught_up_at: Tick | None = None
 
     @property
-    def has_master(self) -> bool:
+    def has_leader(self) -> bool:
         """Whether reads can expect commit updates from a leader (R11).
 
         A live leader that is stuck in the handshake, waiting for an operator or for this node's
         disk, sends none. A stopping node no longer waits for any.
         """
         state = self._state
-        is_alive = state.link is not None and self._health.state is not Health.UNHEALTHY
-        sends_updates = state.now - self._last_served_at < UNHEALTHY_AFTER
+        is_alive = state.leader_link is not None and self._health.state is not Health.UNHEALTHY
+        sends_updates = state.now - self._last_streaming_at < UNHEALTHY_AFTER
         return is_alive and sends_updates and not state.is_stopping
 
     @property
@@ -59,23 +59,23 @@ class FollowerReads:
         """Ticks since this node was last caught up with its leader."""
         return None if self.caught_up_at is None else Tick(self._state.now - self.caught_up_at)
 
-    def requested(self, event: ReadRequested, out: list[Effect]) -> None:
+    def handle_read(self, event: ReadRequested, out: list[Effect]) -> None:
         """Serve a read, or queue it until all possibly acknowledged entries are visible (R7)."""
         state = self._state
         has_requirements = event.min_id or event.is_linearizable or event.max_lag is not None
         if not has_requirements:
-            if not self.has_master or self._state.visible >= state.good_id:
-                self._answer(event.request, out)
+            if not self.has_leader or self._state.visible_id >= state.intact_id:
+                self._respond(event.request, out)
             else:
-                self._waiting.add(event.request, state.good_id, arrived=state.now)
+                self._plain_reads.add(event.request, state.intact_id, arrived=state.now)
             return
         is_late = self._exceeds_lag(event.max_lag)
         needs_read_index = event.is_linearizable or is_late
         if needs_read_index and not self._can_request_read_index:
-            self._answer(event.request, out, is_met=False)
+            self._respond(event.request, out, is_met=False)
             return
-        target = state.good_id if self.has_master else NO_ENTRY
-        self._has_targets |= self.has_master
+        target = state.intact_id if self.has_leader else NO_ENTRY
+        self._has_leader_targets |= self.has_leader
         read = FreshRead(
             event.request,
             event.min_id,
@@ -83,36 +83,36 @@ class FollowerReads:
             self._request_read_index(out) if needs_read_index else None,
             earliest_deadline(state.now, event.timeout, event.max_lag if is_late else None),
             event.max_lag,
-            is_alone=not self.has_master,
+            was_leaderless=not self.has_leader,
         )
-        self._fresh.add(read)
+        self._fresh_reads.add(read)
 
     def _exceeds_lag(self, max_lag: Tick | None) -> bool:
         return max_lag is not None and (self.lag is None or self.lag > max_lag)
 
-    def _reached(self, read: FreshRead, out: list[Effect]) -> None:
+    def _serve_or_requeue(self, read: FreshRead, out: list[Effect]) -> None:
         """Serve a read whose target is visible, unless it now needs a newer target."""
-        if read.is_alone and self.has_master:
-            read.is_alone, read.needed = False, max(read.needed, self._state.good_id)
-            if read.needed > self._state.visible:
-                self._has_targets = True
-                self._fresh.add(read)
+        if read.was_leaderless and self.has_leader:
+            read.was_leaderless, read.target_id = False, max(read.target_id, self._state.intact_id)
+            if read.target_id > self._state.visible_id:
+                self._has_leader_targets = True
+                self._fresh_reads.add(read)
                 return
         if not self._exceeds_lag(read.max_lag):
-            self._answer(read.request, out)
+            self._respond(read.request, out)
             return
         if not self._can_request_read_index:
-            self._answer(read.request, out, is_met=False)
+            self._respond(read.request, out, is_met=False)
             return
         assert read.max_lag is not None
         soon = Tick(self._state.now + read.max_lag)
         read.deadline = soon if read.deadline is None else min(read.deadline, soon)
-        read.barrier = self._request_read_index(out)
-        self._fresh.add(read)
+        read.read_index_round = self._request_read_index(out)
+        self._fresh_reads.add(read)
 
     @property
     def _can_request_read_index(self) -> bool:
-        return self.has_master and self._state.phase is LinkPhase.STREAMING
+        return self.has_leader and self._state.phase is LinkPhase.STREAMING
 
     def _request_read_index(self, out: list[Effect]) -> int:
         """Request a read index, and return the number of the request to wait for.
@@ -120,122 +120,126 @@ class FollowerReads:
         One request is in flight at a time. It proves nothing about a read that arrived after it was
         sent, so such a read waits for the next one.
         """
-        if self._asked_at is not None:
+        if self._request_sent_at is not None:
             return self._request_number + 1
         state = self._state
-        assert state.link is not None
+        assert state.leader_link is not None
         self._request_number += 1
-        self._asked_at = state.now
-        out.append(Send(state.link, ReadIndexRequest(state.epoch, self._request_number)))
+        self._request_sent_at = state.now
+        out.append(Send(state.leader_link, ReadIndexRequest(state.epoch, self._request_number)))
         return self._request_number
 
-    def marked(self, response: ReadIndexResponse, out: list[Effect]) -> None:
+    def handle_read_index(self, response: ReadIndexResponse, out: list[Effect]) -> None:
         """Handle the leader's read index response."""
-        if response.number != self._request_number or self._asked_at is None:
+        if response.number != self._request_number or self._request_sent_at is None:
             return
-        asked_at, self._asked_at = self._asked_at, None
+        asked_at, self._request_sent_at = self._request_sent_at, None
         if response.committed_id is None:
             self._fail_read_index_waiters(out)
             return
-        self.heard(response.committed_id, at=asked_at)
-        self._fresh.marked(response.number, response.committed_id)
-        if self._fresh.awaits(self._request_number + 1):
+        self.record_leader_commit(response.committed_id, at=asked_at)
+        self._fresh_reads.apply_read_index(response.number, response.committed_id)
+        if self._fresh_reads.has_waiters_for_round(self._request_number + 1):
             self._request_read_index(out)
 
-    def heard(self, committed_id: EntryId, *, at: Tick) -> None:
+    def record_leader_commit(self, committed_id: EntryId, *, at: Tick) -> None:
         """Record that the leader's commit index was at most `committed_id` at local tick `at`.
 
         `at` is when this node sent the message that the leader responded to. Using the arrival time
         instead would make a follower on a slow link look fresher than it is.
         """
-        if self._leader_commit_at is None:
-            self._leader_commit_at = (committed_id, at)
+        if self._commit_sample is None:
+            self._commit_sample = (committed_id, at)
 
-    def advance(self, out: list[Effect]) -> None:
+    def serve_ready_reads(self, out: list[Effect]) -> None:
         """Update the lag and serve the reads that may proceed. Called after every event."""
         state = self._state
         if state.phase is LinkPhase.STREAMING:
-            self._last_served_at = state.now
-            if self._leader_commit_at is not None and state.visible >= self._leader_commit_at[0]:
+            self._last_streaming_at = state.now
+            if self._commit_sample is not None and state.visible_id >= self._commit_sample[0]:
                 self.caught_up_at = max(
-                    self.caught_up_at or self._leader_commit_at[1], self._leader_commit_at[1]
+                    self.caught_up_at or self._commit_sample[1], self._commit_sample[1]
                 )
-                self._leader_commit_at = None
+                self._commit_sample = None
         else:
-            if state.phase not in {LinkPhase.JOINING, LinkPhase.PROVING}:
-                self._last_served_at = state.now
-            self._leader_commit_at = self._asked_at = None
-        if not (self._waiting.targets or self._fresh.waiting or self._has_targets):
+            if state.phase not in {LinkPhase.PREPARING_REPORT, LinkPhase.PROBING}:
+                self._last_streaming_at = state.now
+            self._commit_sample = self._request_sent_at = None
+        if not (self._plain_reads.targets or self._fresh_reads.waiting or self._has_leader_targets):
             return
-        visible = state.visible
-        if self._waiting.targets:
-            reached = self._waiting.reached(visible) if self.has_master else self._waiting.all()
+        visible = state.visible_id
+        if self._plain_reads.targets:
+            reached = (
+                self._plain_reads.pop_visible(visible)
+                if self.has_leader
+                else self._plain_reads.pop_all()
+            )
             for request in reached:
-                self._answer(request, out)
-            self._release(out)
-        if self._has_targets and not self.has_master:
+                self._respond(request, out)
+            self._serve_plain_reads(out)
+        if self._has_leader_targets and not self.has_leader:
             # Without a leader there are no commit updates, so wait only for `min_id`.
-            self._has_targets = False
-            self._fresh.clip(NO_ENTRY)
-        if self._fresh.waiting:
-            if self._state.phase is not LinkPhase.STREAMING or not self.has_master:
+            self._has_leader_targets = False
+            self._fresh_reads.lower_targets(NO_ENTRY)
+        if self._fresh_reads.waiting:
+            if self._state.phase is not LinkPhase.STREAMING or not self.has_leader:
                 self._fail_read_index_waiters(out)
-            for read in self._fresh.reached(visible):
-                self._reached(read, out)
-            for request in self._fresh.expired(self._state.now):
-                self._answer(request, out, is_met=False)
+            for read in self._fresh_reads.pop_visible(visible):
+                self._serve_or_requeue(read, out)
+            for request in self._fresh_reads.pop_expired(self._state.now):
+                self._respond(request, out, is_met=False)
             if self._state.is_stopping:
-                for request in self._fresh.all():
-                    self._answer(request, out, is_met=False)
+                for request in self._fresh_reads.pop_all():
+                    self._respond(request, out, is_met=False)
 
-    def _release(self, out: list[Effect]) -> None:
+    def _serve_plain_reads(self, out: list[Effect]) -> None:
         """Serve the reads that see all that was committed when they arrived.
 
         A commit update waits for the leader's sync. If that takes longer than `READ_INDEX_AFTER`,
         the follower requests a read index instead.
         """
         if self.caught_up_at is not None:
-            for request in self._waiting.arrived_before(self.caught_up_at):
-                self._answer(request, out)
-        oldest, now = self._waiting.oldest, self._state.now
+            for request in self._plain_reads.pop_arrived_before(self.caught_up_at):
+                self._respond(request, out)
+        oldest, now = self._plain_reads.oldest_arrival, self._state.now
         is_due = oldest is not None and now >= max(
             Tick(oldest + READ_INDEX_AFTER), self._next_request_at
         )
         if (
             is_due
             and self._can_request_read_index
-            and self._leader_commit_at is None
-            and self._asked_at is None
+            and self._commit_sample is None
+            and self._request_sent_at is None
         ):
             self._next_request_at = Tick(now + READ_INDEX_AFTER)
             self._request_read_index(out)
 
     def _fail_read_index_waiters(self, out: list[Effect]) -> None:
         """Fail the reads that wait for a read index, because no leader can supply one."""
-        self._asked_at = None
-        for request in self._fresh.unanswerable():
-            self._answer(request, out, is_met=False)
+        self._request_sent_at = None
+        for request in self._fresh_reads.pop_read_index_waiters():
+            self._respond(request, out, is_met=False)
 
-    def clip(self, good_id: EntryId) -> None:
+    def lower_targets(self, good_id: EntryId) -> None:
         """Stop reads from waiting for entries after `good_id`, which are gone (R3, R13)."""
-        if good_id < self._state.shown:  # the whole log was trimmed, so it is not caught up
+        if good_id < self._state.applied_id:  # the whole log was trimmed, so it is not caught up
             self.caught_up_at = None
-        self._waiting.clip(good_id)
-        self._fresh.clip(good_id)
+        self._plain_reads.lower_targets(good_id)
+        self._fresh_reads.lower_targets(good_id)
 
-    def damaged(self, good_id: EntryId) -> None:
+    def handle_damage_found(self, good_id: EntryId) -> None:
         """Handle damage that hides entries: this node is no longer caught up (R13)."""
-        self.clip(good_id)
+        self.lower_targets(good_id)
         self.caught_up_at = None
 
     def abandon(self, request: RequestId) -> None:
         """Forget a read whose client disconnected."""
-        self._waiting.abandon(request)
-        self._fresh.abandon(request)
+        self._plain_reads.abandon(request)
+        self._fresh_reads.abandon(request)
 
-    def _answer(self, request: RequestId, out: list[Effect], *, is_met: bool = True) -> None:
-        has_master = self.has_master and self._state.is_member
-        out.append(AnswerRead(request, self._state.visible, has_master, is_met, self.lag))
+    def _respond(self, request: RequestId, out: list[Effect], *, is_met: bool = True) -> None:
+        has_master = self.has_leader and self._state.is_member
+        out.append(AnswerRead(request, self._state.visible_id, has_master, is_met, self.lag))
 
 
 # --- reads that wait ---------------------------------------------------------------------------
@@ -246,20 +250,20 @@ class WaitingReads:
 
     def __init__(self) -> None:
         self.targets: OrderedDict[RequestId, EntryId] = OrderedDict()
-        self._arrived: dict[RequestId, Tick] = {}
+        self._arrival_ticks: dict[RequestId, Tick] = {}
 
     @property
-    def oldest(self) -> Tick | None:
+    def oldest_arrival(self) -> Tick | None:
         """The arrival tick of the oldest waiting read."""
         first = next(iter(self.targets), None)
-        return None if first is None else self._arrived[first]
+        return None if first is None else self._arrival_ticks[first]
 
     def add(self, request: RequestId, target: EntryId, *, arrived: Tick) -> None:
         """Queue `request` until `target` is visible. `target` and `arrived` must not decrease."""
         self.targets[request] = target
-        self._arrived[request] = arrived
+        self._arrival_ticks[request] = arrived
 
-    def reached(self, shown: EntryId) -> Iterator[RequestId]:
+    def pop_visible(self, shown: EntryId) -> Iterator[RequestId]:
         """Remove and yield the reads whose target is at most `shown`."""
         while self.targets:
             request = next(iter(self.targets))
@@ -268,23 +272,23 @@ class WaitingReads:
             self.abandon(request)
             yield request
 
-    def arrived_before(self, caught_up_at: Tick) -> Iterator[RequestId]:
+    def pop_arrived_before(self, caught_up_at: Tick) -> Iterator[RequestId]:
         """Remove and yield the reads that arrived before this node was last caught up."""
         while self.targets:
             request = next(iter(self.targets))
-            if self._arrived[request] >= caught_up_at:
+            if self._arrival_ticks[request] >= caught_up_at:
                 return
             self.abandon(request)
             yield request
 
-    def all(self) -> Iterator[RequestId]:
+    def pop_all(self) -> Iterator[RequestId]:
         """Remove and yield every read."""
         while self.targets:
             request = next(iter(self.targets))
             self.abandon(request)
             yield request
 
-    def clip(self, durable: EntryId) -> None:
+    def lower_targets(self, durable: EntryId) -> None:
         """Lower each target to `durable`, the end of the truncated log (R3)."""
         for request, target in self.targets.items():
             self.targets[request] = min(target, durable)
@@ -292,7 +296,7 @@ class WaitingReads:
     def abandon(self, request: RequestId) -> None:
         """Forget a read, if it is waiting."""
         self.targets.pop(request, None)
-        self._arrived.pop(request, None)
+        self._arrival_ticks.pop(request, None)
 
 
 @dataclass(slots=True)
@@ -310,12 +314,12 @@ class FreshRead:
     """
 
     request: RequestId
-    asked: EntryId
-    needed: EntryId
-    barrier: int | None
+    required_id: EntryId
+    target_id: EntryId
+    read_index_round: int | None
     deadline: Tick | None
     max_lag: Tick | None = None
-    is_alone: bool = False
+    was_leaderless: bool = False
 
 
 class FreshReads:
@@ -323,7 +327,7 @@ class FreshReads:
 
     def __init__(self) -> None:
         self.waiting: dict[RequestId, FreshRead] = {}
-        self._by_id: list[tuple[EntryId, RequestId]] = []
+        self._by_target_id: list[tuple[EntryId, RequestId]] = []
         self._by_deadline: list[tuple[Tick, RequestId]] = []
         self._by_round: dict[int, list[RequestId]] = {}
 
@@ -331,51 +335,54 @@ class FreshReads:
         self.waiting[read.request] = read
         if read.deadline is not None:
             heapq.heappush(self._by_deadline, (read.deadline, read.request))
-        if read.barrier is None:
-            heapq.heappush(self._by_id, (read.needed, read.request))
+        if read.read_index_round is None:
+            heapq.heappush(self._by_target_id, (read.target_id, read.request))
         else:
-            self._by_round.setdefault(read.barrier, []).append(read.request)
+            self._by_round.setdefault(read.read_index_round, []).append(read.request)
 
-    def awaits(self, barrier: int) -> bool:
+    def has_waiters_for_round(self, barrier: int) -> bool:
         """Return whether a read waits for the response to request number `barrier`."""
         return barrier in self._by_round
 
-    def marked(self, barrier: int, committed_id: EntryId) -> None:
+    def apply_read_index(self, barrier: int, committed_id: EntryId) -> None:
         """Set the target of the reads that waited for `barrier` to the read index."""
         for request in self._by_round.pop(barrier, ()):
             read = self.waiting.get(request)
             if read is not None:
-                read.barrier = None
-                read.asked = read.needed = max(read.asked, committed_id)
-                heapq.heappush(self._by_id, (read.needed, request))
+                read.read_index_round = None
+                read.required_id = read.target_id = max(read.required_id, committed_id)
+                heapq.heappush(self._by_target_id, (read.target_id, request))
 
-    def reached(self, shown: EntryId) -> list[FreshRead]:
+    def pop_visible(self, shown: EntryId) -> list[FreshRead]:
         """Remove and return the reads whose target is at most `shown`."""
         reads = []
-        while self._by_id and self._by_id[0][0] <= shown:
-            read = self.waiting.pop(heapq.heappop(self._by_id)[1], None)
+        while self._by_target_id and self._by_target_id[0][0] <= shown:
+            read = self.waiting.pop(heapq.heappop(self._by_target_id)[1], None)
             if read is not None:
-                self._sweep()
+                self._prune_heaps()
                 reads.append(read)
         return reads
 
-    def expired(self, now: Tick) -> Iterator[RequestId]:
+    def pop_expired(self, now: Tick) -> Iterator[RequestId]:
         """Remove and yield the reads whose deadline has passed."""
         while self._by_deadline and self._by_deadline[0][0] <= now:
             request = heapq.heappop(self._by_deadline)[1]
             if self.waiting.pop(request, None) is not None:
-                self._sweep()
+                self._prune_heaps()
                 yield request
 
-    def clip(self, good_id: EntryId) -> None:
+    def lower_targets(self, good_id: EntryId) -> None:
         """Lower each target to `good_id`, but not below the id that the client requires."""
         for read in self.waiting.values():
-            read.needed, read.is_alone = max(read.asked, min(read.needed, good_id)), True
-        known = [read for read in self.waiting.values() if read.barrier is None]
-        self._by_id = [(read.needed, read.request) for read in known]
-        heapq.heapify(self._by_id)
+            read.target_id, read.was_leaderless = (
+                max(read.required_id, min(read.target_id, good_id)),
+                True,
+            )
+        known = [read for read in self.waiting.values() if read.read_index_round is None]
+        self._by_target_id = [(read.target_id, read.request) for read in known]
+        heapq.heapify(self._by_target_id)
 
-    def unanswerable(self) -> Iterator[RequestId]:
+    def pop_read_index_waiters(self) -> Iterator[RequestId]:
         """Remove and yield the reads that wait for a read index."""
         for requests in self._by_round.values():
             for request in requests:
@@ -383,24 +390,24 @@ class FreshReads:
                     yield request
         self._by_round.clear()
 
-    def all(self) -> Iterator[RequestId]:
+    def pop_all(self) -> Iterator[RequestId]:
         """Remove and yield every read."""
         waiting, self.waiting = self.waiting, {}
-        self._sweep()
+        self._prune_heaps()
         self._by_round.clear()
         yield from waiting
 
     def abandon(self, request: RequestId) -> None:
         """Forget a read whose client disconnected."""
         if self.waiting.pop(request, None) is not None:
-            self._sweep()
+            self._prune_heaps()
 
-    def _sweep(self) -> None:
+    def _prune_heaps(self) -> None:
         """Drop the heap items of finished reads, to bound memory."""
         limit = 2 * len(self.waiting) + 64
-        if len(self._by_id) > limit:
-            self._by_id = [item for item in self._by_id if item[1] in self.waiting]
-            heapq.heapify(self._by_id)
+        if len(self._by_target_id) > limit:
+            self._by_target_id = [item for item in self._by_target_id if item[1] in self.waiting]
+            heapq.heapify(self._by_target_id)
         if len(self._by_deadline) > limit:
             self._by_deadline = [due for due in self._by_deadline if due[1] in self.waiting]
             heapq.heapify(self._by_deadline)

@@ -9,9 +9,9 @@ from replog.core.effects import Effect, PersistBatches
 from replog.core.messages import Batches
 from replog.core.types import GENESIS, Head, Tick, ticks
 
-STORE_BYTES = 4 * 1024 * 1024
+PERSIST_BYTES_MAX = 4 * 1024 * 1024
 """The most bytes that one fdatasync covers, unless a single message is larger."""
-RETRY_AFTER = ticks(1.0)
+DISK_FULL_RETRY_AFTER = ticks(1.0)
 """How long to wait before writing the same batches to a full disk again."""
 
 
@@ -28,71 +28,71 @@ class ReceiveBuffer:
         is_own: the disk is still persisting a batch from this node's time as leader.
     """
 
-    expected: Head = GENESIS
-    held: deque[tuple[Tick, Batches]] = field(default_factory=deque)
+    last_received_head: Head = GENESIS
+    delayed: deque[tuple[Tick, Batches]] = field(default_factory=deque)
     ready: deque[Batches] = field(default_factory=deque)
-    storing: tuple[Batches, ...] = ()
-    is_own: bool = False
+    persisting: tuple[Batches, ...] = ()
+    is_leader_write_pending: bool = False
     retry_at: Tick | None = None
 
     @property
-    def is_storing(self) -> bool:
-        return self.is_own or bool(self.storing)
+    def is_persisting(self) -> bool:
+        return self.is_leader_write_pending or bool(self.persisting)
 
     def restart(self, head: Head) -> None:
         """Start a stream at `head`, and drop the batches that are not being persisted (R2)."""
-        self.held.clear()
+        self.delayed.clear()
         self.ready.clear()
         self.retry_at = None
-        self.expected = head
+        self.last_received_head = head
 
-    def take(self, batches: Batches, *, now: Tick, delay: Tick) -> None:
+    def add(self, batches: Batches, *, now: Tick, delay: Tick) -> None:
         """Buffer batches that follow `expected`. A delay affects only latency (R12)."""
-        assert batches.after == self.expected, (batches.after, self.expected)
-        self.expected = batches.head
-        if delay or self.held:
+        assert batches.after == self.last_received_head, (batches.after, self.last_received_head)
+        self.last_received_head = batches.head
+        if delay or self.delayed:
             # Add a tick, because `now` may be almost a tick old and the delay is a minimum.
-            self.held.append((Tick(now + delay + 1), batches))
+            self.delayed.append((Tick(now + delay + 1), batches))
         else:
             self.ready.append(batches)
 
-    def shorten(self, *, now: Tick, delay: Tick) -> None:
+    def shorten_delay(self, *, now: Tick, delay: Tick) -> None:
         """Apply a reduced delay to the batches that are already held (R12)."""
         latest = Tick(now + delay + 1)
-        self.held = deque((min(due, latest), batches) for due, batches in self.held)
+        self.delayed = deque((min(due, latest), batches) for due, batches in self.delayed)
 
-    def release(self, now: Tick) -> None:
+    def release_delayed(self, now: Tick) -> None:
         """Move the batches whose delay has passed to `ready`."""
-        while self.held and self.held[0][0] <= now:
-            self.ready.append(self.held.popleft()[1])
+        while self.delayed and self.delayed[0][0] <= now:
+            self.ready.append(self.delayed.popleft()[1])
 
-    def store(self, now: Tick, out: list[Effect]) -> None:
+    def maybe_persist(self, now: Tick, out: list[Effect]) -> None:
         """Persist up to `STORE_BYTES` of ready batches with a single fdatasync (R5)."""
-        if not self.ready or self.is_storing:
+        if not self.ready or self.is_persisting:
             return
         if self.retry_at is not None and now < self.retry_at:
             return
         self.retry_at = None
         taken = [self.ready.popleft()]
         size = len(taken[0].payload)
-        while self.ready and size + len(self.ready[0].payload) <= STORE_BYTES:
+        while self.ready and size + len(self.ready[0].payload) <= PERSIST_BYTES_MAX:
             size += len(self.ready[0].payload)
             taken.append(self.ready.popleft())
-        self.storing = tuple(taken)
-        out.append(PersistBatches(self.storing))
+        self.persisting = tuple(taken)
+        out.append(PersistBatches(self.persisting))
 
-    def stored(self) -> None:
+    def handle_persisted(self) -> None:
         """Record that the write in flight is durable."""
-        self.storing = ()
-        self.is_own = False
+        self.persisting = ()
+        self.is_leader_write_pending = False
 
-    def refused(self, now: Tick, *, is_same_stream: bool) -> None:
+    def handle_persist_refused(self, now: Tick, *, is_same_stream: bool) -> None:
         """Requeue the batches that the disk rejected, to retry after `RETRY_AFTER`.
 
         They are dropped instead if their stream has ended (R2).
         """
         if is_same_stream:
-            self.ready.extendleft(reversed(self.storing))
-        self.storing = ()
-        self.is_own = False
-        self.retry_at = Tick(now + RETRY_AFTER)
+            self.ready.extendleft(reversed(self.persisting))
+        self.persisting = ()
+        self.is_leader_write_pending = False
+        self.retry_at = Tick(now + DISK_FULL_RETRY_AFTER)

@@ -13,9 +13,9 @@ from replog.core.events import DamageRepaired, LinkId, LogStartChanged, RepairFa
 from replog.core.messages import Batches, Damage, Fetch, FetchEnd
 from replog.core.types import NO_ENTRY, EntryId, Head, Tick, ticks
 
-DiskEvent = LogStartChanged | DamageRepaired | RepairFailed
+RepairEvent = LogStartChanged | DamageRepaired | RepairFailed
 
-RETRY_AFTER = ticks(5.0)
+REPAIR_RETRY_AFTER = ticks(5.0)
 """How long to wait after every connected node has failed to supply a range."""
 
 NEXT_FETCH_AFTER = ticks(0.2)
@@ -41,18 +41,18 @@ class LogRepair:
     """
 
     damage: list[Damage] = field(default_factory=list)
-    missing: Damage | None = None
-    link: LinkId | None = None
-    is_asking: bool = False
-    arrived: list[Batches] = field(default_factory=list)
+    missing_range: Damage | None = None
+    fetch_link: LinkId | None = None
+    is_fetching: bool = False
+    fetched_batches: list[Batches] = field(default_factory=list)
     is_storing: bool = False
     is_open_ended: bool = False
-    last_said: str = ""
-    _wanted: Damage | None = None
-    _is_log_start: bool = False
-    _after: Head | None = None
-    _has_grown: bool = False
-    _untried: list[LinkId] = field(default_factory=list)
+    last_error: str = ""
+    _target_range: Damage | None = None
+    _is_restoring_log_start: bool = False
+    _fetch_after: Head | None = None
+    _has_received_batches: bool = False
+    _untried_links: list[LinkId] = field(default_factory=list)
     _retry_at: Tick = Tick(0)
 
     @property
@@ -60,11 +60,15 @@ class LogRepair:
         return self.damage[0].first_id if self.damage else None
 
     @property
-    def missing_id(self) -> EntryId:
+    def missing_through_id(self) -> EntryId:
         """The last id that is missing before the log start; 0 if none is."""
-        return NO_ENTRY if self.missing is None else EntryId(self.missing.last_id or NO_ENTRY)
+        return (
+            NO_ENTRY
+            if self.missing_range is None
+            else EntryId(self.missing_range.last_id or NO_ENTRY)
+        )
 
-    def found(self, damage: Damage, out: list[Effect]) -> bool:
+    def add_damage(self, damage: Damage, out: list[Effect]) -> bool:
         """Record a damaged range. Return False if it was already known."""
         ranges = merge_damage(self.damage, damage)
         if ranges is None:
@@ -74,24 +78,24 @@ class LogRepair:
         out.append(LogMessage(LogLevel.ERROR, describe_damage(damage)))
         return True
 
-    def forget_from(self, head: Head) -> None:
+    def forget_damage_after(self, head: Head) -> None:
         """Forget the ranges that a truncation to `head` has removed."""
         self.damage = [other for other in self.damage if other.before.last_id < head.last_id]
 
     def _handle_log_start(self, event: LogStartChanged, out: list[Effect]) -> None:
         """Record the new log start, and log which entries went missing or came back."""
-        before, self.missing = self.missing_id, event.missing
-        if event.missing is not None and self.missing_id > before:
-            text = f"entries {event.missing.first_id} to {self.missing_id} are missing"
+        before, self.missing_range = self.missing_through_id, event.missing
+        if event.missing is not None and self.missing_through_id > before:
+            text = f"entries {event.missing.first_id} to {self.missing_through_id} are missing"
             text += ": the node continues without them and requests them from the other nodes"
             out.append(LogMessage(LogLevel.WARNING, text))
-        elif self.missing_id < before and event.trimmed_id < before:
-            text = f"entries {self.missing_id + 1} to {before} have been restored"
+        elif self.missing_through_id < before and event.trimmed_id < before:
+            text = f"entries {self.missing_through_id + 1} to {before} have been restored"
             out.append(LogMessage(LogLevel.WARNING, text))
 
     # --- fetching -----------------------------------------------------------------------
 
-    def begin(self, link: LinkId, now: Tick, out: list[Effect]) -> None:
+    def fetch_now(self, link: LinkId, now: Tick, out: list[Effect]) -> None:
         """Fetch from a newly connected node without waiting for the retry delay."""
         self._retry_at = now
         self.tick((link,), now, out)
@@ -100,83 +104,92 @@ class LogRepair:
         """Start a fetch if one is due, trying each of `links` in turn."""
         if self.is_storing:
             return
-        self.is_asking &= self.link in links
-        wanted = self.damage[0] if self.damage else self.missing
+        self.is_fetching &= self.fetch_link in links
+        wanted = self.damage[0] if self.damage else self.missing_range
         if wanted is None or wanted.last_id is None:
             # A damaged tail has no later hash to verify against. The leader's stream replaces it.
             return
-        if self.is_asking or not links or now < self._retry_at:
+        if self.is_fetching or not links or now < self._retry_at:
             return
-        self._untried = [link for link in self._untried if link in links] or list(links)
-        self.link = self._untried.pop(0)
-        self._wanted, self._is_log_start = wanted, not self.damage
-        self._after = None if self._is_log_start else wanted.before
+        self._untried_links = [link for link in self._untried_links if link in links] or list(links)
+        self.fetch_link = self._untried_links.pop(0)
+        self._target_range, self._is_restoring_log_start = wanted, not self.damage
+        self._fetch_after = None if self._is_restoring_log_start else wanted.before
         self.is_open_ended = False
-        self.arrived.clear()
-        self._fetch(self.link, wanted, out)
+        self.fetched_batches.clear()
+        self._fetch(self.fetch_link, wanted, out)
 
     def _fetch(self, link: LinkId, wanted: Damage, out: list[Effect]) -> None:
-        self.is_asking, self._has_grown = True, False
-        out.append(Send(link, Fetch(self._after, None if self.is_open_ended else wanted.last_id)))
+        self.is_fetching, self._has_received_batches = True, False
+        out.append(
+            Send(link, Fetch(self._fetch_after, None if self.is_open_ended else wanted.last_id))
+        )
 
-    def heard(
+    def handle_fetch_response(
         self, link: LinkId, message: Batches | FetchEnd, now: Tick, out: list[Effect]
     ) -> bool:
         """Handle part of a fetch response. Return False if it does not belong to this repair."""
-        wanted = self._wanted
-        if link != self.link or not self.is_asking or wanted is None or wanted.last_id is None:
+        wanted = self._target_range
+        if (
+            link != self.fetch_link
+            or not self.is_fetching
+            or wanted is None
+            or wanted.last_id is None
+        ):
             return False
         end = message.head if isinstance(message, Batches) else message.after
         if end.last_id > wanted.last_id and not self.is_open_ended:
             return False
         if isinstance(message, Batches):
-            if self._after not in {None, message.after}:
+            if self._fetch_after not in {None, message.after}:
                 return False
-            self._after = message.head
-            self._has_grown = True
-            self.arrived.append(message)
-        elif self.arrived and self.arrived[-1].head.last_id >= wanted.last_id:
-            self.is_asking, self.is_storing = False, True
-            out.append(Repair(wanted, tuple(self.arrived)))
-            self.arrived.clear()
-        elif self._has_grown or self._can_fetch_open_ended(message):
-            self.is_open_ended = not self._has_grown
+            self._fetch_after = message.head
+            self._has_received_batches = True
+            self.fetched_batches.append(message)
+        elif self.fetched_batches and self.fetched_batches[-1].head.last_id >= wanted.last_id:
+            self.is_fetching, self.is_storing = False, True
+            out.append(Repair(wanted, tuple(self.fetched_batches)))
+            self.fetched_batches.clear()
+        elif self._has_received_batches or self._can_fetch_open_ended(message):
+            self.is_open_ended = not self._has_received_batches
             self._fetch(link, wanted, out)
         else:
             self._back_off(now, "no connected node can supply the damaged range; retrying", out)
         return True
 
     def _can_fetch_open_ended(self, end: FetchEnd) -> bool:
-        return end.found and not self.is_open_ended and not self._is_log_start
+        return end.is_found and not self.is_open_ended and not self._is_restoring_log_start
 
     def _back_off(self, now: Tick, why: str, out: list[Effect]) -> None:
         """Schedule the next attempt, and log a new reason for failure once all nodes were tried."""
-        self.is_asking = self.is_storing = False
-        self._retry_at = Tick(now + (NEXT_FETCH_AFTER if self._untried else RETRY_AFTER))
-        if not (self._is_log_start or self._untried or why == self.last_said):
-            self.last_said = why
+        self.is_fetching = self.is_storing = False
+        self._retry_at = Tick(
+            now + (NEXT_FETCH_AFTER if self._untried_links else REPAIR_RETRY_AFTER)
+        )
+        if not (self._is_restoring_log_start or self._untried_links or why == self.last_error):
+            self.last_error = why
             out.append(LogMessage(LogLevel.ERROR, why))
 
-    def beyond(self, link: LinkId, committed_id: EntryId) -> Damage | None:
+    def damage_past_leader_log(self, link: LinkId, committed_id: EntryId) -> Damage | None:
         """Return the first damaged range if it extends past the log of the leader on `link`.
 
         `committed_id` is the end of that serving leader's log. The leader could not supply the
         range, so the entries after the range were never committed.
         """
-        had_nothing = self.is_open_ended and link == self.link and not self.is_asking
-        if not had_nothing or self.is_storing or self._wanted not in self.damage[:1]:
+        had_nothing = self.is_open_ended and link == self.fetch_link and not self.is_fetching
+        if not had_nothing or self.is_storing or self._target_range not in self.damage[:1]:
             return None
         last_id = self.damage[0].last_id
         return self.damage[0] if last_id is not None and last_id > committed_id else None
 
     # --- the disk -----------------------------------------------------------------------
 
-    def told(self, event: DiskEvent, now: Tick, out: list[Effect]) -> bool:
+    def handle_log_start_event(self, event: RepairEvent, now: Tick, out: list[Effect]) -> bool:
         """Handle a disk event about the log start. Return False if it is about a damaged range."""
         if isinstance(event, LogStartChanged):
             self._handle_log_start(event, out)
             return True
-        if not self._is_log_start or event.damage != self._wanted:
+        if not self._is_restoring_log_start or event.damage != self._target_range:
             return False
         if isinstance(event, RepairFailed):
             self._back_off(now, event.reason, out)
@@ -185,12 +198,12 @@ class LogRepair:
             self._retry_at = Tick(now + NEXT_FETCH_AFTER)
         return True
 
-    def repaired(self, damage: Damage) -> None:
+    def handle_repaired(self, damage: Damage) -> None:
         self.is_storing = False
-        self.last_said = ""
+        self.last_error = ""
         self.damage = [other for other in self.damage if other.before != damage.before]
 
-    def failed(self, now: Tick, reason: str, out: list[Effect]) -> None:
+    def handle_repair_failed(self, now: Tick, reason: str, out: list[Effect]) -> None:
         self._back_off(now, f"repair failed: {reason}; retrying", out)
 
 
@@ -205,12 +218,12 @@ def merge_damage(known: Sequence[Damage], found: Damage) -> list[Damage] | None:
     """
     if any((other.before, other.last_id) == (found.before, found.last_id) for other in known):
         return None
-    apart = [other for other in known if not _is_part(other, found)]
-    return sorted((*apart, found), key=lambda other: other.order)
+    apart = [other for other in known if not _is_contained_in(other, found)]
+    return sorted((*apart, found), key=lambda other: other.sort_key)
 
 
-def _is_part(one: Damage, whole: Damage) -> bool:
-    is_begun = one.order >= whole.order
+def _is_contained_in(one: Damage, whole: Damage) -> bool:
+    is_begun = one.sort_key >= whole.sort_key
     return is_begun and (whole.last_id is None or one.first_id <= whole.last_id)
 
 

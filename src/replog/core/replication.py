@@ -19,7 +19,7 @@ from replog.core.events import BatchesSent, HeadsFound, LinkId, PeerIndex, Writt
 from replog.core.failure_detector import HEARTBEAT_INTERVAL, Health
 from replog.core.membership import Members
 from replog.core.messages import (
-    FORMAT,
+    FORMAT_VERSION,
     NO_TICK,
     Acknowledgement,
     Batches,
@@ -28,7 +28,7 @@ from replog.core.messages import (
     Hello,
     LogReport,
     Probe,
-    ProbeAnswer,
+    ProbeResponse,
     Refusal,
     RefusalKind,
     StreamStart,
@@ -39,11 +39,11 @@ from replog.core.progress import ChainMismatchError, LinkState, MatchSearch, Pee
 from replog.core.state import RaftState
 from replog.core.types import GENESIS, NO_ENTRY, EntryId, Epoch, Head, NodeId, Position, Tick
 
-WELCOMED = frozenset(
+WELCOMED_STATES = frozenset(
     {
-        LinkState.PROVING,
+        LinkState.PROBING,
         LinkState.AHEAD,
-        LinkState.CUTTING,
+        LinkState.TRUNCATING,
         LinkState.REPAIRING,
         LinkState.STREAMING,
     }
@@ -55,7 +55,7 @@ _HEALTH_TEXT = {
 }
 
 
-_missing_id: Callable[[Peer], EntryId] = attrgetter("missing_id")
+_get_missing_through_id: Callable[[Peer], EntryId] = attrgetter("missing_through_id")
 
 
 class Replicator:
@@ -68,94 +68,99 @@ class Replicator:
 
     def __init__(self, state: RaftState, urls: Iterable[str], *, elects: bool) -> None:
         """Create a peer for each URL. `elects` says that failover is, or will be, enabled."""
-        self._state, self._elects = state, elects
+        self._state, self._has_failover = state, elects
         self.epoch = Epoch(0)
         self.peers = [new_peer(index, url, state.now) for index, url in enumerate(urls)]
-        self._by_link: dict[LinkId, Peer] = {}
+        self._peers_by_link: dict[LinkId, Peer] = {}
         self._next_heartbeat = state.now
-        self.listed: frozenset[NodeId] | None = None
-        self._urls: tuple[str, ...] = ()
+        self.member_ids: frozenset[NodeId] | None = None
+        self._follower_urls: tuple[str, ...] = ()
 
     def apply_membership(self, members: Members | None) -> None:
         """Count the nodes of `members` from now on, and send their URLs in each `Welcome`."""
         nodes = () if members is None else members.nodes
-        self.listed = None if members is None else frozenset(node.node_id for node in nodes)
-        self._urls = tuple(node.url for node in nodes if node.node_id != self._state.node_id)
+        self.member_ids = None if members is None else frozenset(node.node_id for node in nodes)
+        self._follower_urls = tuple(
+            node.url for node in nodes if node.node_id != self._state.node_id
+        )
 
-    def add(self, url: str) -> None:
+    def add_peer(self, url: str) -> None:
         """Add a peer with the next free index."""
         self.peers.append(new_peer(len(self.peers), url, self._state.now))
 
     # --- opening and closing ------------------------------------------------------------
 
-    def peer_of(self, link: LinkId) -> Peer | None:
+    def peer_on_link(self, link: LinkId) -> Peer | None:
         """Return the peer on an open link, or None if the link has closed (R2)."""
-        return self._by_link.get(link)
+        return self._peers_by_link.get(link)
 
-    def opened(self, link: LinkId, index: PeerIndex, out: list[Effect]) -> None:
+    def handle_link_opened(self, link: LinkId, index: PeerIndex, out: list[Effect]) -> None:
         peer = self.peers[index]
         if peer.link is not None:
-            self.closed(peer.link, "replaced by a new connection", out)
-        peer.link_opened(link, self._state.now)
-        self._by_link[link] = peer
+            self.handle_link_closed(peer.link, "replaced by a new connection", out)
+        peer.start_link(link, self._state.now)
+        self._peers_by_link[link] = peer
 
-    def closed(self, link: LinkId, reason: str, out: list[Effect]) -> None:
-        peer = self._by_link.pop(link, None)
+    def handle_link_closed(self, link: LinkId, reason: str, out: list[Effect]) -> None:
+        peer = self._peers_by_link.pop(link, None)
         if peer is None:
             return
-        if peer.state in WELCOMED:
+        if peer.state in WELCOMED_STATES:
             text = f"link to {peer.url} is down: {reason}"
             out.append(LogMessage(LogLevel.WARNING, text, LogEvent.LINK_LOST))
-        peer.link_closed()
-        if peer.health.link_lost():
+        peer.end_link()
+        if peer.health.record_link_loss():
             self._log_health(peer, out)
 
-    def dial_failed(self, index: PeerIndex, reason: str, out: list[Effect]) -> None:
+    def handle_dial_failed(self, index: PeerIndex, reason: str, out: list[Effect]) -> None:
         peer = self.peers[index]
-        if peer.problem != reason:
-            peer.problem = reason
+        if peer.last_error != reason:
+            peer.last_error = reason
             text = f"cannot reach {peer.url}: {reason}; retrying"
             out.append(LogMessage(LogLevel.WARNING, text, LogEvent.DIAL_FAILED))
 
-    def refuse(
+    def refuse_link(
         self, peer: Peer, refusal: Refusal, out: list[Effect], *, verdict: LinkState
     ) -> None:
         """Close a link, log the reason and send it to the peer. The peer is dialled again (R1)."""
         assert peer.link is not None
         link = peer.link
-        if peer.problem != refusal.detail:
+        if peer.last_error != refusal.detail:
             text = f"link to {peer.url} refused: {refusal.detail}"
             out.append(LogMessage(LogLevel.ERROR, text, LogEvent.LINK_REFUSED))
-        peer.problem = refusal.detail
-        peer.verdict = verdict
+        peer.last_error = refusal.detail
+        peer.refusal_state = verdict
         out += [Send(link, refusal), CloseLink(link, refusal.detail)]
-        del self._by_link[link]
-        peer.link_closed()
-        peer.health.link_lost()
+        del self._peers_by_link[link]
+        peer.end_link()
+        peer.health.record_link_loss()
 
-    def drop(self, peer: Peer, reason: str, out: list[Effect]) -> None:
+    def close_link(self, peer: Peer, reason: str, out: list[Effect]) -> None:
         """Close the peer's link. The next one starts with a new handshake."""
         assert peer.link is not None
         out.append(CloseLink(peer.link, reason))
-        self.closed(peer.link, reason, out)
+        self.handle_link_closed(peer.link, reason, out)
 
     # --- handshake ----------------------------------------------------------------------
 
-    def greeted(self, peer: Peer, hello: Hello, out: list[Effect]) -> bool:
+    def accept_hello(self, peer: Peer, hello: Hello, out: list[Effect]) -> bool:
         """Validate a `Hello`. Return False if the link was refused (R2, R3)."""
         state = self._state
-        if hello.format != FORMAT:
+        if hello.format != FORMAT_VERSION:
             detail = (
-                f"{peer.url} writes format {hello.format}, but this node writes format {FORMAT}"
+                f"{peer.url} writes format {hello.format}, but this node writes format "
+                f"{FORMAT_VERSION}"
             )
-            self.refuse(peer, Refusal(RefusalKind.FORMAT, detail), out, verdict=LinkState.REFUSED)
+            self.refuse_link(
+                peer, Refusal(RefusalKind.FORMAT, detail), out, verdict=LinkState.REFUSED
+            )
             return False
         same = [other.url for other in self.peers if other.node_id == hello.node_id]
         if hello.node_id == state.node_id:
             same.append(f"this master ({state.url}), or a copy of it")
         if same:
             detail = f"{peer.url} is the same node as {same[0]}: list each node only once"
-            self.refuse(
+            self.refuse_link(
                 peer, Refusal(RefusalKind.SAME_NODE, detail), out, verdict=LinkState.REFUSED
             )
             return False
@@ -163,7 +168,7 @@ class Replicator:
             detail = (
                 f"{peer.url} holds log {hello.log_id}, but this master holds log {state.log_id}"
             )
-            self.refuse(
+            self.refuse_link(
                 peer, Refusal(RefusalKind.OTHER_LOG, detail), out, verdict=LinkState.DIVERGED
             )
             return False
@@ -172,71 +177,73 @@ class Replicator:
         peer.delay_s = hello.delay_s
         return True
 
-    def welcome(self, peer: Peer, accepted: Position | None, out: list[Effect]) -> None:
+    def send_welcome(self, peer: Peer, accepted: Position | None, out: list[Effect]) -> None:
         """Send the epoch to a follower. The epoch must already be durable here (R8)."""
         state = self._state
         assert peer.link is not None
         assert state.log_id is not None
-        members = (state.url, *(self._urls or (other.url for other in self.peers)))
-        peer.state = LinkState.PROVING
-        self.contact(peer, out)
+        members = (state.url, *(self._follower_urls or (other.url for other in self.peers)))
+        peer.state = LinkState.PROBING
+        self.record_contact(peer, out)
         identity = (state.log_id, state.node_id, self.epoch, state.url, members, state.incarnation)
-        out.append(Send(peer.link, Welcome(*identity, accepted, state.peer_url, self._elects)))
+        out.append(
+            Send(peer.link, Welcome(*identity, accepted, state.peer_url, self._has_failover))
+        )
 
     # --- log matching -------------------------------------------------------------------
 
-    def reported(self, peer: Peer, report: LogReport, out: list[Effect]) -> None:
+    def handle_log_report(self, peer: Peer, report: LogReport, out: list[Effect]) -> None:
         """Start log matching by looking up the follower's head in this log (R3)."""
         assert peer.link is not None
         if peer.report is not None and report.number < peer.report.number:
             return
         peer.restart_matching()
         peer.report = report
-        peer.searched_at = self._state.durable
-        peer.last_known = report.head
-        peer.state = LinkState.PROVING
+        peer.search_start_head = self._state.durable_head
+        peer.last_reported_head = report.head
+        peer.state = LinkState.PROBING
         peer.damaged_from = report.damage[0].first_id if report.damage else None
-        peer.missing_id = report.missing_id
-        if report.head in (GENESIS, self._state.durable):
+        peer.missing_through_id = report.missing_through_id
+        if report.head in (GENESIS, self._state.durable_head):
             self._start_stream(peer, report.head, out)
         else:
             out.append(FindHeads(peer.link, (report.head,)))
 
-    def looked_up(self, peer: Peer, event: HeadsFound, out: list[Effect]) -> None:
+    def handle_heads_found(self, peer: Peer, event: HeadsFound, out: list[Effect]) -> None:
         """Continue log matching with the result of a lookup in this log (R3)."""
         report = peer.report
-        if peer.state is not LinkState.PROVING or report is None:
+        if peer.state is not LinkState.PROBING or report is None:
             return
-        if peer.search is None:
+        if peer.match_search is None:
             if event.heads != (report.head,):
                 return  # This result is for an earlier report.
             if event.present[0]:
                 self._start_stream(peer, report.head, out)
                 return
             trimmed_id = EntryId(max(self._state.retention.first_id - 1, 0))
-            floor = max(self._state.repair.missing_id, trimmed_id)
-            peer.search = MatchSearch(report.head, floor=floor)
-            self._probe(peer, out)
+            floor = max(self._state.repair.missing_through_id, trimmed_id)
+            peer.match_search = MatchSearch(report.head, floor_id=floor)
+            self._send_probe(peer, out)
             return
-        probed = peer.search.probed
+        probed = peer.match_search.last_response
         if probed is None or event.heads != probed.heads:
             return  # This result is for an earlier probe.
-        if peer.search.learn(event.heads, event.present):
-            self._resolve_mismatch(peer, peer.search.shared, report, out)
+        if peer.match_search.narrow(event.heads, event.present):
+            self._resolve_mismatch(peer, peer.match_search.matched_head, report, out)
         else:
-            self._probe(peer, out)
+            self._send_probe(peer, out)
 
-    def _probe(self, peer: Peer, out: list[Effect]) -> None:
+    def _send_probe(self, peer: Peer, out: list[Effect]) -> None:
         assert peer.link is not None
-        assert peer.search is not None
-        probe = peer.search.next_probe(own_last_id=self._state.durable.last_id)
+        assert peer.match_search is not None
+        probe = peer.match_search.next_probe_id(own_last_id=self._state.durable_head.last_id)
         out.append(Send(peer.link, Probe(probe)))
 
-    def probe_answered(self, peer: Peer, answer: ProbeAnswer, out: list[Effect]) -> None:
-        if peer.state is not LinkState.PROVING or peer.search is None:
+    def handle_probe_response(self, peer: Peer, answer: ProbeResponse, out: list[Effect]) -> None:
+        if peer.state is not LinkState.PROBING or peer.match_search is None:
             return
         assert peer.link is not None
-        peer.search.probed = answer
+        peer.match_search.last_response = answer
         out.append(FindHeads(peer.link, answer.heads))
 
     def _resolve_mismatch(
@@ -245,24 +252,24 @@ class Replicator:
         """Stream, adopt, truncate or refuse, given the last batch that both logs share (R3, R8)."""
         assert peer.link is not None
         state = self._state
-        peer.search = None
+        peer.match_search = None
         if shared == report.head:  # this log grew to that head during the search
             self._start_stream(peer, shared, out)
             return
-        if state.may_adopt and (state.is_persisting or shared == state.durable):
+        if state.can_adopt_batches and (state.is_persisting or shared == state.durable_head):
             # The follower extends this log, or is matched again after the write in flight.
             peer.state = LinkState.AHEAD
             return
-        if state.may_adopt and peer.searched_at != state.durable:
-            self.reported(peer, report, out)
+        if state.can_adopt_batches and peer.search_start_head != state.durable_head:
+            self.handle_log_report(peer, report, out)
             return
-        if state.damage and shared.last_id >= state.good_id:
+        if state.damage and shared.last_id >= state.intact_id:
             # Nothing from the damage on can be compared, and this follower may repair it (R13).
             peer.state = LinkState.AHEAD
             return
-        if state.retention.refills(shared, report):
-            first_id = state.retention.logged_id
-            peer.state = LinkState.CUTTING
+        if state.retention.must_resync_follower(shared, report):
+            first_id = state.retention.logged_first_id
+            peer.state = LinkState.TRUNCATING
             text = (
                 f"{peer.url} ends before entry {first_id}, where this log begins: it receives "
                 "the log again"
@@ -272,26 +279,26 @@ class Replicator:
                 Send(peer.link, Truncate(GENESIS, first_id)),
             ]
             return
-        if shared == GENESIS and state.repair.missing is not None:
+        if shared == GENESIS and state.repair.missing_range is not None:
             detail = (
                 f"{peer.url} ends with entry {report.head.last_id} and shares nothing with this "
-                f"log, of which entries 1 to {state.repair.missing_id} are missing: put them "
-                "back, or move that node's directory away, and it receives the log again"
+                f"log, of which entries 1 to {state.repair.missing_through_id} are missing: "
+                "put them back, or move that node's directory away, and it receives the log again"
             )
             refusal = Refusal(RefusalKind.DIVERGED, detail)
-            self.refuse(peer, refusal, out, verdict=LinkState.DIVERGED)
+            self.refuse_link(peer, refusal, out, verdict=LinkState.DIVERGED)
             return
-        if report.held_id > shared.last_id:
-            peer.parted_at = report.parting(shared.last_id)
+        if report.stored_commit_id > shared.last_id:
+            peer.diverged_at = report.divergence_point(shared.last_id)
             detail = (
                 f"{peer.url} diverged: it reports entry {report.committed_id} as committed, "
                 f"but the logs are equal only up to {shared}; its log ends at {report.head}, "
-                f"and the master's ends at {state.durable}"
+                f"and the master's ends at {state.durable_head}"
             )
             refusal = Refusal(RefusalKind.DIVERGED, detail)
-            self.refuse(peer, refusal, out, verdict=LinkState.DIVERGED)
+            self.refuse_link(peer, refusal, out, verdict=LinkState.DIVERGED)
             return
-        peer.state = LinkState.CUTTING
+        peer.state = LinkState.TRUNCATING
         out += [
             LogMessage(
                 LogLevel.WARNING,
@@ -301,7 +308,7 @@ class Replicator:
             Send(peer.link, Truncate(shared)),
         ]
 
-    def reconsider(self, out: list[Effect]) -> None:
+    def rematch_followers_ahead(self, out: list[Effect]) -> None:
         """Repeat log matching for the followers that are ahead of this log.
 
         Call this when the log has grown by adoption or repair, or when the epoch's first batch is
@@ -309,17 +316,17 @@ class Replicator:
         """
         for peer in self.peers:
             if peer.state is LinkState.AHEAD and peer.report is not None:
-                self.reported(peer, peer.report, out)
+                self.handle_log_report(peer, peer.report, out)
 
     def _start_stream(self, peer: Peer, after: Head, out: list[Effect]) -> None:
         assert peer.link is not None
         assert peer.report is not None
-        peer.reported |= not peer.report.damage  # more entries may follow the damage
+        peer.has_matched |= not peer.report.damage  # more entries may follow the damage
         committed = self._state.committed_id
         peer.start_stream(after, committed=committed, now=self._state.now)
         # A follower must repair its damage before it can store new batches (R13).
         peer.state = LinkState.REPAIRING if peer.report.damage else LinkState.STREAMING
-        if not peer.problem:
+        if not peer.last_error:
             out.append(LogMessage(LogLevel.INFO, f"{peer.url} rejoined from entry {after.last_id}"))
         out += [
             Send(peer.link, StreamStart(after)),
@@ -327,42 +334,42 @@ class Replicator:
         ]
         # Send the log start now, or the follower would treat trimmed entries as missing.
         if self._state.retention.first_id:
-            out.append(Send(peer.link, self._heartbeat(peer, is_authoritative=False)))
-        self.pump(peer, out)
+            out.append(Send(peer.link, self._make_heartbeat(peer, is_authoritative=False)))
+        self.maybe_send_batches(peer, out)
 
     # --- stream -------------------------------------------------------------------------
 
-    def pump_all(self, out: list[Effect]) -> None:
+    def broadcast_batches(self, out: list[Effect]) -> None:
         for peer in self.peers:
-            self.pump(peer, out)
+            self.maybe_send_batches(peer, out)
 
-    def wrote(self, before: Head, written: Written, out: list[Effect]) -> None:
+    def broadcast_written_batch(self, before: Head, written: Written, out: list[Effect]) -> None:
         """Send a newly written batch from memory to each follower that is caught up."""
         state, committed = self._state, self._state.committed_id
         batch = Batches(self.epoch, before, written.head, committed, written.payload)
         for peer in self.peers:
-            is_caught_up = peer.sent is before and peer.state is LinkState.STREAMING
+            is_caught_up = peer.sent_head is before and peer.state is LinkState.STREAMING
             if (
-                not (is_caught_up and written.payload and peer.room)
+                not (is_caught_up and written.payload and peer.next_frame_bytes_max)
                 or peer.is_sending
                 or state.damage
             ):
-                self.pump(peer, out)
+                self.maybe_send_batches(peer, out)
                 continue
             assert peer.link is not None
             out.append(Send(peer.link, batch))
-            peer.frame_sent(written.head, written.size, committed=committed)
+            peer.record_sent_frame(written.head, written.size, committed=committed)
 
-    def pump(self, peer: Peer, out: list[Effect]) -> bool:
+    def maybe_send_batches(self, peer: Peer, out: list[Effect]) -> bool:
         """Send written batches that fit the send window. Return False if none were sent (R4)."""
         state = self._state
         if (
-            peer.sent is state.written  # the common case
+            peer.sent_head is state.written_head  # the common case
             or peer.state is not LinkState.STREAMING
-            or state.holds_back
+            or state.is_sending_paused
             or peer.is_sending
-            or not state.goes_beyond(peer.sent)
-            or not (room := peer.room)
+            or not state.has_batches_after(peer.sent_head)
+            or not (room := peer.next_frame_bytes_max)
         ):
             return False
         assert peer.link is not None
@@ -370,7 +377,7 @@ class Replicator:
         out.append(
             SendBatches(
                 peer.link,
-                peer.sent,
+                peer.sent_head,
                 state.sendable_id,
                 room,
                 self.epoch,
@@ -379,34 +386,34 @@ class Replicator:
         )
         return True
 
-    def frame_sent(self, event: BatchesSent, out: list[Effect]) -> None:
-        peer = self._by_link.get(event.link)
-        if peer is None or not peer.is_sending or (event.after or peer.sent) != peer.sent:
+    def handle_batches_sent(self, event: BatchesSent, out: list[Effect]) -> None:
+        peer = self._peers_by_link.get(event.link)
+        if peer is None or not peer.is_sending or (event.after or peer.sent_head) != peer.sent_head:
             return
         if not event.size:
             peer.is_sending = False  # the range is damaged; sending resumes after repair (R13)
             return
-        peer.frame_sent(event.head, event.size, committed=event.committed_id)
-        if not self.pump(peer, out):
+        peer.record_sent_frame(event.head, event.size, committed=event.committed_id)
+        if not self.maybe_send_batches(peer, out):
             # The batch may have become durable here while its frame was read from disk.
             self._send_commit_update(peer, out)
 
-    def acknowledged(self, peer: Peer, ack: Acknowledgement, out: list[Effect]) -> bool:
+    def handle_acknowledgement(self, peer: Peer, ack: Acknowledgement, out: list[Effect]) -> bool:
         """Advance the match index if the acknowledged hash matches. Return whether it did (R6)."""
         if peer.state not in {LinkState.STREAMING, LinkState.REPAIRING}:
             return False
         peer.damaged_from = ack.damaged_from
-        peer.missing_id = ack.missing_id
+        peer.missing_through_id = ack.missing_through_id
         try:
             peer.acknowledge(ack.head, now=self._state.now)
         except ChainMismatchError as mismatch:
             detail = f"{peer.url} diverged: the secondary {mismatch}; the master's head is "
-            detail += str(self._state.written)
-            self.refuse(
+            detail += str(self._state.written_head)
+            self.refuse_link(
                 peer, Refusal(RefusalKind.DIVERGED, detail), out, verdict=LinkState.DIVERGED
             )
             return False
-        self.pump(peer, out)
+        self.maybe_send_batches(peer, out)
         return True
 
     def broadcast_commit(self, out: list[Effect], *, batch_follows: bool) -> None:
@@ -418,22 +425,22 @@ class Replicator:
         for peer in self.peers:
             if peer.state is not LinkState.STREAMING:
                 continue
-            is_caught_up = peer.sent == state.written and peer.room > 0
+            is_caught_up = peer.sent_head == state.written_head and peer.next_frame_bytes_max > 0
             if batch_follows and is_caught_up:
                 continue
             self._send_commit_update(peer, out)
 
     def _send_commit_update(self, peer: Peer, out: list[Effect]) -> None:
         committed = self._state.committed_id
-        if peer.sent_commit < min(peer.sent.last_id, committed):
+        if peer.sent_commit_id < min(peer.sent_head.last_id, committed):
             assert peer.link is not None
-            peer.sent_commit = committed
+            peer.sent_commit_id = committed
             out.append(Send(peer.link, CommitUpdate(self.epoch, committed)))
 
     # --- health -------------------------------------------------------------------------
 
-    def contact(self, peer: Peer, out: list[Effect]) -> None:
-        if peer.health.contact(self._state.now):
+    def record_contact(self, peer: Peer, out: list[Effect]) -> None:
+        if peer.health.record_contact(self._state.now):
             self._log_health(peer, out)
 
     def tick(self, now: Tick, out: list[Effect], *, is_authoritative: bool) -> None:
@@ -447,18 +454,20 @@ class Replicator:
         for peer in self.peers:
             if not peer.is_awaiting_welcome and peer.health.tick(now):
                 self._log_health(peer, out)
-            if peer.is_silent(now):
-                self.drop(peer, "no sign of life for 5 s", out)
-            is_greeted = peer.state in WELCOMED or peer.is_awaiting_welcome
+            if peer.has_timed_out(now):
+                self.close_link(peer, "no sign of life for 5 s", out)
+            is_greeted = peer.state in WELCOMED_STATES or peer.is_awaiting_welcome
             if is_heartbeat_due and is_greeted and peer.link is not None:
                 out.append(
-                    Send(peer.link, self._heartbeat(peer, is_authoritative=is_authoritative))
+                    Send(peer.link, self._make_heartbeat(peer, is_authoritative=is_authoritative))
                 )
 
-    def _heartbeat(self, peer: Peer, *, is_authoritative: bool) -> Heartbeat:
-        at = peer.heard_at if is_authoritative else NO_TICK
+    def _make_heartbeat(self, peer: Peer, *, is_authoritative: bool) -> Heartbeat:
+        at = peer.heartbeat_tick if is_authoritative else NO_TICK
         first_id = self._state.retention.first_id
-        return Heartbeat(self.epoch, committed_id=self._state.visible, at=at, first_id=first_id)
+        return Heartbeat(
+            self.epoch, committed_id=self._state.visible_id, follower_tick=at, first_id=first_id
+        )
 
     def _log_health(self, peer: Peer, out: list[Effect]) -> None:
         """Log the peer's health if it differs from the last one logged."""
@@ -472,36 +481,41 @@ class Replicator:
 
     # --- write concern and quorum counts ------------------------------------------------
 
-    def counted(self) -> list[EntryId]:
+    def durable_ids(self) -> list[EntryId]:
         """Return the durable ids that count for a write concern, the leader's first (R10)."""
-        counted = [peer.counted_id for peer in self._listed if peer.match_head is not None]
-        return [self._state.good_id, *counted]
+        counted = [
+            peer.intact_match_id for peer in self._member_peers if peer.match_head is not None
+        ]
+        return [self._state.intact_id, *counted]
 
     @property
-    def _listed(self) -> list[Peer]:
-        if self.listed is None:
+    def _member_peers(self) -> list[Peer]:
+        if self.member_ids is None:
             return self.peers
-        return [peer for peer in self.peers if peer.node_id in self.listed]
+        return [peer for peer in self.peers if peer.node_id in self.member_ids]
 
     @property
-    def missing_id(self) -> EntryId:
+    def missing_through_id(self) -> EntryId:
         """The highest id that any counted node is missing before its log start."""
         repair = self._state.repair
-        own = repair.missing_id if repair.missing else NO_ENTRY
-        return max((own, *map(_missing_id, self._listed)))
+        own = repair.missing_through_id if repair.missing_range else NO_ENTRY
+        return max((own, *map(_get_missing_through_id, self._member_peers)))
 
-    def lack(self, last_id: EntryId) -> int:
+    def count_nodes_missing(self, last_id: EntryId) -> int:
         """Return how many counted nodes lack `last_id` because it is before their log start."""
-        is_own = self._state.repair.missing_id >= last_id
-        lacking = (peer.missing_id >= last_id and peer.counted_id > 0 for peer in self._listed)
+        is_own = self._state.repair.missing_through_id >= last_id
+        lacking = (
+            peer.missing_through_id >= last_id and peer.intact_match_id > 0
+            for peer in self._member_peers
+        )
         return is_own + sum(lacking)
 
-    def holders(self, last_id: EntryId) -> tuple[str, ...]:
+    def urls_with_entry(self, last_id: EntryId) -> tuple[str, ...]:
         """Return the URLs of the nodes that hold `last_id` durably, the leader's first."""
-        is_here = self._state.repair.missing_id < last_id <= self._state.good_id
+        is_here = self._state.repair.missing_through_id < last_id <= self._state.intact_id
         own = (self._state.url,) if is_here else ()
-        return own + tuple(peer.url for peer in self._listed if peer.holds(last_id))
+        return own + tuple(peer.url for peer in self._member_peers if peer.has_entry(last_id))
 
-    def reachable(self) -> int:
+    def count_active_nodes(self) -> int:
         """Return the number of active nodes, including the leader (R11)."""
         return 1 + sum(peer.is_active for peer in self.peers)

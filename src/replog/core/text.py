@@ -7,11 +7,11 @@ import re
 BYTE_ORDER_MARK = b"\xef\xbb\xbf"
 """The prefix that Windows programs write before UTF-8 text. It is not part of the text."""
 
-_PLAIN_IN_UTF_16 = re.compile(rb"\0(?:[^\0]\0){3}|(?<=\r)\0\n\0|\0\r\0(?=\n)")
+_UTF_16_LATIN_TEXT = re.compile(rb"\0(?:[^\0]\0){3}|(?<=\r)\0\n\0|\0\r\0(?=\n)")
 """Matches four Latin characters or a CRLF in UTF-16, starting at a zero byte."""
 
 
-def wide_encoding_of(data: bytes) -> str | None:
+def detect_wide_encoding(data: bytes) -> str | None:
     """Return the iconv name of the encoding if `data` is UTF-16 or UTF-32, otherwise None.
 
     Without a byte order mark, UTF-16 is recognised by four Latin characters in a row or by a CRLF.
@@ -21,13 +21,13 @@ def wide_encoding_of(data: bytes) -> str | None:
         return "UTF-32"
     if data.startswith((b"\xff\xfe", b"\xfe\xff")):
         return "UTF-16"
-    found = _PLAIN_IN_UTF_16.search(data) if b"\0" in data else None
+    found = _UTF_16_LATIN_TEXT.search(data) if b"\0" in data else None
     if found is None:
         return None
     return "UTF-16LE" if found.start() % 2 else "UTF-16BE"
 
 
-def without_login(text: str) -> str:
+def mask_url_credentials(text: str) -> str:
     """Return a URL with its user name and password masked, so that it is safe to log."""
     return re.sub("//.*@", "//USER:PASSWORD@", text)
 

@@ -16,7 +16,7 @@ from itertools import accumulate
 
 import msgspec
 
-from replog.core.text import wide_encoding_of
+from replog.core.text import detect_wide_encoding
 from replog.http.problems import HttpError, http_error
 
 _QUOTED_CHARS_MAX = 60
@@ -208,7 +208,7 @@ def without_nulls(
 
 def refuse_utf_16(name: str, body: bytes) -> None:
     """Raise the problem `name` if `body` is UTF-16, which can also happen to be valid UTF-8."""
-    utf_16 = wide_encoding_of(body)
+    utf_16 = detect_wide_encoding(body)
     if utf_16 is not None:
         advice = f"Convert it: iconv -f {utf_16} -t UTF-8 FILE"
         raise http_error(name, f"The body is {utf_16}, not UTF-8. {advice}")

@@ -14,7 +14,7 @@ from msgspec import structs
 from replog.core.effects import StoreEpoch, StoreTailLoss
 from replog.core.errors import ConfigurationError, DiskFullError, StorageError
 from replog.core.membership import Members
-from replog.core.types import NO_ENTRY, EntryId, Epoch, LogId, NodeId, Position, node_of
+from replog.core.types import NO_ENTRY, EntryId, Epoch, LogId, NodeId, Position, node_id_from_owner
 from replog.node.status import Role
 from replog.storage.files import DataFiles, File, Filesystem, refused_by_disk
 from replog.storage.log import SEGMENT_BYTES_MAX, Log
@@ -105,12 +105,12 @@ class DataDirectory:
 
         Raises: as `store`.
         """
-        is_own = node_of(stored.owner) == self.state.node_id
+        is_own = node_id_from_owner(stored.owner) == self.state.node_id
         self.store(
             epoch=stored.epoch,
             epoch_owner=stored.owner,
             is_loss_unsettled=True if stored.has_lost_tail else None,
-            accepted=stored.accepted,
+            accepted=stored.accepted_loss,
             spent=self.given if is_own else None,
         )
 
@@ -120,9 +120,9 @@ class DataDirectory:
         Raises: as `store`.
         """
         self.store(
-            role="master" if stored.is_settled and self.role is Role.MASTER else None,
-            is_loss_unsettled=not stored.is_settled if is_newest else None,
-            accepted=stored.accepted,
+            role="master" if stored.is_resolved and self.role is Role.MASTER else None,
+            is_loss_unsettled=not stored.is_resolved if is_newest else None,
+            accepted=stored.accepted_loss,
         )
 
     def store(
@@ -149,7 +149,7 @@ class DataDirectory:
         state = self.state
         if accepted is None or (state.accepted and accepted.epoch < state.accepted.epoch):
             accepted = state.accepted
-        is_promised = epoch_owner is not None and node_of(epoch_owner) != state.node_id
+        is_promised = epoch_owner is not None and node_id_from_owner(epoch_owner) != state.node_id
         has_failover = state.has_failover or self.log.members is not None
         if is_promised and not has_failover:
             is_loss_unsettled = False
@@ -370,7 +370,9 @@ def _state_for(
         state = NodeState(node_id=new_id())
         store_node_state(filesystem, state_path(path), state)
     # A node that already opened its own epoch is continuing a take-over from an earlier start.
-    is_foreign_epoch = state.epoch_owner is None or node_of(state.epoch_owner) != state.node_id
+    is_foreign_epoch = (
+        state.epoch_owner is None or node_id_from_owner(state.epoch_owner) != state.node_id
+    )
     belongs_to_secondary = (
         state.role == Role.SECONDARY.value and is_foreign_epoch and not state.has_failover
     )

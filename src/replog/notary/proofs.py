@@ -16,7 +16,7 @@ from typing import Final
 
 import httpx2
 
-from replog.core.text import without_login
+from replog.core.text import mask_url_credentials
 from replog.notary import verify
 from replog.notary.checkpoints import Checkpoint, base64_line
 from replog.notary.directory import (
@@ -43,7 +43,7 @@ def open_notary(location: str, warn: Callable[[str], None] = lambda _: None) -> 
     """Open a notary by its directory or URL. Raises: NotaryFileError."""
     if location.startswith(("http://", "https://")):
         url = location.rstrip("/")
-        return Prover(lambda path: _fetch(f"{url}/{path}"), without_login(url), warn)
+        return Prover(lambda path: _fetch(f"{url}/{path}"), mask_url_credentials(url), warn)
     if not os.path.isdir(location):
         raise NotaryFileError(f"--notary: {location} is not a directory or an http(s) URL")
     return Prover(NotaryDirectory(location).read, location, warn)
@@ -58,13 +58,15 @@ def _fetch(url: str) -> bytes | None:
                 return None
             if response.status_code != HTTPStatus.OK:
                 status = response.status_code
-                raise NotaryFileError(f"cannot read {without_login(url)}: HTTP {status}")
+                raise NotaryFileError(f"cannot read {mask_url_credentials(url)}: HTTP {status}")
             for chunk in response.iter_bytes():
                 body += chunk
                 if len(body) > FILE_BYTES_MAX:
-                    raise NotaryFileError(f"cannot read {without_login(url)}: it is too large")
+                    raise NotaryFileError(
+                        f"cannot read {mask_url_credentials(url)}: it is too large"
+                    )
     except (httpx2.HTTPError, httpx2.InvalidURL, OSError) as error:
-        raise NotaryFileError(f"cannot read {without_login(url)}: {error}") from error
+        raise NotaryFileError(f"cannot read {mask_url_credentials(url)}: {error}") from error
     return bytes(body)
 
 

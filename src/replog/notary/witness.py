@@ -13,7 +13,7 @@ from typing import Final
 
 import httpx2
 
-from replog.core.text import without_login
+from replog.core.text import mask_url_credentials
 from replog.notary.checkpoints import Checkpoint, Signature, base64_line
 from replog.notary.errors import TamperingError, TransientNotaryError
 from replog.notary.signing import Verifier
@@ -42,7 +42,7 @@ class Witness:
     def __init__(self, url: str, key: str) -> None:
         """Raises: ValueError: the URL or the verifier key is malformed."""
         if not url.startswith(("http://", "https://")):
-            raise ValueError(f"expected an http or https URL, got {without_login(url)!r}")
+            raise ValueError(f"expected an http or https URL, got {mask_url_credentials(url)!r}")
         self._url, self._verifier = url.rstrip("/"), Verifier.parse(key)
         self.name = self._verifier.name
         self.cosigned_size = 0

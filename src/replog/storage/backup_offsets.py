@@ -12,7 +12,7 @@ from typing import Final
 
 import msgspec
 
-from replog.core.consumers import Consumer, Consumers, Failed
+from replog.core.consumers import Consumer, Consumers, FailedEntries
 from replog.core.errors import DamagedLogError
 from replog.core.types import EntryId
 from replog.storage.files import Filesystem, refused_by_disk, replace_file
@@ -25,7 +25,7 @@ class ConsumerOffset(msgspec.Struct, frozen=True):
 
     consumer: str
     handled_id: EntryId
-    failed: Failed
+    failed: FailedEntries
     owner: str | None = None
 
 

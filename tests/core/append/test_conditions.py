@@ -178,7 +178,7 @@ def test_failed_topic_lookup_refuses_only_appends_with_that_condition() -> None:
     asked, other_asked = take_lookups(world)
     world.nodes[0].reading.append(other_asked)
     problem = "it is being made; nothing was stored"
-    world.step(0, ev.TopicFound("a", None, asked.number, problem))
+    world.step(0, ev.TopicFound("a", None, asked.generation, problem))
     refused = world.outcome(waits)
     assert refused == Refused(RefusalReason.NOT_READY, "it is being made; nothing was stored")
     assert isinstance(outcome(world, other), Stored)
@@ -199,7 +199,7 @@ def test_topic_lookup_wait_ends_on_disconnect_timeout_or_stop() -> None:
     assert isinstance(stopped, Refused)
     assert stopped.reason is RefusalReason.STOPPING
     assert world.outcome(gone) is None
-    assert world.master.appending.is_idle
+    assert world.master.appends.is_idle
 
 
 def test_key_covers_both_message_and_topic() -> None:

@@ -41,9 +41,9 @@ class Desk:
             epoch=Epoch(1) if held else Epoch(0),
             epoch_owner=NodeId("m") if held else None,
             now=Tick(0),
-            durable=head,
-            known_committed=EntryId(note),
-            shown=min(EntryId(note), head.last_id),
+            durable_head=head,
+            commit_index=EntryId(note),
+            applied_id=min(EntryId(note), head.last_id),
             repair=LogRepair(list(damage)),
         )
         self.core = Follower(state, delay=Tick(0))
@@ -59,14 +59,14 @@ class Desk:
         self.step(ev.LinkOpened(link))
         self.receive(welcome, link=link)
         self.step(ev.EpochStored(welcome.epoch))
-        self.receive(StreamStart(self.core.state.durable), link=link)
+        self.receive(StreamStart(self.core.state.durable_head), link=link)
 
     def store(self, *batches: Batch, committed: int = 0) -> list[do.Effect]:
         """Let batches come and the disk take all of them; it is idle afterwards."""
         news = EntryId(committed)
         self.receive(*(frame([batch], committed=news) for batch in batches))
         effects: list[do.Effect] = []
-        while storing := self.core.state.receive_buffer.storing:
+        while storing := self.core.state.receive_buffer.persisting:
             effects = self.step(ev.Persisted(storing[-1].head))
         return effects
 
@@ -124,9 +124,9 @@ def mark(number: int, committed: int | None) -> ReadIndexResponse:
 
 
 def lag_of(desk: Desk) -> Tick | None:
-    return desk.core.reading.lag
+    return desk.core.reads.lag
 
 
 def beat(committed: int, at: int) -> Heartbeat:
     """The master's word, and the tick of this node that it had heard before it spoke."""
-    return Heartbeat(Epoch(1), committed_id=EntryId(committed), at=Tick(at))
+    return Heartbeat(Epoch(1), committed_id=EntryId(committed), follower_tick=Tick(at))

@@ -16,16 +16,19 @@ from replog.core import events as ev
 from replog.core.effects import RefusalReason, Refused
 from replog.core.events import LinkId, PeerIndex, RequestId
 from replog.core.follower import Follower
-from replog.core.messages import (
-    Damage,
-    FetchEnd,
-    Hello,
-    Message,
-    ProbeAnswer,
-)
+from replog.core.messages import Damage, FetchEnd, Hello, Message, ProbeResponse
 from replog.core.repair import LogRepair
 from replog.core.state import RaftState
-from replog.core.types import GENESIS, NO_INCARNATION, EntryId, Epoch, LogId, NodeId, Tick, node_of
+from replog.core.types import (
+    GENESIS,
+    NO_INCARNATION,
+    EntryId,
+    Epoch,
+    LogId,
+    NodeId,
+    Tick,
+    node_id_from_owner,
+)
 from replog.core.write_concern import WriteConcern
 from tests.core.harness.disk import Batch, Disk, chain, frame, unframe
 from tests.core.harness.fixed_leader import Master
@@ -88,11 +91,11 @@ def new_secondary(disk: Disk, *, now: Tick) -> Follower:
         log_id=disk.log_id,
         epoch=disk.epoch,
         epoch_owner=disk.owner,
-        members=disk.members,
+        member_urls=disk.members,
         now=now,
-        durable=disk.durable_head,
-        known_committed=disk.note,
-        shown=min(disk.note, disk.durable_head.last_id),
+        durable_head=disk.durable_head,
+        commit_index=disk.note,
+        applied_id=min(disk.note, disk.durable_head.last_id),
         repair=LogRepair(list(disk.damage)),
     )
     return Follower(state, delay=Tick(0))
@@ -102,7 +105,7 @@ def new_master(
     disk: Disk, urls: tuple[str, ...], *, now: Tick = Tick(0), **settings: bool
 ) -> Master:
     """Return the core of a master that starts from `disk`."""
-    is_anothers = disk.owner is not None and node_of(disk.owner) != disk.node_id
+    is_anothers = disk.owner is not None and node_id_from_owner(disk.owner) != disk.node_id
     return Master(
         node_id=disk.node_id,
         incarnation=NO_INCARNATION,
@@ -407,7 +410,7 @@ class World:
         if disk.repair(damage, batches):
             self.step(number, ev.DamageRepaired(damage, disk.ends()[-1]))
         else:
-            self.step(number, ev.RepairFailed(damage, "it does not close", leads_elsewhere=True))
+            self.step(number, ev.RepairFailed(damage, "it does not close", has_diverged=True))
 
     def _do_read(self, number: int, job: ReadJob) -> None:
         disk = self.nodes[number].disk
@@ -436,7 +439,7 @@ class World:
                 below = max((e for e in ends if e.last_id <= id), key=lambda e: e.last_id)
                 above = [e for e in ends if e.last_id > id]
                 if wire is not None:
-                    answer = ProbeAnswer(id, below, above[0] if above else None)
+                    answer = ProbeResponse(id, below, above[0] if above else None)
                     wire.to_master.append(answer)
             case do.AnswerFetch(_, after, through):
                 run = disk.between(after, through)[:2]
@@ -468,7 +471,7 @@ class World:
         read = self.reads[request]
         assert read.answer is None, f"read {request} is answered twice"
         read.answer = answer
-        if answer.has_master and not self.nodes[read.node].disk.damage:
+        if answer.has_leader and not self.nodes[read.node].disk.damage:
             must_show = min(read.must_show, self.nodes[read.node].disk.durable_head.last_id)
             assert answer.committed_id >= must_show, f"P4: {answer} must show {must_show}"
 
@@ -486,7 +489,7 @@ class World:
         assert all(log == logs[0] for log in logs), [node.disk.head for node in self.nodes]
         for number, node in enumerate(self.nodes):
             assert node.shown == node.disk.durable_head.last_id, f"node {number} shows too little"
-        assert self.master.appending.is_idle, "an append waits for ever"
+        assert self.master.appends.is_idle, "an append waits for ever"
         waiting = [read for read in self.reads.values() if read.answer is None]
         assert not waiting, f"a read waits for ever: {waiting}"
 

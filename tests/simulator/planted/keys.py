@@ -39,29 +39,31 @@ def keep_a_stale_key_window_after_adoption(patch: pytest.MonkeyPatch) -> None:
     """The key window is loaded on first use and not reloaded after an adoption."""
 
     def buggy(self: AppendPipeline, out: list[Effect]) -> None:
-        window, last_id = self._window, self._state.durable.last_id
-        if self._lookups[AppendLookup.ALL_KEYS] and not window.is_loading:
+        window, last_id = self._key_window, self._state.durable_head.last_id
+        if self._lookups[AppendLookup.KEY_WINDOW] and not window.is_loading:
             window.is_loading = True
-            out.append(LoadKeys(window.first_id(last_id), last_id, window.number))
+            out.append(LoadKeys(window.first_id(last_id), last_id, window.generation))
 
-    patch.setattr(AppendPipeline, "_maybe_load", buggy)
-    patch.setattr(AppendPipeline, "adopted", lambda *args: None)
+    patch.setattr(AppendPipeline, "_maybe_load_keys", buggy)
+    patch.setattr(AppendPipeline, "invalidate_caches", lambda *args: None)
 
 
 def answer_a_retry_before_it_is_durable(patch: pytest.MonkeyPatch) -> None:
     """A retry is answered with its ids before the original batch is durable."""
-    original = AppendPipeline._admit_keyed
+    original = AppendPipeline._deduplicate_and_enqueue
 
     def buggy(self: AppendPipeline, append: Append, out: list[Effect]) -> None:
-        for first in self._batches.running.values():
-            if first.is_same(append):
+        for first in self._batcher.in_flight.values():
+            if first.has_same_content(append):
                 ids = first.first_id, first.last_id
-                stored = Stored(*ids, append.copies, self._leader.nodes, is_replayed=True)
-                out.append(AnswerAppend(append.asked.request, stored))
+                stored = Stored(
+                    *ids, append.required_copies, self._leader.node_count, is_replayed=True
+                )
+                out.append(AnswerAppend(append.event.request, stored))
                 return
         original(self, append, out)
 
-    patch.setattr(AppendPipeline, "_admit_keyed", buggy)
+    patch.setattr(AppendPipeline, "_deduplicate_and_enqueue", buggy)
 
 
 def trust_the_hash_of_a_key(patch: pytest.MonkeyPatch) -> None:
@@ -102,10 +104,10 @@ def reject_every_retry(patch: pytest.MonkeyPatch) -> None:
 
 def check_conditions_against_unsynced_data(patch: pytest.MonkeyPatch) -> None:
     """A condition is checked against the end of a batch that is not yet durable."""
-    original = AppendPipeline.requested
+    original = AppendPipeline.handle_appends
 
     def handle_one(self: AppendPipeline, event: AppendRequested, out: list[Effect]) -> None:
-        running = [*self._batches.running.values()]
+        running = [*self._batcher.in_flight.values()]
         if event.expect is None or not running or event.expect == running[-1].last_id:
             original(self, (event,), out)
             return
@@ -118,12 +120,12 @@ def check_conditions_against_unsynced_data(patch: pytest.MonkeyPatch) -> None:
         for event in appends:
             handle_one(self, event, out)
 
-    patch.setattr(AppendPipeline, "requested", buggy)
+    patch.setattr(AppendPipeline, "handle_appends", buggy)
 
 
 def store_an_in_flight_key_twice(patch: pytest.MonkeyPatch) -> None:
     """A retry is stored again if its first attempt is still being written."""
-    patch.setattr(KeyWindow, "holder_of", lambda self, keys: None)
+    patch.setattr(KeyWindow, "find_key_in_flight", lambda self, keys: None)
 
 
 def write_no_keys(patch: pytest.MonkeyPatch) -> None:
@@ -148,19 +150,19 @@ def shorten_the_key_window_by_one(patch: pytest.MonkeyPatch) -> None:
 
 def ignore_conditions(patch: pytest.MonkeyPatch) -> None:
     """The condition of an append is ignored."""
-    original = AppendPipeline.requested
+    original = AppendPipeline.handle_appends
 
     def buggy(self: AppendPipeline, appends: Iterable[AppendRequested], out: list[Effect]) -> None:
         original(self, [replace(event, expect=None) for event in appends], out)
 
-    patch.setattr(AppendPipeline, "requested", buggy)
+    patch.setattr(AppendPipeline, "handle_appends", buggy)
 
 
 def keep_abandoned_keys_reserved(patch: pytest.MonkeyPatch) -> None:
     """The keys of an append that was abandoned before it was written stay reserved forever."""
 
     def buggy(self: AppendPipeline, request: RequestId, out: list[Effect]) -> None:
-        self._batches.abandon(request)
+        self._batcher.abandon(request)
 
     patch.setattr(AppendPipeline, "abandon", buggy)
 

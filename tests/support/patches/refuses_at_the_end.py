@@ -8,7 +8,7 @@ from replog.core.effects import AnswerAppend, Effect, RefusalReason, Refused
 
 def _refuse_all(answers: AckTracker, out: list[Effect]) -> None:
     refused = Refused(RefusalReason.STOPPING, "the node is stopping")
-    out += [AnswerAppend(one.asked.request, refused) for one in answers._waiters.all()]
+    out += [AnswerAppend(one.event.request, refused) for one in answers._waiters.pop_all()]
 
 
-AckTracker.all_pending = _refuse_all  # type: ignore[method-assign, assignment]
+AckTracker.respond_pending_to_all = _refuse_all  # type: ignore[method-assign, assignment]

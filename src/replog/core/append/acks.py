@@ -30,7 +30,7 @@ class AckTracker:
         self._state = state
         self._replicas = replicas
         self._leader = leader
-        self._waiters = Waiters()
+        self._waiters = AckWaiters()
         self.add = self._waiters.add
         self.abandon = self._waiters.abandon
 
@@ -39,55 +39,55 @@ class AckTracker:
         """Whether no request is waiting for acknowledgements."""
         return not self._waiters.waiting
 
-    def wait(self, append: Append, out: list[Effect]) -> None:
+    def wait_for_acks(self, append: Append, out: list[Effect]) -> None:
         """Add a request for already stored entries, and complete it at once if possible."""
         self.add(append)
-        self.met(out)
+        self.complete_acknowledged(out)
         if self._leader.is_stopping:
-            self.all_pending(out)
+            self.respond_pending_to_all(out)
         else:
-            self.late(out)
+            self.expire_timed_out(out)
 
-    def met(self, out: list[Effect]) -> None:
+    def complete_acknowledged(self, out: list[Effect]) -> None:
         """Complete every append whose write concern is now met (R10)."""
         if not self._waiters.waiting:
             return
-        counted = self._replicas.counted()
+        counted = self._replicas.durable_ids()
         # Success always requires the entry to be committed and intact on the leader.
         good = min(counted[0], self._state.committed_id)
-        nodes = self._leader.nodes  # may have shrunk since an append asked for all nodes
+        nodes = self._leader.node_count  # may have shrunk since an append asked for all nodes
         everywhere = min(counted)
         too_early: list[Append] = []
         missing_id: EntryId | None = None  # computed lazily, because most calls complete nothing
-        for append in self._waiters.done(
+        for append in self._waiters.pop_acknowledged(
             lambda copies: EntryId(min(good, acknowledged_id(counted, copies=min(copies, nodes))))
         ):
             last_id, acks = append.last_id, len(counted)
             if last_id > everywhere:
                 acks = sum([one >= last_id for one in counted])
             if missing_id is None:
-                missing_id = self._replicas.missing_id
+                missing_id = self._replicas.missing_through_id
             if last_id <= missing_id:
-                acks -= self._replicas.lack(last_id)
+                acks -= self._replicas.count_nodes_missing(last_id)
                 # some nodes have yet to refetch this old entry
-                if acks < min(append.copies, nodes):
+                if acks < min(append.required_copies, nodes):
                     too_early.append(append)
                     continue
             stored = Stored(append.first_id, last_id, acks, nodes, append.is_replayed)
-            out.append(AnswerAppend(append.asked.request, stored))
+            out.append(AnswerAppend(append.event.request, stored))
         for append in too_early:
             self.add(append)
 
-    def late(self, out: list[Effect]) -> None:
+    def expire_timed_out(self, out: list[Effect]) -> None:
         """Respond with `Pending` to the appends whose timeout has passed."""
         state = self._state
         # With other voters a commit may never come, so written entries can time out too.
-        durable = state.durable.last_id if state.commits_alone else state.written.last_id
+        durable = state.durable_head.last_id if state.commits_alone else state.written_head.last_id
         committed = state.committed_id
-        for append in self._waiters.expired(state.now, durable=durable, committed=committed):
-            self.pending(append, out)
+        for append in self._waiters.pop_expired(state.now, durable=durable, committed=committed):
+            self.respond_pending(append, out)
 
-    def pending(
+    def respond_pending(
         self,
         append: Append,
         out: list[Effect],
@@ -95,27 +95,33 @@ class AckTracker:
         undurable: InDoubtReason = InDoubtReason.DISK_FAILED,
     ) -> None:
         """Respond with `Pending`. `undurable` is the doubt to report if it is not durable here."""
-        holders = self._replicas.holders(append.last_id)
-        doubt = InDoubtReason.DEPOSED if self._leader.deposed() else None
+        holders = self._replicas.urls_with_entry(append.last_id)
+        doubt = InDoubtReason.DEPOSED if self._leader.deposed_refusal() else None
         if not self._state.commits_alone and append.last_id > self._state.committed_id:
             doubt = doubt or InDoubtReason.NOT_COMMITTED
-        if append.last_id > self._state.durable.last_id:
+        if append.last_id > self._state.durable_head.last_id:
             doubt = undurable
-        entries = append.first_id, append.last_id, append.copies, holders, append.is_replayed
-        out.append(AnswerAppend(append.asked.request, Pending(*entries, doubt=doubt)))
+        entries = (
+            append.first_id,
+            append.last_id,
+            append.required_copies,
+            holders,
+            append.is_replayed,
+        )
+        out.append(AnswerAppend(append.event.request, Pending(*entries, in_doubt_reason=doubt)))
 
-    def deposed(self, out: list[Effect]) -> None:
+    def release_if_deposed(self, out: list[Effect]) -> None:
         """Stop all waiting if the followers now belong to another leader or log (R8)."""
-        if self._waiters.waiting and self._leader.deposed():
-            self.all_pending(out)
+        if self._waiters.waiting and self._leader.deposed_refusal():
+            self.respond_pending_to_all(out)
 
-    def all_pending(self, out: list[Effect]) -> None:
+    def respond_pending_to_all(self, out: list[Effect]) -> None:
         """Respond with `Pending` to every waiting append."""
-        for append in self._waiters.all():
-            self.pending(append, out)
+        for append in self._waiters.pop_all():
+            self.respond_pending(append, out)
 
 
-class Waiters:
+class AckWaiters:
     """The waiting appends, in one heap of ids for each required number of copies.
 
     An acknowledgement checks only the top of each heap, so its cost does not grow with the number
@@ -129,16 +135,16 @@ class Waiters:
 
     def add(self, append: Append) -> None:
         """Add a waiter. Waiters need not arrive in order of ids."""
-        request = append.asked.request
+        request = append.event.request
         self.waiting[request] = append
-        heap = self._by_copies.get(append.copies)
+        heap = self._by_copies.get(append.required_copies)
         if heap is None:
-            heap = self._by_copies[append.copies] = []
+            heap = self._by_copies[append.required_copies] = []
         heapq.heappush(heap, (append.last_id, request))
         if append.deadline is not None:
             heapq.heappush(self._deadlines, (append.deadline, request))
 
-    def done(self, acknowledged: Callable[[int], EntryId]) -> Iterator[Append]:
+    def pop_acknowledged(self, acknowledged: Callable[[int], EntryId]) -> Iterator[Append]:
         """Remove and yield the waiters whose write concern is met.
 
         `acknowledged(copies)` is the highest id that `copies` nodes hold durably.
@@ -151,10 +157,10 @@ class Waiters:
                 append = self.waiting.pop(heapq.heappop(heap)[1], None)
                 if append is not None:
                     if self._deadlines:
-                        self._sweep_deadlines()
+                        self._prune_deadlines()
                     yield append
 
-    def expired(self, now: Tick, *, durable: EntryId, committed: EntryId) -> Iterator[Append]:
+    def pop_expired(self, now: Tick, *, durable: EntryId, committed: EntryId) -> Iterator[Append]:
         """Remove and yield the waiters whose deadline has passed and that are durable here.
 
         A timeout of 0 still waits for the commit. A waiter that is not durable yet has no known
@@ -166,14 +172,14 @@ class Waiters:
             append = self.waiting.get(due[1])
             if append is None:
                 continue
-            if append.last_id > (committed if append.asked.timeout == 0 else durable):
+            if append.last_id > (committed if append.event.timeout == 0 else durable):
                 undecided.append(due)
                 continue
             yield self._remove(append)
         for due in undecided:
             heapq.heappush(self._deadlines, due)
 
-    def all(self) -> Iterator[Append]:
+    def pop_all(self) -> Iterator[Append]:
         """Remove and yield every waiter."""
         for append in list(self.waiting.values()):
             yield self._remove(append)
@@ -187,17 +193,17 @@ class Waiters:
         return True
 
     def _remove(self, append: Append) -> Append:
-        del self.waiting[append.asked.request]
-        heap = self._by_copies[append.copies]
+        del self.waiting[append.event.request]
+        heap = self._by_copies[append.required_copies]
         if len(heap) > 2 * len(self.waiting) + 64:
             # Appends that complete early leave stale heap items. Drop them to bound memory.
             kept = [item for item in heap if item[1] in self.waiting]
             heapq.heapify(kept)
-            self._by_copies[append.copies] = kept
-        self._sweep_deadlines()
+            self._by_copies[append.required_copies] = kept
+        self._prune_deadlines()
         return append
 
-    def _sweep_deadlines(self) -> None:
+    def _prune_deadlines(self) -> None:
         """Drop the deadlines of completed appends, to bound memory."""
         if len(self._deadlines) > 2 * len(self.waiting) + 64:
             self._deadlines = [due for due in self._deadlines if due[1] in self.waiting]

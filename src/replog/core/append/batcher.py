@@ -8,12 +8,12 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-from replog.core.append.deduplication import keys_of
+from replog.core.append.deduplication import pair_keys_with_ids
 from replog.core.append.request import Append
 from replog.core.events import (
     RequestId,
 )
-from replog.core.topics import NO_TOPICS, TopicEnds, Topics, add_topics
+from replog.core.topics import NO_TOPICS, TopicLastIdCache, Topics, add_topics
 from replog.core.types import NO_ENTRY, Authors, EntryId
 
 BATCH_BYTES_TARGET = 1024 * 1024
@@ -51,21 +51,23 @@ class Batcher:
     """
 
     queue: OrderedDict[RequestId, Append] = field(default_factory=OrderedDict)
-    running: dict[RequestId, Append] = field(default_factory=dict)
+    in_flight: dict[RequestId, Append] = field(default_factory=dict)
     keys: tuple[tuple[EntryId, str], ...] = ()
     topics: Topics = field(default_factory=dict)
     authors: Authors = ()
-    ends: TopicEnds = field(default_factory=TopicEnds)
+    topic_last_ids: TopicLastIdCache = field(default_factory=TopicLastIdCache)
 
-    def suits(self, append: Append, last_id: EntryId, joined: Topics = NO_TOPICS) -> bool:
+    def meets_conditions(
+        self, append: Append, last_id: EntryId, joined: Topics = NO_TOPICS
+    ) -> bool:
         """Return whether a log that ends at `last_id` is known to meet an append's conditions."""
-        if append.asked.expect is None:
+        if append.event.expect is None:
             return True
-        if not append.conditions:
-            return append.asked.expect == last_id
-        return self.unmet_topics(append, last_id, joined) == {}
+        if not append.topic_conditions:
+            return append.event.expect == last_id
+        return self.failed_topic_conditions(append, last_id, joined) == {}
 
-    def unmet_topics(
+    def failed_topic_conditions(
         self, append: Append, last_id: EntryId, joined: Topics = NO_TOPICS
     ) -> dict[str, EntryId] | None:
         """Return the last id of each topic whose condition fails; None if an end is not known.
@@ -74,28 +76,30 @@ class Batcher:
             joined: the topics of the batch being formed, whose entries follow all known ones.
         """
         unmet = {}
-        for topic, expected_id in append.conditions.items():
-            end = joined[topic][-1] if topic in joined else self.ends.of(topic)
+        for topic, expected_id in append.topic_conditions.items():
+            end = joined[topic][-1] if topic in joined else self.topic_last_ids.get(topic)
             if end is None:
                 return None
             if not end <= expected_id <= last_id:
                 unmet[topic] = end
         return unmet
 
-    def take_unmet(self, last_id: EntryId, first_id: EntryId) -> Iterator[Append]:
+    def take_failed_conditions(self, last_id: EntryId, first_id: EntryId) -> Iterator[Append]:
         """Remove and yield leading appends whose conditions fail or cannot be checked.
 
         No batch may be running, so that `last_id` is the durable end of the log. A condition on an
         entry before `first_id`, the log start, cannot be checked.
         """
-        assert not self.running, "the log's end is not known"
+        assert not self.in_flight, "the log's end is not known"
         while self.queue:
             oldest = next(iter(self.queue.values()))
-            if oldest.trimmed_topic(first_id) is None and self.suits(oldest, last_id):
+            if oldest.find_trimmed_topic(first_id) is None and self.meets_conditions(
+                oldest, last_id
+            ):
                 return
             yield self.queue.popitem(last=False)[1]
 
-    def form(self, first_id: EntryId, start_id: EntryId = NO_ENTRY) -> tuple[bytes, ...]:
+    def form_batch(self, first_id: EntryId, start_id: EntryId = NO_ENTRY) -> tuple[bytes, ...]:
         """Assign ids to the oldest queued appends, and return the messages of the batch.
 
         The queue must not be empty, and no batch may be running. The batch ends before an append
@@ -103,7 +107,7 @@ class Batcher:
         durable. It also ends before one that expects an entry before `start_id`, the log start.
         """
         assert self.queue, "no append to make a batch of"
-        assert not self.running, "one batch at a time"
+        assert not self.in_flight, "one batch at a time"
         messages: list[bytes] = []
         keys: list[tuple[EntryId, str]] = []
         topics: dict[str, tuple[EntryId, ...] | list[EntryId]] = {}
@@ -112,18 +116,18 @@ class Batcher:
         size = 0
         next_id = first_id
         for request, append in self.queue.items():
-            asked = append.asked
+            asked = append.event
             size += encoded_size(asked.messages, asked.keys, asked.topics)
             if messages and size > BATCH_BYTES_TARGET:
                 break
             if asked.expect is not None and (
-                append.trimmed_topic(start_id) is not None
-                or not self.suits(append, EntryId(next_id - 1), topics)
+                append.find_trimmed_topic(start_id) is not None
+                or not self.meets_conditions(append, EntryId(next_id - 1), topics)
             ):
                 break
             messages.extend(asked.messages)
             if asked.keys:
-                keys += keys_of(next_id, asked.keys)
+                keys += pair_keys_with_ids(next_id, asked.keys)
             if asked.topics:
                 add_topics(topics, next_id, asked.topics)
             if asked.author != author:
@@ -131,22 +135,22 @@ class Batcher:
                 authors.append((next_id, author))
             append.first_id, next_id = next_id, EntryId(next_id + len(asked.messages))
             append.last_id = EntryId(next_id - 1)
-            self.running[request] = append
-        for _ in self.running:
+            self.in_flight[request] = append
+        for _ in self.in_flight:
             self.queue.popitem(last=False)
         self.keys, self.topics, self.authors = tuple(keys), topics, tuple(authors)
         return tuple(messages)
 
-    def take_running(self) -> list[Append]:
+    def take_in_flight(self) -> list[Append]:
         """Remove and return the appends of the running batch, once its outcome is known."""
-        running, self.running = self.running, {}
+        running, self.in_flight = self.in_flight, {}
         return [*running.values()]
 
-    def take_keyed(self) -> list[Append]:
+    def take_appends_with_keys(self) -> list[Append]:
         """Remove and return the queued appends with keys."""
-        keyed = [append for append in self.queue.values() if append.asked.keys]
+        keyed = [append for append in self.queue.values() if append.event.keys]
         for append in keyed:
-            del self.queue[append.asked.request]
+            del self.queue[append.event.request]
         return keyed
 
     def take_queue(self) -> list[Append]:
@@ -159,6 +163,6 @@ class Batcher:
 
         Returns the append if it was removed from the queue.
         """
-        if request in self.running:
-            self.running[request].is_gone = True
+        if request in self.in_flight:
+            self.in_flight[request].is_abandoned = True
         return self.queue.pop(request, None)

@@ -16,16 +16,16 @@ from replog.core.types import EntryId
 _STILL_STARTING = "the master is still comparing its log with the secondaries'"
 
 
-def moved_on(append: Append, unmet: dict[str, EntryId], last_id: EntryId) -> Refused:
+def precondition_refusal(append: Append, unmet: dict[str, EntryId], last_id: EntryId) -> Refused:
     """Return the refusal of an append whose condition failed in a log that ends at `last_id`.
 
     Args:
         unmet: the last id of each topic whose condition failed; empty for a condition on the log.
     """
-    expect, log_ends = append.asked.expect, f"the log ends at {last_id}"
+    expect, log_ends = append.event.expect, f"the log ends at {last_id}"
     causes = [
-        f"the append must follow entry {append.conditions[topic]}"
-        + (f", and the topic {topic} ends at {end}" if end > append.conditions[topic]
+        f"the append must follow entry {append.topic_conditions[topic]}"
+        + (f", and the topic {topic} ends at {end}" if end > append.topic_conditions[topic]
            else f" of the topic {topic}, and {log_ends}")
         for topic, end in unmet.items()
     ] or [f"the append must follow entry {expect}, and {log_ends}"]  # fmt: skip
@@ -37,17 +37,17 @@ def moved_on(append: Append, unmet: dict[str, EntryId], last_id: EntryId) -> Ref
     )
 
 
-def trimmed(append: Append, topic: str, first_id: EntryId) -> Refused:
+def trimmed_refusal(append: Append, topic: str, first_id: EntryId) -> Refused:
     """Return the refusal of an append that expects an entry of `topic` that was trimmed."""
     detail = (
-        f"the append must follow entry {append.conditions[topic]} of the topic {topic}, "
+        f"the append must follow entry {append.topic_conditions[topic]} of the topic {topic}, "
         f"and the log begins with entry {first_id}: later entries may have been trimmed. "
         "Nothing was stored; read the topic again"
     )
-    return Refused(RefusalReason.TRIMMED, detail, first=first_id)
+    return Refused(RefusalReason.TRIMMED, detail, first_id=first_id)
 
 
-def unknown_id(
+def unknown_id_refusal(
     id: EntryId, last_id: EntryId, damage: Sequence[Damage], *, is_serving: bool
 ) -> Refused:
     """Return the refusal for an id that is not in the log, or not known to be.
@@ -66,7 +66,7 @@ def unknown_id(
     return Refused(RefusalReason.UNKNOWN_ID, detail)
 
 
-def unread(problem: str) -> Refused:
+def key_lookup_refusal(problem: str) -> Refused:
     """Return the refusal for an append whose idempotency key cannot be looked up."""
     if problem:
         return Refused(RefusalReason.DISK_FULL, f"the log's keys cannot be read: {problem}")
@@ -75,7 +75,7 @@ def unread(problem: str) -> Refused:
     )
 
 
-def too_late(*, is_serving: bool, is_keyed: bool) -> Refused:
+def timeout_refusal(*, is_serving: bool, is_keyed: bool) -> Refused:
     """Return the refusal for an append that timed out before it was given ids."""
     why = "the master's disk is still writing earlier appends"
     if not is_serving:
@@ -85,7 +85,7 @@ def too_late(*, is_serving: bool, is_keyed: bool) -> Refused:
     return Refused(RefusalReason.NOT_READY, detail)
 
 
-def unserved(refused: Refused) -> Refused:
+def not_serving_refusal(refused: Refused) -> Refused:
     """Return the refusal for an append with a key while the leader is not serving yet.
 
     The leader may still adopt an entry with that key from a follower (R8), so it must not claim
@@ -98,9 +98,9 @@ def unserved(refused: Refused) -> Refused:
     return Refused(RefusalReason.NOT_READY, detail)
 
 
-def reused(entry_id: EntryId, append: Append) -> Refused:
+def key_reused_refusal(entry_id: EntryId, append: Append) -> Refused:
     """Return the refusal for an append whose key is already used for different content."""
-    several = len(append.asked.messages) > 1
+    several = len(append.event.messages) > 1
     what = "these entries together" if several else "this message"
     detail = (
         f"entry {entry_id} already has this idempotency key, but its append differs from "

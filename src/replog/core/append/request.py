@@ -23,40 +23,40 @@ class Append(msgspec.Struct, gc=False):
         is_gone: the client disconnected, or got its response before the disk finished.
     """
 
-    asked: AppendRequested
-    copies: int
+    event: AppendRequested
+    required_copies: int
     deadline: Tick | None = None
     first_id: EntryId = NO_ENTRY
     last_id: EntryId = NO_ENTRY
     is_replayed: bool = False
-    is_gone: bool = False
+    is_abandoned: bool = False
 
     @property
-    def conditions(self) -> TopicConditions:
+    def topic_conditions(self) -> TopicConditions:
         """The conditions on topics; empty if the append expects nothing, or an end of the log."""
-        expect, topics = self.asked.expect, self.asked.topics
+        expect, topics = self.event.expect, self.event.topics
         if not isinstance(expect, int):
             return expect or {}
         return {topics[0]: expect} if topics and topics[0] is not None else {}
 
-    def trimmed_topic(self, start_id: EntryId) -> str | None:
+    def find_trimmed_topic(self, start_id: EntryId) -> str | None:
         """Return a topic whose expected entry is before `start_id`, where the log now starts.
 
         The condition cannot be checked then: later entries of the topic may be trimmed too.
         """
-        conditions = self.conditions.items()
+        conditions = self.topic_conditions.items()
         return next((topic for topic, expected in conditions if 0 < expected < start_id), None)
 
-    def is_same(self, other: Append) -> bool:
+    def has_same_content(self, other: Append) -> bool:
         """Return whether both appends have the same messages, keys and topics."""
-        one, two = self.asked, other.asked
+        one, two = self.event, other.event
         return (one.keys, one.messages, one.topics) == (two.keys, two.messages, two.topics)
 
-    def is_late(self, by: Tick) -> bool:
+    def is_expired(self, by: Tick) -> bool:
         """Return whether the deadline is at or before `by`."""
         return self.deadline is not None and self.deadline <= by
 
-    def replays(self, first_id: EntryId, last_id: EntryId) -> Append:
+    def mark_replayed(self, first_id: EntryId, last_id: EntryId) -> Append:
         """Mark this append as a replay of already stored entries, and return it."""
         self.first_id, self.last_id, self.is_replayed = first_id, last_id, True
         return self

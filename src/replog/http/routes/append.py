@@ -513,8 +513,8 @@ def append_response(outcome: AppendOutcome, request: AppendRequest, node: Node) 
     """Translate the outcome of an append into its HTTP response."""
     if isinstance(outcome, Refused):
         return problem_response(refusal_to_problem(outcome))
-    if isinstance(outcome, effects.Pending) and outcome.doubt is not None:
-        return problem_response(_unknown_outcome_problem(outcome, outcome.doubt, node))
+    if isinstance(outcome, effects.Pending) and outcome.in_doubt_reason is not None:
+        return problem_response(_unknown_outcome_problem(outcome, outcome.in_doubt_reason, node))
     body = msgspec.json.encode(_response_body(outcome, request))
     if isinstance(outcome, effects.Stored):
         acks = outcome.acks, outcome.nodes
@@ -596,8 +596,8 @@ def refusal_to_problem(outcome: Refused) -> ProblemDetails:
         extensions["last_id"] = outcome.last_id
     if outcome.id is not None:
         extensions["id"] = outcome.id
-    if outcome.first is not None:
-        extensions["first"] = outcome.first
+    if outcome.first_id is not None:
+        extensions["first"] = outcome.first_id
     if outcome.topics is not None:
         extensions["topics"] = outcome.topics
     return ProblemDetails(PROBLEMS[outcome.reason.value], outcome.detail, extensions)

@@ -14,7 +14,7 @@ from typing import Annotated
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from replog.core.topics import Condition
+from replog.core.topics import AppendCondition
 from replog.core.write_concern import WriteConcern
 from replog.http.api_schema import Schema, nullable_schema, schema_reference
 from replog.http.json_body import (
@@ -76,7 +76,7 @@ class AppendRequest(msgspec.Struct, frozen=True, gc=False):
     concern: WriteConcern | None
     timeout_s: float | None
     keys: tuple[str | None, ...] = ()
-    expect: Condition | None = None
+    expect: AppendCondition | None = None
     is_batch: bool = False
     topics: tuple[str | None, ...] = ()
     author: str | None = None

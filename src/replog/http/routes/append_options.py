@@ -15,7 +15,7 @@ from typing import Generic, TypeVar
 
 import msgspec
 
-from replog.core.topics import Condition, TopicConditions
+from replog.core.topics import AppendCondition, TopicConditions
 from replog.core.types import EntryId, LogId
 from replog.core.write_concern import WriteConcern
 from replog.http.api_schema import (
@@ -49,7 +49,7 @@ class AppendRequestOptions(msgspec.Struct, frozen=True, gc=False):
     concern: WriteConcern | None = None
     timeout_s: float | None = None
     key: str | None = None
-    expect: Condition | None = None
+    expect: AppendCondition | None = None
     topic: str | None = None
 
 

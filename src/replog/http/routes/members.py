@@ -376,7 +376,7 @@ def _master_id(health: Health) -> str | None:
     if health.role is Role.MASTER:
         return health.node_id
     master = health.master
-    return None if master is None or master.link == LinkPhase.ALONE else master.node_id
+    return None if master is None or master.link == LinkPhase.DISCONNECTED else master.node_id
 
 
 def _members_without_failover(node: Node, health: Health) -> Sequence[Member]:
