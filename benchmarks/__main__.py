@@ -19,9 +19,11 @@ from benchmarks.following import FollowingReport, measure_following
 from benchmarks.judging import JudgingReport, measure_judging
 from benchmarks.large import LargeReport, measure_large
 from benchmarks.machine import Machine, describe, look_at_machine
+from benchmarks.memory import MemoryReport, measure_memory
 from benchmarks.producing import ProducerReport, measure_producer
+from benchmarks.scaling import PATHS, ScalingReport, measure_scaling
 
-PARTS = ("appends", "producer", "following", "large", "judging")
+PARTS = ("appends", "producer", "following", "large", "scaling", "memory", "judging")
 _ONLY = f"measure these only: {', '.join(PARTS)}"
 
 
@@ -34,6 +36,8 @@ class Report:
     producer: ProducerReport | None = None
     following: FollowingReport | None = None
     large: list[LargeReport] = field(default_factory=list)
+    scaling: ScalingReport | None = None
+    memory: MemoryReport | None = None
     judging: JudgingReport | None = None
     elapsed_s: float = 0.0
 
@@ -90,6 +94,19 @@ def measure(part: str, report: Report, options: Options, directory: Path) -> Non
                 seconds=2 * options.seconds,
             )
             note(options, report.following.text())
+        case "scaling":
+            report.scaling = measure_scaling(
+                own,
+                entries=options.scaling_entries,
+                batch_entries=options.scaling_batch_entries,
+                names=options.paths,
+            )
+            note(options, report.scaling.text())
+        case "memory":
+            report.memory = measure_memory(
+                own, subscribers=options.followers, entries=options.scaling_entries
+            )
+            note(options, report.memory.text())
         case _:
             report.judging = measure_judging(own, operations=options.operations, rounds=rounds)
             note(options, report.judging.text())
@@ -108,6 +125,9 @@ class Options:
     followed_rate: float
     entries: int
     batch_entries: list[int]
+    scaling_entries: int
+    scaling_batch_entries: int
+    paths: list[str]
     operations: int
 
 
@@ -127,12 +147,27 @@ def parse(arguments: Sequence[str] | None) -> Options:
     parser.add_argument("--followed-rate", type=float, default=100.0, help="appends/s meanwhile")
     parser.add_argument("--entries", type=int, default=1_000_000, help="of the large log")
     parser.add_argument("--batch-entries", type=int, nargs="+", default=[1_000, 1])
+    parser.add_argument(
+        "--scaling-entries", type=int, default=30_000, help="entries in the smaller log of scaling"
+    )
+    parser.add_argument(
+        "--scaling-batch-entries", type=int, default=10_000, help="entries in its large batches"
+    )
+    parser.add_argument(
+        "--paths",
+        nargs="+",
+        choices=PATHS,
+        default=PATHS,
+        metavar="PATH",
+        help=f"the paths that scaling measures: {', '.join(PATHS)}",
+    )
     parser.add_argument("--operations", type=int, default=100_000, help="of the judged history")
     given = parser.parse_args(arguments)
     if given.smoke:
         given.clients, given.rounds, given.seconds = [1, 4], 1, 0.2
         given.produced, given.entries, given.batch_entries = 2_000, 2_000, [100]
         given.followers, given.operations = 20, 1_000
+        given.scaling_entries, given.scaling_batch_entries = 100, 50
     return Options(
         json=given.json,
         directory=given.directory,
@@ -145,6 +180,9 @@ def parse(arguments: Sequence[str] | None) -> Options:
         followed_rate=given.followed_rate,
         entries=given.entries,
         batch_entries=given.batch_entries,
+        scaling_entries=given.scaling_entries,
+        scaling_batch_entries=given.scaling_batch_entries,
+        paths=list(given.paths),
         operations=given.operations,
     )
 

@@ -10,6 +10,7 @@ import http.client
 import os
 import signal
 import time
+from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -18,20 +19,21 @@ from benchmarks.load import read_all
 from benchmarks.nodes import measured_nodes
 from benchmarks.report import Measured, measured, table
 from replog.core.messages import Batches
+from replog.core.topics import add_topics
 from replog.core.types import EntryId, Epoch, LogId
 from replog.node.directory import open_directory
 from replog.node.status import Role
 from replog.storage.batches import encode_batch
 from replog.storage.files import PosixFilesystem
 from replog.storage.format import SALT_BYTES, encode_message, header_line
-from replog.storage.log import SEGMENT_BYTES_MAX, Log
+from replog.storage.log import SEGMENT_BYTES_MAX
 from tests.support.cluster import MASTER, S1, S2, Node, ProcessCluster
 
 DEADLINE_S = 120.0
 
 _LOG_ID = LogId("bench")
 _EPOCH = Epoch(1)
-_PIECE_BYTES = 1 << 20
+_WRITE_BYTES = 1 << 20
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,50 +70,61 @@ class LargeReport:
         return table(title, ["", "median (spread)"], rows) + memory
 
 
-def fill(directory: Path, *, entries: int, batch_entries: int, message: str) -> None:
-    """Make a master's data directory that holds `entries` entries.
+def fill(
+    directory: Path,
+    *,
+    entries: int,
+    batch_entries: int,
+    message: str,
+    topic_of: Callable[[int], str] | None = None,
+    key_of: Callable[[int], str] | None = None,
+) -> None:
+    """Create a master's data directory that holds `entries` entries.
 
-    Batches are made one by one and written many at once, as a secondary writes what it receives:
-    to write each on its own takes more than twice as long.
+    Entry times are one millisecond apart from 1970 on, and each batch has its first entry's time.
+
+    Args:
+        topic_of, key_of: return the topic and the idempotency key for an entry id.
     """
     opened = open_directory(PosixFilesystem(), str(directory), role=Role.MASTER, take_over=False)
     opened.store(log_id=_LOG_ID, epoch=_EPOCH, epoch_owner=opened.state.node_id)
     log = opened.log
     log.set_log_id(_LOG_ID)
-    messages = [encode_message(message)] * batch_entries
-    offset = 0
-    while log.head.last_id < entries:
-        offset = _fill_on(log, messages, entries=entries, offset=offset)
-    log.sync()
-    log.note_commit(EntryId(entries))
-    opened.close()
-
-
-def _fill_on(log: Log, messages: list[bytes], *, entries: int, offset: int) -> int:
-    """Append about `_PIECE_BYTES`; return where the next batch begins in its segment."""
-    after = head = log.head
-    payloads: list[bytes] = []
-    size = 0
-    seal = False
-    while head.last_id < entries and size < _PIECE_BYTES and not seal:
-        seal = offset >= SEGMENT_BYTES_MAX
+    encoded = encode_message(message)
+    head, segment_bytes = log.head, 0
+    unwritten = bytearray()
+    while head.last_id < entries:
+        ids = range(head.last_id + 1, min(head.last_id + batch_entries, entries) + 1)
+        topics: dict[str, list[EntryId]] = {}
+        if topic_of:
+            add_topics(topics, EntryId(ids[0]), [*map(topic_of, ids)])
+        header = b""
+        if not segment_bytes:
+            topics_from = EntryId(1 if topic_of and head.last_id else 0)
+            header = header_line(_LOG_ID, EntryId(ids[0]), head.hash, topics_from=topics_from)
+        seal = segment_bytes >= SEGMENT_BYTES_MAX
         batch = encode_batch(
             after=head,
-            messages=messages[: entries - head.last_id],
+            messages=[encoded] * len(ids),
             epoch=_EPOCH,
             committed_id=head.last_id,
             time_ms=head.last_id,
+            keys={EntryId(entry_id): key_of(entry_id) for entry_id in ids} if key_of else {},
             seal=seal,
-            header=header_line(_LOG_ID, EntryId(head.last_id + 1), head.hash)
-            if not offset
-            else b"",
+            header=header,
+            topics=topics,
             salt=os.urandom(SALT_BYTES),
         )
-        head = batch.head
-        payloads.append(batch.payload)
-        size, offset = size + len(batch.payload), offset + len(batch.payload)
-    log.append_batches([Batches(_EPOCH, after, head, after.last_id, b"".join(payloads))])
-    return 0 if seal else offset
+        head, segment_bytes = batch.head, 0 if seal else segment_bytes + len(batch.payload)
+        unwritten += batch.payload
+        # Writing many batches at once, as a secondary does, takes less than half of the time.
+        if seal or len(unwritten) >= _WRITE_BYTES or head.last_id == entries:
+            after = log.head
+            log.append_batches([Batches(_EPOCH, after, head, after.last_id, bytes(unwritten))])
+            unwritten.clear()
+    log.sync()
+    log.note_commit(EntryId(entries))
+    opened.close()
 
 
 def _get(node: Node, path: str) -> tuple[int, bytes]:

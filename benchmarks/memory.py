@@ -1,0 +1,119 @@
+"""Measures the peak resident memory of a node under readers that could make it grow.
+
+Each scenario runs on a new node, once at its usual size and once with ten times the data.
+"""
+
+from __future__ import annotations
+
+import resource
+import socket
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from itertools import product
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import httpx2
+
+import replog
+from benchmarks.appends import MESSAGE
+from benchmarks.large import DEADLINE_S, start
+from benchmarks.nodes import measured_nodes
+from benchmarks.report import table
+from benchmarks.scaling import start_filled
+from tests.support.cluster import Node
+
+LARGE_MESSAGE = "x" * 500_000
+
+
+@dataclass(frozen=True, slots=True)
+class Size:
+    """Attributes: factor: multiplies the amount of data, but not the number of subscribers."""
+
+    subscribers: int
+    entries: int
+    factor: int
+
+
+@contextmanager
+def _subscribed(node: Node, queries: Iterable[str]) -> Iterator[list[socket.socket]]:
+    """Start the node, and open one stream per query. Only the response heads are read."""
+    start(node, until="/readyz")
+    with ExitStack() as cleanup:
+        streams = []
+        for query in queries:
+            stream = cleanup.enter_context(socket.socket())
+            stream.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 8192)
+            stream.settimeout(DEADLINE_S)
+            stream.connect((node.host, node.port))
+            stream.sendall(f"GET /logs/stream?{query} HTTP/1.1\r\nHost: bench\r\n\r\n".encode())
+            assert stream.recv(4096).startswith(b"HTTP/1.1 200"), query
+            streams.append(stream)
+        yield streams
+
+
+def _own_topics(node: Node, size: Size) -> None:
+    """Every subscriber has its own topic and reads all of it."""
+    topics = [f"user-{number}" for number in range(size.subscribers)]
+    batch = [{"message": MESSAGE, "topic": topic} for topic in topics]
+    with _subscribed(node, (f"topic={topic}" for topic in topics)) as streams:
+        for _ in range(5 * size.factor):
+            httpx2.post(f"{node.url}/logs", json=batch, timeout=DEADLINE_S).raise_for_status()
+            for stream in streams:
+                while b"data:" not in (data := stream.recv(4096)):
+                    assert data, "the node has closed a stream"
+
+
+def _stalled(node: Node, size: Size, *, has_topics: bool) -> None:
+    """Subscribers stop reading, and large entries are appended to the log or to their topics."""
+    topics = [f"user-{number}" if has_topics else None for number in range(size.subscribers)]
+    queries = (f"topic={topic}" if topic else "" for topic in topics)
+    with _subscribed(node, queries), replog.Client(node.url) as client:
+        for topic in topics[: size.subscribers * size.factor // 10]:
+            client.append(LARGE_MESSAGE, topic=topic)
+
+
+def _topic_read(node: Node, size: Size) -> None:
+    """One client reads half of a log with batches of 10,000 entries by topic."""
+    start_filled(node, size.entries * size.factor, 10_000)
+    httpx2.get(f"{node.url}/logs?topic=busy&with=time", timeout=DEADLINE_S).raise_for_status()
+
+
+SCENARIOS: dict[str, Callable[[Node, Size], object]] = {
+    "idle": lambda node, _: start(node, until="/readyz"),
+    "subscribers on their own topics": _own_topics,
+    "stalled subscribers of the log": lambda node, size: _stalled(node, size, has_topics=False),
+    "stalled subscribers of topics": lambda node, size: _stalled(node, size, has_topics=True),
+    "a topic read from large batches": _topic_read,
+}
+
+
+@dataclass(frozen=True, slots=True)
+class MemoryReport:
+    """Attributes: peak_mb: for each scenario, the peak at the usual size and at ten times that."""
+
+    subscribers: int
+    peak_mb: dict[str, list[float]]
+
+    def text(self) -> str:
+        rows = [[name, *(f"{mb:.0f}" for mb in peaks)] for name, peaks in self.peak_mb.items()]
+        title = f"Peak resident memory of a node with {self.subscribers:,} subscribers, MB"
+        return table(title, ["", "usual", "data ×10"], rows)
+
+
+def measure_memory(directory: Path, *, subscribers: int, entries: int) -> MemoryReport:
+    """Run all `SCENARIOS`. This needs Linux."""
+    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+    report = MemoryReport(subscribers, {})
+    for (name, scenario), factor in product(SCENARIOS.items(), (1, 10)):
+        with (
+            TemporaryDirectory(dir=directory) as data,
+            measured_nodes(Path(data), secondaries=0) as cluster,
+        ):
+            scenario(cluster.master, Size(subscribers, entries, factor))
+            status = Path(f"/proc/{cluster.master.pid}/status").read_text()
+            peak_kib = int(status.partition("VmHWM:")[2].split()[0])
+            report.peak_mb.setdefault(name, []).append(peak_kib * 1024 / 1e6)
+    return report
