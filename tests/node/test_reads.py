@@ -75,6 +75,6 @@ def test_hash_at_reads_the_stored_hash_without_rehashing_the_batch(threads, monk
     """A batch may have 16 MiB, and a thousand clients may ask for a page of it at once."""
     log = open_log(SimFilesystem(Random(0)))
     append_durably(log, "one", "two")
-    monkeypatch.setattr(log, "around", None)
+    monkeypatch.setattr(log, "end_of_batch", None)
     entries = EntrySource(log, threads, stopping=asyncio.Event())
     assert asyncio.run(entries.hash_at(FIRST)) == log.head.hash

@@ -48,7 +48,7 @@ from replog.storage.log import Log  # noqa: E402
 if PLACE == "something is dropped":
     Log.open = before(Dropped, Log.open)
 elif PLACE == "a read":
-    Log.batch_of = never_returns
+    Log.end_of_batch = never_returns
 
 if __name__ == "__main__":
     main()

@@ -33,6 +33,7 @@ from replog.core.events import (
 from replog.core.messages import Batches, Damage, FetchEnd, ProbeResponse
 from replog.core.types import GENESIS, EntryId
 from replog.storage.log import Log
+from replog.storage.lookup import batch_of
 from tests.simulator.clock import seconds
 
 if TYPE_CHECKING:
@@ -56,7 +57,7 @@ HANG_POLL_INTERVAL = seconds(0.1)
 def last_id_of_topic(log: Log, topic: str, last_id: EntryId) -> EntryId:
     """Return a topic's last id up to `last_id`, or 0, by scanning the batch trailers."""
     while last_id >= log.first_id:
-        batch = log.batch_of(last_id)
+        batch = batch_of(log._contents, last_id)
         if topic in batch.topics:
             return batch.topics[topic][-1]
         last_id = EntryId(batch.first_id - 1)

@@ -33,7 +33,8 @@ def let_limits_be_met(random, monkeypatch):
         monkeypatch.setattr(module, "SPACING_BYTES", spacing)
     monkeypatch.setitem(segments.read_stretch.__kwdefaults__, "size", random.choice((100, 900)))
     monkeypatch.setattr(lookup, "_READ_BYTES", random.choice((100, 600, 5000)))
-    monkeypatch.setattr(lookup, "_WINDOW_BYTES", random.choice((40, 5000)))
+    monkeypatch.setattr(lookup, "PROBE_BYTES", random.choice((40, 5000)))
+    monkeypatch.setattr(segments, "SMALL_BLOCK_BYTES_MAX", random.choice((0, 2 * spacing)))
     monkeypatch.setattr(idempotency_keys, "_WINDOW_BYTES", random.choice((16, 5000)))
     monkeypatch.setattr(reader, "CHUNK_BYTES", random.choice((50, 700, 5000)))
     monkeypatch.setattr(reader, "WINDOW_BYTES_MAX", 4 * reader.CHUNK_BYTES)
@@ -105,8 +106,8 @@ def check_batches(log, original, at, random, spacing):
 def check_times(log, original):
     for batch in original.batches:
         for id_ in range(batch.span.first_id, batch.span.last_id + 1):
-            found = log.batch_of(EntryId(id_))
-            assert (found.first_id, found.hash) == (batch.span.first_id, batch.span.hash)
+            found = log.end_of_batch(EntryId(id_))
+            assert (found.first_id, found.head) == (batch.span.first_id, batch.span.head)
             assert found.time == batch.span.time
     made = {parse_time(batch.span.time) for batch in original.batches}
     for time_ms in {0, 10**15, *made, *(one - 1 for one in made), *(one + 1 for one in made)}:

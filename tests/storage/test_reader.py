@@ -235,7 +235,7 @@ def test_time_lookup_in_an_empty_log_returns_the_next_id():
     log = long_log()
     assert log.first_since(TIME_MS) == log.first_since(-1) == 1
     with pytest.raises(DamagedLogError, match="not in the log"):
-        log.batch_of(EntryId(1))
+        log.end_of_batch(EntryId(1))
 
 
 def test_time_lookup_never_trusts_corrupt_data():
@@ -258,7 +258,7 @@ def test_time_lookup_never_trusts_corrupt_data():
     assert log.first_since(asked - 1) == batch.span.first_id - 1
     assert log.first_since(asked) == batch.span.first_id  # the corruption comes later
     with pytest.raises(DamagedLogError, match="damaged range"):
-        log.batch_of(batch.span.first_id)
+        log.end_of_batch(batch.span.first_id)
 
 
 # --- costs --------------------------------------------------------------------------------

@@ -119,12 +119,9 @@ class EntrySource:
         return await self._looked_up(partial(self._hash_at, id))
 
     def _hash_at(self, id: EntryId) -> bytes:
-        """Read the hash with one small read if possible, or else rehash the whole batch."""
+        """Read the hash with one small read if possible, or else look up the batch."""
         page = self._disk_log.reader(id, id).page_at_hand()
-        if page is not None:
-            return page.hash
-        below, above = self._disk_log.around(EntryId(id - 1))
-        return (below if above is None else above).hash
+        return self._disk_log.end_of_batch(id).head.hash if page is None else page.hash
 
     async def first_since(self, time_ms: int) -> EntryId:
         """Return the first id stored at or after `time_ms`. Raises: DamagedLogError."""
