@@ -5,7 +5,8 @@ from random import Random
 import pytest
 
 from replog.core.errors import DamagedLogError
-from replog.core.types import EntryId
+from replog.core.types import GENESIS, EntryId
+from replog.storage import idempotency_keys
 from replog.storage.format import encode_message
 from replog.storage.lookup import OpenSegment
 from tests.simulator.disk import SimFilesystem
@@ -108,3 +109,26 @@ def test_retry_with_many_keys_reads_its_batch_once(monkeypatch):
     )
     assert found == (tuple(ids), True)
     assert reads < 10
+
+
+def test_separate_retries_within_a_large_batch_parse_it_once(monkeypatch):
+    _, log = new_log(segment_bytes_max=10**7)
+    keyed(log, *[("x" * 100, f"key {number}") for number in range(1, 2001)])
+    parsed, batch_of = [], idempotency_keys.batch_of
+    monkeypatch.setattr(
+        idempotency_keys, "batch_of", lambda *args: parsed.append(args) or batch_of(*args)
+    )
+
+    def retry(entry_id):
+        message = encode_message("x" * 100)
+        return log.keys.confirm(
+            keys=[f"key {entry_id}"], messages=[message], candidates=[[entry_id]]
+        )
+
+    for entry_id in range(1, 2001, 100):
+        assert retry(entry_id) == ((entry_id,), True)
+    assert len(parsed) == 1
+
+    log.cut(GENESIS)
+    keyed(log, *[("x" * 100, f"other {number}") for number in range(1, 2001)])
+    assert retry(1) == ((0,), False), "the keys of a truncated batch must not be found"

@@ -6,16 +6,24 @@ There is no key index on disk. All results come from verified segment data.
 from __future__ import annotations
 
 import re
+import sys
+from bisect import bisect_right
 from collections.abc import Callable, Iterator, Mapping, Sequence
 
 import msgspec
 
 from replog.core.errors import TrimmedError
-from replog.core.topics import Topics
+from replog.core.topics import NO_TOPICS, Topics
 from replog.core.types import NO_ENTRY, EntryId
-from replog.storage.batches import BatchSpan
+from replog.storage.cache import SizedCache
 from replog.storage.format import LineError, entry_line, parse_trailer
-from replog.storage.lookup import OpenSegment, batch_of, missing, retry_if_replaced
+from replog.storage.lookup import (
+    OpenSegment,
+    batch_of,
+    end_of_large_batch,
+    missing,
+    retry_if_replaced,
+)
 from replog.storage.reader import EntryReader
 from replog.storage.segment_set import SegmentSet
 from replog.storage.segments import Segment
@@ -31,8 +39,34 @@ it accepts an append with a key.
 """
 _decode_keys = msgspec.json.Decoder(dict[EntryId, str]).decode
 
-BatchKeys = Callable[[EntryId], Mapping[EntryId, str]]
-"""A function that returns the keys of the batch that contains a given entry."""
+CACHE_BYTES_MAX = 32 * 1024 * 1024
+"""The limit for the parsed keys and topics of large batches. It fits about 100,000 short keys."""
+
+
+class BatchKeys:
+    """The idempotency keys and the topics of one batch, indexed for lookups in constant time."""
+
+    def __init__(self, keys: Mapping[EntryId, str], topics: Topics = NO_TOPICS) -> None:
+        self.by_id = keys
+        self.topic_by_id = {entry_id: name for name, ids in topics.items() for entry_id in ids}
+        ids = sorted(keys)
+        self._first_ids = {keys[entry_id]: entry_id for entry_id in reversed(ids)}
+        self._last_ids = self._first_ids
+        if len(self._first_ids) < len(keys):
+            self._last_ids = {keys[entry_id]: entry_id for entry_id in ids}
+
+    def ids_of(self, key: str) -> tuple[EntryId, ...]:
+        """Return the first and the last id with `key`: two ids, one id, or none."""
+        if key not in self._first_ids:
+            return ()
+        first_id, last_id = self._first_ids[key], self._last_ids[key]
+        return (first_id,) if first_id == last_id else (first_id, last_id)
+
+    def memory_bytes(self) -> int:
+        keys, names = self.by_id.values(), set(self.topic_by_id.values())
+        return (
+            150 * len(keys) + 70 * len(self.topic_by_id) + sum(map(sys.getsizeof, (*keys, *names)))
+        )
 
 
 class StoredKeys:
@@ -40,6 +74,8 @@ class StoredKeys:
 
     def __init__(self, contents: SegmentSet) -> None:
         self._contents = contents
+        self._large_batches = SizedCache[bytes, BatchKeys](CACHE_BYTES_MAX, BatchKeys.memory_bytes)
+        """Keyed by the hash of the batch, so a truncation cannot make a value stale."""
 
     def between(self, first_id: EntryId, last_id: EntryId) -> tuple[tuple[EntryId, str], ...]:
         """Return the id and key of each keyed entry from `first_id` to `last_id`, in id order.
@@ -74,24 +110,43 @@ class StoredKeys:
 
         first_id = self._contents.first_id
         candidates = [[known for known in each if known >= first_id] for each in candidates]
-        read: dict[EntryId, BatchSpan] = {}
+        read: list[tuple[range, BatchKeys]] = []
 
-        def batch(entry_id: EntryId) -> BatchSpan:
-            """Cache each batch, because a retried append may look up thousands of its keys."""
-            if entry_id not in read:
-                found = batch_of(self._contents, entry_id)
-                read.update(dict.fromkeys((*found.keys, entry_id), found))
-            return read[entry_id]
+        def batch(entry_id: EntryId) -> BatchKeys:
+            """Remember each batch, because a retried append may look up thousands of its keys."""
+            at = bisect_right(read, int(entry_id), key=lambda each: each[0].start)
+            if not at or entry_id not in read[at - 1][0]:
+                read.insert(at, self._batch_keys(entry_id))
+                at += 1
+            return read[at - 1][1]
 
         def is_stored(first_id: EntryId) -> bool:
-            stored_topics = _topics_in(batch(first_id).topics, first_id, len(messages))
+            ids, topic_by_id = (
+                range(first_id, first_id + len(messages)),
+                batch(first_id).topic_by_id,
+            )
+            stored_topics = [topic_by_id.get(EntryId(entry_id)) for entry_id in ids]
             is_same = stored_topics == (list(topics) or [None] * len(messages))
             return is_same and _holds(self._contents, first_id, messages)
 
         try:
-            return compare(keys, candidates, lambda id_: batch(id_).keys, is_stored)
+            return compare(keys, candidates, batch, is_stored)
         except TrimmedError:  # a concurrent trim deleted a candidate, so retry without it
             return self.confirm(keys=keys, messages=messages, candidates=candidates, topics=topics)
+
+    def _batch_keys(self, entry_id: EntryId) -> tuple[range, BatchKeys]:
+        """Return the ids and the keys of the batch that contains `entry_id`.
+
+        A large batch is cached, because after a failover each of its many appends may be retried.
+        """
+        end = end_of_large_batch(self._contents, entry_id)
+        if end is not None and (keys := self._large_batches.get(end.head.hash)) is not None:
+            return range(end.first_id, end.head.last_id + 1), keys
+        batch = batch_of(self._contents, entry_id)
+        keys = BatchKeys(batch.keys, batch.topics)
+        if end is not None:
+            self._large_batches.put(batch.hash, keys)
+        return range(batch.first_id, batch.last_id + 1), keys
 
 
 def _holds(contents: SegmentSet, first_id: EntryId, messages: Sequence[bytes]) -> bool:
@@ -109,12 +164,6 @@ def _holds(contents: SegmentSet, first_id: EntryId, messages: Sequence[bytes]) -
     return lines == b"".join(
         entry_line(EntryId(first_id + index), message) for index, message in enumerate(messages)
     )
-
-
-def _topics_in(topics: Topics, first_id: EntryId, count: int) -> list[str | None]:
-    """Return the topic, or None, of each of `count` entries from `first_id` on."""
-    by_id = {entry_id: name for name, ids in topics.items() for entry_id in ids}
-    return [by_id.get(EntryId(first_id + index)) for index in range(count)]
 
 
 def _keys_between(
@@ -166,17 +215,17 @@ def _keys_of_segment(
 def compare(
     keys: Sequence[str | None],
     candidates: Sequence[Sequence[EntryId]],
-    batch_keys: BatchKeys,
+    batch_keys: Callable[[EntryId], BatchKeys],
     is_stored: Callable[[EntryId], bool],
 ) -> tuple[tuple[EntryId, ...], bool]:
     """Implement `StoredKeys.confirm` independently of how the log is stored.
 
     Args:
+        batch_keys: returns the keys of the batch that contains the given entry.
         is_stored: returns whether the append's messages are stored from the given id on.
     """
-    key_lookup = _KeyLookup(batch_keys)
     found = tuple(
-        _stored_id_of(keys, index, candidates[index], key_lookup) for index in range(len(keys))
+        _stored_id_of(keys, index, candidates[index], batch_keys) for index in range(len(keys))
     )
     index, known = next(((at, one) for at, one in enumerate(found) if one), (0, NO_ENTRY))
     first_id = EntryId(known - index)
@@ -184,38 +233,24 @@ def compare(
         return found, False
     last_id = EntryId(first_id + len(keys) - 1)
     in_order = all(not one or one == first_id + at for at, one in enumerate(found))
-    append_keys = set(keys)
+    ids_of = batch_keys(known).ids_of
     is_complete = all(
         first_id <= entry_id <= last_id
-        for entry_id, key in batch_keys(known).items()
-        if key in append_keys
+        for key in keys
+        if key is not None
+        for entry_id in ids_of(key)
     )
     is_same = in_order and is_complete and is_stored(first_id)
     named = ((EntryId(first_id + at), key) for at, key in enumerate(keys) if key is not None)
     # Check the keys too: an equal message next to the known entry may be another client's.
-    return found, is_same and all(batch_keys(id_).get(id_) == key for id_, key in named)
-
-
-class _KeyLookup:
-    """Maps a key to its entry ids. Each batch's id-to-key mapping is inverted only once."""
-
-    def __init__(self, batch_keys: BatchKeys) -> None:
-        self._batch_keys = batch_keys
-        self._inverted: dict[int, tuple[Mapping[EntryId, str], dict[str, list[EntryId]]]] = {}
-
-    def of(self, key: str, candidate: EntryId) -> list[EntryId]:
-        """Return the ids that have `key` in the batch that contains `candidate`, ascending."""
-        keys = self._batch_keys(candidate)
-        if id(keys) not in self._inverted:
-            ids: dict[str, list[EntryId]] = {}
-            for entry_id in sorted(keys):
-                ids.setdefault(keys[entry_id], []).append(entry_id)
-            self._inverted[id(keys)] = keys, ids
-        return self._inverted[id(keys)][1].get(key, [])
+    return found, is_same and all(batch_keys(id_).by_id.get(id_) == key for id_, key in named)
 
 
 def _stored_id_of(
-    keys: Sequence[str | None], index: int, candidates: Sequence[EntryId], key_lookup: _KeyLookup
+    keys: Sequence[str | None],
+    index: int,
+    candidates: Sequence[EntryId],
+    batch_keys: Callable[[EntryId], BatchKeys],
 ) -> EntryId:
     """Return the id at which the key `keys[index]` is stored, or 0 if it is not stored.
 
@@ -226,7 +261,7 @@ def _stored_id_of(
         return NO_ENTRY
     is_end_of_run = index > 0 and index == len(keys) - 1 and keys[0] == key
     for candidate in reversed(candidates):
-        ids = key_lookup.of(key, candidate)
+        ids = batch_keys(candidate).ids_of(key)
         if ids and not is_end_of_run:
             return ids[0]
         if len(ids) > 1:
