@@ -5,9 +5,12 @@ from random import Random
 
 import pytest
 
+from replog.core.consumers import Consumer
 from replog.core.errors import StorageError
 from replog.core.types import EntryId
+from replog.storage import backup
 from replog.storage.backup import Backup, CannotResumeError, Listed, OtherHistoryError
+from replog.storage.files import DataFiles
 from tests.simulator.disk import NodeDied, SimFilesystem
 from tests.storage.faults import FaultyFilesystem
 from tests.storage.logs import DIRECTORY, LOG_ID, append, everything, files_of, new_log, open_log
@@ -187,3 +190,24 @@ def test_backup_keeps_existing_files_when_the_disk_is_full(log, disk):
         run(faulty, log)
     assert faulty.failed
     assert files(disk) == before
+
+
+def test_restore_compares_the_consumers_only_for_batches_that_change_them(monkeypatch):
+    source, log = new_log(segment_bytes_max=10**6)
+    for number in range(50):
+        changes = {"mailer": Consumer(EntryId(number))} if number in {1, 30} else {}
+        log.append([b'"text"'], epoch=1, committed_id=0, time_ms=0, consumers=changes)
+    log.close()
+    encoded, encode_changes = [], backup.encode_changes
+    monkeypatch.setattr(
+        backup, "encode_changes", lambda *args: encoded.append(args) or encode_changes(*args)
+    )
+    rewriter = backup.BackupRewriter(
+        DataFiles(source, DIRECTORY), LOG_ID, LOG_ID, backup.RestorePoint()
+    )
+    _, restored = new_log()
+
+    restored.append_batches([*rewriter.batches()])
+
+    assert restored.consumers.all == {"mailer": Consumer(EntryId(30))}
+    assert len(encoded) == 3, "once for the segment header, and once for each change"
