@@ -26,6 +26,24 @@ def test_many_empty_batches_are_looked_up_in_one_pass(monkeypatch):
     assert 0 < len(reads) < 20
 
 
+def test_one_committed_segment_is_looked_up_without_listing_the_others(monkeypatch):
+    _, log = new_log()
+    for _ in range(20):
+        append(log, "x" * 500)
+    listed = log.committed_segments(20)
+    built, segment = [], lookup.CommittedSegment
+    monkeypatch.setattr(
+        lookup, "CommittedSegment", lambda *args: built.append(args) or segment(*args)
+    )
+
+    assert [log.committed_segments(20, one.first_id) for one in listed] == [
+        (one,) for one in listed
+    ]
+    assert len(built) == len(listed) > 5
+    assert log.committed_segments(20, listed[1].first_id + 1) == ()
+    assert log.committed_segments(1, listed[1].first_id) == ()
+
+
 # --- large batches ------------------------------------------------------------------------
 
 BATCH_ENTRIES = 5000

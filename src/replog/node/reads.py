@@ -127,9 +127,13 @@ class EntrySource:
         """Return the first id stored at or after `time_ms`. Raises: DamagedLogError."""
         return await self._looked_up(partial(self._disk_log.first_since, time_ms))
 
-    async def segments(self, committed_id: EntryId) -> tuple[CommittedSegment, ...]:
-        """Return the segments up to `committed_id`. Raises: DamagedLogError."""
-        return await self._looked_up(partial(self._disk_log.committed_segments, committed_id))
+    async def segments(
+        self, committed_id: EntryId, first_id: EntryId | None
+    ) -> tuple[CommittedSegment, ...]:
+        """Return the result of `Log.committed_segments`. Raises: DamagedLogError."""
+        return await self._looked_up(
+            partial(self._disk_log.committed_segments, committed_id, first_id)
+        )
 
     async def segment(
         self, first_id: EntryId, start: int, stop: int

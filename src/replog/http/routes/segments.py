@@ -103,11 +103,7 @@ def segments_router(node: Node) -> APIRouter:
         """Returns the committed batches, in the format of docs/internals/storage-format.md."""
         first_id = EntryId(_ID.parse_or_raise(request.path_params["id"]))
         raise_if_trimmed(first_id, node.first_id)
-        matches = [
-            candidate
-            for candidate in await _committed_segments(node)
-            if candidate.first_id == first_id
-        ]
+        matches = await _committed_segments(node, first_id)
         if not matches:
             text = f"No segment with committed entries begins with entry {first_id}"
             raise http_error("not-found", f"{text}. GET {SEGMENTS_PATH} lists the segments.")
@@ -134,9 +130,11 @@ def segments_router(node: Node) -> APIRouter:
     return router
 
 
-async def _committed_segments(node: Node) -> tuple[CommittedSegment, ...]:
+async def _committed_segments(
+    node: Node, first_id: EntryId | None = None
+) -> tuple[CommittedSegment, ...]:
     try:
-        return await node.segments()
+        return await node.segments(first_id)
     except StorageError as error:
         raise translate_read_error(error) from error
 
