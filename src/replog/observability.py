@@ -39,10 +39,10 @@ class PlainFormatter(logging.Formatter):
             level = f"\x1b[{colour}m{level}\x1b[0m"
         logged_text = printable(record.getMessage())  # It may contain text from a client.
         line = f"{clock}.{int(record.msecs):03d} {level} {self._node}  {logged_text}"
-        return f"{line}\n{trace}" if (trace := _trace(self, record)) else line
+        return f"{line}\n{trace}" if (trace := _format_traceback(self, record)) else line
 
 
-_OF_EVERY_RECORD = frozenset(logging.makeLogRecord({}).__dict__) | {
+_STANDARD_RECORD_ATTRIBUTES = frozenset(logging.makeLogRecord({}).__dict__) | {
     "message",
     "asctime",
     "taskName",
@@ -63,7 +63,7 @@ class JsonFormatter(logging.Formatter):
 
     def format(self, record: logging.LogRecord) -> str:
         second = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(record.created))
-        members: dict[str, object] = {
+        fields: dict[str, object] = {
             "time": f"{second}.{int(record.msecs):03d}Z",
             "level": record.levelname.lower(),
             "node": self._node,
@@ -71,16 +71,16 @@ class JsonFormatter(logging.Formatter):
             "logger": record.name,
             "message": record.getMessage(),
         }
-        if trace := _trace(self, record):
-            members["trace"] = trace
+        if trace := _format_traceback(self, record):
+            fields["trace"] = trace
         for name, value in record.__dict__.items():
-            if name not in _OF_EVERY_RECORD:
-                members.setdefault(name, value)
+            if name not in _STANDARD_RECORD_ATTRIBUTES:
+                fields.setdefault(name, value)
         # ASCII, so that a lone surrogate in a message cannot break the writer.
-        return json.dumps(members, separators=(",", ":"), default=str)
+        return json.dumps(fields, separators=(",", ":"), default=str)
 
 
-def _trace(formatter: logging.Formatter, record: logging.LogRecord) -> str:
+def _format_traceback(formatter: logging.Formatter, record: logging.LogRecord) -> str:
     return formatter.formatException(record.exc_info) if record.exc_info else ""
 
 

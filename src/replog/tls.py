@@ -33,21 +33,21 @@ class Certificate:
             ConfigurationError: a file cannot be read, or the key does not match the certificate.
         """
         self._paths = (cert, key)
-        self._fault = ""
+        self._last_error = ""
         self._data = self._read()
         self.context, self.expires_s = self._load()
 
     def _read(self) -> tuple[bytes, ...]:
-        found = []
+        contents = []
         for path in self._paths:
             if path is not None:
                 try:
                     with open(path, "rb") as stream:
-                        found.append(stream.read())
+                        contents.append(stream.read())
                 except OSError as error:
                     text = f"{path}: cannot be read: {error.strerror}"
                     raise ConfigurationError(text) from error
-        return tuple(found)
+        return tuple(contents)
 
     def _load(self) -> tuple[ssl.SSLContext, float]:
         """Load the files into a new context, and return it with the expiry time.
@@ -63,13 +63,13 @@ class Certificate:
                 f"{cert}: cannot load the certificate and its private key: {error}"
             ) from error
         try:
-            return context, _expires_s(context, cert)
+            return context, _read_expiry_time(context, cert)
         except ssl.SSLError as error:
             raise ConfigurationError(
                 f"{cert}: clients would reject this certificate: {error}"
             ) from error
 
-    def look(self) -> None:
+    def reload(self) -> None:
         """Reload the files if they changed. An invalid pair is ignored and logged once."""
         try:
             data = self._read()
@@ -78,15 +78,15 @@ class Certificate:
                 self._data = data
                 log.warning("%s has changed, and new connections now use it", self._paths[0])
         except ConfigurationError as error:
-            fault = str(error)
+            error_text = str(error)
         else:
-            fault = ""
-        if fault and fault != self._fault:
-            log.error("%s; the previous certificate remains in use", fault)
-        self._fault = fault
+            error_text = ""
+        if error_text and error_text != self._last_error:
+            log.error("%s; the previous certificate remains in use", error_text)
+        self._last_error = error_text
 
 
-def _expires_s(server: ssl.SSLContext, cert: str) -> float:
+def _read_expiry_time(server: ssl.SSLContext, cert: str) -> float:
     """Return the expiry time of `server`'s certificate, by a handshake with a trusting client.
 
     `ssl` exposes a certificate's contents only to a client that has verified it.
@@ -95,11 +95,14 @@ def _expires_s(server: ssl.SSLContext, cert: str) -> float:
     client.check_hostname = False
     client.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN | _NO_CHECK_TIME
     client.load_verify_locations(cert)
-    up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
-    client_end, server_end = client.wrap_bio(down, up), server.wrap_bio(up, down, server_side=True)
+    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+    client_end, server_end = (
+        client.wrap_bio(to_client, to_server),
+        server.wrap_bio(to_server, to_client, server_side=True),
+    )
     for side in (client_end, server_end, client_end):
         with suppress(ssl.SSLWantReadError):
             side.do_handshake()
-    told = client_end.getpeercert()
-    assert told is not None, "the handshake is over"
-    return float(ssl.cert_time_to_seconds(str(told["notAfter"])))
+    fields = client_end.getpeercert()
+    assert fields is not None, "the handshake is over"
+    return float(ssl.cert_time_to_seconds(str(fields["notAfter"])))

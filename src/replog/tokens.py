@@ -23,8 +23,8 @@ log = logging.getLogger("replog.http")
 TOKEN_CHARACTERS_MIN = 16
 """A shorter token could be guessed."""
 
-_HASHED = "sha256:"
-_HASH = re.compile(r"[0-9a-f]{64}")
+_HASH_PREFIX = "sha256:"
+_HASH_PATTERN = re.compile(r"[0-9a-f]{64}")
 
 
 class Right(StrEnum):
@@ -44,21 +44,21 @@ class Right(StrEnum):
     """Replicate, and make the requests that nodes send to each other."""
 
 
-ALL = frozenset(Right)
+ALL_RIGHTS = frozenset(Right)
 
-_IMPLIED = {
+_IMPLIED_RIGHTS = {
     Right.ADMIN: frozenset({Right.READ, Right.APPEND, Right.MONITOR, Right.ADMIN}),
-    Right.NODE: ALL,  # Replication already lets a node read and change everything.
+    Right.NODE: ALL_RIGHTS,  # Replication already lets a node read and change everything.
 }
 
-_LIMITABLE = {Right.READ, Right.APPEND, Right.CONSUME}
+_TOPIC_SCOPED_RIGHTS = {Right.READ, Right.APPEND, Right.CONSUME}
 
 Rights = Mapping[Right, tuple[str, ...]]
 """The topic prefixes for each role. The prefix "" matches every entry."""
 
 
 @dataclass(frozen=True, slots=True)
-class Holder:
+class TokenIdentity:
     """The name and roles of the token that a request carries. `name` is None if it is unknown."""
 
     name: str | None
@@ -74,8 +74,8 @@ class Holder:
         return any("" not in prefixes for prefixes in self.rights.values())
 
 
-ANYBODY = Holder(None, dict.fromkeys(Right, ("",)))
-_UNKNOWN = Holder(None, {})
+UNRESTRICTED = TokenIdentity(None, dict.fromkeys(Right, ("",)))
+_UNKNOWN_IDENTITY = TokenIdentity(None, {})
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,17 +88,21 @@ class Tokens:
         is_open: every request is permitted, with or without a token.
     """
 
-    holders: Mapping[bytes, Holder]
+    holders: Mapping[bytes, TokenIdentity]
     node_token: str | None = None
     is_open: bool = False
 
-    def holder_of(self, token: str | None) -> Holder:
+    def holder_of(self, token: str | None) -> TokenIdentity:
         """Return the name and roles of `token`. An unknown token has no roles."""
-        holder = _UNKNOWN if token is None else self.holders.get(_hash(token), _UNKNOWN)
-        return Holder(holder.name, ANYBODY.rights) if self.is_open else holder
+        holder = (
+            _UNKNOWN_IDENTITY
+            if token is None
+            else self.holders.get(_hash_token(token), _UNKNOWN_IDENTITY)
+        )
+        return TokenIdentity(holder.name, UNRESTRICTED.rights) if self.is_open else holder
 
 
-def _hash(token: str) -> bytes:
+def _hash_token(token: str) -> bytes:
     return hashlib.sha256(token.encode()).digest()
 
 
@@ -114,7 +118,7 @@ def parse_tokens(data: bytes, *, path: str) -> Tokens:
         raise ConfigurationError(
             f"{path}: is not valid UTF-8; save it with that encoding"
         ) from error
-    holders: dict[bytes, Holder] = {}
+    holders: dict[bytes, TokenIdentity] = {}
     node_token, is_open = None, False
     for number, line in enumerate(text.splitlines(), 1):
         words = line.split()
@@ -123,17 +127,23 @@ def parse_tokens(data: bytes, *, path: str) -> Tokens:
         if words == ["open"]:
             is_open = True
             continue
-        fault, given, secret = _parse_line(words)
-        if fault:
-            raise ConfigurationError(f"{path}, line {number}: {fault}")
-        if Right.NODE in given:
+        problem, rights, secret = _parse_line(words)
+        if problem:
+            raise ConfigurationError(f"{path}, line {number}: {problem}")
+        if Right.NODE in rights:
             node_token = node_token or secret
         digest = (
-            bytes.fromhex(secret.removeprefix(_HASHED)) if _is_hashed(secret) else _hash(secret)
+            bytes.fromhex(secret.removeprefix(_HASH_PREFIX))
+            if _is_hashed(secret)
+            else _hash_token(secret)
         )
-        before = holders.get(digest, Holder(words[0], {}))
-        both = {right: (*before.rights.get(right, ()), *given.get(right, ())) for right in ALL}
-        holders[digest] = Holder(before.name, {role: some for role, some in both.items() if some})
+        existing = holders.get(digest, TokenIdentity(words[0], {}))
+        merged = {
+            right: (*existing.rights.get(right, ()), *rights.get(right, ())) for right in ALL_RIGHTS
+        }
+        holders[digest] = TokenIdentity(
+            existing.name, {role: prefixes for role, prefixes in merged.items() if prefixes}
+        )
     if not holders and not is_open:
         raise ConfigurationError(
             f"{path}: contains no token; add one with: replog token {path} NAME ROLES"
@@ -142,7 +152,7 @@ def parse_tokens(data: bytes, *, path: str) -> Tokens:
 
 
 def _is_hashed(secret: str) -> bool:
-    return secret.startswith(_HASHED)
+    return secret.startswith(_HASH_PREFIX)
 
 
 def _parse_line(words: list[str]) -> tuple[str, Rights, str]:
@@ -151,36 +161,36 @@ def _parse_line(words: list[str]) -> tuple[str, Rights, str]:
         return "expected NAME ROLES SECRET, separated by spaces, or the word open", {}, ""
     _, roles, secret = words
     try:
-        given = rights_in(roles)
+        rights = parse_roles(roles)
     except ValueError as error:
         return str(error), {}, ""
     if not _is_hashed(secret):
         is_short = len(secret) < TOKEN_CHARACTERS_MIN
-        fault = f"the token has fewer than {TOKEN_CHARACTERS_MIN} characters" if is_short else ""
-    elif not _HASH.fullmatch(secret.removeprefix(_HASHED)):
-        fault = f"{_HASHED} must be followed by 64 lowercase hexadecimal digits"
+        problem = f"the token has fewer than {TOKEN_CHARACTERS_MIN} characters" if is_short else ""
+    elif not _HASH_PATTERN.fullmatch(secret.removeprefix(_HASH_PREFIX)):
+        problem = f"{_HASH_PREFIX} must be followed by 64 lowercase hexadecimal digits"
     else:
-        fault = (
+        problem = (
             "a node sends its token to other nodes, so give the token and not its hash"
-            if Right.NODE in given
+            if Right.NODE in rights
             else ""
         )
-    return fault, given, secret
+    return problem, rights, secret
 
 
-def rights_in(roles: str) -> Rights:
+def parse_roles(roles: str) -> Rights:
     """Parse roles such as `read,append:order-`. Raises `ValueError` if one is not valid."""
     rights: dict[Right, tuple[str, ...]] = {}
     for role in roles.split(","):
         name, colon, prefix = role.partition(":")
         if name not in set(Right):
             raise ValueError(f"the roles are {', '.join(Right)}; separate them with commas only")
-        if colon and (name not in _LIMITABLE or not prefix or "*" in prefix):
+        if colon and (name not in _TOPIC_SCOPED_RIGHTS or not prefix or "*" in prefix):
             raise ValueError(
                 "only read, append and consume take a topic prefix; write the prefix without *, "
                 "as in append:order-"
             )
-        for right in _IMPLIED.get(Right(name), {Right(name), Right.MONITOR}):
+        for right in _IMPLIED_RIGHTS.get(Right(name), {Right(name), Right.MONITOR}):
             rights[right] = (*rights.get(right, ()), prefix if right == name else "")
     return rights
 
@@ -224,10 +234,10 @@ class TokensFile:
             log.warning("%s has changed, and its tokens now apply", self._path)
         return has_changed
 
-    def _log_once(self, fault: str) -> None:
-        if fault != self.error:
-            self.error = fault
-            log.error("%s; the previous tokens remain valid", fault)
+    def _log_once(self, problem: str) -> None:
+        if problem != self.error:
+            self.error = problem
+            log.error("%s; the previous tokens remain valid", problem)
 
 
 def add_token(path: str, name: str, roles: str) -> str:
@@ -239,16 +249,16 @@ def add_token(path: str, name: str, roles: str) -> str:
     """
     if not name or name.startswith("#") or name.split() != [name]:
         raise ValueError("the name must be one word and must not start with #")
-    rights = rights_in(roles)
+    rights = parse_roles(roles)
     token = f"replog_{secrets.token_urlsafe(32)}"
-    secret = token if Right.NODE in rights else _HASHED + _hash(token).hex()
+    secret = token if Right.NODE in rights else _HASH_PREFIX + _hash_token(token).hex()
     try:
         descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         with open(descriptor, "r+b") as stream:
-            before = stream.read()
-            if before.strip():
-                parse_tokens(before, path=path)
-            separator = "\n" if before and not before.endswith(b"\n") else ""
+            existing = stream.read()
+            if existing.strip():
+                parse_tokens(existing, path=path)
+            separator = "\n" if existing and not existing.endswith(b"\n") else ""
             stream.write(f"{separator}{name} {roles} {secret}\n".encode())
             stream.flush()
             os.fsync(stream.fileno())

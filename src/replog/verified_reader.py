@@ -15,18 +15,18 @@ import msgspec
 from msgspec.structs import replace
 
 import replog
-from replog.client.pagination import committed
+from replog.client.pagination import fetch_committed_id
 from replog.client.retry import NodePool, Retrier
 from replog.client.wire import (
-    ANSWER_WITHIN_S,
-    HEALTH,
-    Answer,
-    Call,
-    Freshness,
+    HEALTH_REQUEST,
+    RESPONSE_TIMEOUT_S,
+    NodeRequest,
+    NodeResponse,
+    ReadConsistency,
     Request,
-    committed_of,
     decode_status,
     page_request,
+    parse_committed_id,
 )
 from replog.core.errors import FormatError
 from replog.core.types import EntryId, Epoch, Head, LogId
@@ -45,11 +45,13 @@ CONFIRM_TIMEOUT_S = 3.0
 POSITIONS_MAX = 16
 """How many recent positions `seek` can return to; more than the mirror ever has in flight."""
 
-_NOTHING_YET = frozenset({HTTPStatus.NOT_FOUND, HTTPStatus.REQUESTED_RANGE_NOT_SATISFIABLE})
+_NO_NEW_DATA_STATUSES = frozenset(
+    {HTTPStatus.NOT_FOUND, HTTPStatus.REQUESTED_RANGE_NOT_SATISFIABLE}
+)
 """The responses for a segment without committed entries, and for one that was read to its end."""
 
 
-class Entry(msgspec.Struct, frozen=True, gc=False):
+class VerifiedEntry(msgspec.Struct, frozen=True, gc=False):
     """An entry of the log; `time` is when the master accepted it, in RFC 3339 format."""
 
     id: int
@@ -63,7 +65,7 @@ class DoesNotVerifyError(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class _Position:
+class _ReadPosition:
     """The end of a batch, with everything needed to verify what follows it."""
 
     segment: EntryId
@@ -89,7 +91,7 @@ class VerifiedReader:
         self._nodes = NodePool(client.urls)
         self._retrier = Retrier(self._nodes, client.connections, retry_for_s=None)
         self._give_up_s = give_up_s
-        self._positions: deque[_Position] = deque(maxlen=POSITIONS_MAX)
+        self._positions: deque[_ReadPosition] = deque(maxlen=POSITIONS_MAX)
         self._read_bytes = READ_BYTES
         self._next_id = 1
         self.log_id: LogId | None = None
@@ -98,20 +100,20 @@ class VerifiedReader:
 
     async def listing(self) -> Listing:
         """Return the segments of the current node."""
-        answer = await self._request(Request("GET", "/segments"))
+        response = await self._request(Request("GET", "/segments"))
         try:
-            listing = msgspec.json.decode(answer.body, type=Listing)
+            listing = msgspec.json.decode(response.body, type=Listing)
         except msgspec.DecodeError as error:
-            raise replog.NotANodeError(f"{answer.url} is not a replog node: {error}") from error
+            raise replog.NotANodeError(f"{response.url} is not a replog node: {error}") from error
         self.last_id = max(self.last_id, listing.last_id)
         return listing
 
     async def status(self) -> replog.NodeStatus:
         """Return the health of the current node."""
-        return decode_status(await self._request(HEALTH))
+        return decode_status(await self._request(HEALTH_REQUEST))
 
     async def refresh_last_id(self) -> None:
-        self.last_id = max(self.last_id, await committed(self._retrier, Freshness()))
+        self.last_id = max(self.last_id, await fetch_committed_id(self._retrier, ReadConsistency()))
 
     async def find_current_node(self) -> int | None:
         """Move to a node that the master confirms as up to date, and return its last id.
@@ -119,24 +121,26 @@ class VerifiedReader:
         A node that was removed or cut off keeps responding but gets no new entries. The search
         includes members that the caller did not name. None means that no node could confirm.
         """
-        for url in self._nodes.to_read():
-            if (last_id := await self._confirm(url)) is not None:
+        for url in self._nodes.read_order():
+            if (last_id := await self._confirm_up_to_date(url)) is not None:
                 return last_id
-        for url in self._nodes.strangers:
-            node = await self._retrier.status(url)
-            is_member = node is not None and self._nodes.met(node)
-            if is_member and (last_id := await self._confirm(url)) is not None:
+        for url in self._nodes.discovered_urls:
+            node = await self._retrier.fetch_status(url)
+            is_member = node is not None and self._nodes.add_if_same_log(node)
+            if is_member and (last_id := await self._confirm_up_to_date(url)) is not None:
                 return last_id
         return None
 
-    async def _confirm(self, url: str) -> int | None:
+    async def _confirm_up_to_date(self, url: str) -> int | None:
         request = page_request({"limit": 0, "level": "master", "timeout": CONFIRM_TIMEOUT_S})
-        answer = await self._retrier.ask(Call(url, request, 2 * CONFIRM_TIMEOUT_S))
-        if isinstance(answer, Answer):
-            self._nodes.answers_reads(url)
-            return committed_of(answer)
-        if not isinstance(answer.error, replog.UnreachableError):
-            self._nodes.told(await self._retrier.status(url))  # it may know the other members
+        response = await self._retrier.send(NodeRequest(url, request, 2 * CONFIRM_TIMEOUT_S))
+        if isinstance(response, NodeResponse):
+            self._nodes.record_read_success(url)
+            return parse_committed_id(response)
+        if not isinstance(response.error, replog.UnreachableError):
+            self._nodes.record_members(
+                await self._retrier.fetch_status(url)
+            )  # it may know the other members
         return None
 
     def seek(self, listing: Listing, next_id: int) -> None:
@@ -145,17 +149,17 @@ class VerifiedReader:
         while self._positions and self._positions[-1].end.head.last_id >= next_id:
             self._positions.pop()
         if not self._positions:
-            files = [one.first for one in listing.segments if one.first <= next_id]
+            files = [segment.first for segment in listing.segments if segment.first <= next_id]
             first = files[-1] if files else EntryId(1)
             before = Head(Epoch(0), EntryId(first - 1), b"")  # the file's header has the hash
-            self._positions.append(_Position(first, BatchBoundary(0, before, b"")))
+            self._positions.append(_ReadPosition(first, BatchBoundary(0, before, b"")))
 
     def rewind(self, listing: Listing, next_id: int) -> None:
         """Like `seek`, but forget what was read, because the log may be a different one."""
         self._positions.clear()
         self.seek(listing, next_id)
 
-    async def read(self) -> list[Entry]:
+    async def read(self) -> list[VerifiedEntry]:
         """Return the next entries, or none at the end of the log. Raises: as `read_batches`."""
         while True:
             body, batches = await self.read_batches()
@@ -165,7 +169,7 @@ class VerifiedReader:
                 entry
                 for batch in batches
                 if batch.last_id >= self._next_id
-                for entry in _entries(body, batch)
+                for entry in _decode_batch_entries(body, batch)
                 if entry.id >= self._next_id
             ]
             if entries:  # otherwise the batches precede the requested id, or have no entries
@@ -185,11 +189,11 @@ class VerifiedReader:
         """
         while True:
             position = self._positions[-1]
-            body, url = await self._bytes_after(position)
+            body, url = await self._fetch_bytes_after(position)
             self.is_caught_up = len(body) < self._read_bytes
             if not body:
                 return b"", ()
-            run = self._verified(body, position, url)
+            run = self._verify_batches(body, position, url)
             if not run.batches:
                 self._read_bytes = min(2 * self._read_bytes, BATCH_BYTES_MAX + READ_BYTES)
                 continue
@@ -197,30 +201,30 @@ class VerifiedReader:
             if run.seals:
                 self.is_caught_up = False
                 segment, end = EntryId(end.head.last_id + 1), replace(end, offset=0)
-            self._positions.append(_Position(segment, end))
+            self._positions.append(_ReadPosition(segment, end))
             return body, run.batches
 
-    async def _bytes_after(self, position: _Position) -> tuple[bytes, str]:
+    async def _fetch_bytes_after(self, position: _ReadPosition) -> tuple[bytes, str]:
         """Return the committed bytes that follow, and the URL of the node that sent them."""
         start = position.end.offset
         headers = (("Range", f"bytes={start}-{start + self._read_bytes - 1}"),)
         try:
-            answer = await self._request(Request("GET", f"/segments/{position.segment}", headers))
+            response = await self._request(Request("GET", f"/segments/{position.segment}", headers))
         except replog.RequestError as error:
-            if error.problem.status in _NOTHING_YET:
+            if error.problem.status in _NO_NEW_DATA_STATUSES:
                 return b"", ""
             raise
-        is_part = answer.status == HTTPStatus.PARTIAL_CONTENT  # a proxy may ignore the range
-        return answer.body if is_part else answer.body[start:], answer.url
+        is_partial = response.status == HTTPStatus.PARTIAL_CONTENT  # a proxy may ignore the range
+        return response.body if is_partial else response.body[start:], response.url
 
     async def wait(self) -> None:
         """Return when the next entry may have arrived."""
         request = page_request({"from": self._next_id, "limit": 1, "wait": LONG_POLL_S})
-        answer = await self._request(request, silence_s=LONG_POLL_S + ANSWER_WITHIN_S)
-        if not answer.body:
+        response = await self._request(request, read_timeout_s=LONG_POLL_S + RESPONSE_TIMEOUT_S)
+        if not response.body:
             await self.find_current_node()
 
-    def _verified(self, body: bytes, position: _Position, url: str) -> Run:
+    def _verify_batches(self, body: bytes, position: _ReadPosition, url: str) -> Run:
         """Return the complete batches in `body`. Raises: DoesNotVerifyError."""
         is_first = position.end.offset == 0 and not position.end.time
         after = beginning_in(body) if is_first else position.end
@@ -232,20 +236,24 @@ class VerifiedReader:
             raise DoesNotVerifyError(f"{url}: {error}") from error
         # A node serves whole batches, so only the end of the requested range can cut one.
         if run.bad is not None and (self.is_caught_up or not run.bad.is_unfinished):
-            self._nodes.failed_reads(url)
+            self._nodes.record_read_failure(url)
             raise DoesNotVerifyError(
                 f"the data from {url} after entry {run.stop.head.last_id} fails verification: "
                 f"{run.bad.reason}"
             )
         return run
 
-    async def _request(self, request: Request, *, silence_s: float = ANSWER_WITHIN_S) -> Answer:
+    async def _request(
+        self, request: Request, *, read_timeout_s: float = RESPONSE_TIMEOUT_S
+    ) -> NodeResponse:
         if self._give_up_s is not None:  # leave time for the other nodes if one hangs
-            silence_s = min(silence_s, self._give_up_s / len(self._nodes.urls))
+            read_timeout_s = min(read_timeout_s, self._give_up_s / len(self._nodes.urls))
         try:
             async with asyncio.timeout(self._give_up_s):
-                return await self._retrier.any_node(
-                    lambda url, _: Call(url, request, silence_s), within_s=None, fresh_within_s=0.0
+                return await self._retrier.send_to_any_node(
+                    lambda url, _: NodeRequest(url, request, read_timeout_s),
+                    within_s=None,
+                    catch_up_timeout_s=0.0,
                 )
         except TimeoutError:
             urls = ", ".join(self._nodes.urls)
@@ -253,13 +261,13 @@ class VerifiedReader:
             raise replog.UnreachableError(text) from None
 
 
-_decode_lines = msgspec.json.Decoder(Entry).decode_lines
+_decode_lines = msgspec.json.Decoder(VerifiedEntry).decode_lines
 
 
-def _entries(body: bytes, batch: BatchSpan) -> list[Entry]:
-    topics = {each: topic for topic, ids in batch.topics.items() for each in ids}
+def _decode_batch_entries(body: bytes, batch: BatchSpan) -> list[VerifiedEntry]:
+    topics = {entry_id: topic for topic, ids in batch.topics.items() for entry_id in ids}
     time = batch.time.decode()
     return [
-        Entry(entry.id, entry.message, time, topics.get(EntryId(entry.id)))
+        VerifiedEntry(entry.id, entry.message, time, topics.get(EntryId(entry.id)))
         for entry in _decode_lines(body[batch.entries_start : batch.entries_stop])
     ]

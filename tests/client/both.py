@@ -9,7 +9,7 @@ from replog.client import AsyncClient
 
 def knowing(client):
     """Preset what a client learns on its first append: the last id and the master."""
-    client.calls.nodes.log_at, client.calls.nodes.is_told = 0, True
+    client.calls.nodes.last_appended_id, client.calls.nodes.has_discovered = 0, True
     return client
 
 

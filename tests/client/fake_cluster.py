@@ -1,7 +1,7 @@
 """An in-memory cluster with fault injection, used as the transport of a client.
 
 Faults take precedence over normal responses. `break_off` performs the request and loses the
-response, `refuse` refuses the connection, and `answer` substitutes a response.
+response, `refuse` refuses the connection, and `respond_with` substitutes a response.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ def internal_error(cluster, request):
     return problem("internal-error")
 
 
-def answer(response):
+def respond_with(response):
     """Respond with a copy, because a response can be read only once."""
     status, headers, content = response.status_code, response.headers, response.content
     return lambda cluster, request: httpx2.Response(status, headers=headers, content=content)

@@ -14,7 +14,7 @@ import pytest
 
 from replog.client.operations import Operations
 from replog.client.retry import NodePool, Retrier
-from replog.client.wire import Answer, Call
+from replog.client.wire import NodeRequest, NodeResponse
 
 A, B = "http://a", "http://b"
 
@@ -28,7 +28,7 @@ class Pause:
 class Open:
     """A request to open a stream. Send `Table.STREAM` to open it."""
 
-    call: Call
+    call: NodeRequest
 
 
 @dataclass(frozen=True)
@@ -61,7 +61,10 @@ class Table:
         self.keys = 0
         self.retries = []
         nodes = NodePool(urls or [A])
-        nodes.log_at, nodes.is_told = 0, True  # as after the first append, which asks for it
+        nodes.last_appended_id, nodes.has_discovered = (
+            0,
+            True,
+        )  # as after the first append, which asks for it
         self.calls = Operations(Retrier(nodes, self, retry_for_s))
 
     async def ask(self, call):
@@ -93,11 +96,11 @@ def step(call, outcome=None):
 
 def health(last_id, role="master"):
     body = {"role": role, "status": "ok", "last_id": last_id}
-    return Answer(A, 200, {}, json.dumps(body).encode())
+    return NodeResponse(A, 200, {}, json.dumps(body).encode())
 
 
 def sent(wanted):
-    assert isinstance(wanted, Call), wanted
+    assert isinstance(wanted, NodeRequest), wanted
     return wanted
 
 

@@ -20,17 +20,17 @@ from replog.client import (
     UnreachableError,
     pagination,
 )
-from replog.client.wire import urls_of
+from replog.client.wire import normalize_urls
 from tests.client.both import follow
 from tests.client.fake_cluster import (
     URLS,
-    answer,
     break_off,
     entries,
     internal_error,
     messages,
     problem,
     refuse,
+    respond_with,
 )
 
 A, B, C = URLS
@@ -54,7 +54,7 @@ def test_the_master_is_found_through_a_secondary_alone(desk):
 def test_a_master_is_looked_for_at_the_clients_own_urls_first(desk):
     """Behind a proxy, the URLs that nodes report may be unreachable for the client."""
     desk.cluster.master = B
-    desk.cluster.always[A] = answer(problem("not-the-master", master="http://inside"))
+    desk.cluster.always[A] = respond_with(problem("not-the-master", master="http://inside"))
     with desk.client(A, B) as client:
         assert client.append("m1").id == 1
     assert not any("inside" in asked for asked in desk.cluster.asked())
@@ -80,7 +80,7 @@ def test_an_append_without_an_answer_is_sent_again_and_stored_once(desk, fault):
 
 
 def test_a_batch_without_an_answer_is_sent_again_and_stored_once(desk):
-    desk.cluster.fail(A, break_off, answer(httpx2.Response(502, text="a proxy")))
+    desk.cluster.fail(A, break_off, respond_with(httpx2.Response(502, text="a proxy")))
     with desk.client(A) as client:
         stored = client.append_many(["m1", "m2"])
     assert (list(stored.ids), stored.is_replayed) == ([1, 2], True)
@@ -92,8 +92,8 @@ def test_a_batch_without_an_answer_is_sent_again_and_stored_once(desk):
     [
         break_off,
         internal_error,
-        answer(httpx2.Response(500, text="a proxy")),
-        answer(httpx2.Response(504, text="a proxy")),
+        respond_with(httpx2.Response(500, text="a proxy")),
+        respond_with(httpx2.Response(504, text="a proxy")),
     ],
 )
 def test_append_is_in_doubt_when_no_node_reports_its_outcome(desk, fault):
@@ -124,7 +124,7 @@ def test_client_leaves_the_global_random_state_unchanged(desk):
 
 
 def test_append_succeeds_when_the_node_returns_within_the_retry_budget(desk):
-    desk.cluster.fail(A, refuse, refuse, answer(problem("not-ready")))
+    desk.cluster.fail(A, refuse, refuse, respond_with(problem("not-ready")))
     with desk.client(A) as client:
         assert client.append("m1").id == 1
 
@@ -138,7 +138,7 @@ def test_append_succeeds_when_the_node_returns_within_the_retry_budget(desk):
     ],
 )
 def test_permanent_refusal_is_not_retried(desk, response, kind):
-    desk.cluster.fail(A, answer(response))
+    desk.cluster.fail(A, respond_with(response))
     with desk.client(A) as client, pytest.raises(kind):
         client.append("m1")
     assert len(desk.cluster.requests) == 1
@@ -147,18 +147,20 @@ def test_permanent_refusal_is_not_retried(desk, response, kind):
 @pytest.mark.parametrize("status", [404, 200])
 def test_client_skips_a_url_that_is_not_a_node(desk, status):
     desk.cluster.messages = ["m1"]
-    desk.cluster.always[B] = answer(httpx2.Response(status, text="a web server"))
+    desk.cluster.always[B] = respond_with(httpx2.Response(status, text="a web server"))
     with desk.client(B, A, reads_at=B) as client:
         assert client.append("m2").id == 2
         assert follow(client, 2, 1) == entries(1, 2)
-    desk.cluster.always[B] = answer(httpx2.Response(404, text="a web server"))
+    desk.cluster.always[B] = respond_with(httpx2.Response(404, text="a web server"))
     with desk.client(B, A, reads_at=B) as client:
         assert client.get(1) == Entry(1, "m1")
         assert list(client.read()) == entries(1, 2)
 
 
 def test_not_a_node_error_is_raised_when_no_url_is_a_node(desk):
-    desk.cluster.always = dict.fromkeys((A, B), answer(httpx2.Response(404, text="a web server")))
+    desk.cluster.always = dict.fromkeys(
+        (A, B), respond_with(httpx2.Response(404, text="a web server"))
+    )
     with desk.client(A, B) as client:
         for call in (
             lambda: client.append("m1"),
@@ -174,13 +176,13 @@ def test_client_waits_for_a_restarting_master_when_the_other_url_is_not_a_node(d
         is_there = len(cluster.requests) > 10
         return cluster.perform(request) if is_there else refuse(cluster, request)
 
-    desk.cluster.always = {A: starts, B: answer(httpx2.Response(404, text="a web server"))}
+    desk.cluster.always = {A: starts, B: respond_with(httpx2.Response(404, text="a web server"))}
     with desk.client(B, A) as client:
         assert client.append("m1").id == 1
 
 
 def test_superseded_error_is_raised_only_without_another_master(desk):
-    desk.cluster.always[B] = answer(problem("superseded"))
+    desk.cluster.always[B] = respond_with(problem("superseded"))
     with desk.client(B) as client, pytest.raises(SupersededError):
         client.append("m1")
     with desk.client(B, A) as client:
@@ -188,8 +190,8 @@ def test_superseded_error_is_raised_only_without_another_master(desk):
 
 
 def test_secondaries_that_redirect_to_each_other_are_tried_once_per_round(desk):
-    desk.cluster.always[A] = answer(problem("not-the-master", master=B))
-    desk.cluster.always[B] = answer(problem("not-the-master", master=A))
+    desk.cluster.always[A] = respond_with(problem("not-the-master", master=B))
+    desk.cluster.always[B] = respond_with(problem("not-the-master", master=A))
     with desk.client(A, B, retry_for=0) as client, pytest.raises(NotTheMasterError) as caught:
         client.append("m1")
     assert caught.value.master in {A, B}
@@ -222,9 +224,9 @@ def limits_of(cluster):
 @pytest.fixture
 def _small_pages(monkeypatch):
     """Scale the page size limits down to a sixteenth."""
-    for name in ("PAGE_BYTES", "PAGE_BYTES_MAX"):
+    for name in ("PAGE_BYTES_TARGET", "PAGE_BYTES_MAX"):
         monkeypatch.setattr(pagination, name, getattr(pagination, name) // 16)
-    monkeypatch.setattr(pagination, "PAGE_MAX", 1_000)
+    monkeypatch.setattr(pagination, "PAGE_ENTRIES_MAX", 1_000)
 
 
 @pytest.mark.usefixtures("_small_pages")
@@ -350,7 +352,7 @@ def test_constructor_rejects_an_invalid_url(urls):
 
 
 def test_urls_are_normalized():
-    assert urls_of(["HTTP://a:1/", "https://[::1]:2/log//"]) == (
+    assert normalize_urls(["HTTP://a:1/", "https://[::1]:2/log//"]) == (
         "http://a:1",
         "https://[::1]:2/log",
     )
@@ -376,7 +378,7 @@ def test_wrong_arguments_are_refused_before_anything_is_sent(desk):
 
 
 def test_read_of_the_last_entries_raises_not_fresh_when_nodes_are_behind(desk):
-    behind = answer(problem("not-fresh", committed=1))
+    behind = respond_with(problem("not-fresh", committed=1))
     desk.cluster.always = dict.fromkeys((A, B, C), behind)
     with desk.client() as client, pytest.raises(NotFreshError):
         list(client.read(last=1, min_id=9, timeout=0))
@@ -446,6 +448,6 @@ def test_append_leaves_a_stopping_node_immediately(desk):
     desk.cluster.is_elected = True
     with desk.client(A, is_fresh=True) as client:
         client.append("m1")
-        desk.cluster.always[A] = answer(problem("stopping"))
+        desk.cluster.always[A] = respond_with(problem("stopping"))
         client.append("m2")
     assert posts(desk) == ["a", "a", "b"]

@@ -6,9 +6,9 @@ from itertools import pairwise
 
 import pytest
 
-from replog.client.consumer.progress import FAILED_MAX, Progress
+from replog.client.consumer.progress import FAILED_ENTRIES_MAX, ConsumerProgress
 from replog.client.errors import TrimmedError
-from replog.client.wire import Leased
+from replog.client.wire import LeasedConsumer
 from replog.core.types import TICK_S
 from tests.core.harness.consumer_world import ConsumerWorld
 
@@ -101,11 +101,11 @@ def test_entry_is_retried_forever_without_a_limit(world):
 
 
 def test_dead_letter_list_refuses_entries_when_full():
-    progress = Progress(Leased(name="mailer", handled_id=0, lag=0))
-    for entry_id in range(1, FAILED_MAX + 2):
-        progress.start(entry_id)
-        assert progress.fail(entry_id, "bad") is (entry_id <= FAILED_MAX)
-    assert progress.snapshot().offset == FAILED_MAX
+    progress = ConsumerProgress(LeasedConsumer(name="mailer", handled_id=0, lag=0))
+    for entry_id in range(1, FAILED_ENTRIES_MAX + 2):
+        progress.mark_started(entry_id)
+        assert progress.mark_failed(entry_id, "bad") is (entry_id <= FAILED_ENTRIES_MAX)
+    assert progress.snapshot().offset == FAILED_ENTRIES_MAX
 
 
 # --- entries in progress ----------------------------------------------------------------------
@@ -128,13 +128,13 @@ def test_no_handler_starts_after_five_seconds_without_a_renewal(world):
 
 
 def test_offset_stays_before_the_first_unfinished_entry():
-    progress = Progress(Leased(name="mailer", handled_id=4, lag=0))
+    progress = ConsumerProgress(LeasedConsumer(name="mailer", handled_id=4, lag=0))
     for entry_id in (5, 6, 7):
-        progress.start(entry_id)
-    progress.succeed(6)
-    progress.succeed(7)
+        progress.mark_started(entry_id)
+    progress.mark_succeeded(6)
+    progress.mark_succeeded(7)
     assert progress.snapshot().offset == 4
-    progress.succeed(5)
+    progress.mark_succeeded(5)
     assert progress.snapshot().offset == 7
 
 

@@ -5,9 +5,9 @@ import base64
 import pytest
 
 from replog.client import Client, ClientError
-from replog.client.connections import pasted
-from replog.client.wire import urls_of
-from tests.client.fake_cluster import FakeCluster, answer, problem
+from replog.client.connections import strip_invisible
+from replog.client.wire import normalize_urls
+from tests.client.fake_cluster import FakeCluster, problem, respond_with
 from tests.client.fake_server import served
 
 TOKEN = "replog_Zm9vYmFyZm9vYmFy"
@@ -57,7 +57,7 @@ def test_url_credentials_are_sent_decoded_and_never_shown(make_client, written, 
         url = bare.replace("//", f"//{written}@")
         with make_client(url, token=TOKEN, retry_for=0) as client:
             client.append("x")
-            cluster.always = dict.fromkeys(cluster.urls, answer(problem("stopping")))
+            cluster.always = dict.fromkeys(cluster.urls, respond_with(problem("stopping")))
             with pytest.raises(ClientError) as raised:
                 client.get(1)
             assert "@" not in str(raised.value)
@@ -71,8 +71,8 @@ def test_error_for_an_invalid_url_hides_the_password():
         with pytest.raises(ValueError, match="expected a node URL") as raised:
             Client(text)
         assert "ret@" not in str(raised.value)
-    assert urls_of("http://a/@b") == ("http://a/@b",)
+    assert normalize_urls("http://a/@b") == ("http://a/@b",)
 
 
 def test_blank_pasted_text_becomes_empty():
-    assert pasted(" \n\u200b") == ""
+    assert strip_invisible(" \n\u200b") == ""

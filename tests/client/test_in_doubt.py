@@ -22,7 +22,7 @@ from replog.client import (
 )
 from replog.client.connections import SOCKET_OPTIONS
 from tests.client.both import knowing
-from tests.client.fake_cluster import URLS, FakeCluster, answer, break_off, problem
+from tests.client.fake_cluster import URLS, FakeCluster, break_off, problem, respond_with
 
 A = URLS[0]
 
@@ -36,11 +36,11 @@ def page_of_a_proxy(cluster, request):
 @pytest.mark.parametrize(
     "then",
     [
-        answer(httpx2.Response(404, text="a proxy")),
-        answer(httpx2.Response(302, text="a proxy")),
-        answer(httpx2.Response(200, text="a proxy")),
-        answer(problem("too-large", limit=1)),
-        answer(problem("bad-write-concern")),
+        respond_with(httpx2.Response(404, text="a proxy")),
+        respond_with(httpx2.Response(302, text="a proxy")),
+        respond_with(httpx2.Response(200, text="a proxy")),
+        respond_with(problem("too-large", limit=1)),
+        respond_with(problem("bad-write-concern")),
     ],
 )
 def test_append_stays_in_doubt_when_the_retry_is_refused(desk, then):
@@ -77,20 +77,20 @@ def test_success_response_from_a_non_node_leaves_the_append_in_doubt(desk):
     ],
 )
 def test_refusal_after_a_key_lookup_resolves_the_doubt(desk, refusal, kind):
-    desk.cluster.fail(A, answer(httpx2.Response(502, text="a proxy")), answer(refusal))
+    desk.cluster.fail(A, respond_with(httpx2.Response(502, text="a proxy")), respond_with(refusal))
     with desk.client(A) as client, pytest.raises(kind):
         client.append("m1", expect=5)
 
 
 def test_read_fails_over_after_an_internal_error(desk):
     desk.cluster.messages = ["m1"]
-    desk.cluster.always[A] = answer(problem("internal-error"))
+    desk.cluster.always[A] = respond_with(problem("internal-error"))
     with desk.client(A, URLS[1]) as client:
         assert client.get(1).message == "m1"
 
 
 def test_acks_response_from_a_non_node_raises_not_a_node(desk):
-    desk.cluster.fail(A, break_off, answer(httpx2.Response(200, text="a proxy")))
+    desk.cluster.fail(A, break_off, respond_with(httpx2.Response(200, text="a proxy")))
     with desk.client(A) as client, pytest.raises(NotANodeError):
         client.acks(1)
 
@@ -130,7 +130,7 @@ def test_async_append_in_doubt_keeps_its_key_when_the_client_closes():
 
 @pytest.mark.parametrize("named", ["http://a:99999", "http://[::1", "ftp://a", "a", "http://a?x"])
 def test_client_ignores_an_invalid_master_url(desk, named):
-    desk.cluster.always[A] = answer(problem("not-the-master", master=named))
+    desk.cluster.always[A] = respond_with(problem("not-the-master", master=named))
     desk.cluster.master = URLS[1]
     with desk.client(A, URLS[1]) as client:
         assert client.append("m1").id == 1

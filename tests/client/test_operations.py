@@ -5,7 +5,7 @@ from collections import deque
 import httpx2
 import pytest
 
-from replog.client.clients import Client, run
+from replog.client.clients import Client, run_blocking
 from replog.client.errors import (
     ClientError,
     InDoubtError,
@@ -13,14 +13,14 @@ from replog.client.errors import (
     NotFreshError,
     UnreachableError,
 )
-from replog.client.retry import SILENCE_S_MIN
+from replog.client.retry import RESPONSE_GRACE_S
 from replog.client.wire import (
-    STATUS_WITHIN_S,
-    Answer,
-    Call,
-    Failed,
-    Lines,
+    STATUS_TIMEOUT_S,
+    EntryStreamDecoder,
+    NodeRequest,
+    NodeResponse,
     Request,
+    TransportFailure,
 )
 from tests.client.fake_cluster import FakeCluster
 from tests.client.fake_server import served
@@ -40,9 +40,11 @@ from tests.client.table import (
 )
 
 NOT_MET = b'{"id":7,"required":2,"met":false,"acks":[]}'
-STORED = Answer(A, 200, {"log-acks": "3/3"}, b'{"status":"success","log":{"id":1,"message":"x"}}')
-SILENT = Failed(A, "the request timed out", has_left=True)
-BEHIND = Answer(
+STORED = NodeResponse(
+    A, 200, {"log-acks": "3/3"}, b'{"status":"success","log":{"id":1,"message":"x"}}'
+)
+SILENT = TransportFailure(A, "the request timed out", may_have_arrived=True)
+BEHIND = NodeResponse(
     A,
     504,
     {"content-type": "application/problem+json"},
@@ -54,9 +56,9 @@ def test_append_fails_over_when_its_node_hangs():
     table = Table(A, B)
     flow = table.calls.append("x")
     health = Request("GET", "/health")
-    assert step(flow) == Call(A, health, STATUS_WITHIN_S)
-    assert step(flow, SILENT) == Call(B, health, STATUS_WITHIN_S)
-    append = sent(step(flow, Answer(B, 200, {}, b"{}")))
+    assert step(flow) == NodeRequest(A, health, STATUS_TIMEOUT_S)
+    assert step(flow, SILENT) == NodeRequest(B, health, STATUS_TIMEOUT_S)
+    append = sent(step(flow, NodeResponse(B, 200, {}, b"{}")))
     assert (append.url, append.request.path) == (B, "/logs")
     assert end(flow, STORED).id == 1
     assert sent(step(table.calls.append("y"))).request.path == "/logs"  # the master is known now
@@ -67,23 +69,23 @@ def test_retries_use_the_same_key_and_the_remaining_timeout():
     flow = table.calls.append("x", timeout=10, expect=4)
     first = sent(step(flow))
     table.now = 9.5
-    assert isinstance(step(flow, Failed(A, "broken", has_left=True)), Pause)
+    assert isinstance(step(flow, TransportFailure(A, "broken", may_have_arrived=True)), Pause)
     assert sent(step(flow)).request.path == "/health"
     second = sent(step(flow, health(1)))
     table.now = 9.9375
-    assert step(flow, Failed(A, "broken", has_left=True)) == Pause(0.0625)
+    assert step(flow, TransportFailure(A, "broken", may_have_arrived=True)) == Pause(0.0625)
     table.now = 10.5
     step(flow)
     third = sent(step(flow, health(1)))
     assert [fields(call)["timeout"] for call in (first, second, third)] == [1, 0.5, 0]
     assert {fields(call)["key"] for call in (first, second, third)} == {"key-1"}
     assert {fields(call)["expect"] for call in (first, second, third)} == {4}
-    assert second.answer_within_s == 0.5 + SILENCE_S_MIN  # though it is the only node
+    assert second.read_timeout_s == 0.5 + RESPONSE_GRACE_S  # though it is the only node
     with pytest.raises(InDoubtError):  # the time of the call is up
-        step(flow, Failed(A, "broken", has_left=True))
+        step(flow, TransportFailure(A, "broken", may_have_arrived=True))
 
 
-UNDECIDED = Answer(
+UNDECIDED = NodeResponse(
     A,
     500,
     {"content-type": "application/problem+json"},
@@ -120,7 +122,7 @@ def wait_in_vain(table, flow):
     wanted = step(flow)
     while table.now < 100:
         table.now += 1
-        is_append = isinstance(wanted, Call) and wanted.request.path == "/logs"
+        is_append = isinstance(wanted, NodeRequest) and wanted.request.path == "/logs"
         wanted = step(flow, UNDECIDED if is_append else health(1))
 
 
@@ -132,7 +134,7 @@ def let_hang(table, flow):
             table.now += wanted.seconds
             wanted = step(flow)
         else:
-            table.now += sent(wanted).answer_within_s or 0.0
+            table.now += sent(wanted).read_timeout_s or 0.0
             wanted = step(flow, SILENT)
 
 
@@ -154,12 +156,14 @@ def test_timeout_overruns_by_about_ten_seconds_at_most_when_all_nodes_hang(count
 def test_timeout_applies_to_connect_read_and_write():
     times = []
 
-    def answer(request):
+    def response(request):
         times.append(request.extensions["timeout"])
         return httpx2.Response(200)
 
-    with Client(A, transport=httpx2.MockTransport(answer)) as client:
-        run(client.connections.ask(Call(A, Request("POST", "/logs", body=b"x"), 3.0)))
+    with Client(A, transport=httpx2.MockTransport(response)) as client:
+        run_blocking(
+            client.connections.ask(NodeRequest(A, Request("POST", "/logs", body=b"x"), 3.0))
+        )
     assert times == [{"connect": 3.0, "read": 3.0, "write": 3.0, "pool": None}]
 
 
@@ -188,11 +192,11 @@ def test_append_with_retry_for_outlasts_its_timeout_and_reports_retries():
 
 def test_retry_for_does_not_apply_to_a_node_that_was_never_reached():
     table = Table(retry_for_s=0.0)
-    table.calls.nodes.log_at = None
+    table.calls.nodes.last_appended_id = None
     flow = table.calls.append("x", retry_for=30)
     step(flow)
     with pytest.raises(UnreachableError):
-        step(flow, Failed(A, "refused", has_left=False))
+        step(flow, TransportFailure(A, "refused", may_have_arrived=False))
 
 
 def test_wait_for_polls_until_its_timeout_expires():
@@ -201,10 +205,11 @@ def test_wait_for_polls_until_its_timeout_expires():
     assert sent(step(flow)).request.path == "/logs/7/acks?w=2&wait=30.0"
     table.now = 30.0
     assert (
-        sent(step(flow, Answer(A, 200, {}, NOT_MET))).request.path == "/logs/7/acks?w=2&wait=10.0"
+        sent(step(flow, NodeResponse(A, 200, {}, NOT_MET))).request.path
+        == "/logs/7/acks?w=2&wait=10.0"
     )
     table.now = 40.0
-    assert not end(flow, Answer(A, 200, {}, NOT_MET)).is_met
+    assert not end(flow, NodeResponse(A, 200, {}, NOT_MET)).is_met
 
 
 def test_failure_does_not_extend_the_timeout_of_wait_for():
@@ -212,16 +217,16 @@ def test_failure_does_not_extend_the_timeout_of_wait_for():
     flow = table.calls.wait_for(7, timeout=2)
     assert sent(step(flow)).request.path == "/logs/7/acks?wait=2.0"
     table.now = 1.5
-    step(flow, Failed(A, "broken", has_left=True))
+    step(flow, TransportFailure(A, "broken", may_have_arrived=True))
     again = sent(step(flow))
     assert again.request.path == "/logs/7/acks?wait=0.5"
-    assert again.answer_within_s == 0.5 + SILENCE_S_MIN
+    assert again.read_timeout_s == 0.5 + RESPONSE_GRACE_S
     table.now = 1.75
-    last = sent(step(flow, Answer(A, 200, {}, NOT_MET)))  # the node responds early
+    last = sent(step(flow, NodeResponse(A, 200, {}, NOT_MET)))  # the node responds early
     assert last.request.path == "/logs/7/acks?wait=0.25"
     table.now = 2.5
     with pytest.raises(UnreachableError):  # the timeout is not extended
-        step(flow, Failed(A, "broken", has_left=True))
+        step(flow, TransportFailure(A, "broken", may_have_arrived=True))
 
 
 def test_fresh_read_sends_the_remaining_timeout():
@@ -259,7 +264,10 @@ def test_read_tries_the_next_node_after_a_silent_one_and_then_prefers_it():
     flow = table.calls.get(7, min_id=7, timeout=2)
     assert sent(step(flow)).url == A
     table.now = 10.25
-    assert asked_of(sent(step(flow, Failed(A, "no answer", has_left=True)))) == (B, "0.25")
+    assert asked_of(sent(step(flow, TransportFailure(A, "no answer", may_have_arrived=True)))) == (
+        B,
+        "0.25",
+    )
     again = table.calls.get(7, min_id=7, timeout=2)
     assert sent(step(again)).url == B
 
@@ -276,7 +284,7 @@ def test_fresh_read_shares_its_timeout_between_nodes():
     assert list(map(asked_of, asked)) == [
         (A, "0.25"), (B, "0.25"), (A, "0.5"), (B, "0.5"), (A, "0.5"), (B, "0.0"),
     ]  # fmt: skip
-    assert asked[0].answer_within_s == 2 + SILENCE_S_MIN
+    assert asked[0].read_timeout_s == 2 + RESPONSE_GRACE_S
     with pytest.raises(NotFreshError):
         step(flow, BEHIND)
 
@@ -284,8 +292,8 @@ def test_fresh_read_shares_its_timeout_between_nodes():
 def test_long_retry_after_from_one_node_does_not_delay_the_others():
     flow = Table(A, B).calls.get(7)
     step(flow)
-    step(flow, Failed(A, "refused", has_left=False))
-    assert step(flow, Answer(B, 503, {"retry-after": "25"}, b"")) == Pause(2.0)
+    step(flow, TransportFailure(A, "refused", may_have_arrived=False))
+    assert step(flow, NodeResponse(B, 503, {"retry-after": "25"}, b"")) == Pause(2.0)
 
 
 @pytest.mark.parametrize(("retry_for_s", "asked_first"), [(0.0, "10.0"), (0.1, "0.25")])
@@ -308,7 +316,7 @@ def test_waiting_for_freshness_does_not_use_up_the_retry_budget(retry_for_s, ask
 def test_stream_parser_is_independent_of_chunk_boundaries():
     data = '\n{"id":1,"message":"a\\n"}\n\n{"id":2,"message":"ы"}\n{"id":3,"message":""}\n'.encode()
     for size in range(1, 40):
-        lines = Lines()
+        lines = EntryStreamDecoder()
         cuts = [data[at : at + size] for at in range(0, len(data), size)]
         found = [(entry.id, entry.message) for cut in cuts for entry in lines.feed(cut)]
         assert found == [(1, "a\n"), (2, "ы"), (3, "")], size
@@ -316,13 +324,13 @@ def test_stream_parser_is_independent_of_chunk_boundaries():
 
 def test_stream_parser_rejects_a_line_that_is_not_an_entry():
     with pytest.raises(NotANodeError):
-        Lines().feed(b'{"id":"1"}\n')
+        EntryStreamDecoder().feed(b'{"id":"1"}\n')
 
 
 # --- following ----------------------------------------------------------------------------------
 
-HEALTH = Answer(A, 200, {}, b'{"role":"master","status":"ok","log_id":"one"}')
-REFUSED = Failed(A, "refused", has_left=False)
+HEALTH = NodeResponse(A, 200, {}, b'{"role":"master","status":"ok","log_id":"one"}')
+REFUSED = TransportFailure(A, "refused", may_have_arrived=False)
 
 
 class Following:
@@ -350,7 +358,7 @@ class Following:
         return len(ended.value.value)
 
     def open(self):
-        assert isinstance(self.wanted, Call)
+        assert isinstance(self.wanted, NodeRequest)
         assert isinstance(self.send(HEALTH), Open)
         self.stream = Stream()
         assert isinstance(self.send(self.stream), More)
@@ -362,7 +370,7 @@ class Following:
         return seconds
 
     def fail(self):
-        assert isinstance(self.wanted, Call)
+        assert isinstance(self.wanted, NodeRequest)
         return self.pass_pause(REFUSED)
 
     def pass_pause(self, outcome):

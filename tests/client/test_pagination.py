@@ -4,12 +4,21 @@ import httpx2
 import pytest
 
 from replog.client import Entry, OtherLogError, UnreachableError
-from replog.client.pagination import SILENT_BEATS
+from replog.client.pagination import IDLE_HEARTBEATS_MAX
 from tests.client.both import follow
-from tests.client.fake_cluster import URLS, answer, entries, line, messages, problem, refuse, stream
+from tests.client.fake_cluster import (
+    URLS,
+    entries,
+    line,
+    messages,
+    problem,
+    refuse,
+    respond_with,
+    stream,
+)
 
 A, B, C = URLS
-BEATS = SILENT_BEATS * [b"\n"]
+BEATS = IDLE_HEARTBEATS_MAX * [b"\n"]
 
 
 def streams(desk):
@@ -18,7 +27,7 @@ def streams(desk):
 
 def test_follow_fails_over_and_yields_each_entry_once(desk):
     desk.cluster.fail(A, stream(b"\n", line(1), line(2)[:7], None))
-    desk.cluster.fail(B, stream(line(2), line(3)), answer(problem("stopping")))
+    desk.cluster.fail(B, stream(line(2), line(3)), respond_with(problem("stopping")))
     desk.cluster.fail(C, stream(line(3), line(4), line(5)))  # repeats entry 3
     desk.cluster.messages = messages(7)
     with desk.client() as client:
@@ -54,7 +63,7 @@ def test_follow_discards_a_stream_with_a_gap(desk):
 
 def test_follow_keeps_its_start_position_across_failovers(desk):
     desk.cluster.messages = ["m1", "m2"]
-    desk.cluster.fail(B, answer(problem("stopping")))
+    desk.cluster.fail(B, respond_with(problem("stopping")))
     with desk.client() as client:
         following = client.follow()
         desk.cluster.fail(
@@ -87,7 +96,7 @@ def test_follow_from_now_starts_after_the_last_entry_of_the_master(desk):
 
 
 def test_follow_from_now_uses_the_end_of_a_node_without_a_master(desk, monkeypatch):
-    monkeypatch.setattr("replog.client.pagination.MASTER_WITHIN_S", 0.0)
+    monkeypatch.setattr("replog.client.pagination.MASTER_CONFIRM_TIMEOUT_S", 0.0)
     desk.cluster.messages = messages(2)
     desk.cluster.statuses[A] = "no-master"
     desk.cluster.fail(A, perform, perform, stream(line(3)))
@@ -171,8 +180,8 @@ def test_follow_keeps_an_idle_stream_when_no_node_has_more_entries(desk, statuse
 def test_follow_keeps_an_idle_stream_when_other_urls_are_not_nodes(desk):
     def loses_its_master(cluster, request):
         cluster.statuses[A] = "no-master"
-        cluster.always[B] = answer(httpx2.Response(404, text="a web server"))
-        cluster.always[C] = answer(httpx2.Response(200, text="a web server"))
+        cluster.always[B] = respond_with(httpx2.Response(404, text="a web server"))
+        cluster.always[C] = respond_with(httpx2.Response(200, text="a web server"))
         return stream(*BEATS, line(1))(cluster, request)
 
     desk.cluster.fail(A, loses_its_master)

@@ -15,7 +15,7 @@ from replog.client import (
     NotSentError,
     Producer,
 )
-from tests.client.fake_cluster import URLS, FakeCluster, answer, break_off, problem
+from tests.client.fake_cluster import URLS, FakeCluster, break_off, problem, respond_with
 from tests.support.waiting import DEADLINE_S, wait_until
 
 TEXTS = [f"m{number}" for number in range(1, 26)]
@@ -115,7 +115,7 @@ def test_an_append_waits_while_the_buffer_is_full(cluster):
 
 def test_no_batch_is_sent_after_one_fails(cluster):
     gate = Gate(cluster)
-    cluster.fail(URLS[0], answer(problem("idempotency-key-reused", id=1)))
+    cluster.fail(URLS[0], respond_with(problem("idempotency-key-reused", id=1)))
     with Client(URLS[0], transport=httpx2.MockTransport(gate)) as client:
         producer = Producer(client, batch_entries=10, linger=60)
         tickets = [producer.append(text) for text in TEXTS]
@@ -201,7 +201,7 @@ def test_async_append_waits_while_the_buffer_is_full(cluster):
 
 
 def test_async_producer_refuses_all_calls_after_a_batch_fails(cluster):
-    cluster.fail(URLS[0], answer(problem("idempotency-key-reused", id=1)))
+    cluster.fail(URLS[0], respond_with(problem("idempotency-key-reused", id=1)))
 
     async def scenario():
         async with AsyncClient(URLS[0], transport=httpx2.MockTransport(cluster)) as client:

@@ -59,7 +59,7 @@ def test_a_close_that_is_cancelled_loses_nothing_and_can_be_called_again():
 
 @pytest.fixture
 def _hurry(monkeypatch):
-    monkeypatch.setattr(producers, "LAST_WAIT_S", 0.05)
+    monkeypatch.setattr(producers, "FINAL_FLUSH_TIMEOUT_S", 0.05)
 
 
 @pytest.mark.usefixtures("_hurry")
@@ -93,8 +93,8 @@ def test_cancelled_producer_fails_its_pending_tickets(capsys):
             producer = AsyncProducer(client, batch_entries=2, linger=60)
             tickets = [await producer.append(text) for text in TEXTS]
             await slow.has_arrived.wait()
-            assert producer._sending is not None
-            producer._sending.cancel()
+            assert producer._sender_task is not None
+            producer._sender_task.cancel()
             with pytest.raises(InDoubtError) as caught:
                 await tickets[0]
             assert caught.value.key in slow.cluster.id_of_key
@@ -115,11 +115,11 @@ def test_a_producer_that_is_cancelled_twice_ends_at_once():
             producer = AsyncProducer(client, batch_entries=1, linger=60)
             ticket = await producer.append("m1")
             await slow.has_arrived.wait()
-            assert producer._sending is not None
-            producer._sending.cancel()
+            assert producer._sender_task is not None
+            producer._sender_task.cancel()
             await asyncio.sleep(0.01)
             assert not ticket.is_done
-            producer._sending.cancel()
+            producer._sender_task.cancel()
             with pytest.raises(InDoubtError):
                 await ticket
             with pytest.raises(InDoubtError):
@@ -234,7 +234,7 @@ LOSES = """
 import asyncio, sys
 from replog import AsyncClient, AsyncProducer, Client, Producer
 from replog.client import producers
-producers.LAST_WAIT_S = 0.2
+producers.FINAL_FLUSH_TIMEOUT_S = 0.2
 producer = Producer(Client(sys.argv[1]))
 for number in range(5):
     producer.append("x")

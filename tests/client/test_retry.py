@@ -6,7 +6,7 @@ import pytest
 
 from replog.client import errors
 from replog.client.errors import (
-    ERROR_OF_PROBLEM,
+    ERROR_CLASS_BY_PROBLEM,
     NotANodeError,
     OtherLogError,
     ProblemError,
@@ -15,9 +15,9 @@ from replog.client.errors import (
     UnavailableError,
     UnreachableError,
 )
-from replog.client.responses import PermanentFailure, RetryLater, TryOtherNode, judge
-from replog.client.retry import RetryBudget, most_telling
-from replog.client.wire import Answer, Failed
+from replog.client.responses import PermanentFailure, RetryLater, TryOtherNode, classify_response
+from replog.client.retry import RetryBudget, most_informative_error
+from replog.client.wire import NodeResponse, TransportFailure
 from replog.http.problems import PROBLEMS, ProblemDetails
 
 URL = "http://a"
@@ -46,35 +46,35 @@ def answered(name, **members):
     made = ProblemDetails(PROBLEMS[name], "detail", members)
     body = made.body()
     headers = {key.decode(): value.decode() for key, value in made.all_headers(body)}
-    return Answer(URL, made.status, headers, body)
+    return NodeResponse(URL, made.status, headers, body)
 
 
 @pytest.mark.parametrize("name", sorted(PROBLEMS.keys() - {"other-log"}))
 def test_every_problem_type_is_classified_by_its_retry_metadata(name):
-    verdict = judge(answered(name))
-    assert not isinstance(verdict, Answer)
-    assert isinstance(verdict.error, ProblemError)
-    assert verdict.error.problem.name == name
-    assert isinstance(verdict, TryOtherNode) == (name in ELSEWHERE)
+    outcome = classify_response(answered(name))
+    assert not isinstance(outcome, NodeResponse)
+    assert isinstance(outcome.error, ProblemError)
+    assert outcome.error.problem.name == name
+    assert isinstance(outcome, TryOtherNode) == (name in ELSEWHERE)
     is_in_doubt = name in {"internal-error", "outcome-unknown", "no-answer"}
-    if isinstance(verdict, RetryLater) or is_in_doubt:
+    if isinstance(outcome, RetryLater) or is_in_doubt:
         assert PROBLEMS[name].is_retryable or is_in_doubt
-        assert verdict.after_s == (PROBLEMS[name].retry_after_s or 0)
-        assert verdict.may_be_stored == is_in_doubt
-    elif isinstance(verdict, PermanentFailure):
+        assert outcome.after_s == (PROBLEMS[name].retry_after_s or 0)
+        assert outcome.may_be_stored == is_in_doubt
+    elif isinstance(outcome, PermanentFailure):
         assert not PROBLEMS[name].is_retryable
 
 
 def test_other_log_problem_maps_to_other_log_error():
-    verdict = judge(answered("other-log", log="1f3a9c2b"))
-    assert isinstance(verdict, TryOtherNode)
-    assert isinstance(verdict.error, OtherLogError)
-    assert str(verdict.error) == f"{URL}: detail"
+    outcome = classify_response(answered("other-log", log="1f3a9c2b"))
+    assert isinstance(outcome, TryOtherNode)
+    assert isinstance(outcome.error, OtherLogError)
+    assert str(outcome.error) == f"{URL}: detail"
 
 
 def test_error_hierarchy_mirrors_the_problem_types():
-    assert set(ERROR_OF_PROBLEM) <= set(PROBLEMS)
-    for name, kind in ERROR_OF_PROBLEM.items():
+    assert set(ERROR_CLASS_BY_PROBLEM) <= set(PROBLEMS)
+    for name, kind in ERROR_CLASS_BY_PROBLEM.items():
         status = PROBLEMS[name].status
         parent = RequestError if status < 500 else UnavailableError
         assert issubclass(kind, parent) or name == "internal-error"
@@ -83,7 +83,11 @@ def test_error_hierarchy_mirrors_the_problem_types():
         for kind in vars(errors).values()
         if isinstance(kind, type) and issubclass(kind, ProblemError)
     }
-    assert named - set(ERROR_OF_PROBLEM.values()) == {ProblemError, RequestError, UnavailableError}
+    assert named - set(ERROR_CLASS_BY_PROBLEM.values()) == {
+        ProblemError,
+        RequestError,
+        UnavailableError,
+    }
 
 
 def test_proxy_error_is_retried_and_leaves_the_append_in_doubt():
@@ -95,26 +99,26 @@ def test_proxy_error_is_retried_and_leaves_the_append_in_doubt():
             ("application/problem+json", b'{"title":"Bad Gateway"}'),
         ):
             headers = {"retry-after": "1", "content-type": media_type}
-            verdict = judge(Answer(URL, status, headers, body))
-            assert isinstance(verdict, RetryLater), (status, body)
-            assert isinstance(verdict.error, UnreachableError)
-            assert (verdict.after_s, verdict.may_be_stored) == (1.0, True)
+            outcome = classify_response(NodeResponse(URL, status, headers, body))
+            assert isinstance(outcome, RetryLater), (status, body)
+            assert isinstance(outcome.error, UnreachableError)
+            assert (outcome.after_s, outcome.may_be_stored) == (1.0, True)
 
 
 @pytest.mark.parametrize(
-    "answer",
+    "response",
     [
-        Answer(URL, 404, {}, b"nothing here"),
-        Answer(URL, 301, {}, b""),
-        Answer(URL, 501, {}, b"Unsupported method"),
-        Answer(URL, 400, {"content-type": "application/problem+json"}, b"{"),
-        Answer(URL, 400, {"content-type": "application/problem+json"}, b"[1]"),
+        NodeResponse(URL, 404, {}, b"nothing here"),
+        NodeResponse(URL, 301, {}, b""),
+        NodeResponse(URL, 501, {}, b"Unsupported method"),
+        NodeResponse(URL, 400, {"content-type": "application/problem+json"}, b"{"),
+        NodeResponse(URL, 400, {"content-type": "application/problem+json"}, b"[1]"),
     ],
 )
-def test_response_from_a_non_node_moves_on_to_another_node(answer):
-    verdict = judge(answer)
-    assert isinstance(verdict, TryOtherNode)
-    assert isinstance(verdict.error, NotANodeError)
+def test_response_from_a_non_node_moves_on_to_another_node(response):
+    outcome = classify_response(response)
+    assert isinstance(outcome, TryOtherNode)
+    assert isinstance(outcome.error, NotANodeError)
 
 
 @pytest.mark.parametrize(
@@ -139,61 +143,61 @@ def test_response_from_a_non_node_moves_on_to_another_node(answer):
 )
 def test_error_for_a_non_node_response_suggests_a_fix(url, status, location, way_out):
     headers = {} if location is None else {"location": location}
-    verdict = judge(Answer(url, status, headers, b"<html>"))
-    assert not isinstance(verdict, Answer)
+    outcome = classify_response(NodeResponse(url, status, headers, b"<html>"))
+    assert not isinstance(outcome, NodeResponse)
     assert re.search(
-        f"{url} answered {status}, which is not a replog response: .*{way_out}", str(verdict.error)
+        f"{url} answered {status}, which is not a replog response: .*{way_out}", str(outcome.error)
     )
 
 
 def test_a_body_that_is_too_large_for_a_proxy_is_not_sent_again():
-    verdict = judge(Answer(URL, 413, {}, b"<html>"))
-    assert isinstance(verdict, PermanentFailure)
-    assert isinstance(verdict.error, TooLargeError)
+    outcome = classify_response(NodeResponse(URL, 413, {}, b"<html>"))
+    assert isinstance(outcome, PermanentFailure)
+    assert isinstance(outcome.error, TooLargeError)
 
 
 def test_pauses_double_up_to_two_seconds():
-    patience = Clock().patience(None)
-    pauses = [patience.pause_s() for _ in range(8)]
+    budget = Clock().patience(None)
+    pauses = [budget.next_backoff_s() for _ in range(8)]
     assert pauses == [0.05, 0.1, 0.2, 0.4, 0.8, 1.6, 2.0, 2.0]
-    patience.restore()
-    assert patience.pause_s() == 0.05
+    budget.reset()
+    assert budget.next_backoff_s() == 0.05
 
 
 def test_jitter_halves_a_pause_at_most_and_respects_retry_after():
-    patience = Clock(jitter=1.0).patience(None)
-    assert patience.pause_s() == 0.025
-    assert patience.pause_s(at_least_s=5.0) == 5.0
+    budget = Clock(jitter=1.0).patience(None)
+    assert budget.next_backoff_s() == 0.025
+    assert budget.next_backoff_s(at_least_s=5.0) == 5.0
 
 
 def test_retry_budget_starts_at_the_first_failure_and_allows_a_final_attempt():
     clock = Clock()
-    patience = clock.patience(10.0)
+    budget = clock.patience(10.0)
     clock.now += 1000  # a slow response is not a failure
-    assert patience.pause_s() == 0.05
+    assert budget.next_backoff_s() == 0.05
     clock.now += 9.5
-    assert patience.pause_s(at_least_s=5.0) == pytest.approx(0.5)
+    assert budget.next_backoff_s(at_least_s=5.0) == pytest.approx(0.5)
     clock.now += 0.5
-    assert patience.pause_s() is None
-    patience.is_alive()
-    assert patience.pause_s() is not None
+    assert budget.next_backoff_s() is None
+    budget.record_contact()
+    assert budget.next_backoff_s() is not None
 
 
 def test_call_timeout_takes_precedence_over_the_retry_budget():
     clock = Clock()
-    patience = RetryBudget(clock, retry_for_s=None, within_s=1.0)
+    budget = RetryBudget(clock, retry_for_s=None, within_s=1.0)
     clock.now += 0.98
-    assert patience.pause_s() == pytest.approx(0.02)
+    assert budget.next_backoff_s() == pytest.approx(0.02)
     clock.now += 0.02
-    assert patience.pause_s() is None
+    assert budget.next_backoff_s() is None
 
 
 def test_most_informative_error_is_chosen_among_failures():
-    silence = judge(Failed(URL, "x", has_left=False))
-    damaged = judge(answered("damaged"))
-    secondary = judge(answered("not-the-master", master=None))
+    silence = classify_response(TransportFailure(URL, "x", may_have_arrived=False))
+    damaged = classify_response(answered("damaged"))
+    secondary = classify_response(answered("not-the-master", master=None))
     assert isinstance(silence, RetryLater)
     assert isinstance(damaged, RetryLater)
     assert isinstance(secondary, TryOtherNode)
-    assert most_telling([secondary.error, damaged.error, silence.error]) is damaged.error
-    assert most_telling([secondary.error, silence.error]) is silence.error
+    assert most_informative_error([secondary.error, damaged.error, silence.error]) is damaged.error
+    assert most_informative_error([secondary.error, silence.error]) is silence.error

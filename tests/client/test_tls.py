@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from replog.client import Client, UnreachableError
-from tests.client.fake_cluster import URLS, FakeCluster, answer, problem
+from tests.client.fake_cluster import URLS, FakeCluster, problem, respond_with
 from tests.client.fake_server import served
 from tests.support.certificates import Authority
 from tests.support.tools import needs
@@ -31,7 +31,7 @@ def stranger(cluster):
 
 def node_that_names(master):
     """Return a secondary that redirects appends to the given master."""
-    return FakeCluster(always={URLS[0]: answer(problem("not-the-master", master=master))})
+    return FakeCluster(always={URLS[0]: respond_with(problem("not-the-master", master=master))})
 
 
 def authorized(cluster):

@@ -6,7 +6,7 @@ import pytest
 import typer.main
 
 from replog.cli.main import app
-from replog.config import TABLE
+from replog.config import ALL_SETTINGS
 from tests.house.source import ROOT, name_of
 
 CONFIGURATION = ROOT / "docs/reference/configuration.md"
@@ -24,7 +24,7 @@ SHELL_LINE = re.compile(
 )
 
 
-@pytest.mark.parametrize("setting", TABLE, ids=lambda setting: setting.name)
+@pytest.mark.parametrize("setting", ALL_SETTINGS, ids=lambda setting: setting.name)
 def test_every_setting_has_a_row_with_its_default_and_what_it_takes(setting):
     text = CONFIGURATION.read_text()
     [row] = [line for line in text.splitlines() if line.startswith(f"| `{setting.name}` |")]
@@ -36,7 +36,7 @@ def test_every_setting_has_a_row_with_its_default_and_what_it_takes(setting):
 
 def test_documented_settings_match_the_settings_table():
     rows = re.findall(r"^\| `(\w+)` \|", CONFIGURATION.read_text(), re.MULTILINE)
-    assert sorted(rows) == sorted(setting.name for setting in TABLE)
+    assert sorted(rows) == sorted(setting.name for setting in ALL_SETTINGS)
 
 
 def test_documented_commands_and_options_match_the_cli():
@@ -59,7 +59,7 @@ def test_documented_commands_and_options_match_the_cli():
         assert (
             options - common
             <= options_in(section)
-            <= options | {setting.flag for setting in TABLE if name == "serve"}
+            <= options | {setting.flag for setting in ALL_SETTINGS if name == "serve"}
         ), name
 
 

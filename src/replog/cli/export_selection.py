@@ -8,15 +8,21 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, Generator, Iterator
 from contextlib import closing
 
-from replog.cli.node_client import ANSWER_WITHIN_S, NodeClient
+from replog.cli.node_client import REQUEST_TIMEOUT_S, NodeClient
 from replog.cli.output import ExitCode, fail
-from replog.client.clients import lists_of
-from replog.client.responses import judge
-from replog.client.wire import Answer, Call, Failed, page_request, path_of
+from replog.client.clients import iterate_blocking
+from replog.client.responses import classify_response
+from replog.client.wire import (
+    NodeRequest,
+    NodeResponse,
+    TransportFailure,
+    page_request,
+    path_with_query,
+)
 from replog.notary.export import Leaf
 
 
-class Selection:
+class ExportSelection:
     """The entries of one period and topic, as one node has them. Methods raise `CommandError`."""
 
     def __init__(
@@ -29,11 +35,11 @@ class Selection:
         topic: str | None,
     ) -> None:
         self._node, self._signed_id, self._topic = node, signed_id, topic
-        self._is_current = node.is_current(topic)
-        self._held = node.held(topic)
+        self._is_current = node.is_up_to_date(topic)
+        self._available_ids = node.available_ids(topic)
         self._period = range(
-            self._first_id_since("since", since) if since else self._held.start,
-            self._first_id_since("until", until) if until else self._held.stop,
+            self._first_id_since("since", since) if since else self._available_ids.start,
+            self._first_id_since("until", until) if until else self._available_ids.stop,
         )
         if self._period.stop < self._period.start:
             fail("--until must not be before --since", ExitCode.USAGE)
@@ -41,46 +47,51 @@ class Selection:
     def _first_id_since(self, parameter: str, time: str) -> int:
         """Return the first id, of any topic, that was stored at or after `time`."""
         if parameter == "since":  # so that the node's error for a bad time names this option
-            self._node.ask(
-                "GET", path_of("/logs", {"since": time, "limit": 0, "topic": self._topic})
+            self._node.request(
+                "GET", path_with_query("/logs", {"since": time, "limit": 0, "topic": self._topic})
             )
-        path = path_of("/logs", {"until": time, "last": 0, "topic": self._topic})
-        next_id = int(self._node.ask("GET", path).headers["log-next"].partition("-")[0])
-        return min(max(next_id, self._held.start), self._held.stop)
+        path = path_with_query("/logs", {"until": time, "last": 0, "topic": self._topic})
+        next_id = int(self._node.request("GET", path).headers["log-next"].partition("-")[0])
+        return min(max(next_id, self._available_ids.start), self._available_ids.stop)
 
     def omissions(self) -> list[str]:
         """Describe each part of the period that `leaves` lacks, and why."""
-        period, held, found = self._period, self._held, []
+        period, available_ids, omissions = self._period, self._available_ids, []
         node = self._node.health()
-        if period.start == held.start > 1:
+        if period.start == available_ids.start > 1:
             cause = "are missing from the node's disk" if node.missing_id else "were trimmed"
-            found.append(f"entries 1 to {held.start - 1} {cause}, and may belong to the period")
+            omissions.append(
+                f"entries 1 to {available_ids.start - 1} {cause}, and may belong to the period"
+            )
         unsigned = range(max(period.start, self._signed_id + 1), period.stop)
         with closing(self._read(unsigned)) as leaves:
             if (first := next(leaves, None)) is not None:
                 of_topic = "" if self._topic is None else " of the topic"
-                found.append(
+                omissions.append(
                     f"entries {first.id} to {unsigned[-1]}{of_topic} are not yet signed; "
                     "check that the notary is running, and export again"
                 )
-        if period.stop == held.stop:
-            missing = f"entries from {held.stop} on may be missing"
+        if period.stop == available_ids.stop:
+            missing = f"entries from {available_ids.stop} on may be missing"
             if node.damage:
-                found.append(f"{missing}, because the log of {node.url} is damaged")
-            elif self._signed_id >= held.stop:
-                found.append(
-                    f"entries {held.stop} to {self._signed_id} were signed, but are missing "
+                omissions.append(f"{missing}, because the log of {node.url} is damaged")
+            elif self._signed_id >= available_ids.stop:
+                omissions.append(
+                    f"entries {available_ids.stop} to {self._signed_id} were signed, but are "
+                    "missing "
                     f"from {node.url}"
                 )
             elif not self._is_current:
-                found.append(f"{missing}, because no master confirms that {node.url} is up to date")
-        return found
+                omissions.append(
+                    f"{missing}, because no master confirms that {node.url} is up to date"
+                )
+        return omissions
 
     def leaves(self) -> Iterator[Leaf]:
         """Yield the signed entries; without a topic, also the one before and the one after."""
         margin = 1 if self._topic is None else 0
-        start = max(self._period.start - margin, self._held.start)
-        stop = min(self._period.stop + margin, self._held.stop, self._signed_id + 1)
+        start = max(self._period.start - margin, self._available_ids.start)
+        stop = min(self._period.stop + margin, self._available_ids.stop, self._signed_id + 1)
         next_id = start
         for leaf in self._read(range(start, stop)):
             if self._topic is None and leaf.id != next_id:
@@ -95,7 +106,7 @@ class Selection:
     def _read(self, ids: range) -> Generator[Leaf, None, None]:
         if not ids:
             return
-        with closing(lists_of(self._stream(ids))) as chunks:
+        with closing(iterate_blocking(self._stream(ids))) as chunks:
             for lines in chunks:
                 for line in lines:
                     leaf = Leaf(int(line[len(b'{"id":') : line.index(b",")]), line)
@@ -109,17 +120,17 @@ class Selection:
         request = page_request(
             {"with": "leaf", "from": ids.start, "limit": len(ids), "topic": self._topic}
         )
-        call = Call(node.url, request, ANSWER_WITHIN_S)
+        call = NodeRequest(node.url, request, REQUEST_TIMEOUT_S)
         stream = await node.client.connections.open(call)
-        if isinstance(stream, Answer | Failed):
-            verdict = judge(stream)
-            if isinstance(verdict, Answer):
-                fail(f"{node.url} responded with HTTP {verdict.status}", ExitCode.ENVIRONMENT)
-            raise node.explained(verdict.error)
+        if isinstance(stream, NodeResponse | TransportFailure):
+            outcome = classify_response(stream)
+            if isinstance(outcome, NodeResponse):
+                fail(f"{node.url} responded with HTTP {outcome.status}", ExitCode.ENVIRONMENT)
+            raise node.to_command_error(outcome.error)
         try:
             rest = b""
             while chunk := await stream.read():
-                if isinstance(chunk, Failed):
+                if isinstance(chunk, TransportFailure):
                     text = f"the connection to {node.url} was lost ({chunk.reason}): try again"
                     fail(text, ExitCode.NO_NODE_REACHABLE)
                 *lines, rest = (rest + chunk).split(b"\n")

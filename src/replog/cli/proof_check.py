@@ -9,7 +9,7 @@ import json
 import os
 from collections.abc import Sequence
 
-from replog.cli.output import ExitCode, fail, note
+from replog.cli.output import ExitCode, fail, print_note
 from replog.core.text import printable
 from replog.notary import verify
 
@@ -26,26 +26,26 @@ def is_proof_or_export(path: str) -> bool:
 
 def verify_signed(paths: Sequence[str], key: str, witnesses: Sequence[str]) -> ExitCode:
     """Check and report every path. A mismatch takes precedence over a path that was not checked."""
-    for option, value in (("--key", key), *(("--witness", each) for each in witnesses)):
+    for option, value in (("--key", key), *(("--witness", witness) for witness in witnesses)):
         if not verify.KEY.search(value):
             fail(f"{option} is not a complete verifier key: nothing was checked", ExitCode.USAGE)
     code = ExitCode.OK
     for path in paths:
         try:
-            lines = _report(path, key, witnesses)
+            lines = _check_and_describe(path, key, witnesses)
         except verify.MismatchError as error:
-            note(printable(f"replog: the data does not match the signature: {error}"))
+            print_note(printable(f"replog: the data does not match the signature: {error}"))
             code = ExitCode.VERIFICATION_FAILED
         except (ValueError, OSError) as error:
             cause = f"{error.filename}: {error.strerror}" if isinstance(error, OSError) else error
-            note(printable(f"replog: the data could not be checked: {cause}"))
+            print_note(printable(f"replog: the data could not be checked: {cause}"))
             code = code or ExitCode.ENVIRONMENT
         else:
             print("\n".join(map(printable, lines)))
     return code
 
 
-def _report(path: str, key: str, witnesses: Sequence[str]) -> list[str]:
+def _check_and_describe(path: str, key: str, witnesses: Sequence[str]) -> list[str]:
     if os.path.isdir(path):
         return f"{path}: {verify.check_export(path, key, *witnesses)}".split("\n")
     leaf, index, _, size, signed_at = verify.check_proof(path, key, *witnesses)

@@ -16,37 +16,37 @@ from math import inf
 
 import msgspec
 
-from replog.client.arguments import Json, text_of
+from replog.client.arguments import Json, message_to_text
 from replog.client.errors import ClientError, ClosedError, InDoubtError, NotSentError
-from replog.client.wire import Appended, AppendedMany, BatchEntry, topic_of
+from replog.client.wire import Appended, AppendedMany, OutgoingEntry, validate_topic
 
-OVERHEAD_BYTES = 100
+QUEUED_OVERHEAD_BYTES = 100
 """The approximate memory that a queued message needs in addition to its own bytes."""
 
-AROUND_BYTES = len('{"message":}\n')
+FRAMING_BYTES = len('{"message":}\n')
 """The bytes that a message needs in the body of a batch in addition to its own."""
 
 BATCH_ENTRIES_MAX = 10_000
 """The default limit of a node."""
 
-BATCH_BYTES = 1_000_000
+DEFAULT_BATCH_BYTES = 1_000_000
 """The default size of a request body: nginx refuses more than 1 MiB unless it is configured to."""
 
 _TOPIC_FIELD = b',"topic":'
 
 _encode = msgspec.json.Encoder().encode
-_entries_of = msgspec.json.Decoder(BatchEntry).decode_lines
+_decode_entries = msgspec.json.Decoder(OutgoingEntry).decode_lines
 
 
-def encode(message: Json, topic: str | None = None) -> bytes:
+def encode_message(message: Json, topic: str | None = None) -> bytes:
     """Return a message as a JSON string, followed by the field for its topic if it has one.
 
     Raises:
         ValueError: the message contains a lone surrogate, or the topic is invalid.
         TypeError: the message has no JSON form.
     """
-    encoded = _encode(message if type(message) is str else text_of(message))
-    return encoded if topic is None else encoded + _TOPIC_FIELD + _encode(topic_of(topic))
+    encoded = _encode(message if type(message) is str else message_to_text(message))
+    return encoded if topic is None else encoded + _TOPIC_FIELD + _encode(validate_topic(topic))
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,7 +83,7 @@ class QueuedAppend(msgspec.Struct, eq=False, gc=False):
 
 
 @dataclass(frozen=True, slots=True)
-class Batch:
+class ProducerBatch:
     """One request: the oldest appends of the queue, as an NDJSON body with an idempotency key."""
 
     key: str
@@ -95,9 +95,9 @@ class Batch:
     def has_topics(self) -> bool:
         return _TOPIC_FIELD in self.body  # Quotes in a message are escaped, so they cannot match.
 
-    def in_doubt(self, reason: str, cause: BaseException | None) -> InDoubtError:
+    def in_doubt_error(self, reason: str, cause: BaseException | None) -> InDoubtError:
         """Return an error that has everything that is needed to send the batch again."""
-        entries = _entries_of(self.body)
+        entries = _decode_entries(self.body)
         messages, topics = zip(*((entry.message, entry.topic) for entry in entries), strict=True)
         error = InDoubtError(reason, self.key, messages, topics if any(topics) else None)
         error.__cause__ = cause
@@ -123,33 +123,33 @@ class BatchQueue:
         # Only callers write these.
         self._added_bytes = 0
         self.is_closed = False
-        # Only the sender writes the rest. Both byte counts include `OVERHEAD_BYTES`.
+        # Only the sender writes the rest. Both byte counts include `QUEUED_OVERHEAD_BYTES`.
         self._released_bytes = 0
         self._wake_at_count: float = inf
         self._wake_at_bytes: float = inf
         self._due_at: float | None = None
-        self._sending: Batch | None = None
-        self._is_repeated = False
+        self._in_flight: ProducerBatch | None = None
+        self._is_resending = False
         self._failed_count = 0
         self.failure: ClientError | None = None
         self.has_stopped = False
 
     # --- for callers ----------------------------------------------------------------------------
 
-    def may_add(self) -> bool:
+    def has_capacity(self) -> bool:
         """Return whether there is room for an append, which may then have any size.
 
         Raises:
             ClientError: a batch failed, or the queue is closed.
         """
         if self.is_closed or self.failure is not None:
-            self.check()
+            self.raise_if_failed()
             raise ClosedError("the producer is closed")
         return self._added_bytes - self._released_bytes < self._buffer_bytes
 
     def add(self, append: QueuedAppend) -> bool:
         """Queue an append, and return whether the sender must be woken."""
-        size = len(append.message) + OVERHEAD_BYTES
+        size = len(append.message) + QUEUED_OVERHEAD_BYTES
         self._appends.append(append)
         # Counted last: after a KeyboardInterrupt the count may be too low, but it never blocks.
         self._added_bytes += size
@@ -161,7 +161,7 @@ class BatchQueue:
         self._flushes.extend(last)
         return last[0] if last else None
 
-    def check(self) -> None:
+    def raise_if_failed(self) -> None:
         """Raise the error of the batch that failed, if one did."""
         if self.failure is not None:
             raise self.failure.with_traceback(None)  # or it would grow each time it is raised
@@ -186,16 +186,16 @@ class BatchQueue:
             key=outcome.key,
         )
 
-    def reject(self, append: QueuedAppend) -> None:
+    def withdraw_and_raise(self, append: QueuedAppend) -> None:
         """Take back an append that was added after the sender's last look at the queue."""
         assert self.has_stopped, "only the sender removes appends while it runs"
         if append in self._appends:
             self._appends.remove(append)
-        self.check()
+        self.raise_if_failed()
         raise ClosedError("the producer is closed")
 
     @property
-    def settled_bytes(self) -> int:
+    def completed_bytes(self) -> int:
         """A number that grows with each batch whose outcome is known."""
         return self._released_bytes
 
@@ -210,7 +210,7 @@ class BatchQueue:
         # In this order: an append that is added after both reads finds the queue closed.
         return self.is_closed and not self._appends
 
-    def wait_s(self, now: float) -> float:
+    def time_until_due_s(self, now: float) -> float:
         """Return how long the sender may sleep unless it is woken; 0 if a batch is due.
 
         Each threshold is published before the queue is compared with it, so that either this
@@ -231,57 +231,57 @@ class BatchQueue:
         self._wake_at_bytes = self._added_bytes + missing_bytes
         is_full = len(self._appends) >= limits.batch_entries
         is_full = is_full or self._body_bytes() > limits.batch_bytes
-        if is_full or self._flushes or self.is_closed or self._sending is not None:
+        if is_full or self._flushes or self.is_closed or self._in_flight is not None:
             return 0.0
         return max(0.0, self._due_at - now)
 
     def _body_bytes(self) -> int:
-        held_bytes = self._added_bytes - self._released_bytes
-        return held_bytes - len(self._appends) * (OVERHEAD_BYTES - AROUND_BYTES)
+        queued_bytes = self._added_bytes - self._released_bytes
+        return queued_bytes - len(self._appends) * (QUEUED_OVERHEAD_BYTES - FRAMING_BYTES)
 
-    def take(self, now: float) -> Batch:
+    def next_batch(self, now: float) -> ProducerBatch:
         """Return the oldest appends as a batch.
 
-        The same batch is returned until `settle` is called, so a sender that was interrupted
-        sends it again under the same key.
+        The same batch is returned until `complete_batch` is called, so a sender that was
+        interrupted sends it again under the same key.
         """
         self._wake_at_count = self._wake_at_bytes = inf
-        self._is_repeated = self._sending is not None
-        if self._sending is None:
+        self._is_resending = self._in_flight is not None
+        if self._in_flight is None:
             appends = self._appends[: self._limits.batch_entries]
             messages = [append.message for append in appends]
-            if sum(map(len, messages)) + AROUND_BYTES * len(messages) > self._limits.batch_bytes:
-                ends = list(accumulate([len(message) + AROUND_BYTES for message in messages]))
+            if sum(map(len, messages)) + FRAMING_BYTES * len(messages) > self._limits.batch_bytes:
+                ends = list(accumulate([len(message) + FRAMING_BYTES for message in messages]))
                 count = max(1, bisect_right(ends, self._limits.batch_bytes))
                 del appends[count:], messages[count:]
             body = b'{"message":' + b'}\n{"message":'.join(messages) + b"}\n"
-            message_bytes = len(body) - AROUND_BYTES * len(messages)
-            self._sending = Batch(self._make_key(), appends, body, message_bytes)
+            message_bytes = len(body) - FRAMING_BYTES * len(messages)
+            self._in_flight = ProducerBatch(self._make_key(), appends, body, message_bytes)
             self._due_at = now + self._limits.linger_s
-        return self._sending
+        return self._in_flight
 
-    def settle(self, outcome: AppendedMany | ClientError) -> None:
+    def complete_batch(self, outcome: AppendedMany | ClientError) -> None:
         """Record the outcome of the batch that was taken.
 
         A failure stops the queue, because later appends must not overtake the batch.
         """
-        batch, self._sending = self._sending, None
+        batch, self._in_flight = self._in_flight, None
         if isinstance(outcome, ClientError):
             if batch is not None and isinstance(outcome, InDoubtError):
-                outcome = batch.in_doubt(outcome.reason, outcome.__cause__)
-            elif batch is not None and self._is_repeated:  # The first attempt may be stored.
-                outcome = batch.in_doubt(str(outcome), outcome)
+                outcome = batch.in_doubt_error(outcome.reason, outcome.__cause__)
+            elif batch is not None and self._is_resending:  # The first attempt may be stored.
+                outcome = batch.in_doubt_error(str(outcome), outcome)
             self.failure = outcome  # before anyone sees that the batch is done
             self._failed_count += len(batch.appends) if batch else 0
         if batch is not None:
             for index, append in enumerate(batch.appends):
                 append.message, append.index, append.outcome = b"", index, outcome
             del self._appends[: len(batch.appends)]
-            self._released_bytes += batch.message_bytes + OVERHEAD_BYTES * len(batch.appends)
+            self._released_bytes += batch.message_bytes + QUEUED_OVERHEAD_BYTES * len(batch.appends)
         self.has_stopped = self.failure is not None
 
-    def abandon(self, reason: str, cause: BaseException) -> None:
+    def abort(self, reason: str, cause: BaseException) -> None:
         """Stop because the sender was cancelled or crashed. Only a taken batch may be stored."""
-        error = ClosedError(reason) if self._sending is None else InDoubtError(reason, None)
+        error = ClosedError(reason) if self._in_flight is None else InDoubtError(reason, None)
         error.__cause__ = cause
-        self.settle(error)
+        self.complete_batch(error)

@@ -24,32 +24,32 @@ from typing import Self
 
 import msgspec
 
-from replog.client.arguments import Json, plain
+from replog.client.arguments import Json, to_plain_str
 from replog.client.batching import (
-    BATCH_BYTES,
     BATCH_ENTRIES_MAX,
-    Batch,
+    DEFAULT_BATCH_BYTES,
     BatchLimits,
     BatchQueue,
+    ProducerBatch,
     QueuedAppend,
-    encode,
+    encode_message,
 )
-from replog.client.clients import AsyncClient, Client, run
+from replog.client.clients import AsyncClient, Client, run_blocking
 from replog.client.connections import use_background_connections
 from replog.client.errors import ClientError, ClosedError, InDoubtError
 from replog.client.operations import Operations
-from replog.client.wire import NDJSON, Appended, AppendedMany, AppendOptions, WriteConcern
+from replog.client.wire import NDJSON, Appended, AppendedMany, AppendParameters, WriteConcern
 
 
 def _append_batch(
-    calls: Operations, batch: Batch, options: AppendOptions
+    operations: Operations, batch: ProducerBatch, options: AppendParameters
 ) -> Coroutine[object, None, AppendedMany]:
-    options = replace(options, has_own_topics=batch.has_topics)
-    return calls.append_encoded(batch.body, NDJSON, key=batch.key, terms=options)
+    options = replace(options, has_entry_topics=batch.has_topics)
+    return operations.append_encoded(batch.body, NDJSON, key=batch.key, terms=options)
 
 
-def _check_process(process: int) -> None:
-    if process != os.getpid():
+def _reject_if_forked(pid: int) -> None:
+    if pid != os.getpid():
         raise ClosedError(
             "the producer was created before a fork and sends only in the parent process: make "
             "another one here"
@@ -58,15 +58,15 @@ def _check_process(process: int) -> None:
 
 # --- producers that are never closed ------------------------------------------------------------
 
-LAST_WAIT_S = 10.0
+FINAL_FLUSH_TIMEOUT_S = 10.0
 """How long to wait for each batch of a producer that was not closed."""
 
 
-class _Exit:
+class _ExitState:
     """The producers to finish when this process exits.
 
     Attributes:
-        has_begun: they were finished. Exit handlers such as `logging.shutdown` may still append,
+        is_exiting: they were finished. Exit handlers such as `logging.shutdown` may still append,
             and nothing runs after them, so from now on each append waits for its own result.
         has_timed_out: a wait was in vain. Later ones are skipped, so that the process ends.
     """
@@ -76,21 +76,21 @@ class _Exit:
 
     def reset(self) -> None:
         self.unclosed: set[Producer | AsyncProducer] = set()
-        self.has_begun = False
+        self.is_exiting = False
         self.has_timed_out = False
 
     @property
     def wait_s(self) -> float:
-        return 0.0 if self.has_timed_out else LAST_WAIT_S
+        return 0.0 if self.has_timed_out else FINAL_FLUSH_TIMEOUT_S
 
     def finish_all(self) -> None:
         """Send what is left. The sender threads are daemons, so they are still running."""
-        self.has_begun = True
+        self.is_exiting = True
         for producer in list(self.unclosed):
             producer.finish(self.wait_s)
 
 
-_exit = _Exit()
+_exit_state = _ExitState()
 
 
 @cache
@@ -99,7 +99,7 @@ def _finish_after_main_thread() -> None:
 
     def wait() -> None:
         threading.main_thread().join()
-        _exit.finish_all()
+        _exit_state.finish_all()
 
     threading.Thread(target=wait, name="replog-end", daemon=False).start()
 
@@ -109,17 +109,19 @@ def _is_child_process() -> bool:
     return multiprocessing is not None and multiprocessing.parent_process() is not None
 
 
-atexit.register(_exit.finish_all)
-os.register_at_fork(after_in_child=_exit.reset)  # The parent sends what its producers hold.
+atexit.register(_exit_state.finish_all)
+os.register_at_fork(after_in_child=_exit_state.reset)  # The parent sends what its producers hold.
 os.register_at_fork(after_in_child=_finish_after_main_thread.cache_clear)
 
 
-def _report(producer: Producer | AsyncProducer, queue: BatchQueue, urls: tuple[str, ...]) -> bool:
+def _report_unstored(
+    producer: Producer | AsyncProducer, queue: BatchQueue, urls: tuple[str, ...]
+) -> bool:
     """Report the appends that are not stored, and return whether there are none.
 
     This writes to stderr because a logging handler may append to this very producer.
     """
-    _exit.unclosed.discard(producer)
+    _exit_state.unclosed.discard(producer)
     unstored = queue.count_unstored()
     if unstored and sys.stderr is not None:
         reason: object = queue.failure or f"no answer yet from {' or '.join(urls)}"
@@ -184,23 +186,25 @@ class Producer:
         w: WriteConcern | None = None,
         timeout: float | None = None,
         batch_entries: int = BATCH_ENTRIES_MAX,
-        batch_bytes: int = BATCH_BYTES,
+        batch_bytes: int = DEFAULT_BATCH_BYTES,
         linger: float = 0.005,
         buffer_bytes: int = 32 << 20,
     ) -> None:
         self._client = client
-        self._process = os.getpid()
-        self._options = AppendOptions(plain(w), timeout)
+        self._pid = os.getpid()
+        self._options = AppendParameters(to_plain_str(w), timeout)
         limits = BatchLimits(batch_entries, batch_bytes, linger, buffer_bytes)
         self._queue = BatchQueue(limits, client.calls.new_key)
         # Unlike Event and Condition, SimpleQueue is reentrant, so signal handlers can use it.
-        self._work: SimpleQueue[None] = SimpleQueue()
+        self._sender_wakeup: SimpleQueue[None] = SimpleQueue()
         self._waiters: set[SimpleQueue[None]] = set()
-        self._thread = threading.Thread(target=self._send, name="replog-producer", daemon=True)
+        self._thread = threading.Thread(
+            target=self._run_sender, name="replog-producer", daemon=True
+        )
         self._thread.start()
-        _exit.unclosed.add(self)
-        client.before_close.add(self._client_closes)
-        if _is_child_process() and not _exit.has_begun:
+        _exit_state.unclosed.add(self)
+        client.before_close.add(self._handle_client_close)
+        if _is_child_process() and not _exit_state.is_exiting:
             _finish_after_main_thread()
 
     def __enter__(self) -> Self:
@@ -221,18 +225,18 @@ class Producer:
             ClientError: an earlier batch failed, or the producer is closed or was forked.
             TypeError, ValueError: the message or the topic is invalid.
         """
-        _check_process(self._process)
-        append, queue = QueuedAppend(encode(message, topic)), self._queue
-        if not queue.may_add():
-            self._wait(lambda: queue.may_add() or _exit.has_begun)
+        _reject_if_forked(self._pid)
+        append, queue = QueuedAppend(encode_message(message, topic)), self._queue
+        if not queue.has_capacity():
+            self._wait(lambda: queue.has_capacity() or _exit_state.is_exiting)
         if queue.add(append):
-            self._work.put(None)
+            self._sender_wakeup.put(None)
         if queue.is_closed:  # by another thread or a signal handler, during this call
             self._wait(lambda: queue.is_done(append))
             if queue.has_stopped and append.outcome is None:
-                queue.reject(append)
-        if _exit.has_begun:
-            self.finish(_exit.wait_s)
+                queue.withdraw_and_raise(append)
+        if _exit_state.is_exiting:
+            self.finish(_exit_state.wait_s)
         return Ticket(queue, self._wait, append)
 
     def flush(self, timeout: float | None = None) -> None:
@@ -242,11 +246,11 @@ class Producer:
             TimeoutError: `timeout` seconds passed.
             ClientError: a batch failed.
         """
-        _check_process(self._process)
+        _reject_if_forked(self._pid)
         last = self._queue.flush()
         if last is not None and not self._wait(lambda: self._queue.is_done(last), timeout):
             raise TimeoutError("some appends are not stored yet")
-        self._queue.check()
+        self._queue.raise_if_failed()
 
     def close(self) -> None:
         """Stop accepting appends, and wait until the accepted ones are stored.
@@ -254,15 +258,15 @@ class Producer:
         Raises:
             ClientError: a batch failed.
         """
-        _check_process(self._process)
+        _reject_if_forked(self._pid)
         self._stop_accepting()
         if not self._wait(lambda: self._queue.has_stopped):
             self.finish(0.0)
-        _exit.unclosed.discard(self)
-        self._client.before_close.discard(self._client_closes)
-        self._queue.check()
+        _exit_state.unclosed.discard(self)
+        self._client.before_close.discard(self._handle_client_close)
+        self._queue.raise_if_failed()
 
-    def finish(self, within_s: float = LAST_WAIT_S) -> bool:
+    def finish(self, within_s: float = FINAL_FLUSH_TIMEOUT_S) -> bool:
         """Send the accepted appends of a producer that was not closed, and report any loss.
 
         Args:
@@ -277,84 +281,90 @@ class Producer:
             while last is not None and not queue.is_done(last):
                 if not self._wait_for_batch(last, within_s):
                     break
-        if _exit.has_begun and last is not None and not queue.is_done(last):
-            _exit.has_timed_out = True
-        return _report(self, queue, self._client.urls)
+        if _exit_state.is_exiting and last is not None and not queue.is_done(last):
+            _exit_state.has_timed_out = True
+        return _report_unstored(self, queue, self._client.urls)
 
     def _wait_for_batch(self, last: QueuedAppend, timeout_s: float) -> bool:
-        queue, before = self._queue, self._queue.settled_bytes
-        return self._wait(lambda: queue.settled_bytes > before or queue.is_done(last), timeout_s)
+        queue, completed_before = self._queue, self._queue.completed_bytes
+        return self._wait(
+            lambda: queue.completed_bytes > completed_before or queue.is_done(last), timeout_s
+        )
 
     def _stop_accepting(self) -> None:
         self._queue.is_closed = True
-        self._work.put(None)
-        self._notify()
+        self._sender_wakeup.put(None)
+        self._wake_waiters()
 
-    def _client_closes(self) -> None:
-        if self._process == os.getpid():
+    def _handle_client_close(self) -> None:
+        if self._pid == os.getpid():
             self._stop_accepting()
-            self.finish(_exit.wait_s)
+            self.finish(_exit_state.wait_s)
 
-    def _wait(self, is_met: Callable[[], bool], timeout_s: float | None = None) -> bool:
-        """Wait until the sender makes `is_met` true; return False if it does not or cannot."""
-        if is_met():
+    def _wait(self, condition: Callable[[], bool], timeout_s: float | None = None) -> bool:
+        """Wait until the sender makes `condition` true; return False if it does not or cannot."""
+        if condition():
             return True
-        _check_process(self._process)
+        _reject_if_forked(self._pid)
         # The sender gets here through `on_retry`. Daemon threads stop when Python finalizes.
         if threading.get_ident() == self._thread.ident or sys.is_finalizing():
             return False
-        ends_at = inf if timeout_s is None else time.monotonic() + timeout_s
-        woken: SimpleQueue[None] = SimpleQueue()
-        self._waiters.add(woken)
-        self._work.put(None)  # A signal may have interrupted a call just before it woke the sender.
+        deadline = inf if timeout_s is None else time.monotonic() + timeout_s
+        wakeup: SimpleQueue[None] = SimpleQueue()
+        self._waiters.add(wakeup)
+        self._sender_wakeup.put(
+            None
+        )  # A signal may have interrupted a call just before it woke the sender.
         try:
-            while not is_met():
-                if not _sleep(woken, ends_at - time.monotonic()):
-                    return is_met()
+            while not condition():
+                if not _wait_for_wakeup(wakeup, deadline - time.monotonic()):
+                    return condition()
         finally:
-            self._waiters.discard(woken)
+            self._waiters.discard(wakeup)
         return True
 
-    def _notify(self) -> None:
-        for woken in self._waiters.copy():
-            woken.put(None)
+    def _wake_waiters(self) -> None:
+        for wakeup in self._waiters.copy():
+            wakeup.put(None)
 
-    def _send(self) -> None:
+    def _run_sender(self) -> None:
         use_background_connections()
         queue = self._queue
         try:
             while not (queue.has_stopped or queue.is_drained):
-                if (wait_s := queue.wait_s(time.monotonic())) > 0:
-                    _sleep(self._work, wait_s)
+                if (wait_s := queue.time_until_due_s(time.monotonic())) > 0:
+                    _wait_for_wakeup(self._sender_wakeup, wait_s)
                     continue
-                batch = queue.take(time.monotonic())
+                batch = queue.next_batch(time.monotonic())
                 try:
-                    queue.settle(run(_append_batch(self._client.calls, batch, self._options)))
+                    queue.complete_batch(
+                        run_blocking(_append_batch(self._client.calls, batch, self._options))
+                    )
                 except ClientError as error:
-                    queue.settle(error)
-                self._notify()
+                    queue.complete_batch(error)
+                self._wake_waiters()
         except BaseException as error:
-            queue.abandon("the producer stopped because of an internal error", error)
+            queue.abort("the producer stopped because of an internal error", error)
             raise
         finally:
             queue.has_stopped = True
-            self._notify()
+            self._wake_waiters()
 
 
-def _sleep(woken: SimpleQueue[None], timeout_s: float) -> bool:
-    """Return whether the only reader of `woken` was woken within the time."""
+def _wait_for_wakeup(wakeup: SimpleQueue[None], timeout_s: float) -> bool:
+    """Return whether the only reader of `wakeup` was woken within the time."""
     try:
-        woken.get(timeout=None if timeout_s >= threading.TIMEOUT_MAX else max(0.0, timeout_s))
+        wakeup.get(timeout=None if timeout_s >= threading.TIMEOUT_MAX else max(0.0, timeout_s))
     except Empty:
         return False
-    while not woken.empty():
-        woken.get()
+    while not wakeup.empty():
+        wakeup.get()
     return True
 
 
 # --- on asyncio ---------------------------------------------------------------------------------
 
-_APPENDS_PER_TURN = 256
+_APPENDS_PER_YIELD = 256
 """A loop of appends yields to other tasks, including the sender, after this many."""
 
 
@@ -389,20 +399,20 @@ class AsyncProducer:
         w: WriteConcern | None = None,
         timeout: float | None = None,
         batch_entries: int = BATCH_ENTRIES_MAX,
-        batch_bytes: int = BATCH_BYTES,
+        batch_bytes: int = DEFAULT_BATCH_BYTES,
         linger: float = 0.005,
         buffer_bytes: int = 32 << 20,
     ) -> None:
         self._client = client
-        self._process = os.getpid()
-        self._options = AppendOptions(plain(w), timeout)
+        self._pid = os.getpid()
+        self._options = AppendParameters(to_plain_str(w), timeout)
         limits = BatchLimits(batch_entries, batch_bytes, linger, buffer_bytes)
         self._queue = BatchQueue(limits, client.calls.new_key)
-        self._work = asyncio.Event()
-        self._room = asyncio.Event()
-        self._awaited: dict[QueuedAppend, asyncio.Event] = {}
-        self._sending: asyncio.Task[None] | None = None
-        self._appends_left = 0
+        self._sender_wakeup = asyncio.Event()
+        self._capacity_available = asyncio.Event()
+        self._result_events: dict[QueuedAppend, asyncio.Event] = {}
+        self._sender_task: asyncio.Task[None] | None = None
+        self._appends_until_yield = 0
 
     async def __aenter__(self) -> Self:
         return self
@@ -422,26 +432,26 @@ class AsyncProducer:
             ClientError: an earlier batch failed, or the producer is closed or was forked.
             TypeError, ValueError: the message or the topic is invalid.
         """
-        _check_process(self._process)
-        append, queue = QueuedAppend(encode(message, topic)), self._queue
-        if self._sending is None:
-            self._sending = asyncio.create_task(self._send(), name="replog-producer")
-            _exit.unclosed.add(self)
-            self._client.before_close.add(self._client_closes)
-            if _is_child_process() and not _exit.has_begun:
+        _reject_if_forked(self._pid)
+        append, queue = QueuedAppend(encode_message(message, topic)), self._queue
+        if self._sender_task is None:
+            self._sender_task = asyncio.create_task(self._run_sender(), name="replog-producer")
+            _exit_state.unclosed.add(self)
+            self._client.before_close.add(self._handle_client_close)
+            if _is_child_process() and not _exit_state.is_exiting:
                 _finish_after_main_thread()
         # This also lets the sender start: a task that is cancelled before it starts never runs.
-        if not self._appends_left:
+        if not self._appends_until_yield:
             await asyncio.sleep(0)
-            self._appends_left = _APPENDS_PER_TURN
-        while not queue.may_add():
-            self._room.clear()
-            await self._room.wait()
-        self._appends_left -= 1
+            self._appends_until_yield = _APPENDS_PER_YIELD
+        while not queue.has_capacity():
+            self._capacity_available.clear()
+            await self._capacity_available.wait()
+        self._appends_until_yield -= 1
         if queue.add(append):
-            self._work.set()
-            self._appends_left = 0
-        if _exit.has_begun:
+            self._sender_wakeup.set()
+            self._appends_until_yield = 0
+        if _exit_state.is_exiting:
             await self._finish_during_exit()
         return AsyncTicket(queue, self._wait, append)
 
@@ -451,12 +461,12 @@ class AsyncProducer:
         Raises:
             ClientError: a batch failed.
         """
-        _check_process(self._process)
+        _reject_if_forked(self._pid)
         last = self._queue.flush()
-        self._work.set()
+        self._sender_wakeup.set()
         if last is not None:
             await self._wait(last)
-        self._queue.check()
+        self._queue.raise_if_failed()
 
     async def close(self) -> None:
         """Stop accepting appends, and wait until the accepted ones are stored.
@@ -466,41 +476,41 @@ class AsyncProducer:
         Raises:
             ClientError: a batch failed.
         """
-        _check_process(self._process)
+        _reject_if_forked(self._pid)
         self._queue.is_closed = True
-        self._work.set()
-        self._room.set()
-        if self._sending is not None:
-            await asyncio.wait({self._sending})  # Cancelling this does not cancel the task.
-        _exit.unclosed.discard(self)
-        self._client.before_close.discard(self._client_closes)
-        self._queue.check()
+        self._sender_wakeup.set()
+        self._capacity_available.set()
+        if self._sender_task is not None:
+            await asyncio.wait({self._sender_task})  # Cancelling this does not cancel the task.
+        _exit_state.unclosed.discard(self)
+        self._client.before_close.discard(self._handle_client_close)
+        self._queue.raise_if_failed()
 
     def finish(self, _: float) -> bool:
         """Report the appends that were not stored when the event loop stopped."""
-        return _report(self, self._queue, self._client.urls)
+        return _report_unstored(self, self._queue, self._client.urls)
 
     async def _finish_during_exit(self) -> None:
         try:
-            async with asyncio.timeout(_exit.wait_s):
+            async with asyncio.timeout(_exit_state.wait_s):
                 await self.flush()
         except (TimeoutError, ClientError):
-            _exit.has_timed_out = True
+            _exit_state.has_timed_out = True
         finally:
             self.finish(0.0)
 
-    async def _client_closes(self) -> None:
-        sending = self._sending
-        if sending is not None and sending.get_loop() is asyncio.get_running_loop():
-            sending.cancel()
-            await asyncio.wait({sending})
+    async def _handle_client_close(self) -> None:
+        sender_task = self._sender_task
+        if sender_task is not None and sender_task.get_loop() is asyncio.get_running_loop():
+            sender_task.cancel()
+            await asyncio.wait({sender_task})
 
     async def _wait(self, append: QueuedAppend) -> None:
         if not self._queue.is_done(append):
-            _check_process(self._process)
-            await self._awaited.setdefault(append, asyncio.Event()).wait()
+            _reject_if_forked(self._pid)
+            await self._result_events.setdefault(append, asyncio.Event()).wait()
 
-    async def _send(self) -> None:
+    async def _run_sender(self) -> None:
         queue = self._queue
         try:
             try:
@@ -510,37 +520,39 @@ class AsyncProducer:
                 assert task is not None
                 task.uncancel()  # Otherwise Python 3.11.2 takes a timeout for another cancellation.
                 queue.is_closed = True
-                self._room.set()
-                await self._send_all(within_s=LAST_WAIT_S)
-                _report(self, queue, self._client.urls)
+                self._capacity_available.set()
+                await self._send_all(within_s=FINAL_FLUSH_TIMEOUT_S)
+                _report_unstored(self, queue, self._client.urls)
         except BaseException as error:
-            queue.abandon("the producer was cancelled, or stopped by an internal error", error)
+            queue.abort("the producer was cancelled, or stopped by an internal error", error)
             raise
         finally:
             queue.has_stopped = True
-            self._notify(list(self._awaited))
+            self._wake_waiters(list(self._result_events))
 
     async def _send_all(self, *, within_s: float | None) -> None:
         queue = self._queue
         while not (queue.has_stopped or queue.is_drained):
-            if (wait_s := queue.wait_s(time.monotonic())) > 0:
-                self._work.clear()
+            if (wait_s := queue.time_until_due_s(time.monotonic())) > 0:
+                self._sender_wakeup.clear()
                 with suppress(TimeoutError):
                     async with asyncio.timeout(None if wait_s == inf else wait_s):
-                        await self._work.wait()
+                        await self._sender_wakeup.wait()
                 continue
-            batch = queue.take(time.monotonic())
+            batch = queue.next_batch(time.monotonic())
             try:
                 async with asyncio.timeout(within_s):
-                    queue.settle(await _append_batch(self._client.calls, batch, self._options))
+                    queue.complete_batch(
+                        await _append_batch(self._client.calls, batch, self._options)
+                    )
             except ClientError as error:
-                queue.settle(error)
+                queue.complete_batch(error)
             except TimeoutError:
-                queue.settle(InDoubtError(f"no answer within {within_s:g} s", batch.key))
-            self._notify(batch.appends)
+                queue.complete_batch(InDoubtError(f"no answer within {within_s:g} s", batch.key))
+            self._wake_waiters(batch.appends)
 
-    def _notify(self, settled: list[QueuedAppend]) -> None:
-        self._room.set()
-        if self._awaited:
-            for append in self._awaited.keys() & settled:
-                self._awaited.pop(append).set()
+    def _wake_waiters(self, completed: list[QueuedAppend]) -> None:
+        self._capacity_available.set()
+        if self._result_events:
+            for append in self._result_events.keys() & completed:
+                self._result_events.pop(append).set()

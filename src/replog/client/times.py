@@ -6,17 +6,17 @@ import re
 from datetime import UTC, date, datetime, timedelta
 from typing import TypeAlias
 
-from replog.client.arguments import plain
+from replog.client.arguments import to_plain_str
 
-Time: TypeAlias = str | datetime | timedelta
+TimeArgument: TypeAlias = str | datetime | timedelta
 """An aware datetime, an RFC 3339 time, a day, or an age: a timedelta, "90s", "15m", "7d"."""
 
 _AGE = re.compile(r"([0-9]{1,5})([smhdw])")
 _AGE_UNITS = {"s": "seconds", "m": "minutes", "h": "hours", "d": "days", "w": "weeks"}
 
 
-def time_text(value: object, name: str = "a time") -> str:
-    """Return a `Time` as text for a node, which validates it. An age counts back from now.
+def format_time(value: object, name: str = "a time") -> str:
+    """Return a `TimeArgument` as text for a node, which validates it. An age counts back from now.
 
     Args:
         name: the argument that errors refer to.
@@ -37,5 +37,5 @@ def time_text(value: object, name: str = "a time") -> str:
         raise TypeError(f'{name} must be a datetime or a str such as "7d", got {value!r}')
     age = _AGE.fullmatch(value)
     if age is None:
-        return plain(value)
+        return to_plain_str(value)
     return (datetime.now(UTC) - timedelta(**{_AGE_UNITS[age[2]]: int(age[1])})).isoformat()

@@ -149,7 +149,7 @@ def test_append_exits_5_when_no_node_responds():
 
 def test_error_names_a_reachable_secondary_when_the_master_is_down(node, monkeypatch):
     gone = gone_node()
-    monkeypatch.setattr(asked, "secondaries_beside", lambda _: [gone.url, node.url])
+    monkeypatch.setattr(asked, "local_secondary_urls", lambda _: [gone.url, node.url])
     health = {"role": "secondary", "status": "ok", "master": {"url": gone.url}}
     node.own_health = json.dumps(health).encode()
     result = gone.run("append", "x")
@@ -162,7 +162,7 @@ def test_error_names_a_reachable_secondary_when_the_master_is_down(node, monkeyp
 @pytest.mark.parametrize(("text", "stdin"), [("x", None), ("-", "x\n")])
 def test_append_fails_over_to_another_node_in_a_failover_cluster(node, monkeypatch, text, stdin):
     gone = gone_node()
-    monkeypatch.setattr(asked, "secondaries_beside", lambda _: [node.url])
+    monkeypatch.setattr(asked, "local_secondary_urls", lambda _: [node.url])
     voting = {"voters": 3, "reachable": 2, "required": 2}
     health = {"role": "secondary", "status": "ok", "members": [gone.url], "voting": voting}
     node.own_health = json.dumps(health).encode()

@@ -5,7 +5,7 @@ import json
 
 import pytest
 
-from replog.cli.commands.verify import SHOWN
+from replog.cli.commands.verify import FINDINGS_PER_KIND_MAX
 from tests.cli.runner import invoke
 from tests.history.made import Made
 
@@ -56,11 +56,11 @@ def test_violation_exits_7_and_names_the_line(tmp_path):
 
 
 def test_text_output_truncates_a_long_list_of_findings(tmp_path):
-    path = write(tmp_path / "run.jsonl", bad(SHOWN + 5))
+    path = write(tmp_path / "run.jsonl", bad(FINDINGS_PER_KIND_MAX + 5))
     shown = check(path).stderr.splitlines()
-    assert len(shown) == SHOWN + 1
+    assert len(shown) == FINDINGS_PER_KIND_MAX + 1
     assert shown[-1] == f"    {path}: lost: and 5 more"
-    assert len(json.loads(check(path, "--json").stdout)["findings"]) == SHOWN + 5
+    assert len(json.loads(check(path, "--json").stdout)["findings"]) == FINDINGS_PER_KIND_MAX + 5
 
 
 def test_json_is_an_object_for_each_history(tmp_path):

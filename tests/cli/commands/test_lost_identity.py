@@ -2,7 +2,7 @@
 
 import pytest
 
-from replog.cli.run.node_process import with_way_out
+from replog.cli.run.node_process import with_recovery_advice
 from replog.config import load_settings
 from replog.core.errors import StorageError
 from replog.core.types import LogId, NodeId
@@ -87,7 +87,7 @@ def test_other_errors_are_unchanged_when_the_identity_is_intact(data):
     set_state(data, log_id=LogId("0123456789abcdef"))
     flags = {"role": "master", "data_dir": str(data)}
     fault = StorageError("the disk is on fire")
-    assert with_way_out(fault, load_settings(flags=flags, environment={})) is fault
+    assert with_recovery_advice(fault, load_settings(flags=flags, environment={})) is fault
 
 
 def test_lock_error_takes_precedence_over_a_lost_identity(data):

@@ -66,7 +66,9 @@ def test_a_removal_is_reported_only_once_it_is_committed(node, monkeypatch):
     views = iter([{"nodes": [first, row(NEW)]}] + [
         {"nodes": [first], "committed": is_committed} for is_committed in (False, False, True)
     ])  # fmt: skip
-    monkeypatch.setattr("replog.cli.commands.members._Nodes.look", lambda _: next(views))
+    monkeypatch.setattr(
+        "replog.cli.commands.members._MembershipClient.fetch", lambda _: next(views)
+    )
     node.answers = [nodes(first)]
     result = node.run("members", "remove", NEW, "--json")
     assert json.loads(result.stdout)["committed"] is True

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from replog.cli.directory_check import difference, verify_directory
+from replog.cli.directory_check import find_difference, verify_directory
 from replog.core.errors import StorageError
 from replog.core.membership import Members
 from replog.core.types import EntryId, Epoch, LogId, NodeId
@@ -309,11 +309,11 @@ def test_verify_modifies_no_files(master):
 def test_comparison_finds_the_offset_of_a_changed_byte(tmp_path):
     """The comparison is bytewise and does not rely on the hash chains."""
     one, other = (verify_directory(str(make(tmp_path / name))) for name in ("one", "other"))
-    assert difference(one, other) is None
+    assert find_difference(one, other) is None
     data = segment(tmp_path / "other").read_bytes()
     for offset in range(0, len(data), 7):
         flip(segment(tmp_path / "other"), offset)
-        found = difference(one, other)
+        found = find_difference(one, other)
         segment(tmp_path / "other").write_bytes(data)
         assert found is not None
         assert (found.segment, found.offset) == (SEGMENT, offset)

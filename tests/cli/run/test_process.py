@@ -51,7 +51,7 @@ def test_all_lines_are_written_in_order_before_finish_returns(piped):
 
 
 def test_lines_dropped_for_a_paused_reader_are_counted_and_reported(piped, monkeypatch):
-    monkeypatch.setattr(process, "HELD_BYTES_MAX", 100_000)
+    monkeypatch.setattr(process, "BUFFER_BYTES_MAX", 100_000)
     for number in range(5000):
         piped.write(f"{number:099}")
     numbers = []
@@ -83,7 +83,7 @@ def test_lines_dropped_on_a_full_disk_are_counted_and_reported(piped):
 
 
 def test_finish_waits_only_briefly_for_a_paused_reader(piped, monkeypatch):
-    monkeypatch.setattr(process, "END_WITHIN_S", 0.05)
+    monkeypatch.setattr(process, "FLUSH_TIMEOUT_S", 0.05)
     piped.file.write(bytes(1_000_000))
     began = time.monotonic()
     piped.file.finish()

@@ -19,15 +19,15 @@ from replog.cli.output import DEFAULT_DATA_DIR, CommandError
 from replog.cli.run import supervisor
 from replog.cli.run.supervisor import (
     PlannedNode,
-    end_processes,
-    environment_of_nodes,
-    listen,
+    bind_node_ports,
+    fail_if_running,
+    node_environment,
     parse_log_record,
     plan_nodes,
     reasons_not_ready,
-    refuse_running,
     remove_data,
-    tell,
+    send_signal,
+    stop_processes,
 )
 from replog.core.effects import LogEvent
 from replog.core.errors import DirectoryLockedError
@@ -54,7 +54,7 @@ def test_the_master_comes_last_and_knows_every_secondary():
     nodes = plan()
     assert [node.name for node in nodes] == ["secondary-1", "secondary-2", "master"]
     assert [node.url for node in nodes] == [f"http://127.0.0.1:{p}" for p in (9001, 9002, 9000)]
-    assert nodes[2].command_for_people() == (
+    assert nodes[2].shell_command() == (
         "replog serve --role master --port 9000 --data-dir data/master "
         "--secondary http://127.0.0.1:9001 --secondary http://127.0.0.1:9002"
     )
@@ -70,7 +70,7 @@ def test_a_cluster_can_be_a_master_alone():
 
 
 def test_node_settings_in_the_environment_are_not_inherited():
-    assert environment_of_nodes({"REPLOG_PORT": "1", "PATH": "/bin"}) == {"PATH": "/bin"}
+    assert node_environment({"REPLOG_PORT": "1", "PATH": "/bin"}) == {"PATH": "/bin"}
 
 
 @pytest.mark.parametrize(
@@ -153,16 +153,16 @@ def test_two_running_nodes_are_named_in_one_line(tmp_path):
         Path(node.data_dir).mkdir()
     locks = [PosixFilesystem().lock(f"{node.data_dir}/lock") for node in nodes[:2]]
     with pytest.raises(CommandError, match=r"\(running: a and b; stopped: c\)\. Start"):
-        refuse_running(nodes, "data")
+        fail_if_running(nodes, "data")
     for lock in locks:
         lock.close()
-    refuse_running(nodes, "data")
+    fail_if_running(nodes, "data")
 
 
 def test_printed_commands_use_the_venv_path_when_replog_is_not_on_the_path(monkeypatch, tmp_path):
     monkeypatch.setattr("sys.argv", [".venv/bin/replog", "up"])
     monkeypatch.setenv("PATH", str(tmp_path))
-    assert plan()[0].command_for_people().startswith(".venv/bin/replog serve --role secondary ")
+    assert plan()[0].shell_command().startswith(".venv/bin/replog serve --role secondary ")
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         taken.listen()
@@ -176,9 +176,9 @@ def test_printed_commands_use_the_venv_path_when_replog_is_not_on_the_path(monke
             cluster.run()
     (tmp_path / "replog").touch(mode=0o755)
     # The command may be on this shell's PATH but not on that of the next shell.
-    assert plan()[0].command_for_people().startswith(".venv/bin/replog serve --role secondary ")
+    assert plan()[0].shell_command().startswith(".venv/bin/replog serve --role secondary ")
     monkeypatch.setattr("sys.argv", ["/somewhere/else/bin/replog", "up"])
-    assert plan()[0].command_for_people().startswith("replog serve --role secondary ")
+    assert plan()[0].shell_command().startswith("replog serve --role secondary ")
 
 
 def test_command_run_through_a_symlink_prints_the_invoked_path(tmp_path):
@@ -204,8 +204,8 @@ def test_ports_are_bound_all_or_none():
         free, taken = free_ports(1)[0], trial.getsockname()[1]
         first, second = PlannedNode("a", free, "", ()), PlannedNode("b", taken, "", ())
         with pytest.raises(CommandError):
-            listen([first, second], "")
-    listeners = listen([first, second], "")
+            bind_node_ports([first, second], "")
+    listeners = bind_node_ports([first, second], "")
     assert [listener.getsockname()[1] for listener in listeners.values()] == [free, taken]
     for listener in listeners.values():
         listener.close()
@@ -253,7 +253,7 @@ def test_unreachable_node_is_not_ready():
 
 
 def test_slow_startup_prints_its_reason_once(monkeypatch, capfd):
-    monkeypatch.setattr(supervisor, "EXPLAIN_AFTER_S", -1)
+    monkeypatch.setattr(supervisor, "SLOW_START_S", -1)
     with scripted_node() as node:
         no_log = Answer(json.dumps({"reasons": ["no log"]}).encode(), status=503)
         node.answers = [no_log, no_log, Answer(b'{"status":"ready"}')]
@@ -276,15 +276,15 @@ def test_failing_node_is_restarted_a_few_times_and_then_left_stopped(monkeypatch
     [node] = plan_nodes(
         secondaries=0, port=free_ports(1)[0], data_dir=str(tmp_path), delays={}, log_level="error"
     )
-    monkeypatch.setattr(supervisor, "RESTART_AFTER_S", (60.0, 70.0))
+    monkeypatch.setattr(supervisor, "RESTART_DELAYS_S", (60.0, 70.0))
     cluster = supervisor.Supervisor([node], data_dir=str(tmp_path), is_fresh=False)
-    monkeypatch.setattr(cluster, "_pause", pause)
+    monkeypatch.setattr(cluster, "_wait_before_restart", pause)
 
     async def story():
-        cluster._listeners = listen([node], "")
+        cluster._listeners = bind_node_ports([node], "")
         cluster._is_ready = True
         await cluster._start(node)
-        await cluster._watch(node)
+        await cluster._supervise(node)
 
     asyncio.run(story())
     assert paused == [60.0, 70.0]
@@ -295,7 +295,7 @@ def test_failing_node_is_restarted_a_few_times_and_then_left_stopped(monkeypatch
 def test_death_of_the_master_explains_the_effect_on_appends(capfd):
     node = PlannedNode("master", free_ports(1)[0], "data", ())
     cluster = supervisor.Supervisor([node], data_dir="data", is_fresh=False)
-    asyncio.run(cluster._pause(node, -signal.SIGKILL, 0.1))
+    asyncio.run(cluster._wait_before_restart(node, -signal.SIGKILL, 0.1))
     assert capfd.readouterr().err == (
         f"✗ {node.url} was ended by SIGKILL, and is started again in 0 s; "
         "until then, appends are rejected after a few seconds and reads continue\n"
@@ -318,7 +318,7 @@ def ends_of(*codes, within_s):
             processes[f"node {number}"] = process
             assert process.stdout is not None
             assert await process.stdout.readline() == b"ready\n"
-        await end_processes(processes, within_s=within_s)
+        await stop_processes(processes, within_s=within_s)
         return [process.returncode for process in processes.values()]
 
     return asyncio.run(story())
@@ -332,12 +332,12 @@ def test_processes_are_stopped_with_sigterm(capfd):
 
 def test_a_process_that_ends_between_two_signals_keeps_its_exit_status(monkeypatch):
     def tell_and_wait(process, number):
-        tell(process, number)
+        send_signal(process, number)
         if number is signal.SIGTERM:  # the process has exited but is not reaped yet
             with suppress(ChildProcessError):  # an asyncio thread may have reaped it
                 os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOWAIT)
 
-    monkeypatch.setattr(supervisor, "tell", tell_and_wait)
+    monkeypatch.setattr(supervisor, "send_signal", tell_and_wait)
     assert ends_of(WILLING, WILLING, within_s=DEADLINE_S) == [-15, -15]
 
 
@@ -349,7 +349,7 @@ def test_processes_that_ignore_sigterm_are_killed_and_named(capfd):
 
 def test_supervisor_stop_timeout_exceeds_that_of_a_node():
     parts = (server.STOP_GRACE_S, server._ABORT_TIMEOUT_S, CLOSE_WITHIN_S, STOP_WITHIN_S)
-    assert sum(parts) < supervisor.STOP_WITHIN_S < 1, parts
+    assert sum(parts) < supervisor.STOP_TIMEOUT_S < 1, parts
 
 
 # --- --fresh --------------------------------------------------------------------------------------

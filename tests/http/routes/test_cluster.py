@@ -8,7 +8,7 @@ from http.server import BaseHTTPRequestHandler
 from replog.http.routes.cluster import ClusterView, NodeView, ShownEntry, merge_views, redact_view
 from replog.http.routes.openapi import schemas
 from replog.node.status import Happening, Role
-from replog.tokens import Holder, Right
+from replog.tokens import Right, TokenIdentity
 from tests.http.each import each
 from tests.http.fake_node import TIME
 from tests.http.schema_check import faults
@@ -151,7 +151,7 @@ def test_topic_limited_token_sees_only_entries_of_its_topics():
         ShownEntry(3, "c"),
     )
     view = ClusterView((NodeView("a", entries=entries), NodeView("b")))
-    holder = Holder("orders", {Right.READ: ("order-",), Right.MONITOR: ("",)})
+    holder = TokenIdentity("orders", {Right.READ: ("order-",), Right.MONITOR: ("",)})
     told = redact_view(holder, view)
     assert [node.entries for node in told.nodes] == [entries[:1], None]
     assert told.rights == ("read", "monitor")

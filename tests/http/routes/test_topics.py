@@ -12,7 +12,7 @@ from replog.http.routes import stream as follow
 from replog.http.routes.append import _authorize_append
 from replog.http.routes.append_body import parse_append
 from replog.node import topics as node_topics
-from replog.tokens import Holder, Right
+from replog.tokens import Right, TokenIdentity
 from tests.http.each import each
 from tests.support.following import Stream
 
@@ -29,7 +29,7 @@ def parse(body, query=b""):
 
 
 def test_condition_on_a_topic_requires_a_right_to_that_topic():
-    author = Holder("shop", {Right.APPEND: ("order-",), Right.READ: ("stock-",)})
+    author = TokenIdentity("shop", {Right.APPEND: ("order-",), Right.READ: ("stock-",)})
     query = b"topic=order-1&expect=order-2:0&expect=stock-9:0"
     assert _authorize_append(parse(b'{"message":"x"}', query), author).author == "shop"
     with pytest.raises(HttpError) as caught:

@@ -7,7 +7,7 @@ import signal
 import time
 from types import FrameType
 
-from replog.cli.run.process import end_process
+from replog.cli.run.process import exit_process
 from replog.storage.log import Log
 
 _log = logging.getLogger("replog.node")
@@ -16,7 +16,7 @@ _log = logging.getLogger("replog.node")
 def _fail(number: int, frame: FrameType | None) -> None:
     del frame
     _log.error("Traceback (most recent call last): signal %d met a defect", number)
-    end_process(0)
+    exit_process(0)
 
 
 def _open_for_long(*arguments: object, **keywords: object) -> None:

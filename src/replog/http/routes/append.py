@@ -77,7 +77,7 @@ from replog.http.server.parser import Headers, RequestHead
 from replog.node.node import Node
 from replog.node.pending_requests import NodeFailedError
 from replog.node.status import Role, says
-from replog.tokens import ANYBODY, Holder, Right
+from replog.tokens import UNRESTRICTED, Right, TokenIdentity
 
 log = logging.getLogger("replog.http")
 
@@ -199,7 +199,7 @@ class AppendRoute:
         await send_response(send, response.status, response.headers, response.body)
 
     async def submit(
-        self, request: AppendRequest, size: int, author: Holder, *, may_forward: bool
+        self, request: AppendRequest, size: int, author: TokenIdentity, *, may_forward: bool
     ) -> CompleteResponse:
         """Append a request that another route has parsed. Raises: HttpError."""
         response_future: asyncio.Future[CompleteResponse] = (
@@ -240,11 +240,11 @@ class AppendRoute:
         request: AppendRequest,
         size: int,
         on_response: ResponseCallback,
-        author: Holder,
+        author: TokenIdentity,
         *,
         may_forward: bool,
     ) -> AppendInProgress:
-        if author is not ANYBODY:
+        if author is not UNRESTRICTED:
             request = _authorize_append(request, author)
         append = AppendInProgress(self, request, size, on_response, may_forward=may_forward)
         append.begin(self._default_timeout_s if request.timeout_s is None else request.timeout_s)
@@ -294,10 +294,10 @@ class AppendHead(msgspec.Struct, frozen=True):
 
     request: AppendRequest
     may_forward: bool
-    author: Holder
+    author: TokenIdentity
 
 
-def _authorize_append(request: AppendRequest, author: Holder) -> AppendRequest:
+def _authorize_append(request: AppendRequest, author: TokenIdentity) -> AppendRequest:
     """Check that `author` may use the request's topics, and record its name in the request.
 
     Raises:

@@ -34,7 +34,7 @@ from replog.node.status import Happening, Health, Role, Second, says
 from replog.node.timeline import EVENTS_MAX
 from replog.storage.entry_metadata import MetadataFields
 from replog.storage.topic_index import EVERY_ENTRY
-from replog.tokens import Holder, Right
+from replog.tokens import Right, TokenIdentity
 
 PATH: Final = "/cluster"
 
@@ -210,7 +210,7 @@ def cluster_router(node: Node, peer_client: PeerClient, access: Access) -> APIRo
     return router
 
 
-def redact_view(holder: Holder, view: ClusterView) -> ClusterView:
+def redact_view(holder: TokenIdentity, view: ClusterView) -> ClusterView:
     """Return `view` with the rights of `holder`, and without the entries that it may not read."""
 
     def readable(node: NodeView) -> NodeView:

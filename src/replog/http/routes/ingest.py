@@ -51,7 +51,7 @@ from replog.http.routes.append_options import TOPIC
 from replog.http.routes.ingest_body import PROTOBUF, Delivery, IngestBatch, inflate, parse_batches
 from replog.http.server.parser import RequestHead
 from replog.node.status import Role, says
-from replog.tokens import Holder, Right
+from replog.tokens import Right, TokenIdentity
 
 log = logging.getLogger("replog.http")
 
@@ -244,7 +244,7 @@ class IngestRoute:
         return deque(batches)
 
     async def _append(
-        self, batch: IngestBatch, delivery: Delivery, author: Holder
+        self, batch: IngestBatch, delivery: Delivery, author: TokenIdentity
     ) -> CompleteResponse:
         node = self._appends.node
         may_forward = can_forward(delivery.fields)

@@ -15,7 +15,7 @@ import msgspec
 from fastapi import APIRouter, Request
 from fastapi.responses import Response
 
-from replog.config import node_url
+from replog.config import parse_node_url
 from replog.core.membership import Member, Members
 from replog.core.state import LinkPhase
 from replog.core.types import NodeId
@@ -451,7 +451,7 @@ def _member_ids(membership: Members) -> set[NodeId]:
 def _find_member(name: str, membership: Members) -> Member | None:
     """Return the member whose URL, peer URL or node_id is `name`, if any."""
     with suppress(ValueError):
-        name = node_url(name)
+        name = parse_node_url(name)
     return next(
         (
             member
@@ -475,7 +475,7 @@ def _require_member(name: str, membership: Members) -> Member:
 
 def _parse_node_url(text: str) -> str:
     try:
-        return node_url(text)
+        return parse_node_url(text)
     except ValueError:
         raise http_error(
             "bad-field",
