@@ -310,9 +310,9 @@ def test_silence_is_measured_in_ticks_since_the_last_contact(
 
 def test_held_since_is_the_time_of_the_covering_acknowledgement() -> None:
     peer = new_peer(0, "http://s", Tick(0))
-    peer.start_stream(head(2), committed=EntryId(2), now=Tick(10))
+    peer.start_stream(head(2), committed_id=EntryId(2), now=Tick(10))
     for last_id, now in ((4, 20), (9, 30)):
-        peer.record_sent_frame(head(last_id), 100, committed=EntryId(2))
+        peer.record_sent_frame(head(last_id), 100, committed_id=EntryId(2))
         peer.acknowledge(head(last_id), now=Tick(now))
     since = [peer.acknowledged_at(EntryId(number)) for number in (1, 2, 3, 4, 5, 9, 10)]
     assert since == [10, 10, 20, 20, 30, 30, None]
@@ -322,9 +322,9 @@ def test_held_since_is_the_time_of_the_covering_acknowledgement() -> None:
 
 def test_old_acknowledgement_times_are_forgotten() -> None:
     peer = new_peer(0, "http://s", Tick(0))
-    peer.start_stream(head(0), committed=EntryId(0), now=Tick(0))
+    peer.start_stream(head(0), committed_id=EntryId(0), now=Tick(0))
     for last_id in range(1, 3 * ACK_HISTORY_MAX):
-        peer.record_sent_frame(head(last_id), 100, committed=EntryId(0))
+        peer.record_sent_frame(head(last_id), 100, committed_id=EntryId(0))
         peer.acknowledge(head(last_id), now=Tick(last_id))
     assert len(peer.ack_history) == ACK_HISTORY_MAX
     assert peer.acknowledged_at(EntryId(1)) is None

@@ -250,7 +250,7 @@ class Follower:
             self.health.record_contact(state.now)
         elif self._handshake.is_open(link):
             self._handshake.extend_idle_deadline(
-                link, is_question=isinstance(message, Probe | Fetch)
+                link, is_probe_or_fetch=isinstance(message, Probe | Fetch)
             )
         else:
             return  # The link has already closed (R2).
@@ -276,7 +276,9 @@ class Follower:
                 )
                 if is_current and message.follower_tick:
                     self._apply_accepted_loss(message.committed_id)
-                    self.reads.record_leader_commit(message.committed_id, at=message.follower_tick)
+                    self.reads.record_leader_commit(
+                        message.committed_id, as_of=message.follower_tick
+                    )
                 elif message.follower_tick and state.phase is LinkPhase.REPAIRING:
                     self._handshake.maybe_truncate_past_leader(link, message, out)
             case ReadIndexResponse():
@@ -346,8 +348,10 @@ class Follower:
         """Acknowledge everything up to `head`, which is now durable (R5)."""
         state = self.state
         # Raise the commit index now, so that these entries can never be truncated (R3).
-        update = max(map(_get_committed_id, state.receive_buffer.persisting), default=NO_ENTRY)
-        state.raise_commit_index(min(update, head.last_id))
+        leader_commit = max(
+            map(_get_committed_id, state.receive_buffer.persisting), default=NO_ENTRY
+        )
+        state.raise_commit_index(min(leader_commit, head.last_id))
         state.receive_buffer.handle_persisted()
         state.durable_head = head
         if self.is_disk_full:
@@ -368,8 +372,8 @@ class Follower:
 
     def _handle_fetch(self, link: LinkId, fetch: Fetch, out: list[Effect]) -> None:
         """Send durable batches to a node that lost them, or to a restore (R8, R9, R13)."""
-        good = self.state.intact_id
-        through = good if fetch.through is None else EntryId(min(fetch.through, good))
+        intact_id = self.state.intact_id
+        through = intact_id if fetch.through is None else EntryId(min(fetch.through, intact_id))
         epoch = self.state.epoch
         out.append(AnswerFetch(link, fetch.after, through, FETCH_BYTES_MAX, epoch, self.visible_id))
 
@@ -398,11 +402,13 @@ class Follower:
     def _advance_visible_id(self, out: list[Effect]) -> None:
         """Show the entries that are committed, durable here and matched with the leader (R7)."""
         state = self.state
-        shown = EntryId(min(state.leader_commit, state.durable_head.last_id, state.verified_id))
-        if shown > state.applied_id:
-            state.applied_id = shown
-            state.raise_commit_index(shown)
-            out += [StoreCommitId(shown), MakeVisible(state.visible_id)]
+        applied_id = EntryId(
+            min(state.leader_commit, state.durable_head.last_id, state.verified_id)
+        )
+        if applied_id > state.applied_id:
+            state.applied_id = applied_id
+            state.raise_commit_index(applied_id)
+            out += [StoreCommitId(applied_id), MakeVisible(state.visible_id)]
         self.reads.serve_ready_reads(out)
 
     def _leader_links(self, *phases: LinkPhase) -> list[LinkId]:
@@ -426,8 +432,8 @@ class Follower:
             self._handshake.close_link(
                 state.leader_link, "no sign of life from the master for 5 s", out
             )
-        masters = self._leader_links(LinkPhase.REPAIRING, LinkPhase.STREAMING)
-        state.repair.tick((*state.repair_links, *masters), now, out)
+        leader_links = self._leader_links(LinkPhase.REPAIRING, LinkPhase.STREAMING)
+        state.repair.tick((*state.repair_links, *leader_links), now, out)
         if state.leader_link is not None and now >= self._next_heartbeat:
             self._next_heartbeat = Tick(now + HEARTBEAT_INTERVAL)
             out.append(Send(state.leader_link, self._make_heartbeat()))

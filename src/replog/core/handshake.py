@@ -101,16 +101,18 @@ class Handshake:
         )
         out.append(Send(link, hello))
 
-    def extend_idle_deadline(self, link: LinkId, *, is_question: bool) -> None:
+    def extend_idle_deadline(self, link: LinkId, *, is_probe_or_fetch: bool) -> None:
         """Extend the idle deadline of an open link that is not the leader's."""
         assert link in self._idle_deadlines, f"link {link} is gone, or a master's"
-        within = FETCH_IDLE_TIMEOUT if is_question else HANDSHAKE_TIMEOUT
-        self._idle_deadlines[link] = max(self._idle_deadlines[link], Tick(self._state.now + within))
+        timeout = FETCH_IDLE_TIMEOUT if is_probe_or_fetch else HANDSHAKE_TIMEOUT
+        self._idle_deadlines[link] = max(
+            self._idle_deadlines[link], Tick(self._state.now + timeout)
+        )
 
     def tick(self, out: list[Effect]) -> None:
         """Close the links without a `Welcome` whose idle deadline has passed."""
         now = self._state.now
-        for link in [link for link, until in self._idle_deadlines.items() if now >= until]:
+        for link in [link for link, deadline in self._idle_deadlines.items() if now >= deadline]:
             self.close_link(link, "the handshake timed out", out)
 
     def close_link(self, link: LinkId, reason: str, out: list[Effect]) -> None:
@@ -174,9 +176,9 @@ class Handshake:
         if state.member_urls != welcome.member_urls:
             state.member_urls = welcome.member_urls
             out.append(StoreMembers(welcome.member_urls))
-        accepted = welcome.accepted_loss
-        if accepted is not None and state.epoch < accepted.epoch:
-            state.lower_commit_index(max(accepted.last_id, state.durable_head.last_id))
+        accepted_loss = welcome.accepted_loss
+        if accepted_loss is not None and state.epoch < accepted_loss.epoch:
+            state.lower_commit_index(max(accepted_loss.last_id, state.durable_head.last_id))
         owner = epoch_owner(welcome.node_id, welcome.incarnation)
         if (state.epoch, state.epoch_owner) != (welcome.epoch, owner):
             state.set_epoch(welcome.epoch, owner)
@@ -208,8 +210,8 @@ class Handshake:
             detail = f"this node holds log {state.log_id}, not {welcome.log_id}"
             return Refusal(RefusalKind.OTHER_LOG, detail)
         # A node that has only heard of an epoch has not accepted a leader for it.
-        has_master = bool(state.epoch_owner) and not state.uses_elections
-        has_other_owner = has_master and state.epoch_owner != epoch_owner(
+        has_accepted_leader = bool(state.epoch_owner) and not state.uses_elections
+        has_other_owner = has_accepted_leader and state.epoch_owner != epoch_owner(
             welcome.node_id, welcome.incarnation
         )
         if welcome.epoch < state.epoch or (welcome.epoch == state.epoch and has_other_owner):
@@ -294,43 +296,46 @@ class Handshake:
             state.phase = LinkPhase.REPAIRING
             state.repair.fetch_now(link, state.now, out)
 
-    def handle_truncate(self, link: LinkId, cut: Truncate, out: list[Effect]) -> None:
+    def handle_truncate(self, link: LinkId, request: Truncate, out: list[Effect]) -> None:
         """Truncate as the leader requests, or refuse if that would remove committed entries (R3).
 
         Committed entries may be removed only if the leader has trimmed all of them.
         """
-        state, to = self._state, cut.to
+        state, to = self._state, request.to
         if link != state.leader_link or state.phase is not LinkPhase.PROBING:
             return
         if to.last_id > state.durable_head.last_id or to == state.durable_head:
             # The request is for an earlier report, and the truncation has already happened.
             self.close_link(link, f"there is nothing to truncate after {to}", out)
             return
-        held_id = min(state.commit_index, state.durable_head.last_id)  # the tail may be lost
-        if to.last_id < held_id and cut.first_id <= held_id:
+        stored_commit_id = min(
+            state.commit_index, state.durable_head.last_id
+        )  # the tail may be lost
+        if to.last_id < stored_commit_id and request.first_id <= stored_commit_id:
             detail = (
-                f"cannot truncate to {to}: entry {held_id} is known to be committed, and the "
+                f"cannot truncate to {to}: entry {stored_commit_id} is known to be committed, and "
+                "the "
                 f"head is {state.durable_head}"
             )
             out.append(Send(link, Refusal(RefusalKind.DIVERGED, detail)))
             self.close_link(link, detail, out)
             return
         # An elected leader has every committed entry, unless an operator forced a take-over.
-        is_spare = (
+        is_uncommitted = (
             state.uses_elections and state.epoch - state.durable_head.epoch < TAKE_OVER_EPOCH_STEP
         )
-        is_trimmed = state.durable_head.last_id < cut.first_id
-        self._truncate(to, out, is_trimmed=is_trimmed, is_spare=is_spare)
+        is_trimmed = state.durable_head.last_id < request.first_id
+        self._truncate(to, out, is_trimmed=is_trimmed, is_uncommitted=is_uncommitted)
 
     def maybe_truncate_past_leader(
         self, link: LinkId, heartbeat: Heartbeat, out: list[Effect]
     ) -> None:
         """Truncate at a damaged range that extends past the end of a serving leader's log (R3)."""
         state = self._state
-        beyond = state.repair.damage_past_leader_log(link, heartbeat.committed_id)
-        if link == state.leader_link and heartbeat.epoch == state.epoch and beyond is not None:
-            assert beyond.last_id is not None, "intact batches follow the range"
-            self._truncate_or_refuse(beyond, EntryId(beyond.last_id + 1), out)
+        damage = state.repair.damage_past_leader_log(link, heartbeat.committed_id)
+        if link == state.leader_link and heartbeat.epoch == state.epoch and damage is not None:
+            assert damage.last_id is not None, "intact batches follow the range"
+            self._truncate_or_refuse(damage, EntryId(damage.last_id + 1), out)
 
     def handle_divergent_repair(self, damage: Damage, out: list[Effect]) -> None:
         """Handle a repair whose batches do not chain to the batches after the damage (R3).
@@ -367,12 +372,12 @@ class Handshake:
             self._truncate(damage[0].before, out)
 
     def _truncate(
-        self, to: Head, out: list[Effect], *, is_trimmed: bool = False, is_spare: bool = False
+        self, to: Head, out: list[Effect], *, is_trimmed: bool = False, is_uncommitted: bool = False
     ) -> None:
         self._is_truncating = True
         if self._state.leader_link is not None:
             self._state.phase = LinkPhase.PREPARING_REPORT
-        out.append(TruncateLog(to, is_trimmed, is_spare))
+        out.append(TruncateLog(to, is_trimmed, is_uncommitted))
 
     def handle_truncate_refused(self, out: list[Effect]) -> None:
         """Report again, because damage before the truncation point must be repaired first."""

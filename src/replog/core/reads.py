@@ -69,10 +69,10 @@ class FollowerReads:
             else:
                 self._plain_reads.add(event.request, state.intact_id, arrived=state.now)
             return
-        is_late = self._exceeds_lag(event.max_lag)
-        needs_read_index = event.is_linearizable or is_late
+        is_lagging = self._exceeds_lag(event.max_lag)
+        needs_read_index = event.is_linearizable or is_lagging
         if needs_read_index and not self._can_request_read_index:
-            self._respond(event.request, out, is_met=False)
+            self._respond(event.request, out, is_fresh_enough=False)
             return
         target = state.intact_id if self.has_leader else NO_ENTRY
         self._has_leader_targets |= self.has_leader
@@ -81,7 +81,7 @@ class FollowerReads:
             event.min_id,
             max(target, event.min_id),
             self._request_read_index(out) if needs_read_index else None,
-            earliest_deadline(state.now, event.timeout, event.max_lag if is_late else None),
+            earliest_deadline(state.now, event.timeout, event.max_lag if is_lagging else None),
             event.max_lag,
             was_leaderless=not self.has_leader,
         )
@@ -102,11 +102,11 @@ class FollowerReads:
             self._respond(read.request, out)
             return
         if not self._can_request_read_index:
-            self._respond(read.request, out, is_met=False)
+            self._respond(read.request, out, is_fresh_enough=False)
             return
         assert read.max_lag is not None
-        soon = Tick(self._state.now + read.max_lag)
-        read.deadline = soon if read.deadline is None else min(read.deadline, soon)
+        lag_deadline = Tick(self._state.now + read.max_lag)
+        read.deadline = lag_deadline if read.deadline is None else min(read.deadline, lag_deadline)
         read.read_index_round = self._request_read_index(out)
         self._fresh_reads.add(read)
 
@@ -133,23 +133,23 @@ class FollowerReads:
         """Handle the leader's read index response."""
         if response.number != self._request_number or self._request_sent_at is None:
             return
-        asked_at, self._request_sent_at = self._request_sent_at, None
+        sent_at, self._request_sent_at = self._request_sent_at, None
         if response.committed_id is None:
             self._fail_read_index_waiters(out)
             return
-        self.record_leader_commit(response.committed_id, at=asked_at)
+        self.record_leader_commit(response.committed_id, as_of=sent_at)
         self._fresh_reads.apply_read_index(response.number, response.committed_id)
         if self._fresh_reads.has_waiters_for_round(self._request_number + 1):
             self._request_read_index(out)
 
-    def record_leader_commit(self, committed_id: EntryId, *, at: Tick) -> None:
+    def record_leader_commit(self, committed_id: EntryId, *, as_of: Tick) -> None:
         """Record that the leader's commit index was at most `committed_id` at local tick `at`.
 
         `at` is when this node sent the message that the leader responded to. Using the arrival time
         instead would make a follower on a slow link look fresher than it is.
         """
         if self._commit_sample is None:
-            self._commit_sample = (committed_id, at)
+            self._commit_sample = (committed_id, as_of)
 
     def serve_ready_reads(self, out: list[Effect]) -> None:
         """Update the lag and serve the reads that may proceed. Called after every event."""
@@ -187,10 +187,10 @@ class FollowerReads:
             for read in self._fresh_reads.pop_visible(visible):
                 self._serve_or_requeue(read, out)
             for request in self._fresh_reads.pop_expired(self._state.now):
-                self._respond(request, out, is_met=False)
+                self._respond(request, out, is_fresh_enough=False)
             if self._state.is_stopping:
                 for request in self._fresh_reads.pop_all():
-                    self._respond(request, out, is_met=False)
+                    self._respond(request, out, is_fresh_enough=False)
 
     def _serve_plain_reads(self, out: list[Effect]) -> None:
         """Serve the reads that see all that was committed when they arrived.
@@ -218,18 +218,18 @@ class FollowerReads:
         """Fail the reads that wait for a read index, because no leader can supply one."""
         self._request_sent_at = None
         for request in self._fresh_reads.pop_read_index_waiters():
-            self._respond(request, out, is_met=False)
+            self._respond(request, out, is_fresh_enough=False)
 
-    def lower_targets(self, good_id: EntryId) -> None:
+    def lower_targets(self, intact_id: EntryId) -> None:
         """Stop reads from waiting for entries after `good_id`, which are gone (R3, R13)."""
-        if good_id < self._state.applied_id:  # the whole log was trimmed, so it is not caught up
+        if intact_id < self._state.applied_id:  # the whole log was trimmed, so it is not caught up
             self.caught_up_at = None
-        self._plain_reads.lower_targets(good_id)
-        self._fresh_reads.lower_targets(good_id)
+        self._plain_reads.lower_targets(intact_id)
+        self._fresh_reads.lower_targets(intact_id)
 
-    def handle_damage_found(self, good_id: EntryId) -> None:
+    def handle_damage_found(self, intact_id: EntryId) -> None:
         """Handle damage that hides entries: this node is no longer caught up (R13)."""
-        self.lower_targets(good_id)
+        self.lower_targets(intact_id)
         self.caught_up_at = None
 
     def abandon(self, request: RequestId) -> None:
@@ -237,9 +237,13 @@ class FollowerReads:
         self._plain_reads.abandon(request)
         self._fresh_reads.abandon(request)
 
-    def _respond(self, request: RequestId, out: list[Effect], *, is_met: bool = True) -> None:
-        has_master = self.has_leader and self._state.is_member
-        out.append(AnswerRead(request, self._state.visible_id, has_master, is_met, self.lag))
+    def _respond(
+        self, request: RequestId, out: list[Effect], *, is_fresh_enough: bool = True
+    ) -> None:
+        has_leader = self.has_leader and self._state.is_member
+        out.append(
+            AnswerRead(request, self._state.visible_id, has_leader, is_fresh_enough, self.lag)
+        )
 
 
 # --- reads that wait ---------------------------------------------------------------------------
@@ -263,11 +267,11 @@ class WaitingReads:
         self.targets[request] = target
         self._arrival_ticks[request] = arrived
 
-    def pop_visible(self, shown: EntryId) -> Iterator[RequestId]:
+    def pop_visible(self, visible_id: EntryId) -> Iterator[RequestId]:
         """Remove and yield the reads whose target is at most `shown`."""
         while self.targets:
             request = next(iter(self.targets))
-            if self.targets[request] > shown:
+            if self.targets[request] > visible_id:
                 return
             self.abandon(request)
             yield request
@@ -340,23 +344,23 @@ class FreshReads:
         else:
             self._by_round.setdefault(read.read_index_round, []).append(read.request)
 
-    def has_waiters_for_round(self, barrier: int) -> bool:
+    def has_waiters_for_round(self, round_number: int) -> bool:
         """Return whether a read waits for the response to request number `barrier`."""
-        return barrier in self._by_round
+        return round_number in self._by_round
 
-    def apply_read_index(self, barrier: int, committed_id: EntryId) -> None:
+    def apply_read_index(self, round_number: int, committed_id: EntryId) -> None:
         """Set the target of the reads that waited for `barrier` to the read index."""
-        for request in self._by_round.pop(barrier, ()):
+        for request in self._by_round.pop(round_number, ()):
             read = self.waiting.get(request)
             if read is not None:
                 read.read_index_round = None
                 read.required_id = read.target_id = max(read.required_id, committed_id)
                 heapq.heappush(self._by_target_id, (read.target_id, request))
 
-    def pop_visible(self, shown: EntryId) -> list[FreshRead]:
+    def pop_visible(self, visible_id: EntryId) -> list[FreshRead]:
         """Remove and return the reads whose target is at most `shown`."""
         reads = []
-        while self._by_target_id and self._by_target_id[0][0] <= shown:
+        while self._by_target_id and self._by_target_id[0][0] <= visible_id:
             read = self.waiting.pop(heapq.heappop(self._by_target_id)[1], None)
             if read is not None:
                 self._prune_heaps()
@@ -371,11 +375,11 @@ class FreshReads:
                 self._prune_heaps()
                 yield request
 
-    def lower_targets(self, good_id: EntryId) -> None:
+    def lower_targets(self, intact_id: EntryId) -> None:
         """Lower each target to `good_id`, but not below the id that the client requires."""
         for read in self.waiting.values():
             read.target_id, read.was_leaderless = (
-                max(read.required_id, min(read.target_id, good_id)),
+                max(read.required_id, min(read.target_id, intact_id)),
                 True,
             )
         known = [read for read in self.waiting.values() if read.read_index_round is None]

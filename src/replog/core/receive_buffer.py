@@ -73,12 +73,12 @@ class ReceiveBuffer:
         if self.retry_at is not None and now < self.retry_at:
             return
         self.retry_at = None
-        taken = [self.ready.popleft()]
-        size = len(taken[0].payload)
+        batches = [self.ready.popleft()]
+        size = len(batches[0].payload)
         while self.ready and size + len(self.ready[0].payload) <= PERSIST_BYTES_MAX:
             size += len(self.ready[0].payload)
-            taken.append(self.ready.popleft())
-        self.persisting = tuple(taken)
+            batches.append(self.ready.popleft())
+        self.persisting = tuple(batches)
         out.append(PersistBatches(self.persisting))
 
     def handle_persisted(self) -> None:

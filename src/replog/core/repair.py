@@ -105,40 +105,40 @@ class LogRepair:
         if self.is_storing:
             return
         self.is_fetching &= self.fetch_link in links
-        wanted = self.damage[0] if self.damage else self.missing_range
-        if wanted is None or wanted.last_id is None:
+        target = self.damage[0] if self.damage else self.missing_range
+        if target is None or target.last_id is None:
             # A damaged tail has no later hash to verify against. The leader's stream replaces it.
             return
         if self.is_fetching or not links or now < self._retry_at:
             return
         self._untried_links = [link for link in self._untried_links if link in links] or list(links)
         self.fetch_link = self._untried_links.pop(0)
-        self._target_range, self._is_restoring_log_start = wanted, not self.damage
-        self._fetch_after = None if self._is_restoring_log_start else wanted.before
+        self._target_range, self._is_restoring_log_start = target, not self.damage
+        self._fetch_after = None if self._is_restoring_log_start else target.before
         self.is_open_ended = False
         self.fetched_batches.clear()
-        self._fetch(self.fetch_link, wanted, out)
+        self._fetch(self.fetch_link, target, out)
 
-    def _fetch(self, link: LinkId, wanted: Damage, out: list[Effect]) -> None:
+    def _fetch(self, link: LinkId, target: Damage, out: list[Effect]) -> None:
         self.is_fetching, self._has_received_batches = True, False
         out.append(
-            Send(link, Fetch(self._fetch_after, None if self.is_open_ended else wanted.last_id))
+            Send(link, Fetch(self._fetch_after, None if self.is_open_ended else target.last_id))
         )
 
     def handle_fetch_response(
         self, link: LinkId, message: Batches | FetchEnd, now: Tick, out: list[Effect]
     ) -> bool:
         """Handle part of a fetch response. Return False if it does not belong to this repair."""
-        wanted = self._target_range
+        target = self._target_range
         if (
             link != self.fetch_link
             or not self.is_fetching
-            or wanted is None
-            or wanted.last_id is None
+            or target is None
+            or target.last_id is None
         ):
             return False
         end = message.head if isinstance(message, Batches) else message.after
-        if end.last_id > wanted.last_id and not self.is_open_ended:
+        if end.last_id > target.last_id and not self.is_open_ended:
             return False
         if isinstance(message, Batches):
             if self._fetch_after not in {None, message.after}:
@@ -146,13 +146,13 @@ class LogRepair:
             self._fetch_after = message.head
             self._has_received_batches = True
             self.fetched_batches.append(message)
-        elif self.fetched_batches and self.fetched_batches[-1].head.last_id >= wanted.last_id:
+        elif self.fetched_batches and self.fetched_batches[-1].head.last_id >= target.last_id:
             self.is_fetching, self.is_storing = False, True
-            out.append(Repair(wanted, tuple(self.fetched_batches)))
+            out.append(Repair(target, tuple(self.fetched_batches)))
             self.fetched_batches.clear()
         elif self._has_received_batches or self._can_fetch_open_ended(message):
             self.is_open_ended = not self._has_received_batches
-            self._fetch(link, wanted, out)
+            self._fetch(link, target, out)
         else:
             self._back_off(now, "no connected node can supply the damaged range; retrying", out)
         return True
@@ -160,15 +160,15 @@ class LogRepair:
     def _can_fetch_open_ended(self, end: FetchEnd) -> bool:
         return end.is_found and not self.is_open_ended and not self._is_restoring_log_start
 
-    def _back_off(self, now: Tick, why: str, out: list[Effect]) -> None:
+    def _back_off(self, now: Tick, reason: str, out: list[Effect]) -> None:
         """Schedule the next attempt, and log a new reason for failure once all nodes were tried."""
         self.is_fetching = self.is_storing = False
         self._retry_at = Tick(
             now + (NEXT_FETCH_AFTER if self._untried_links else REPAIR_RETRY_AFTER)
         )
-        if not (self._is_restoring_log_start or self._untried_links or why == self.last_error):
-            self.last_error = why
-            out.append(LogMessage(LogLevel.ERROR, why))
+        if not (self._is_restoring_log_start or self._untried_links or reason == self.last_error):
+            self.last_error = reason
+            out.append(LogMessage(LogLevel.ERROR, reason))
 
     def damage_past_leader_log(self, link: LinkId, committed_id: EntryId) -> Damage | None:
         """Return the first damaged range if it extends past the log of the leader on `link`.
@@ -176,8 +176,8 @@ class LogRepair:
         `committed_id` is the end of that serving leader's log. The leader could not supply the
         range, so the entries after the range were never committed.
         """
-        had_nothing = self.is_open_ended and link == self.fetch_link and not self.is_fetching
-        if not had_nothing or self.is_storing or self._target_range not in self.damage[:1]:
+        fetch_failed = self.is_open_ended and link == self.fetch_link and not self.is_fetching
+        if not fetch_failed or self.is_storing or self._target_range not in self.damage[:1]:
             return None
         last_id = self.damage[0].last_id
         return self.damage[0] if last_id is not None and last_id > committed_id else None
@@ -210,27 +210,29 @@ class LogRepair:
 # --- merging and describing damage ------------------------------------------------------------
 
 
-def merge_damage(known: Sequence[Damage], found: Damage) -> list[Damage] | None:
+def merge_damage(known: Sequence[Damage], new_damage: Damage) -> list[Damage] | None:
     """Return the damaged ranges with `found` added, in order; None if it was already known.
 
     A range replaces those that it contains, because repairing only one part could not complete the
     hash chain.
     """
-    if any((other.before, other.last_id) == (found.before, found.last_id) for other in known):
+    if any(
+        (other.before, other.last_id) == (new_damage.before, new_damage.last_id) for other in known
+    ):
         return None
-    apart = [other for other in known if not _is_contained_in(other, found)]
-    return sorted((*apart, found), key=lambda other: other.sort_key)
+    separate = [other for other in known if not _is_contained_in(other, new_damage)]
+    return sorted((*separate, new_damage), key=lambda other: other.sort_key)
 
 
-def _is_contained_in(one: Damage, whole: Damage) -> bool:
-    is_begun = one.sort_key >= whole.sort_key
-    return is_begun and (whole.last_id is None or one.first_id <= whole.last_id)
+def _is_contained_in(inner: Damage, outer: Damage) -> bool:
+    starts_inside = inner.sort_key >= outer.sort_key
+    return starts_inside and (outer.last_id is None or inner.first_id <= outer.last_id)
 
 
 def describe_damage(damage: Damage) -> str:
     """Return one line with the location and cause of a damaged range (R13)."""
     last = "the end" if damage.last_id is None else f"entry {damage.last_id}"
-    range_ = f"entry {damage.first_id} to {last}"
+    where = f"entry {damage.first_id} to {last}"
     if not damage.has_entries:
-        range_ = f"before entry {damage.first_id}"
-    return f"damage in segment {damage.segment} at byte {damage.offset}, {range_}: {damage.reason}"
+        where = f"before entry {damage.first_id}"
+    return f"damage in segment {damage.segment} at byte {damage.offset}, {where}: {damage.reason}"

@@ -66,9 +66,9 @@ class Replicator:
             but do not count for write concerns.
     """
 
-    def __init__(self, state: RaftState, urls: Iterable[str], *, elects: bool) -> None:
+    def __init__(self, state: RaftState, urls: Iterable[str], *, has_failover: bool) -> None:
         """Create a peer for each URL. `elects` says that failover is, or will be, enabled."""
-        self._state, self._has_failover = state, elects
+        self._state, self._has_failover = state, has_failover
         self.epoch = Epoch(0)
         self.peers = [new_peer(index, url, state.now) for index, url in enumerate(urls)]
         self._peers_by_link: dict[LinkId, Peer] = {}
@@ -120,7 +120,7 @@ class Replicator:
             out.append(LogMessage(LogLevel.WARNING, text, LogEvent.DIAL_FAILED))
 
     def refuse_link(
-        self, peer: Peer, refusal: Refusal, out: list[Effect], *, verdict: LinkState
+        self, peer: Peer, refusal: Refusal, out: list[Effect], *, refusal_state: LinkState
     ) -> None:
         """Close a link, log the reason and send it to the peer. The peer is dialled again (R1)."""
         assert peer.link is not None
@@ -129,7 +129,7 @@ class Replicator:
             text = f"link to {peer.url} refused: {refusal.detail}"
             out.append(LogMessage(LogLevel.ERROR, text, LogEvent.LINK_REFUSED))
         peer.last_error = refusal.detail
-        peer.refusal_state = verdict
+        peer.refusal_state = refusal_state
         out += [Send(link, refusal), CloseLink(link, refusal.detail)]
         del self._peers_by_link[link]
         peer.end_link()
@@ -152,16 +152,16 @@ class Replicator:
                 f"{FORMAT_VERSION}"
             )
             self.refuse_link(
-                peer, Refusal(RefusalKind.FORMAT, detail), out, verdict=LinkState.REFUSED
+                peer, Refusal(RefusalKind.FORMAT, detail), out, refusal_state=LinkState.REFUSED
             )
             return False
-        same = [other.url for other in self.peers if other.node_id == hello.node_id]
+        duplicates = [other.url for other in self.peers if other.node_id == hello.node_id]
         if hello.node_id == state.node_id:
-            same.append(f"this master ({state.url}), or a copy of it")
-        if same:
-            detail = f"{peer.url} is the same node as {same[0]}: list each node only once"
+            duplicates.append(f"this master ({state.url}), or a copy of it")
+        if duplicates:
+            detail = f"{peer.url} is the same node as {duplicates[0]}: list each node only once"
             self.refuse_link(
-                peer, Refusal(RefusalKind.SAME_NODE, detail), out, verdict=LinkState.REFUSED
+                peer, Refusal(RefusalKind.SAME_NODE, detail), out, refusal_state=LinkState.REFUSED
             )
             return False
         if hello.log_id is not None and hello.log_id != state.log_id:
@@ -169,7 +169,7 @@ class Replicator:
                 f"{peer.url} holds log {hello.log_id}, but this master holds log {state.log_id}"
             )
             self.refuse_link(
-                peer, Refusal(RefusalKind.OTHER_LOG, detail), out, verdict=LinkState.DIVERGED
+                peer, Refusal(RefusalKind.OTHER_LOG, detail), out, refusal_state=LinkState.DIVERGED
             )
             return False
         peer.hello = hello
@@ -177,7 +177,7 @@ class Replicator:
         peer.delay_s = hello.delay_s
         return True
 
-    def send_welcome(self, peer: Peer, accepted: Position | None, out: list[Effect]) -> None:
+    def send_welcome(self, peer: Peer, accepted_loss: Position | None, out: list[Effect]) -> None:
         """Send the epoch to a follower. The epoch must already be durable here (R8)."""
         state = self._state
         assert peer.link is not None
@@ -187,7 +187,7 @@ class Replicator:
         self.record_contact(peer, out)
         identity = (state.log_id, state.node_id, self.epoch, state.url, members, state.incarnation)
         out.append(
-            Send(peer.link, Welcome(*identity, accepted, state.peer_url, self._has_failover))
+            Send(peer.link, Welcome(*identity, accepted_loss, state.peer_url, self._has_failover))
         )
 
     # --- log matching -------------------------------------------------------------------
@@ -225,8 +225,8 @@ class Replicator:
             peer.match_search = MatchSearch(report.head, floor_id=floor)
             self._send_probe(peer, out)
             return
-        probed = peer.match_search.last_response
-        if probed is None or event.heads != probed.heads:
+        response = peer.match_search.last_response
+        if response is None or event.heads != response.heads:
             return  # This result is for an earlier probe.
         if peer.match_search.narrow(event.heads, event.present):
             self._resolve_mismatch(peer, peer.match_search.matched_head, report, out)
@@ -239,35 +239,35 @@ class Replicator:
         probe = peer.match_search.next_probe_id(own_last_id=self._state.durable_head.last_id)
         out.append(Send(peer.link, Probe(probe)))
 
-    def handle_probe_response(self, peer: Peer, answer: ProbeResponse, out: list[Effect]) -> None:
+    def handle_probe_response(self, peer: Peer, response: ProbeResponse, out: list[Effect]) -> None:
         if peer.state is not LinkState.PROBING or peer.match_search is None:
             return
         assert peer.link is not None
-        peer.match_search.last_response = answer
-        out.append(FindHeads(peer.link, answer.heads))
+        peer.match_search.last_response = response
+        out.append(FindHeads(peer.link, response.heads))
 
     def _resolve_mismatch(
-        self, peer: Peer, shared: Head, report: LogReport, out: list[Effect]
+        self, peer: Peer, common_head: Head, report: LogReport, out: list[Effect]
     ) -> None:
         """Stream, adopt, truncate or refuse, given the last batch that both logs share (R3, R8)."""
         assert peer.link is not None
         state = self._state
         peer.match_search = None
-        if shared == report.head:  # this log grew to that head during the search
-            self._start_stream(peer, shared, out)
+        if common_head == report.head:  # this log grew to that head during the search
+            self._start_stream(peer, common_head, out)
             return
-        if state.can_adopt_batches and (state.is_persisting or shared == state.durable_head):
+        if state.can_adopt_batches and (state.is_persisting or common_head == state.durable_head):
             # The follower extends this log, or is matched again after the write in flight.
             peer.state = LinkState.AHEAD
             return
         if state.can_adopt_batches and peer.search_start_head != state.durable_head:
             self.handle_log_report(peer, report, out)
             return
-        if state.damage and shared.last_id >= state.intact_id:
+        if state.damage and common_head.last_id >= state.intact_id:
             # Nothing from the damage on can be compared, and this follower may repair it (R13).
             peer.state = LinkState.AHEAD
             return
-        if state.retention.must_resync_follower(shared, report):
+        if state.retention.must_resync_follower(common_head, report):
             first_id = state.retention.logged_first_id
             peer.state = LinkState.TRUNCATING
             text = (
@@ -279,33 +279,33 @@ class Replicator:
                 Send(peer.link, Truncate(GENESIS, first_id)),
             ]
             return
-        if shared == GENESIS and state.repair.missing_range is not None:
+        if common_head == GENESIS and state.repair.missing_range is not None:
             detail = (
                 f"{peer.url} ends with entry {report.head.last_id} and shares nothing with this "
                 f"log, of which entries 1 to {state.repair.missing_through_id} are missing: "
                 "put them back, or move that node's directory away, and it receives the log again"
             )
             refusal = Refusal(RefusalKind.DIVERGED, detail)
-            self.refuse_link(peer, refusal, out, verdict=LinkState.DIVERGED)
+            self.refuse_link(peer, refusal, out, refusal_state=LinkState.DIVERGED)
             return
-        if report.stored_commit_id > shared.last_id:
-            peer.diverged_at = report.divergence_point(shared.last_id)
+        if report.stored_commit_id > common_head.last_id:
+            peer.diverged_at = report.divergence_point(common_head.last_id)
             detail = (
                 f"{peer.url} diverged: it reports entry {report.committed_id} as committed, "
-                f"but the logs are equal only up to {shared}; its log ends at {report.head}, "
+                f"but the logs are equal only up to {common_head}; its log ends at {report.head}, "
                 f"and the master's ends at {state.durable_head}"
             )
             refusal = Refusal(RefusalKind.DIVERGED, detail)
-            self.refuse_link(peer, refusal, out, verdict=LinkState.DIVERGED)
+            self.refuse_link(peer, refusal, out, refusal_state=LinkState.DIVERGED)
             return
         peer.state = LinkState.TRUNCATING
         out += [
             LogMessage(
                 LogLevel.WARNING,
-                f"{peer.url} holds unacknowledged entries after {shared.last_id} that are not "
+                f"{peer.url} holds unacknowledged entries after {common_head.last_id} that are not "
                 "in this log: it moves them to its quarantine",
             ),
-            Send(peer.link, Truncate(shared)),
+            Send(peer.link, Truncate(common_head)),
         ]
 
     def rematch_followers_ahead(self, out: list[Effect]) -> None:
@@ -322,15 +322,15 @@ class Replicator:
         assert peer.link is not None
         assert peer.report is not None
         peer.has_matched |= not peer.report.damage  # more entries may follow the damage
-        committed = self._state.committed_id
-        peer.start_stream(after, committed=committed, now=self._state.now)
+        committed_id = self._state.committed_id
+        peer.start_stream(after, committed_id=committed_id, now=self._state.now)
         # A follower must repair its damage before it can store new batches (R13).
         peer.state = LinkState.REPAIRING if peer.report.damage else LinkState.STREAMING
         if not peer.last_error:
             out.append(LogMessage(LogLevel.INFO, f"{peer.url} rejoined from entry {after.last_id}"))
         out += [
             Send(peer.link, StreamStart(after)),
-            Send(peer.link, CommitUpdate(self.epoch, committed)),
+            Send(peer.link, CommitUpdate(self.epoch, committed_id)),
         ]
         # Send the log start now, or the follower would treat trimmed entries as missing.
         if self._state.retention.first_id:
@@ -345,8 +345,8 @@ class Replicator:
 
     def broadcast_written_batch(self, before: Head, written: Written, out: list[Effect]) -> None:
         """Send a newly written batch from memory to each follower that is caught up."""
-        state, committed = self._state, self._state.committed_id
-        batch = Batches(self.epoch, before, written.head, committed, written.payload)
+        state, committed_id = self._state, self._state.committed_id
+        batch = Batches(self.epoch, before, written.head, committed_id, written.payload)
         for peer in self.peers:
             is_caught_up = peer.sent_head is before and peer.state is LinkState.STREAMING
             if (
@@ -358,7 +358,7 @@ class Replicator:
                 continue
             assert peer.link is not None
             out.append(Send(peer.link, batch))
-            peer.record_sent_frame(written.head, written.size, committed=committed)
+            peer.record_sent_frame(written.head, written.size, committed_id=committed_id)
 
     def maybe_send_batches(self, peer: Peer, out: list[Effect]) -> bool:
         """Send written batches that fit the send window. Return False if none were sent (R4)."""
@@ -369,7 +369,7 @@ class Replicator:
             or state.is_sending_paused
             or peer.is_sending
             or not state.has_batches_after(peer.sent_head)
-            or not (room := peer.next_frame_bytes_max)
+            or not (size_max := peer.next_frame_bytes_max)
         ):
             return False
         assert peer.link is not None
@@ -379,7 +379,7 @@ class Replicator:
                 peer.link,
                 peer.sent_head,
                 state.sendable_id,
-                room,
+                size_max,
                 self.epoch,
                 state.committed_id,
             )
@@ -393,7 +393,7 @@ class Replicator:
         if not event.size:
             peer.is_sending = False  # the range is damaged; sending resumes after repair (R13)
             return
-        peer.record_sent_frame(event.head, event.size, committed=event.committed_id)
+        peer.record_sent_frame(event.head, event.size, committed_id=event.committed_id)
         if not self.maybe_send_batches(peer, out):
             # The batch may have become durable here while its frame was read from disk.
             self._send_commit_update(peer, out)
@@ -410,7 +410,7 @@ class Replicator:
             detail = f"{peer.url} diverged: the secondary {mismatch}; the master's head is "
             detail += str(self._state.written_head)
             self.refuse_link(
-                peer, Refusal(RefusalKind.DIVERGED, detail), out, verdict=LinkState.DIVERGED
+                peer, Refusal(RefusalKind.DIVERGED, detail), out, refusal_state=LinkState.DIVERGED
             )
             return False
         self.maybe_send_batches(peer, out)
@@ -431,11 +431,11 @@ class Replicator:
             self._send_commit_update(peer, out)
 
     def _send_commit_update(self, peer: Peer, out: list[Effect]) -> None:
-        committed = self._state.committed_id
-        if peer.sent_commit_id < min(peer.sent_head.last_id, committed):
+        committed_id = self._state.committed_id
+        if peer.sent_commit_id < min(peer.sent_head.last_id, committed_id):
             assert peer.link is not None
-            peer.sent_commit_id = committed
-            out.append(Send(peer.link, CommitUpdate(self.epoch, committed)))
+            peer.sent_commit_id = committed_id
+            out.append(Send(peer.link, CommitUpdate(self.epoch, committed_id)))
 
     # --- health -------------------------------------------------------------------------
 
@@ -456,17 +456,20 @@ class Replicator:
                 self._log_health(peer, out)
             if peer.has_timed_out(now):
                 self.close_link(peer, "no sign of life for 5 s", out)
-            is_greeted = peer.state in WELCOMED_STATES or peer.is_awaiting_welcome
-            if is_heartbeat_due and is_greeted and peer.link is not None:
+            has_sent_hello = peer.state in WELCOMED_STATES or peer.is_awaiting_welcome
+            if is_heartbeat_due and has_sent_hello and peer.link is not None:
                 out.append(
                     Send(peer.link, self._make_heartbeat(peer, is_authoritative=is_authoritative))
                 )
 
     def _make_heartbeat(self, peer: Peer, *, is_authoritative: bool) -> Heartbeat:
-        at = peer.heartbeat_tick if is_authoritative else NO_TICK
+        follower_tick = peer.heartbeat_tick if is_authoritative else NO_TICK
         first_id = self._state.retention.first_id
         return Heartbeat(
-            self.epoch, committed_id=self._state.visible_id, follower_tick=at, first_id=first_id
+            self.epoch,
+            committed_id=self._state.visible_id,
+            follower_tick=follower_tick,
+            first_id=first_id,
         )
 
     def _log_health(self, peer: Peer, out: list[Effect]) -> None:
@@ -483,10 +486,10 @@ class Replicator:
 
     def durable_ids(self) -> list[EntryId]:
         """Return the durable ids that count for a write concern, the leader's first (R10)."""
-        counted = [
+        follower_ids = [
             peer.intact_match_id for peer in self._member_peers if peer.match_head is not None
         ]
-        return [self._state.intact_id, *counted]
+        return [self._state.intact_id, *follower_ids]
 
     @property
     def _member_peers(self) -> list[Peer]:
@@ -498,23 +501,25 @@ class Replicator:
     def missing_through_id(self) -> EntryId:
         """The highest id that any counted node is missing before its log start."""
         repair = self._state.repair
-        own = repair.missing_through_id if repair.missing_range else NO_ENTRY
-        return max((own, *map(_get_missing_through_id, self._member_peers)))
+        local_id = repair.missing_through_id if repair.missing_range else NO_ENTRY
+        return max((local_id, *map(_get_missing_through_id, self._member_peers)))
 
     def count_nodes_missing(self, last_id: EntryId) -> int:
         """Return how many counted nodes lack `last_id` because it is before their log start."""
-        is_own = self._state.repair.missing_through_id >= last_id
+        is_missing_here = self._state.repair.missing_through_id >= last_id
         lacking = (
             peer.missing_through_id >= last_id and peer.intact_match_id > 0
             for peer in self._member_peers
         )
-        return is_own + sum(lacking)
+        return is_missing_here + sum(lacking)
 
     def urls_with_entry(self, last_id: EntryId) -> tuple[str, ...]:
         """Return the URLs of the nodes that hold `last_id` durably, the leader's first."""
         is_here = self._state.repair.missing_through_id < last_id <= self._state.intact_id
-        own = (self._state.url,) if is_here else ()
-        return own + tuple(peer.url for peer in self._member_peers if peer.has_entry(last_id))
+        local_urls = (self._state.url,) if is_here else ()
+        return local_urls + tuple(
+            peer.url for peer in self._member_peers if peer.has_entry(last_id)
+        )
 
     def count_active_nodes(self) -> int:
         """Return the number of active nodes, including the leader (R11)."""

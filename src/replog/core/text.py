@@ -21,10 +21,10 @@ def detect_wide_encoding(data: bytes) -> str | None:
         return "UTF-32"
     if data.startswith((b"\xff\xfe", b"\xfe\xff")):
         return "UTF-16"
-    found = _UTF_16_LATIN_TEXT.search(data) if b"\0" in data else None
-    if found is None:
+    match = _UTF_16_LATIN_TEXT.search(data) if b"\0" in data else None
+    if match is None:
         return None
-    return "UTF-16LE" if found.start() % 2 else "UTF-16BE"
+    return "UTF-16LE" if match.start() % 2 else "UTF-16BE"
 
 
 def mask_url_credentials(text: str) -> str:
@@ -36,4 +36,6 @@ def printable(text: str) -> str:
     """Return `text` on one line, with terminal control characters escaped."""
     if text.isprintable():
         return text
-    return "".join(c if c.isprintable() else repr(c)[1:-1] for c in text)
+    return "".join(
+        character if character.isprintable() else repr(character)[1:-1] for character in text
+    )

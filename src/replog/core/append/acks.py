@@ -52,30 +52,32 @@ class AckTracker:
         """Complete every append whose write concern is now met (R10)."""
         if not self._waiters.waiting:
             return
-        counted = self._replicas.durable_ids()
+        durable_ids = self._replicas.durable_ids()
         # Success always requires the entry to be committed and intact on the leader.
-        good = min(counted[0], self._state.committed_id)
+        committed_id = min(durable_ids[0], self._state.committed_id)
         nodes = self._leader.node_count  # may have shrunk since an append asked for all nodes
-        everywhere = min(counted)
-        too_early: list[Append] = []
+        min_durable_id = min(durable_ids)
+        still_waiting: list[Append] = []
         missing_id: EntryId | None = None  # computed lazily, because most calls complete nothing
         for append in self._waiters.pop_acknowledged(
-            lambda copies: EntryId(min(good, acknowledged_id(counted, copies=min(copies, nodes))))
+            lambda copies: EntryId(
+                min(committed_id, acknowledged_id(durable_ids, copies=min(copies, nodes)))
+            )
         ):
-            last_id, acks = append.last_id, len(counted)
-            if last_id > everywhere:
-                acks = sum([one >= last_id for one in counted])
+            last_id, acks = append.last_id, len(durable_ids)
+            if last_id > min_durable_id:
+                acks = sum([durable_id >= last_id for durable_id in durable_ids])
             if missing_id is None:
                 missing_id = self._replicas.missing_through_id
             if last_id <= missing_id:
                 acks -= self._replicas.count_nodes_missing(last_id)
                 # some nodes have yet to refetch this old entry
                 if acks < min(append.required_copies, nodes):
-                    too_early.append(append)
+                    still_waiting.append(append)
                     continue
             stored = Stored(append.first_id, last_id, acks, nodes, append.is_replayed)
             out.append(AnswerAppend(append.event.request, stored))
-        for append in too_early:
+        for append in still_waiting:
             self.add(append)
 
     def expire_timed_out(self, out: list[Effect]) -> None:
@@ -92,15 +94,15 @@ class AckTracker:
         append: Append,
         out: list[Effect],
         *,
-        undurable: InDoubtReason = InDoubtReason.DISK_FAILED,
+        reason_if_not_durable: InDoubtReason = InDoubtReason.DISK_FAILED,
     ) -> None:
         """Respond with `Pending`. `undurable` is the doubt to report if it is not durable here."""
         holders = self._replicas.urls_with_entry(append.last_id)
-        doubt = InDoubtReason.DEPOSED if self._leader.deposed_refusal() else None
+        in_doubt_reason = InDoubtReason.DEPOSED if self._leader.deposed_refusal() else None
         if not self._state.commits_alone and append.last_id > self._state.committed_id:
-            doubt = doubt or InDoubtReason.NOT_COMMITTED
+            in_doubt_reason = in_doubt_reason or InDoubtReason.NOT_COMMITTED
         if append.last_id > self._state.durable_head.last_id:
-            doubt = undurable
+            in_doubt_reason = reason_if_not_durable
         entries = (
             append.first_id,
             append.last_id,
@@ -108,7 +110,9 @@ class AckTracker:
             holders,
             append.is_replayed,
         )
-        out.append(AnswerAppend(append.event.request, Pending(*entries, in_doubt_reason=doubt)))
+        out.append(
+            AnswerAppend(append.event.request, Pending(*entries, in_doubt_reason=in_doubt_reason))
+        )
 
     def release_if_deposed(self, out: list[Effect]) -> None:
         """Stop all waiting if the followers now belong to another leader or log (R8)."""
@@ -152,8 +156,8 @@ class AckWaiters:
         for copies, heap in self._by_copies.items():
             if not heap:
                 continue
-            level = acknowledged(copies)
-            while heap and heap[0][0] <= level:
+            acknowledged_through = acknowledged(copies)
+            while heap and heap[0][0] <= acknowledged_through:
                 append = self.waiting.pop(heapq.heappop(heap)[1], None)
                 if append is not None:
                     if self._deadlines:

@@ -58,31 +58,33 @@ class Batcher:
     topic_last_ids: TopicLastIdCache = field(default_factory=TopicLastIdCache)
 
     def meets_conditions(
-        self, append: Append, last_id: EntryId, joined: Topics = NO_TOPICS
+        self, append: Append, last_id: EntryId, batch_topics: Topics = NO_TOPICS
     ) -> bool:
         """Return whether a log that ends at `last_id` is known to meet an append's conditions."""
         if append.event.expect is None:
             return True
         if not append.topic_conditions:
             return append.event.expect == last_id
-        return self.failed_topic_conditions(append, last_id, joined) == {}
+        return self.failed_topic_conditions(append, last_id, batch_topics) == {}
 
     def failed_topic_conditions(
-        self, append: Append, last_id: EntryId, joined: Topics = NO_TOPICS
+        self, append: Append, last_id: EntryId, batch_topics: Topics = NO_TOPICS
     ) -> dict[str, EntryId] | None:
         """Return the last id of each topic whose condition fails; None if an end is not known.
 
         Args:
             joined: the topics of the batch being formed, whose entries follow all known ones.
         """
-        unmet = {}
+        failed = {}
         for topic, expected_id in append.topic_conditions.items():
-            end = joined[topic][-1] if topic in joined else self.topic_last_ids.get(topic)
-            if end is None:
+            topic_last_id = (
+                batch_topics[topic][-1] if topic in batch_topics else self.topic_last_ids.get(topic)
+            )
+            if topic_last_id is None:
                 return None
-            if not end <= expected_id <= last_id:
-                unmet[topic] = end
-        return unmet
+            if not topic_last_id <= expected_id <= last_id:
+                failed[topic] = topic_last_id
+        return failed
 
     def take_failed_conditions(self, last_id: EntryId, first_id: EntryId) -> Iterator[Append]:
         """Remove and yield leading appends whose conditions fail or cannot be checked.
@@ -99,7 +101,7 @@ class Batcher:
                 return
             yield self.queue.popitem(last=False)[1]
 
-    def form_batch(self, first_id: EntryId, start_id: EntryId = NO_ENTRY) -> tuple[bytes, ...]:
+    def form_batch(self, first_id: EntryId, log_start_id: EntryId = NO_ENTRY) -> tuple[bytes, ...]:
         """Assign ids to the oldest queued appends, and return the messages of the batch.
 
         The queue must not be empty, and no batch may be running. The batch ends before an append
@@ -116,24 +118,24 @@ class Batcher:
         size = 0
         next_id = first_id
         for request, append in self.queue.items():
-            asked = append.event
-            size += encoded_size(asked.messages, asked.keys, asked.topics)
+            event = append.event
+            size += encoded_size(event.messages, event.keys, event.topics)
             if messages and size > BATCH_BYTES_TARGET:
                 break
-            if asked.expect is not None and (
-                append.find_trimmed_topic(start_id) is not None
+            if event.expect is not None and (
+                append.find_trimmed_topic(log_start_id) is not None
                 or not self.meets_conditions(append, EntryId(next_id - 1), topics)
             ):
                 break
-            messages.extend(asked.messages)
-            if asked.keys:
-                keys += pair_keys_with_ids(next_id, asked.keys)
-            if asked.topics:
-                add_topics(topics, next_id, asked.topics)
-            if asked.author != author:
-                author = asked.author
+            messages.extend(event.messages)
+            if event.keys:
+                keys += pair_keys_with_ids(next_id, event.keys)
+            if event.topics:
+                add_topics(topics, next_id, event.topics)
+            if event.author != author:
+                author = event.author
                 authors.append((next_id, author))
-            append.first_id, next_id = next_id, EntryId(next_id + len(asked.messages))
+            append.first_id, next_id = next_id, EntryId(next_id + len(event.messages))
             append.last_id = EntryId(next_id - 1)
             self.in_flight[request] = append
         for _ in self.in_flight:
@@ -143,8 +145,8 @@ class Batcher:
 
     def take_in_flight(self) -> list[Append]:
         """Remove and return the appends of the running batch, once its outcome is known."""
-        running, self.in_flight = self.in_flight, {}
-        return [*running.values()]
+        appends, self.in_flight = self.in_flight, {}
+        return [*appends.values()]
 
     def take_appends_with_keys(self) -> list[Append]:
         """Remove and return the queued appends with keys."""

@@ -63,13 +63,13 @@ _REASONS_ALLOWING_KEY_LOOKUP = frozenset({RefusalReason.NO_QUORUM, RefusalReason
 """Refusal reasons under which the leader can still look up idempotency keys in its log."""
 
 
-def _refusal_before_lookup(blocked: Refused | None, keys: tuple[str | None, ...]) -> Refused | None:
+def _refusal_before_lookup(refusal: Refused | None, keys: tuple[str | None, ...]) -> Refused | None:
     """Return the refusal to give without looking up the append's keys, if any.
 
     A leader that is only unable to write still recognises retries of stored appends.
     """
-    may_be_stored = keys and blocked is not None and blocked.reason in _REASONS_ALLOWING_KEY_LOOKUP
-    return None if may_be_stored else blocked
+    may_be_stored = keys and refusal is not None and refusal.reason in _REASONS_ALLOWING_KEY_LOOKUP
+    return None if may_be_stored else refusal
 
 
 class AppendLookup(Enum):
@@ -108,7 +108,7 @@ class AppendPipeline:
         self._next_timeout_check = state.now
         self._shutdown_deadline: Tick | None = None
         self._lookups: dict[AppendLookup, dict[RequestId, Append]] = {
-            one: {} for one in AppendLookup
+            lookup: {} for lookup in AppendLookup
         }
         """The appends that wait for each kind of lookup. They do not block other appends."""
         self._deferred_refusals: list[tuple[EntryId, AnswerAppend]] = []
@@ -118,50 +118,56 @@ class AppendPipeline:
 
     def handle_appends(self, appends: Iterable[AppendRequested], out: list[Effect]) -> None:
         """Queue appends that arrived together, or refuse them without storing (R10, R11)."""
-        blocked, now, queue = self._leader.append_refusal(), self._state.now, self._batcher.queue
-        for asked in appends:
-            copies = self.required_copies(asked.concern)
-            if copies is None or blocked is not None:
+        refusal, now, queue = self._leader.append_refusal(), self._state.now, self._batcher.queue
+        for event in appends:
+            copies = self.required_copies(event.concern)
+            if copies is None or refusal is not None:
                 copies = self._required_copies_or_refuse(
-                    asked, _refusal_before_lookup(blocked, asked.keys), out
+                    event, _refusal_before_lookup(refusal, event.keys), out
                 )
                 if copies is None:
                     continue
-            timeout = asked.timeout
+            timeout = event.timeout
             append = Append(
-                asked, copies, None if timeout is None else earliest_deadline(now, timeout)
+                event, copies, None if timeout is None else earliest_deadline(now, timeout)
             )
-            if asked.keys:
+            if event.keys:
                 self._deduplicate_and_enqueue(append, out)
-            elif asked.expect is None:  # the common case
-                queue[asked.request] = append
+            elif event.expect is None:  # the common case
+                queue[event.request] = append
             else:
                 self._enqueue(append, out)
 
     def _enqueue(self, append: Append, out: list[Effect]) -> None:
         """Queue an append for a batch, after looking up the ends of the topics that it expects."""
-        ends = self._batcher.topic_last_ids
-        unknown = [topic for topic in append.topic_conditions if ends.get(topic) is None]
+        last_ids = self._batcher.topic_last_ids
+        unknown = [topic for topic in append.topic_conditions if last_ids.get(topic) is None]
         if not unknown:
             self._batcher.queue[append.event.request] = append
             return
         self._lookups[AppendLookup.TOPIC_LAST_ID][append.event.request] = append
-        last_id, number = self._state.durable_head.last_id, self._key_window.generation
-        out += [FindTopic(topic, last_id, number) for topic in unknown if ends.start_lookup(topic)]
+        last_id, generation = self._state.durable_head.last_id, self._key_window.generation
+        out += [
+            FindTopic(topic, last_id, generation)
+            for topic in unknown
+            if last_ids.start_lookup(topic)
+        ]
 
     def handle_topic_found(self, event: TopicFound, out: list[Effect]) -> None:
         """Queue or refuse the appends that waited for this topic's last id."""
         if event.generation != self._key_window.generation:
             return  # The result predates an adoption.
         self._batcher.topic_last_ids.finish_lookup(event.topic, event.last_id)
-        asking = self._lookups[AppendLookup.TOPIC_LAST_ID]
-        for append in [one for one in asking.values() if event.topic in one.topic_conditions]:
+        waiters = self._lookups[AppendLookup.TOPIC_LAST_ID]
+        for append in [
+            waiter for waiter in waiters.values() if event.topic in waiter.topic_conditions
+        ]:
             if event.last_id is not None and self._batcher.topic_last_ids.has_pending_lookup(
                 append.topic_conditions
             ):
                 continue
             request = append.event.request
-            del asking[request]
+            del waiters[request]
             if event.last_id is not None:
                 self._batcher.queue[request] = append
                 continue
@@ -181,9 +187,9 @@ class AppendPipeline:
             refused = unknown_id_refusal(event.id, good_id, damage, is_serving=is_serving)
         copies = self._required_copies_or_refuse(event, refused, out)
         if copies is not None:
-            asked = AppendRequested(event.request, (), event.concern, event.timeout)
+            empty_append = AppendRequested(event.request, (), event.concern, event.timeout)
             deadline = earliest_deadline(self._state.now, event.timeout)
-            self.acks.wait_for_acks(Append(asked, copies, deadline, event.id, event.id), out)
+            self.acks.wait_for_acks(Append(empty_append, copies, deadline, event.id, event.id), out)
 
     def required_copies(self, concern: WriteConcern | None) -> int | None:
         """Return how many nodes a write concern requires, or None if it cannot be met."""
@@ -192,19 +198,19 @@ class AppendPipeline:
         return copies_needed(concern, nodes=self._leader.node_count, voters=voters)
 
     def _required_copies_or_refuse(
-        self, asked: AppendRequested | AcksAwaited, refused: Refused | None, out: list[Effect]
+        self, event: AppendRequested | AcksAwaited, refused: Refused | None, out: list[Effect]
     ) -> int | None:
         """Return how many nodes the request requires, or refuse it and return None."""
-        copies = self.required_copies(asked.concern)
+        copies = self.required_copies(event.concern)
         if copies is None:
             nodes = self._leader.node_count
-            there = "there is 1 node: give 1"
+            limit = "there is 1 node: give 1"
             if nodes > 1:
-                there = f"there are {nodes} nodes: give 1 to {nodes}"
-            detail = f'w is {asked.concern}, but {there}, "majority" or "all".'
+                limit = f"there are {nodes} nodes: give 1 to {nodes}"
+            detail = f'w is {event.concern}, but {limit}, "majority" or "all".'
             refused = Refused(RefusalReason.BAD_WRITE_CONCERN, detail)
         if refused is not None:
-            out.append(AnswerAppend(asked.request, refused))
+            out.append(AnswerAppend(event.request, refused))
             return None
         return copies
 
@@ -226,26 +232,26 @@ class AppendPipeline:
 
     def _deduplicate_and_enqueue(self, append: Append, out: list[Effect]) -> None:
         """Queue an append with keys, unless one of them is in flight or may be stored."""
-        window, asked = self._key_window, append.event
+        window, event = self._key_window, append.event
         if not window.is_loaded:
-            self._lookups[AppendLookup.KEY_WINDOW][asked.request] = append
+            self._lookups[AppendLookup.KEY_WINDOW][event.request] = append
             self._maybe_load_keys(out)
             return
-        if window.try_acquire_new_key(asked.keys):
+        if window.try_acquire_new_key(event.keys):
             self._enqueue(append, out)
             return
-        holder = window.find_key_in_flight(asked.keys)
-        if holder is not None:
-            window.add_waiter(holder, append)
+        key_in_flight = window.find_key_in_flight(event.keys)
+        if key_in_flight is not None:
+            window.add_waiter(key_in_flight, append)
             return
-        window.acquire_keys(asked.keys)
-        candidates = window.candidate_ids(asked.keys, last_id=self._state.durable_head.last_id)
+        window.acquire_keys(event.keys)
+        candidates = window.candidate_ids(event.keys, last_id=self._state.durable_head.last_id)
         if candidates is None:
             self._enqueue(append, out)
             return
-        self._lookups[AppendLookup.DUPLICATE_CHECK][asked.request] = append
-        fields = asked.messages, asked.keys, candidates, window.generation, asked.topics
-        out.append(ConfirmKeys(asked.request, *fields))
+        self._lookups[AppendLookup.DUPLICATE_CHECK][event.request] = append
+        fields = event.messages, event.keys, candidates, window.generation, event.topics
+        out.append(ConfirmKeys(event.request, *fields))
 
     def _load_keys_or_refuse(self, out: list[Effect]) -> None:
         """Load the key window, or refuse its waiters if that would have to wait for a repair."""
@@ -259,7 +265,10 @@ class AppendPipeline:
             self._refuse_key_window_waiters(refused, out)
 
     def _refuse_key_window_waiters(self, refused: Refused, out: list[Effect]) -> None:
-        out += [AnswerAppend(one, refused) for one in self._take_lookups(AppendLookup.KEY_WINDOW)]
+        out += [
+            AnswerAppend(request, refused)
+            for request in self._take_lookups(AppendLookup.KEY_WINDOW)
+        ]
 
     def _take_lookups(self, lookup: AppendLookup) -> dict[RequestId, Append]:
         taken, self._lookups[lookup] = self._lookups[lookup], {}
@@ -295,42 +304,46 @@ class AppendPipeline:
         append = self._lookups[AppendLookup.DUPLICATE_CHECK].pop(event.request, None)
         if append is None:
             return  # The client disconnected.
-        found = event.stored_ids
-        if found is None:
+        stored_ids = event.stored_ids
+        if stored_ids is None:
             refused = self._leader.append_refusal() or key_lookup_refusal(event.problem)
             out.append(AnswerAppend(event.request, refused))
-        elif not any(found):
+        elif not any(stored_ids):
             self._enqueue(append, out)  # It was a hash collision.
             return
         elif event.has_same_messages:
-            index, known = next((at, known) for at, known in enumerate(found) if known)
-            first_id = EntryId(known - index)
-            append.mark_replayed(first_id, EntryId(first_id + len(found) - 1))
+            index, stored_id = next(
+                (position, stored_id) for position, stored_id in enumerate(stored_ids) if stored_id
+            )
+            first_id = EntryId(stored_id - index)
+            append.mark_replayed(first_id, EntryId(first_id + len(stored_ids) - 1))
             self.acks.wait_for_acks(append, out)
             self._resolve_duplicates(append, out)
             return
         else:
-            known = lowest_stored_id(found)
+            stored_id = lowest_stored_id(stored_ids)
             self._refuse_once_committed(
-                known, event.request, key_reused_refusal(known, append), out
+                stored_id, event.request, key_reused_refusal(stored_id, append), out
             )
         self._release_keys(append, out)
 
     def _release_keys(self, append: Append, out: list[Effect]) -> None:
         """Release an append's keys, and retry the appends that waited for them."""
-        for held in self._key_window.release_keys(append.event.keys):
-            self._retry_deduplication(held, out)
+        for duplicate in self._key_window.release_keys(append.event.keys):
+            self._retry_deduplication(duplicate, out)
 
     def _resolve_duplicates(self, append: Append, out: list[Effect]) -> None:
         """Release a stored append's keys, and resolve its duplicates without reading the log."""
-        for held in self._key_window.release_keys(append.event.keys):
-            if held.has_same_content(append):
-                self.acks.wait_for_acks(held.mark_replayed(append.first_id, append.last_id), out)
-            elif held.event.keys == append.event.keys:
-                refused = key_reused_refusal(append.first_id, held)
-                self._refuse_once_committed(append.first_id, held.event.request, refused, out)
+        for duplicate in self._key_window.release_keys(append.event.keys):
+            if duplicate.has_same_content(append):
+                self.acks.wait_for_acks(
+                    duplicate.mark_replayed(append.first_id, append.last_id), out
+                )
+            elif duplicate.event.keys == append.event.keys:
+                refused = key_reused_refusal(append.first_id, duplicate)
+                self._refuse_once_committed(append.first_id, duplicate.event.request, refused, out)
             else:
-                self._retry_deduplication(held, out)
+                self._retry_deduplication(duplicate, out)
 
     def _retry_deduplication(self, append: Append, out: list[Effect]) -> None:
         refused = _refusal_before_lookup(self._leader.append_refusal(), append.event.keys)
@@ -351,10 +364,12 @@ class AppendPipeline:
         if self._deferred_refusals:
             committed_id = self._state.committed_id
             out += [
-                answer for entry_id, answer in self._deferred_refusals if entry_id <= committed_id
+                response
+                for entry_id, response in self._deferred_refusals
+                if entry_id <= committed_id
             ]
             self._deferred_refusals = [
-                cited for cited in self._deferred_refusals if cited[0] > committed_id
+                deferred for deferred in self._deferred_refusals if deferred[0] > committed_id
             ]
 
     # --- batches ------------------------------------------------------------------------
@@ -366,37 +381,37 @@ class AppendPipeline:
 
     def persist_next(self, out: list[Effect]) -> None:
         """Form and persist a batch from the queue, unless one is already being persisted (R7)."""
-        state, batches = self._state, self._batcher
+        state, batcher = self._state, self._batcher
         if self._lookups[AppendLookup.KEY_WINDOW]:
             self._load_keys_or_refuse(out)
-        if not batches.queue:
+        if not batcher.queue:
             return
         refused = self._leader.append_refusal()
         if refused is not None:
-            for append in batches.take_queue():
+            for append in batcher.take_queue():
                 out.append(AnswerAppend(append.event.request, refused))
                 self._release_keys(append, out)
             return
         if state.is_persisting or not self._leader.is_serving:
             return
-        if next(iter(batches.queue.values())).event.expect is not None:
+        if next(iter(batcher.queue.values())).event.expect is not None:
             self._refuse_failed_conditions(out)
-            if not batches.queue:
+            if not batcher.queue:
                 return
         state.is_persisting = True
         if not state.has_first_batch:
             state.has_first_batch = True
             self._replicas.rematch_followers_ahead(out)
         first_id = EntryId(state.durable_head.last_id + 1)
-        messages, offsets = batches.form_batch(first_id, self._log_start_id), self._leader.offsets
+        messages, offsets = batcher.form_batch(first_id, self._log_start_id), self._leader.offsets
         persist = Persist(
             first_id,
             messages,
             self._leader.epoch,
             state.committed_id,
-            batches.keys,
-            topics=batches.topics,
-            authors=batches.authors,
+            batcher.keys,
+            topics=batcher.topics,
+            authors=batcher.authors,
             consumers=offsets.take_changes(state.now, has_entries=True)
             if offsets.pending
             else NO_CHANGES,
@@ -412,18 +427,18 @@ class AppendPipeline:
 
     def _refuse_failed_conditions(self, out: list[Effect]) -> None:
         """Refuse the oldest appends while the log does not meet their conditions."""
-        last_id, start_id = self._state.durable_head.last_id, self._log_start_id
-        for append in self._batcher.take_failed_conditions(last_id, start_id):
+        last_id, log_start_id = self._state.durable_head.last_id, self._log_start_id
+        for append in self._batcher.take_failed_conditions(last_id, log_start_id):
             request = append.event.request
-            if (topic := append.find_trimmed_topic(start_id)) is not None:
-                out.append(AnswerAppend(request, trimmed_refusal(append, topic, start_id)))
-            elif (unmet := self._batcher.failed_topic_conditions(append, last_id)) is None:
+            if (topic := append.find_trimmed_topic(log_start_id)) is not None:
+                out.append(AnswerAppend(request, trimmed_refusal(append, topic, log_start_id)))
+            elif (failed := self._batcher.failed_topic_conditions(append, last_id)) is None:
                 self._enqueue(append, out)
                 continue
             else:
-                cited_id = max(unmet.values(), default=last_id)
+                cited_id = max(failed.values(), default=last_id)
                 self._refuse_once_committed(
-                    cited_id, request, precondition_refusal(append, unmet, last_id), out
+                    cited_id, request, precondition_refusal(append, failed, last_id), out
                 )
             self._release_keys(append, out)
 
@@ -437,23 +452,25 @@ class AppendPipeline:
         if now < self._next_timeout_check:
             return
         self._next_timeout_check = Tick(now + TIMEOUT_CHECK_INTERVAL)
-        is_serving, by = self._leader.is_serving, Tick(now - TIMEOUT_GRACE_PERIOD)
+        is_serving, cutoff = self._leader.is_serving, Tick(now - TIMEOUT_GRACE_PERIOD)
         waiting = (  # duplicates first, or they would replace the append that they wait for
             *self._key_window.waiters(),
-            *(append for asking in self._lookups.values() for append in asking.values()),
+            *(append for waiters in self._lookups.values() for append in waiters.values()),
             *self._batcher.queue.values(),
         )
         for append in waiting:
-            if append.is_expired(by):
-                request, is_keyed = append.event.request, bool(append.event.keys)
+            if append.is_expired(cutoff):
+                request, has_keys = append.event.request, bool(append.event.keys)
                 self.abandon(request, out)
                 out.append(
-                    AnswerAppend(request, timeout_refusal(is_serving=is_serving, is_keyed=is_keyed))
+                    AnswerAppend(request, timeout_refusal(is_serving=is_serving, has_keys=has_keys))
                 )
         for append in self._batcher.in_flight.values():
-            if append.is_expired(by) and not append.is_abandoned:
+            if append.is_expired(cutoff) and not append.is_abandoned:
                 append.is_abandoned = True
-                self.acks.respond_pending(append, out, undurable=InDoubtReason.DISK_HANGS)
+                self.acks.respond_pending(
+                    append, out, reason_if_not_durable=InDoubtReason.DISK_HANGS
+                )
         if self._shutdown_deadline is not None and now >= self._shutdown_deadline:
             self.report_batch_in_doubt(out, InDoubtReason.DISK_HANGS)
 
@@ -468,38 +485,40 @@ class AppendPipeline:
         """Whether a queued append can be stored, so that another batch follows at once."""
         if not self._batcher.queue or self._leader.append_refusal() is not None:
             return False
-        last_id, suits = self._state.durable_head.last_id, self._batcher.meets_conditions
-        return any(suits(append, last_id) for append in self._batcher.queue.values())
+        last_id, meets_conditions = self._state.durable_head.last_id, self._batcher.meets_conditions
+        return any(meets_conditions(append, last_id) for append in self._batcher.queue.values())
 
     def invalidate_caches(self, out: list[Effect]) -> None:
         """Reset the key and topic caches after an adoption, and recheck waiting appends (R8)."""
         self._key_window.reset()
         self._batcher.topic_last_ids.clear()
         self._batcher.queue.update(self._take_lookups(AppendLookup.TOPIC_LAST_ID))
-        looked_up = [
+        to_recheck = [
             *self._batcher.take_appends_with_keys(),
             *self._take_lookups(AppendLookup.DUPLICATE_CHECK).values(),
         ]
-        self._lookups[AppendLookup.KEY_WINDOW].update((one.event.request, one) for one in looked_up)
-        for append in looked_up:
+        self._lookups[AppendLookup.KEY_WINDOW].update(
+            (waiter.event.request, waiter) for waiter in to_recheck
+        )
+        for append in to_recheck:
             self._release_keys(append, out)
 
     def handle_persisted(self, out: list[Effect]) -> None:
         """Hand the appends of the batch that became durable to the `AckTracker`."""
-        batches, window = self._batcher, self._key_window
-        running: list[Append] = batches.take_in_flight()
-        if not running:
+        batcher, window = self._batcher, self._key_window
+        in_flight: list[Append] = batcher.take_in_flight()
+        if not in_flight:
             return  # an empty batch
         keyed: list[Append] = []
-        if batches.topics:
-            batches.topic_last_ids.record_batch(batches.topics)
-        if batches.keys:
-            window.record_batch(batches.keys, last_id=self._state.durable_head.last_id)
+        if batcher.topics:
+            batcher.topic_last_ids.record_batch(batcher.topics)
+        if batcher.keys:
+            window.record_batch(batcher.keys, last_id=self._state.durable_head.last_id)
             if window.has_waiters:
-                keyed = [append for append in running if append.event.keys]
+                keyed = [append for append in in_flight if append.event.keys]
             else:
-                window.release_keys([key for _, key in batches.keys])
-        for append in running:
+                window.release_keys([key for _, key in batcher.keys])
+        for append in in_flight:
             if not append.is_abandoned:
                 self.acks.add(append)
         for append in keyed:
@@ -507,29 +526,33 @@ class AppendPipeline:
 
     def refuse_batch_in_flight(self, refused: Refused, out: list[Effect]) -> None:
         """Refuse the appends of the running batch, which is certainly not stored."""
-        running = self._batcher.take_in_flight()
-        out += [AnswerAppend(one.event.request, refused) for one in running if not one.is_abandoned]
-        for append in running:
+        in_flight = self._batcher.take_in_flight()
+        out += [
+            AnswerAppend(waiter.event.request, refused)
+            for waiter in in_flight
+            if not waiter.is_abandoned
+        ]
+        for append in in_flight:
             self._release_keys(append, out)
 
     def report_batch_in_doubt(
-        self, out: list[Effect], why: InDoubtReason = InDoubtReason.DISK_FAILED
+        self, out: list[Effect], reason: InDoubtReason = InDoubtReason.DISK_FAILED
     ) -> None:
         """Report the running batch's appends as in doubt, with their ids.
 
         Waiting retries of those appends get the same response, because they may be stored too.
         """
-        running = self._batcher.take_in_flight()
-        for append in running:
+        in_flight = self._batcher.take_in_flight()
+        for append in in_flight:
             if not append.is_abandoned:
-                self.acks.respond_pending(append, out, undurable=why)
-        for append in running:
-            for held in self._key_window.release_keys(append.event.keys):
-                if held.has_same_content(append):
-                    held.mark_replayed(append.first_id, append.last_id)
-                    self.acks.respond_pending(held, out, undurable=why)
+                self.acks.respond_pending(append, out, reason_if_not_durable=reason)
+        for append in in_flight:
+            for duplicate in self._key_window.release_keys(append.event.keys):
+                if duplicate.has_same_content(append):
+                    duplicate.mark_replayed(append.first_id, append.last_id)
+                    self.acks.respond_pending(duplicate, out, reason_if_not_durable=reason)
                 else:
-                    self._lookups[AppendLookup.KEY_WINDOW][held.event.request] = held
+                    self._lookups[AppendLookup.KEY_WINDOW][duplicate.event.request] = duplicate
 
     # --- shutdown -----------------------------------------------------------------------
 
@@ -543,7 +566,7 @@ class AppendPipeline:
         self.acks.respond_pending_to_all(out)
         refused = self._leader.append_refusal()
         assert refused is not None, "only a stopping master is stopped"
-        out += [AnswerAppend(answer.request, refused) for _, answer in self._deferred_refusals]
+        out += [AnswerAppend(response.request, refused) for _, response in self._deferred_refusals]
         self._deferred_refusals.clear()
         self._refuse_key_window_waiters(refused, out)
         for lookup in (AppendLookup.DUPLICATE_CHECK, AppendLookup.TOPIC_LAST_ID):

@@ -16,7 +16,9 @@ from replog.core.types import EntryId
 _STILL_STARTING = "the master is still comparing its log with the secondaries'"
 
 
-def precondition_refusal(append: Append, unmet: dict[str, EntryId], last_id: EntryId) -> Refused:
+def precondition_refusal(
+    append: Append, failed_topics: dict[str, EntryId], last_id: EntryId
+) -> Refused:
     """Return the refusal of an append whose condition failed in a log that ends at `last_id`.
 
     Args:
@@ -27,13 +29,13 @@ def precondition_refusal(append: Append, unmet: dict[str, EntryId], last_id: Ent
         f"the append must follow entry {append.topic_conditions[topic]}"
         + (f", and the topic {topic} ends at {end}" if end > append.topic_conditions[topic]
            else f" of the topic {topic}, and {log_ends}")
-        for topic, end in unmet.items()
+        for topic, end in failed_topics.items()
     ] or [f"the append must follow entry {expect}, and {log_ends}"]  # fmt: skip
     return Refused(
         RefusalReason.PRECONDITION_FAILED,
         f"{'; '.join(causes)}; nothing was stored",
-        last_id=max(unmet.values(), default=last_id),
-        topics=None if isinstance(expect, int) else unmet,
+        last_id=max(failed_topics.values(), default=last_id),
+        topics=None if isinstance(expect, int) else failed_topics,
     )
 
 
@@ -75,13 +77,13 @@ def key_lookup_refusal(problem: str) -> Refused:
     )
 
 
-def timeout_refusal(*, is_serving: bool, is_keyed: bool) -> Refused:
+def timeout_refusal(*, is_serving: bool, has_keys: bool) -> Refused:
     """Return the refusal for an append that timed out before it was given ids."""
-    why = "the master's disk is still writing earlier appends"
+    cause = "the master's disk is still writing earlier appends"
     if not is_serving:
-        why = _STILL_STARTING
-    earlier = ", though an earlier attempt with its key may have been" if is_keyed else ""
-    detail = f"the timeout passed first: {why}; nothing was stored{earlier}: send it again"
+        cause = _STILL_STARTING
+    earlier = ", though an earlier attempt with its key may have been" if has_keys else ""
+    detail = f"the timeout passed first: {cause}; nothing was stored{earlier}: send it again"
     return Refused(RefusalReason.NOT_READY, detail)
 
 
@@ -100,8 +102,8 @@ def not_serving_refusal(refused: Refused) -> Refused:
 
 def key_reused_refusal(entry_id: EntryId, append: Append) -> Refused:
     """Return the refusal for an append whose key is already used for different content."""
-    several = len(append.event.messages) > 1
-    what = "these entries together" if several else "this message"
+    has_several = len(append.event.messages) > 1
+    what = "these entries together" if has_several else "this message"
     detail = (
         f"entry {entry_id} already has this idempotency key, but its append differs from "
         f"{what}; nothing was stored. Send a new request under a new key"

@@ -39,22 +39,26 @@ class Append(msgspec.Struct, gc=False):
             return expect or {}
         return {topics[0]: expect} if topics and topics[0] is not None else {}
 
-    def find_trimmed_topic(self, start_id: EntryId) -> str | None:
+    def find_trimmed_topic(self, log_start_id: EntryId) -> str | None:
         """Return a topic whose expected entry is before `start_id`, where the log now starts.
 
         The condition cannot be checked then: later entries of the topic may be trimmed too.
         """
         conditions = self.topic_conditions.items()
-        return next((topic for topic, expected in conditions if 0 < expected < start_id), None)
+        return next((topic for topic, expected in conditions if 0 < expected < log_start_id), None)
 
     def has_same_content(self, other: Append) -> bool:
         """Return whether both appends have the same messages, keys and topics."""
-        one, two = self.event, other.event
-        return (one.keys, one.messages, one.topics) == (two.keys, two.messages, two.topics)
+        mine, theirs = self.event, other.event
+        return (mine.keys, mine.messages, mine.topics) == (
+            theirs.keys,
+            theirs.messages,
+            theirs.topics,
+        )
 
-    def is_expired(self, by: Tick) -> bool:
+    def is_expired(self, cutoff: Tick) -> bool:
         """Return whether the deadline is at or before `by`."""
-        return self.deadline is not None and self.deadline <= by
+        return self.deadline is not None and self.deadline <= cutoff
 
     def mark_replayed(self, first_id: EntryId, last_id: EntryId) -> Append:
         """Mark this append as a replay of already stored entries, and return it."""
