@@ -134,6 +134,7 @@ class Workload:
             ids = range(first_id - (first_id - 1) % entries, self._entries + 1)[:entries]
             batch = [{"message": MESSAGE, "topic": topic_of(n), "key": key_of(n)} for n in ids]
             bodies.append(("/logs", json.dumps(batch).encode()))
+        self._send(bodies[:1])  # The first append with a key makes the node load the keys.
         self._send(bodies)
         return entries * len(bodies)
 
@@ -218,14 +219,15 @@ class Workload:
         return self._entries
 
     def load_keys(self) -> int:
-        """Stop the node, and load the idempotency keys as a master does when it starts."""
+        """Stop the node, then open its log and load the idempotency keys, as a master does."""
         self._node.end(signal.SIGTERM)
         data = str(self._node.data)
-        opened = open_directory(PosixFilesystem(), data, role=Role.MASTER, take_over=False)
-        with closing(opened), self._timed():
+        with self._timed():
+            opened = open_directory(PosixFilesystem(), data, role=Role.MASTER, take_over=False)
             window, last_id = KeyWindow(), opened.log.head.last_id
             keys = opened.log.keys.between(window.first_id(last_id), last_id)
             window.load(keys)
+        opened.close()
         return len(keys)
 
 
