@@ -86,7 +86,7 @@ def problem_response(problem: ProblemDetails) -> CompleteResponse:
 
 SHARED_BODY_KEY = "replog.is_shared"
 """A key in `http.response.start` that marks the body as shared between clients, so that the server
-does not charge it to each slow client's buffer budget.
+counts each of its parts once, and not for every slow client.
 """
 
 

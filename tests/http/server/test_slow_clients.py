@@ -236,3 +236,37 @@ def test_shared_stream_chunks_do_not_count_against_the_budget(large):
         with Stream(large.port, "?from=1") as other:
             assert other.ids(160) == list(range(1, 161))
         assert stuck[0].ids(160) == list(range(1, 161))
+
+
+@pytest.mark.parametrize("has_cursor", [False, True])
+def test_stalled_subscribers_at_one_position_hold_one_chunk_and_read_no_other(large, has_cursor):
+    budget, subscribers = large.serving.shared_body_budget, large.app.log_routes.streams.subscribers
+    large.on_loop(lambda: large.node.feed.show(EntryId(160)))
+    query = f"?from=1-{large.node.log_id[:8]}" if has_cursor else "?from=1"
+    with ExitStack() as stack:
+        for _ in range(3):
+            connection = stack.enter_context(large.connect(receive_buffer=4096))
+            connection.send(request_bytes("GET", f"/logs/stream{query}"))
+        wait_until(lambda: len(budget._by_connection) == 3, "all three are stalled")
+        assert large.request("GET", "/livez").status == 200
+        assert 0 < budget.size < MIB
+        assert [first for _, first, _ in large.on_loop(lambda: [*subscribers._cached_reads])] == [1]
+    wait_until(lambda: budget.size == 0, "the chunk is released")
+
+
+def test_stalled_subscribers_with_different_chunks_are_closed_oldest_first(large):
+    budget = large.serving.shared_body_budget
+    budget.limit = 2 * MIB
+    large.on_loop(lambda: large.node.feed.show(EntryId(160)))
+    with ExitStack() as stack:
+        streams = []
+        for first in (1, 21, 41):
+            streams.append(
+                stack.enter_context(Stream(large.port, f"?from={first}", receive_buffer=4096))
+            )
+            if first < 41:
+                wait_until(lambda: len(budget._by_connection) == len(streams), "it is stalled")
+        wait_until(lambda: large.app.log_routes.streams.subscribers.count == 2, "one is closed")
+        assert budget.size <= budget.limit
+        assert streams[1].ids(140) == list(range(21, 161))
+        assert streams[2].ids(120) == list(range(41, 161))

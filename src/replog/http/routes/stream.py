@@ -14,6 +14,7 @@ from collections.abc import AsyncGenerator, Iterator, Sequence
 from contextlib import aclosing, contextmanager, suppress
 from dataclasses import dataclass, replace
 from enum import Enum, StrEnum
+from functools import lru_cache
 from typing import Final
 
 from starlette.types import Message, Receive, Scope, Send
@@ -497,13 +498,18 @@ class StreamRoutes:
         else:
             chunks = self._topic_chunks(next_id, stream_format, selection, selection.topic)
         try:
-            await _send_chunk(
-                send, sse_preamble(next_id) if stream_format is StreamFormat.EVENTS else b""
-            )
+            preamble = sse_preamble(next_id) if stream_format is StreamFormat.EVENTS else b""
+            async with asyncio.timeout(SEND_TIMEOUT_S):
+                await send(_body_part(preamble))
             async with aclosing(chunks):
                 async for body, after_chunk_id in chunks:
-                    await _send_chunk(send, body)
-                    next_id = after_chunk_id  # Advance only after sending: `bye` reports it.
+                    async with asyncio.timeout(SEND_TIMEOUT_S):
+                        await send(_body_part(body))
+                        next_id = after_chunk_id  # Advance only after sending: `bye` reports it.
+                        # An empty part waits until the client has read the chunk. Otherwise a
+                        # stalled client would also keep the next chunk in memory, uncounted.
+                        await send(_body_part(b""))
+                    del body  # An idle subscriber must not keep its last chunk.
         except ReadInterruptedError:
             pass
         except TrimmedError as error:
@@ -544,6 +550,7 @@ class StreamRoutes:
                 body, next_id = chunk.body(stream_format), chunk.next_id
                 del chunk  # A stalled client must not keep both encodings in memory.
                 yield body, next_id
+                del body
             elif not stopping.is_set():
                 yield stream_format.heartbeat, next_id
 
@@ -562,6 +569,7 @@ class StreamRoutes:
                 if body or (clock() >= heartbeat_at and not stopping.is_set()):
                     yield body or stream_format.heartbeat, next_id
                     heartbeat_at = clock() + HEARTBEAT_INTERVAL_S
+                del body
 
     async def _next_chunk(
         self, watch: TopicWatch, selection: StreamSelection, first: EntryId, wait_s: float
@@ -587,17 +595,21 @@ def _with_cursors(send: Send, log: bytes) -> Send:
     """Wrap `send` to turn each event id into a cursor by appending the log id."""
 
     async def send_with_cursors(message: Message) -> None:
-        if "body" in message:
-            message = {**message, "body": _EVENT_ID.sub(rb"\g<0>-" + log, message["body"])}
+        if message.get("body"):
+            message = {**message, "body": _ids_as_cursors(message["body"], log)}
         await send(message)
 
     return send_with_cursors
 
 
-async def _send_chunk(send: Send, body: bytes) -> None:
-    """Send a chunk. Raise TimeoutError if the client does not read it within `SEND_TIMEOUT_S`."""
-    async with asyncio.timeout(SEND_TIMEOUT_S):
-        await send({"type": "http.response.body", "body": body, "more_body": True})
+@lru_cache(maxsize=CACHED_READS_MAX)
+def _ids_as_cursors(events: bytes, log: bytes) -> bytes:
+    """Cache the result, so that subscribers who share a chunk also share this copy of it."""
+    return _EVENT_ID.sub(rb"\g<0>-" + log, events)
+
+
+def _body_part(body: bytes) -> Message:
+    return {"type": "http.response.body", "body": body, "more_body": True}
 
 
 def _negotiate_format(accept: bytes) -> StreamFormat:
