@@ -5,31 +5,29 @@ Each scenario runs on a new node, once at its usual size and once with ten times
 
 from __future__ import annotations
 
+import json
 import resource
 import socket
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from itertools import product
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-import httpx2
-
-import replog
 from benchmarks.appends import MESSAGE
 from benchmarks.large import DEADLINE_S, start
 from benchmarks.nodes import measured_nodes
 from benchmarks.report import table
 from benchmarks.scaling import start_filled
-from tests.support.cluster import Node
+from tests.support.cluster import Node, call
 
 LARGE_MESSAGE = "x" * 500_000
 
 
 @dataclass(frozen=True, slots=True)
 class Size:
-    """Attributes: factor: multiplies the amount of data, but not the number of subscribers."""
+    """The size of a scenario. `factor` multiplies the data, but not the number of subscribers."""
 
     subscribers: int
     entries: int
@@ -38,7 +36,7 @@ class Size:
 
 @contextmanager
 def _subscribed(node: Node, queries: Iterable[str]) -> Iterator[list[socket.socket]]:
-    """Start the node, and open one stream per query. Only the response heads are read."""
+    """Start the node, and open one stream per query. Only the start of each response is read."""
     start(node, until="/readyz")
     with ExitStack() as cleanup:
         streams = []
@@ -53,13 +51,19 @@ def _subscribed(node: Node, queries: Iterable[str]) -> Iterator[list[socket.sock
         yield streams
 
 
+def _append(node: Node, batch: Sequence[object]) -> None:
+    call(
+        "POST", f"{node.url}/logs", body=json.dumps(batch), timeout_s=DEADLINE_S
+    ).raise_for_status()
+
+
 def _own_topics(node: Node, size: Size) -> None:
     """Every subscriber has its own topic and reads all of it."""
     topics = [f"user-{number}" for number in range(size.subscribers)]
     batch = [{"message": MESSAGE, "topic": topic} for topic in topics]
     with _subscribed(node, (f"topic={topic}" for topic in topics)) as streams:
         for _ in range(5 * size.factor):
-            httpx2.post(f"{node.url}/logs", json=batch, timeout=DEADLINE_S).raise_for_status()
+            _append(node, batch)
             for stream in streams:
                 while b"data:" not in (data := stream.recv(4096)):
                     assert data, "the node has closed a stream"
@@ -69,15 +73,17 @@ def _stalled(node: Node, size: Size, *, has_topics: bool) -> None:
     """Subscribers stop reading, and large entries are appended to the log or to their topics."""
     topics = [f"user-{number}" if has_topics else None for number in range(size.subscribers)]
     queries = (f"topic={topic}" if topic else "" for topic in topics)
-    with _subscribed(node, queries), replog.Client(node.url) as client:
-        for topic in topics[: size.subscribers * size.factor // 10]:
-            client.append(LARGE_MESSAGE, topic=topic)
+    entries = [{"message": LARGE_MESSAGE, "topic": topic} for topic in topics]
+    del entries[len(entries) * size.factor // 10 :]
+    with _subscribed(node, queries):
+        for first in range(0, len(entries), 10):
+            _append(node, entries[first : first + 10])
 
 
 def _topic_read(node: Node, size: Size) -> None:
     """One client reads half of a log with batches of 10,000 entries by topic."""
     start_filled(node, size.entries * size.factor, 10_000)
-    httpx2.get(f"{node.url}/logs?topic=busy&with=time", timeout=DEADLINE_S).raise_for_status()
+    call("GET", f"{node.url}/logs?topic=busy&with=time", timeout_s=DEADLINE_S).raise_for_status()
 
 
 SCENARIOS: dict[str, Callable[[Node, Size], object]] = {
@@ -91,7 +97,7 @@ SCENARIOS: dict[str, Callable[[Node, Size], object]] = {
 
 @dataclass(frozen=True, slots=True)
 class MemoryReport:
-    """Attributes: peak_mb: for each scenario, the peak at the usual size and at ten times that."""
+    """The peak memory of each scenario, at the usual size and with ten times the data."""
 
     subscribers: int
     peak_mb: dict[str, list[float]]

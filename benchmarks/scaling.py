@@ -25,7 +25,7 @@ from unittest.mock import Mock
 
 import replog
 from benchmarks.appends import MESSAGE
-from benchmarks.large import DEADLINE_S, fill, start
+from benchmarks.large import DEADLINE_S, fill, last_id, start
 from benchmarks.nodes import measured_nodes
 from benchmarks.report import table
 from replog.cli.main import app
@@ -82,7 +82,9 @@ class Workload:
 
     def _send(self, requests: Sequence[tuple[str, bytes | None]]) -> bytes:
         """Send each target as a GET, or as a POST if it has a body. Return the last response."""
-        connection = http.client.HTTPConnection(self._node.host, self._node.port, DEADLINE_S)
+        connection = http.client.HTTPConnection(
+            self._node.host, self._node.port, timeout=DEADLINE_S
+        )
         with closing(connection), self._timed(includes_client=False):
             for target, body in requests:
                 headers = {"Content-Type": "application/json"} if body else {}
@@ -100,8 +102,8 @@ class Workload:
         assert not status, (arguments, status, errors.getvalue())
         return output.getvalue()
 
-    def _random_id(self, first: int = 1) -> int:
-        return self._random.randint(first, self._entries)
+    def _random_id(self) -> int:
+        return self._random.randint(1, self._entries)
 
     # --- requests -------------------------------------------------------------------------
 
@@ -126,19 +128,21 @@ class Workload:
 
     def retry(self, entries: int) -> int:
         """Repeat recent appends of `entries` entries each, which the node must recognise."""
-        first = KeyWindow().first_id(EntryId(self._entries))
-        entries = min(entries, self._batch_entries)
+        oldest_id = KeyWindow().first_id(EntryId(self._entries))
+        entries = min(entries, self._batch_entries)  # An append is never split across batches.
+        first_ids = range(self._entries - entries + 1, oldest_id - 1, -entries)
         bodies = []
-        for _ in range(max(1, self._repeats // entries)):
-            first_id = self._random_id(first + entries - 1) - entries + 1
-            ids = range(first_id - (first_id - 1) % entries, self._entries + 1)[:entries]
+        for first_id in self._random.choices(first_ids, k=max(1, self._repeats // entries)):
+            ids = range(first_id, first_id + entries)
             batch = [{"message": MESSAGE, "topic": topic_of(n), "key": key_of(n)} for n in ids]
             bodies.append(("/logs", json.dumps(batch).encode()))
         self._send(bodies[:1])  # The first append with a key makes the node load the keys.
         self._send(bodies)
+        assert last_id(self._node) == self._entries, "a retry was stored again"
         return entries * len(bodies)
 
     # --- commands -------------------------------------------------------------------------
+    # Each of these properties runs a timed command on first use. Later commands reuse its output.
 
     @cached_property
     def _signed(self) -> tuple[str, str]:
@@ -160,7 +164,7 @@ class Workload:
         return directory
 
     def sign(self) -> int:
-        assert self._signed
+        _ = self._signed
         return self._entries
 
     def prove(self) -> int:
@@ -170,7 +174,7 @@ class Workload:
         return 1
 
     def export(self) -> int:
-        assert self._exported
+        _ = self._exported
         return self._entries
 
     def export_topic(self) -> int:
@@ -183,7 +187,7 @@ class Workload:
         return self._entries
 
     def back_up(self) -> int:
-        assert self._backed_up
+        _ = self._backed_up
         return self._entries
 
     def back_up_again(self) -> int:
@@ -224,8 +228,8 @@ class Workload:
         data = str(self._node.data)
         with self._timed():
             opened = open_directory(PosixFilesystem(), data, role=Role.MASTER, take_over=False)
-            window, last_id = KeyWindow(), opened.log.head.last_id
-            keys = opened.log.keys.between(window.first_id(last_id), last_id)
+            window, end_id = KeyWindow(), opened.log.head.last_id
+            keys = opened.log.keys.between(window.first_id(end_id), end_id)
             window.load(keys)
         opened.close()
         return len(keys)
@@ -267,10 +271,14 @@ of earlier ones, and the last one stops the node."""
 
 @dataclass(frozen=True, slots=True)
 class ScalingReport:
-    """Attributes: cpu_us: for each path, the CPU time per unit on each of `logs`."""
+    """The cost of each path on four logs.
+
+    Attributes:
+        logs: the batch size and the length of each log, in entries.
+        cpu_us: for each path, the CPU time per unit on each of `logs`.
+    """
 
     logs: list[tuple[int, int]]
-    """The entries per batch and the number of entries."""
     cpu_us: dict[str, list[float]]
 
     def text(self) -> str:
@@ -292,17 +300,18 @@ def measure_scaling(
 ) -> ScalingReport:
     """Measure the named `PATHS`. This needs Linux, and the mirror needs `nats-server`."""
     names = [name for name in PATHS if name in names]
-    _measure_log(directory / "warm-up", 100, 1, names)  # Imports the modules of each command.
+    measure_log(directory / "warm-up", 100, 1, names)  # Imports the modules of each command.
     report = ScalingReport([*product((1, batch_entries), (entries, 10 * entries))], {})
     for batch, length in report.logs:
-        for name, cost in _measure_log(directory / "log", length, batch, names).items():
+        for name, cost in measure_log(directory / "log", length, batch, names).items():
             report.cpu_us.setdefault(name, []).append(cost)
     return report
 
 
-def _measure_log(
+def measure_log(
     directory: Path, entries: int, batch_entries: int, names: Sequence[str]
 ) -> dict[str, float]:
+    """Return the CPU microseconds per unit for each of the named paths, on one new log."""
     with ExitStack() as cleanup:
         directory.mkdir()
         cleanup.callback(shutil.rmtree, directory)
