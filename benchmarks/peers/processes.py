@@ -1,86 +1,112 @@
-"""Starts the processes of other systems, and stops them by process id."""
+"""Starts and stops server processes, and reads their CPU time. This module requires Linux."""
 
 from __future__ import annotations
 
+import os
+import signal
 import subprocess
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from pathlib import Path
-from types import TracebackType
-from typing import Self
 
-START_WITHIN_S = 30.0
-END_WITHIN_S = 5.0
+from benchmarks.peers import BenchmarkError
+
+START_TIMEOUT_S = 60.0
+STOP_TIMEOUT_S = 10.0
+_NOBODY = 65534
 
 
 class Processes:
-    """Processes that run while the context is open and log to files in `directory`."""
+    """The processes of one cluster. They run in `directory` and write their output there."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
-        self._running: dict[str, subprocess.Popen[bytes]] = {}
+        self._log = directory / "output.log"
+        self._started: list[subprocess.Popen[bytes]] = []
+        self._user: int | None = None
 
-    def __enter__(self) -> Self:
-        return self
+    def avoid_root(self) -> None:
+        """Run all later commands as `nobody` if this process is root."""
+        if os.geteuid() == 0:
+            self._user = _NOBODY
+            os.chown(self.directory, _NOBODY, _NOBODY)
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
-        for process in self._running.values():
-            with suppress(ProcessLookupError):
-                process.terminate()
-        end = time.monotonic() + END_WITHIN_S
-        for process in self._running.values():
-            try:
-                process.wait(max(0.0, end - time.monotonic()))
-            except subprocess.TimeoutExpired:
-                process.kill()
-                process.wait()
+    def start(self, *command: object) -> None:
+        with self._log.open("ab") as log:
+            self._started.append(self._spawn(command, log.fileno()))
 
-    def start(
-        self,
-        name: str,
-        command: Sequence[str | Path],
-        *,
-        environment: Mapping[str, str] | None = None,
-    ) -> None:
-        with self._log_of(name).open("ab") as log:
-            self._running[name] = subprocess.Popen(
-                [str(word) for word in command],
-                cwd=self.directory,
-                env=environment,
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
-                start_new_session=True,  # Ctrl-C comes to this program, which ends them
-            )
+    def run(self, *command: object) -> str:
+        """Run a command to completion, and return its output."""
+        with self._spawn(command, subprocess.PIPE) as process:
+            output = process.communicate()[0].decode(errors="replace").strip()
+        if process.returncode:
+            raise BenchmarkError(f"{command[0]} failed: {output[-1000:]}")
+        return output
 
-    def wait_until(self, condition: Callable[[], bool], what: str) -> None:
-        """Wait until `condition` holds. It may raise OSError while nothing is listening yet.
-
-        Raises:
-            SystemExit: The wait timed out or a process exited. The message includes the last output
-                of every process.
-        """
-        end = time.monotonic() + START_WITHIN_S
-        while True:
-            with suppress(OSError):
-                if condition():
-                    return
-            ended = [name for name, one in self._running.items() if one.poll() is not None]
-            if ended or time.monotonic() > end:
-                raise SystemExit(f"{what}: never came to be ({ended} ended)\n{self.said()}")
-            time.sleep(0.05)
-
-    def said(self) -> str:
-        return "\n".join(
-            f"--- {name}\n{self._log_of(name).read_text(errors='replace')[-2000:]}"
-            for name in self._running
+    def _spawn(self, command: Iterable[object], output: int) -> subprocess.Popen[bytes]:
+        return subprocess.Popen(
+            [str(word) for word in command],
+            cwd=self.directory,
+            # These variables could change the settings of etcd or PostgreSQL.
+            env={k: v for k, v in os.environ.items() if not k.startswith(("ETCD_", "PG"))},
+            user=self._user,
+            group=self._user,
+            stdin=subprocess.DEVNULL,
+            stdout=output,
+            stderr=subprocess.STDOUT,
+            process_group=0,  # Ctrl-C reaches only the benchmark, which then calls `stop`
         )
 
-    def _log_of(self, name: str) -> Path:
-        return self.directory / f"{name}.out"
+    def wait_until(self, condition: Callable[[], object], what: str) -> None:
+        """Poll `condition` until it is true. It may raise while the servers are starting."""
+        deadline, reason = time.monotonic() + START_TIMEOUT_S, "timed out"
+        while time.monotonic() < deadline:
+            if any(process.poll() is not None for process in self._started):
+                reason = "a server exited"
+                break
+            try:
+                if condition():
+                    return
+            except (OSError, BenchmarkError) as error:
+                reason = str(error)
+            time.sleep(0.1)
+        output = self._log.read_text(errors="replace")[-2000:]
+        raise BenchmarkError(f"gave up waiting for {what}: {reason}\n{output}")
+
+    def pids(self) -> list[int]:
+        """Return the ids of the running servers and of all their descendants."""
+        children = defaultdict(list)
+        for directory in Path("/proc").glob("[0-9]*"):
+            with suppress(OSError):  # the process has exited
+                parent = (directory / "stat").read_text().rpartition(")")[2].split()[1]
+                children[int(parent)].append(int(directory.name))
+        pids = [process.pid for process in self._started if process.poll() is None]
+        for pid in pids:
+            pids.extend(children[pid])
+        return pids
+
+    def stop(self) -> None:
+        """Interrupt the servers, and kill those that have not exited in time."""
+        for process in self._started:
+            process.send_signal(signal.SIGINT)  # lets PostgreSQL free its shared memory
+        deadline = time.monotonic() + STOP_TIMEOUT_S
+        for process in self._started:
+            with suppress(subprocess.TimeoutExpired):
+                process.wait(max(0.0, deadline - time.monotonic()))
+        for pid in self.pids():
+            with suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
+        for process in self._started:
+            process.wait()
+
+
+def cpu_s(pids: Iterable[int]) -> dict[int, float]:
+    """Return the CPU time that each process has used, omitting those that have exited."""
+    used_s = {}
+    for pid in pids:
+        with suppress(OSError):
+            # This is the id from clock_getcpuclockid(3). /proc counts only in steps of 10 ms.
+            used_s[pid] = time.clock_gettime(~pid << 3 | 2)
+    return used_s

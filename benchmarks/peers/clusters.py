@@ -1,0 +1,274 @@
+"""Runs each system as three local nodes that confirm an append once two have fsynced it."""
+
+from __future__ import annotations
+
+import json
+import socket
+import sys
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+from contextlib import ExitStack, closing
+from http.client import HTTPConnection
+from pathlib import Path
+from typing import ClassVar
+
+import replog
+from benchmarks.peers import BenchmarkError, programs, protocols
+from benchmarks.peers.processes import Processes
+from benchmarks.peers.programs import Program, Requirement
+
+HOST = "127.0.0.1"
+REPLOG = Program(Path(sys.executable), replog.__version__)
+_QUERY_TIMEOUT_S = 5.0
+
+
+class Cluster(ABC):
+    """Three nodes of one system. The caller must call `processes.stop`, even if `start` fails.
+
+    Attributes:
+        title: The name in the report, with a placeholder for the version.
+        is_multiplexed: Whether all clients share one connection.
+    """
+
+    title: ClassVar[str]
+    requirement: ClassVar[Requirement]
+    session: ClassVar[Callable[[], protocols.Session]]
+    is_multiplexed: ClassVar[bool] = False
+
+    def __init__(self, program: Program, directory: Path) -> None:
+        directory.mkdir()
+        self.program = program
+        self.processes = Processes(directory)
+        ports = _free_ports(6)
+        self._client_ports, self._peer_ports = ports[:3], ports[3:]
+
+    @property
+    def label(self) -> str:
+        return self.title.format(self.program.version)
+
+    @abstractmethod
+    def start(self) -> None:
+        """Start the nodes, and wait until they accept appends."""
+
+    def leader_port(self) -> int:
+        """Return the port of the current leader, so that no append has to be forwarded."""
+        return self._client_ports[0]
+
+    @abstractmethod
+    def stored(self, port: int) -> int:
+        """Return a counter of the leader at `port` that grows by one with each stored append."""
+
+
+class Replog(Cluster):
+    """The cluster that `make up` starts. With failover, `w` defaults to a majority."""
+
+    title = "replog {}"
+    session = protocols.ReplogSession
+
+    def start(self) -> None:
+        command = ("-m", "replog", "up", "--failover", "new", "--port", self._client_ports[0])
+        self.processes.start(self.program.path, *command)
+        self.processes.wait_until(self._is_ready, "a master")
+
+    def _is_ready(self) -> bool:
+        for port in self._client_ports:
+            _http_json(port, "GET", "/readyz")
+        return bool(self.leader_port())
+
+    def leader_port(self) -> int:
+        for port in self._client_ports:
+            if _http_json(port, "GET", "/health")["role"] == "master":
+                return port
+        raise BenchmarkError("no node is the master")
+
+    def stored(self, port: int) -> int:
+        return _http_json(port, "GET", "/health")["last_id"]
+
+
+class Etcd(Cluster):
+    """etcd with its default settings."""
+
+    title = "etcd {}"
+    requirement = programs.ETCD
+    session = protocols.EtcdSession
+
+    def start(self) -> None:
+        members = ",".join(f"n{port}=http://{HOST}:{port}" for port in self._peer_ports)
+        for client, peer in zip(self._client_ports, self._peer_ports, strict=True):
+            self.processes.start(
+                self.program.path,
+                f"--name=n{peer}",
+                f"--initial-cluster={members}",
+                f"--listen-client-urls=http://{HOST}:{client}",
+                f"--advertise-client-urls=http://{HOST}:{client}",
+                f"--listen-peer-urls=http://{HOST}:{peer}",
+                f"--initial-advertise-peer-urls=http://{HOST}:{peer}",
+            )
+        self.processes.wait_until(self.leader_port, "a leader")
+
+    def leader_port(self) -> int:
+        for port in self._client_ports:
+            status = _http_json(port, "POST", "/v3/maintenance/status")
+            if status.get("leader") == status["header"]["member_id"]:
+                return port
+        raise BenchmarkError("no member is the leader")
+
+    def stored(self, port: int) -> int:
+        return int(_http_json(port, "POST", "/v3/maintenance/status")["header"]["revision"])
+
+
+class MultiplexedEtcd(Etcd):
+    """etcd as the goroutines of one Go program use it, which is its fastest case."""
+
+    title = "etcd {} multiplexed"
+    is_multiplexed = True
+
+
+class JetStream(Cluster):
+    """A file stream with three replicas, on servers that fsync every write."""
+
+    title = "NATS JetStream {}"
+    requirement = programs.NATS
+    session = protocols.JetStreamSession
+
+    def start(self) -> None:
+        routes = ", ".join(f"nats://{HOST}:{port}" for port in self._peer_ports)
+        for client, peer in zip(self._client_ports, self._peer_ports, strict=True):
+            (self.processes.directory / f"{client}.conf").write_text(
+                f'server_name: n{client}\nlisten: "{HOST}:{client}"\n'
+                f'jetstream {{ store_dir: "{client}", sync_interval: always }}\n'
+                f'cluster {{ name: bench, listen: "{HOST}:{peer}", routes: [{routes}] }}\n'
+            )
+            self.processes.start(self.program.path, "--config", f"{client}.conf")
+        stream = b'{"name":"log","subjects":["log"],"num_replicas":3,"storage":"file"}'
+        self.processes.wait_until(lambda: self._stream_api(b"CREATE", stream), "the stream")
+        self.processes.wait_until(self.leader_port, "the stream's leader")
+
+    def leader_port(self) -> int:
+        name = self._stream_api(b"INFO")["cluster"].get("leader")
+        if not name:
+            raise BenchmarkError("the stream has no leader")
+        return int(name.removeprefix("n"))
+
+    def stored(self, port: int) -> int:
+        return self._stream_api(b"INFO", port=port)["state"]["messages"]
+
+    def _stream_api(self, action: bytes, body: bytes = b"", *, port: int | None = None) -> dict:
+        session = protocols.JetStreamSession(b"$JS.API.STREAM.%b.log" % action, body)
+        session.append()
+        address = (HOST, port or self._client_ports[0])
+        with socket.create_connection(address, _QUERY_TIMEOUT_S) as connection:
+            connection.sendall(session.output)
+            while data := connection.recv(65_536):
+                if session.receive(data):
+                    return json.loads(session.response)
+        raise BenchmarkError("the server closed a connection")
+
+
+class Valkey(Cluster):
+    """A primary and two replicas that fsync their append-only files on every write."""
+
+    requirement = programs.VALKEY
+    session = protocols.ValkeySession
+
+    @property
+    def label(self) -> str:
+        name = "Redis" if self.program.path.resolve().name.startswith("redis") else "Valkey"
+        return f"{name} {self.program.version}"
+
+    def start(self) -> None:
+        primary = self.leader_port()
+        for port in self._client_ports:
+            (self.processes.directory / str(port)).mkdir()
+            self.processes.start(
+                self.program.path,
+                *("--bind", HOST, "--port", port, "--dir", port),
+                *("--appendonly", "yes", "--appendfsync", "always"),
+                # Snapshots and rewrites would compete with the other systems' measurements.
+                *("--save", "", "--auto-aof-rewrite-percentage", 0),
+                *("--repl-diskless-sync-delay", 0),
+                *(("--replicaof", HOST, primary) if port != primary else ()),
+            )
+        self.processes.wait_until(lambda: self._query(primary, b"WAIT 2 100") == 2, "two replicas")
+
+    def stored(self, port: int) -> int:
+        return self._query(port, b"XLEN log")
+
+    def _query(self, port: int, command: bytes) -> int:
+        with socket.create_connection((HOST, port), _QUERY_TIMEOUT_S) as connection:
+            connection.sendall(command + b"\r\n")
+            response = connection.recv(1024)
+        if not response.startswith(b":"):
+            raise BenchmarkError(f"{command.decode()} returned {response!r}")
+        return int(response[1:])
+
+
+class Postgres(Cluster):
+    """A primary whose commits wait until either of two standbys has fsynced them."""
+
+    title = "PostgreSQL {}"
+    requirement = programs.POSTGRES
+    session = protocols.PostgresSession
+
+    def start(self) -> None:
+        primary, *standbys = self._client_ports
+        processes = self.processes
+        processes.avoid_root()  # PostgreSQL refuses to run as root
+        processes.run(self._tool("initdb"), "-D", primary, "-U", "bench", "-A", "trust", "-N")
+        with (processes.directory / str(primary) / "postgresql.conf").open("a") as settings:
+            settings.write(
+                f"listen_addresses = '{HOST}'\nunix_socket_directories = ''\n"
+                "max_connections = 600\nsynchronous_standby_names = 'ANY 1 (*)'\n"
+            )
+        processes.start(self.program.path, "-D", primary, "-p", primary)
+        processes.wait_until(lambda: self._sql(primary, "SELECT 1"), "the primary")
+        for port in standbys:
+            source = ("-h", HOST, "-p", primary, "-U", "bench")
+            processes.run(self._tool("pg_basebackup"), *source, "-D", port, "-RN", "-c", "fast")
+            processes.start(self.program.path, "-D", port, "-p", port)
+        in_quorum = "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'quorum'"
+        processes.wait_until(lambda: self._sql(primary, in_quorum) == "2", "two standbys")
+        self._sql(primary, "CREATE TABLE log (id bigserial PRIMARY KEY, message text NOT NULL)")
+
+    def stored(self, port: int) -> int:
+        return int(self._sql(port, "SELECT count(*) FROM log"))
+
+    def _tool(self, name: str) -> Path:
+        return self.program.path.resolve().with_name(name)
+
+    def _sql(self, port: int, statement: str) -> str:
+        url = f"postgresql://bench@{HOST}:{port}/postgres"
+        return self.processes.run(self._tool("psql"), "-XAt", "-c", statement, url)
+
+
+PEERS: dict[str, type[Cluster]] = {
+    "etcd": Etcd,
+    "etcd-multiplexed": MultiplexedEtcd,
+    "jetstream": JetStream,
+    "valkey": Valkey,
+    "postgres": Postgres,
+}
+
+
+def _http_json(port: int, method: str, path: str) -> dict:
+    with closing(HTTPConnection(HOST, port, timeout=_QUERY_TIMEOUT_S)) as connection:
+        connection.request(method, path, b"{}" if method == "POST" else None)
+        response = connection.getresponse()
+        body = response.read()
+    if response.status != 200:
+        raise BenchmarkError(f"{method} {path} returned {response.status}: {body[:300]!r}")
+    return json.loads(body)
+
+
+def _free_ports(count: int) -> list[int]:
+    """Return consecutive free ports below the range that outgoing connections use."""
+    for first in range(18_000, 19_000, count):
+        ports = list(range(first, first + count))
+        try:
+            with ExitStack() as stack:
+                for port in ports:
+                    stack.enter_context(socket.socket()).bind((HOST, port))
+        except OSError:
+            continue
+        return ports
+    raise BenchmarkError(f"there are no {count} consecutive free ports from 18000 to 19000")

@@ -1,0 +1,169 @@
+"""`python -m benchmarks.workloads` measures batches, random reads, streams and degraded clusters.
+
+Each result is the median of several rounds after a warm-up. Cases that are compared take turns.
+"""
+
+from __future__ import annotations
+
+import argparse
+import itertools
+import json
+import random
+import tempfile
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack
+from pathlib import Path
+
+import uvloop
+
+from benchmarks.appends import MESSAGE
+from benchmarks.follower_load import FollowerLoad
+from benchmarks.following import append_paced, percentile
+from benchmarks.large import catch_up, fill, start
+from benchmarks.load import HttpExchange, closed_loop
+from benchmarks.nodes import measured_nodes
+from benchmarks.report import measured, table
+from tests.support.cluster import S1, S2, Node, call, wait_live
+from tests.support.connection import append_request
+
+CLIENTS = 32
+BATCH_ENTRIES = 1_000
+
+Samples = Iterator[tuple[str, float]]
+"""The description and the value of each measurement. A description repeats in every round."""
+
+
+def batches(directory: Path, options: argparse.Namespace) -> Samples:
+    body = BATCH_ENTRIES * (json.dumps({"message": MESSAGE}) + "\n")
+    request = (
+        "POST /logs HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/x-ndjson\r\n"
+        f"content-length: {len(body)}\r\n\r\n{body}"
+    ).encode()
+    with measured_nodes(directory) as cluster:
+        cluster.start_all()
+        for _ in range(options.rounds):
+            rate = _per_second(cluster.master, [request], seconds=options.seconds, clients=4)
+            yield "batches of 1,000, 4 clients, entries/s", BATCH_ENTRIES * rate
+
+
+def random_reads(directory: Path, options: argparse.Namespace) -> Samples:
+    entries = options.entries // 10
+    ids = random.Random(1).choices(range(1, entries + 1), k=20_000)  # noqa: S311 - repeatable
+    paths = {"reads by id": "/logs/{}", "pages of 100": "/logs?from={}&limit=100"}
+    with measured_nodes(directory, secondaries=0) as cluster:
+        fill(cluster.master.data, entries=entries, batch_entries=BATCH_ENTRIES, message=MESSAGE)
+        start(cluster.master, until="/readyz")
+        for _, (name, path) in itertools.product(range(options.rounds), paths.items()):
+            template = f"GET {path} HTTP/1.1\r\nhost: localhost\r\n\r\n"
+            requests = [template.format(entry_id).encode() for entry_id in ids]
+            rate = _per_second(cluster.master, requests, seconds=options.seconds)
+            yield f"{name} among {entries:,} entries, requests/s", rate
+
+
+def stream_delay(directory: Path, options: argparse.Namespace) -> Samples:
+    """Measure the time from sending an append until a subscriber of a secondary receives it."""
+    with measured_nodes(directory) as cluster:
+        cluster.start_all()
+        port = cluster.master.port
+        uvloop.run(append_paced(port, rate=100, seconds=options.seconds / 4))
+        for _ in range(options.rounds):
+            with FollowerLoad(cluster.node[S1].port, 1) as subscriber:
+                appends = uvloop.run(append_paced(port, rate=100, seconds=2 * options.seconds))
+                (arrivals,) = subscriber.collect(last_id=max(appends.sent_at))
+            delays_us = sorted(
+                1e6 * (arrival.at - appends.sent_at[entry_id])
+                for arrival in arrivals
+                for entry_id in arrival.ids
+            )
+            if len(delays_us) != len(appends.sent_at):
+                raise SystemExit(f"{len(delays_us)} of {len(appends.sent_at)} entries arrived")
+            for percent in (50, 99):
+                yield f"append to subscriber, p{percent} µs", percentile(delays_us, percent)
+
+
+def stopped_secondary(directory: Path, options: argparse.Namespace) -> Samples:
+    requests = [append_request(MESSAGE, query="?w=majority")]
+    with measured_nodes(directory) as cluster:
+        cluster.start_all()
+        for _ in range(options.rounds):
+            rate = _per_second(cluster.master, requests, seconds=options.seconds)
+            yield "w=majority, all nodes up, appends/s", rate
+            cluster.stop(S2)
+            rate = _per_second(cluster.master, requests, seconds=options.seconds)
+            yield "w=majority, one secondary stopped, appends/s", rate
+            cluster.start(S2)
+            wait_live(cluster, S2)
+            # An append at w=all returns only when the secondary has caught up.
+            response = call("POST", f"{cluster.master.url}/logs?w=all", body='{"message":""}')
+            if response.status_code != 200:
+                raise SystemExit(f"the secondary did not catch up: {response.text}")
+
+
+def long_log(directory: Path, options: argparse.Namespace) -> Samples:
+    """Measure appends to a long log, and to one with a thousandth of its entries."""
+    with ExitStack() as stack:
+        masters = {}
+        for entries in (options.entries // 1_000, options.entries):
+            (directory / str(entries)).mkdir()
+            cluster = stack.enter_context(measured_nodes(directory / str(entries)))
+            fill(cluster.master.data, entries=entries, batch_entries=BATCH_ENTRIES, message=MESSAGE)
+            start(cluster.master, until="/livez")
+            for name in (S1, S2):
+                catch_up(cluster.node[name], entries=entries)
+            masters[entries] = cluster.master
+        for _, (entries, master) in itertools.product(range(options.rounds), masters.items()):
+            rate = _per_second(master, [append_request(MESSAGE)], seconds=options.seconds)
+            yield f"log of {entries:,} entries, appends/s", rate
+
+
+def _per_second(
+    node: Node, requests: Sequence[bytes], *, seconds: float, clients: int = CLIENTS
+) -> float:
+    """Cycle through `requests` for a warm-up and then for `seconds`, and return the rate."""
+    next_request = itertools.cycle(requests).__next__
+    for duration_s in (seconds / 4, seconds):
+        result = uvloop.run(
+            closed_loop(
+                "127.0.0.1",
+                node.port,
+                clients=clients,
+                seconds=duration_s,
+                exchange=lambda: HttpExchange(next_request),
+            )
+        )
+        if result.failures:
+            raise SystemExit(f"requests failed, the first with {result.first_failure[:500]!r}")
+    return result.per_second
+
+
+WORKLOADS = {
+    "batches": batches,
+    "random-reads": random_reads,
+    "stream-delay": stream_delay,
+    "stopped-secondary": stopped_secondary,
+    "long-log": long_log,
+}
+
+
+def main(arguments: Sequence[str] | None = None) -> None:
+    parser = argparse.ArgumentParser(prog="python -m benchmarks.workloads", description=__doc__)
+    add = parser.add_argument
+    add("--only", nargs="+", choices=WORKLOADS, default=list(WORKLOADS), help="default: all")
+    add("--rounds", type=int, default=3, help="default: %(default)s")
+    add("--seconds", type=float, default=2.5, help="per measurement (default: %(default)s)")
+    add("--entries", type=int, default=10_000_000, help="in the long log; reads use a tenth")
+    options = parser.parse_args(arguments)
+    if options.rounds < 1 or not options.seconds > 0 or options.entries < 1_000:
+        parser.error("--rounds and --seconds must be positive, and --entries at least 1000")
+    for name in options.only:
+        samples = defaultdict(list)
+        with tempfile.TemporaryDirectory(prefix="replog-workloads-") as directory:
+            for description, value in WORKLOADS[name](Path(directory), options):
+                samples[description].append(value)
+        rows = [[description, measured(values).text()] for description, values in samples.items()]
+        print(table(name, ["", "median (range)"], rows), flush=True)
+
+
+if __name__ == "__main__":
+    main()
