@@ -107,7 +107,7 @@ def _parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     add = parser.add_argument
     add("--peers", nargs="*", choices=PEERS, default=list(PEERS), help="default: all")
     add("--clients", nargs="+", type=int, default=CLIENTS, help="default: 1 32 256")
-    add("--rounds", type=int, default=9, help="default: %(default)s")
+    add("--rounds", type=int, default=7, help="default: %(default)s")
     add("--seconds", type=float, default=1.0, help="per measurement (default: %(default)s)")
     add(
         "--programs",

@@ -15,7 +15,7 @@ from benchmarks.peers import BenchmarkError
 
 START_TIMEOUT_S = 60.0
 STOP_TIMEOUT_S = 10.0
-_NOBODY = 65534
+_UNPRIVILEGED_ID = 65534
 
 
 class Processes:
@@ -30,8 +30,8 @@ class Processes:
     def avoid_root(self) -> None:
         """Run all later commands as `nobody` if this process is root."""
         if os.geteuid() == 0:
-            self._user = _NOBODY
-            os.chown(self.directory, _NOBODY, _NOBODY)
+            self._user = _UNPRIVILEGED_ID
+            os.chown(self.directory, _UNPRIVILEGED_ID, _UNPRIVILEGED_ID)
 
     def start(self, *command: object) -> None:
         with self._log.open("ab") as log:
