@@ -1,8 +1,4 @@
-"""Load generators: many clients with one request in flight each, and a whole-log reader.
-
-An `Exchange` implements the protocol. The same loop drives every system, so the generator's
-overhead is equal for all.
-"""
+"""HTTP load generators: many clients with one request in flight each, and a whole-log reader."""
 
 from __future__ import annotations
 
@@ -12,26 +8,10 @@ import ssl
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Protocol, cast
+from typing import cast
 
 _LENGTH = b"\r\ncontent-length:"
 _LAST_CHUNK = b"\r\n0\r\n\r\n"
-
-
-class Exchange(Protocol):
-    """One client's side of a protocol in which each request gets one answer."""
-
-    def greeting(self) -> bytes:
-        """Return the bytes to send before the first request. Any reply to them is ignored."""
-
-    def next_request(self) -> bytes:
-        """Return the bytes of the next request."""
-
-    def end_of_answer(self, received: bytes) -> int:
-        """Return the offset at which the response ends, or 0 if it is incomplete."""
-
-    def is_good(self, answer: bytes) -> bool:
-        """Return whether a complete response reports success."""
 
 
 class HttpExchange:
@@ -40,10 +20,8 @@ class HttpExchange:
     def __init__(self, next_request: Callable[[], bytes]) -> None:
         self.next_request = next_request
 
-    def greeting(self) -> bytes:
-        return b""
-
     def end_of_answer(self, received: bytes) -> int:
+        """Return the offset at which the response ends, or 0 if it is incomplete."""
         head_stop = received.find(b"\r\n\r\n")
         if head_stop < 0:
             return 0
@@ -87,7 +65,7 @@ class _Client(asyncio.Protocol):
     resolves when the connection is gone.
     """
 
-    def __init__(self, exchange: Exchange, result: Round) -> None:
+    def __init__(self, exchange: HttpExchange, result: Round) -> None:
         self._exchange = exchange
         self._result = result
         self._end = 0.0
@@ -99,9 +77,6 @@ class _Client(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)  # uvloop's is not a subclass
-        greeting = self._exchange.greeting()
-        if greeting:
-            self._transport.write(greeting)
 
     def begin(self, *, end: float) -> None:
         self._end = end
@@ -145,7 +120,7 @@ async def closed_loop(
     *,
     clients: int,
     seconds: float,
-    exchange: Callable[[], Exchange],
+    exchange: Callable[[], HttpExchange],
     tls: ssl.SSLContext | None = None,
     connected: Callable[[], None] = lambda: None,
 ) -> Round:
@@ -191,7 +166,6 @@ class Read:
     """One `GET`, read to its end and thrown away."""
 
     elapsed_s: float
-    first_byte_s: float
     size: int
 
     @property
@@ -206,13 +180,12 @@ def read_all(host: str, port: int, path: str = "/logs") -> Read:
     with socket.create_connection((host, port), timeout=60) as connection:
         request = f"GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n"
         connection.sendall(request.encode())
-        size, first, last, first_byte_s = 0, b"", b"", 0.0
+        size, first, last = 0, b"", b""
         while received := connection.recv_into(buffer):
-            first_byte_s = first_byte_s or time.perf_counter() - start
             first = first or bytes(buffer[: min(received, 12)])
             last = (last + bytes(buffer[max(0, received - 16) : received]))[-16:]
             size += received
     elapsed_s = time.perf_counter() - start
     if first != b"HTTP/1.1 200" or not last.endswith((b"]", b"]\r\n0\r\n\r\n")):
         raise SystemExit(f"GET {path} on port {port} broke off after {size} bytes: {first!r}")
-    return Read(elapsed_s, first_byte_s, size)
+    return Read(elapsed_s, size)
