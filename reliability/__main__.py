@@ -42,7 +42,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         for harness in chosen:
             failed += prove(harness, journals[harness], options, end)
     except KeyboardInterrupt:
-        print("\nstopped; `make prove` goes on from here", file=sys.stderr)
+        print("\nstopped; `make prove` resumes from here", file=sys.stderr)
     if options.write:
         text = DOCUMENT.read_text()
         DOCUMENT.write_text(document(text, journals))
@@ -54,38 +54,42 @@ def main(arguments: Sequence[str] | None = None) -> int:
 def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="python -m reliability",
-        description="Run the harnesses behind docs/internals/testing.md, from where they ended.",
-        epilog="what held is kept in reliability/results; a case that broke a promise is run again",
+        description="Run the harnesses of docs/internals/testing.md, resuming the previous run.",
+        epilog="Results are kept in reliability/results. Failed cases are run again.",
     )
     parser.add_argument(
-        "names", nargs="*", metavar="HARNESS", help="these only: names or rows (see --list)"
+        "names", nargs="*", metavar="HARNESS", help="harness names or row numbers (default: all)"
     )
     parser.add_argument(
         "--list",
         action="store_true",
-        help="what there is, and how far it is; with a name, what it does",
+        help="list the harnesses and their progress, and describe the named ones",
     )
-    parser.add_argument("--counts", action="store_true", help="what the cases have met so far")
+    parser.add_argument("--counts", action="store_true", help="print the recorded event counts")
     parser.add_argument(
-        "--case", type=int, help="run just this case of one harness, and keep no result"
+        "--case", type=int, help="run only this case of one harness, without recording the result"
     )
-    parser.add_argument("--cases", type=int, help="run at most so many cases of each harness")
-    parser.add_argument("--minutes", type=float, help="begin no case after so many minutes")
-    parser.add_argument("--jobs", type=int, default=os.cpu_count(), help="cases side by side")
-    parser.add_argument("--anew", action="store_true", help="forget first what held before")
-    parser.add_argument("--directory", type=Path, help="where cases keep their files")
+    parser.add_argument("--cases", type=int, help="the maximum number of cases to run per harness")
+    parser.add_argument("--minutes", type=float, help="start no new case after this many minutes")
     parser.add_argument(
-        "--write", action="store_true", help="put the figures of full runs into the document"
+        "--jobs", type=int, default=os.cpu_count(), help="the number of cases to run in parallel"
+    )
+    parser.add_argument(
+        "--start-over", action="store_true", help="discard the earlier results first"
+    )
+    parser.add_argument("--directory", type=Path, help="the directory for the files of the cases")
+    parser.add_argument(
+        "--write", action="store_true", help="write the results of complete runs to the document"
     )
     options = parser.parse_args(arguments)
     rows = {str(harness.row) for harness in HARNESSES}
     unknown = [name for name in options.names if name not in HARNESS_BY_NAME.keys() | rows]
     if unknown:
         known = ", ".join(HARNESS_BY_NAME)
-        parser.error(f"no harness is called {', '.join(unknown)}; there are: {known}")
+        parser.error(f"unknown harness {', '.join(unknown)}; choose from: {known}")
     if options.case is not None:
         if len(options.names) != 1 or options.names[0] not in HARNESS_BY_NAME:
-            parser.error("--case belongs to one harness: name it")
+            parser.error("--case requires exactly one harness name")
         harness = HARNESS_BY_NAME[options.names[0]]
         if options.case not in range(harness.cases):
             parser.error(f"{harness.name} has the cases 0 to {harness.cases - 1}")
@@ -104,7 +108,7 @@ def prove(
     if lacks is not None:
         print(f"{harness.name}: skipped, {lacks}", file=sys.stderr)
         return 0
-    if options.anew:
+    if options.start_over:
         journal.forget()
     cases = cases_left(harness, journal)[: options.cases]
     progress = Progress(harness, total=len(cases))
@@ -122,7 +126,7 @@ def repeat(chosen: Sequence[Harness], case: int, directory: Path | None) -> int:
     """Run one case without recording its result."""
     [harness] = chosen
     result = run_case(harness.name, case, directory)
-    print(result.violation or f"{harness.name} {case} held: {result.counts}")
+    print(result.violation or f"{harness.name} {case} passed: {result.counts}")
     return 0 if result.held else 1
 
 
@@ -132,7 +136,7 @@ def say_state(harness: Harness, journal: Journal) -> None:
     broke = len(journal.results) - held
     print(
         f"{harness.row:>2}  {harness.name}: {held * each:,} of {harness.cases * each:,} "
-        f"{harness.unit} held here{f', {broke} broke a promise' if broke else ''}"
+        f"{harness.unit} passed{f', {broke} cases failed' if broke else ''}"
     )
 
 

@@ -119,11 +119,11 @@ def scripts(kind: str, random: Random) -> Bytes:
         "header-floods": lambda: _for_ever(b"GET /logs HTTP/1.1\r\n", b"X: %b\r\n" % (b"y" * 8000)),
         "stopped-readers": lambda: _once(READ_WHOLE),
         "stopped-pages": lambda: _once(READ_PAGE),
-        "stopped-followers": lambda: _once(FOLLOW),
+        "stopped-subscribers": lambda: _once(FOLLOW),
         "idle": _once,
         "pipelines": lambda: _for_ever(READ_WHOLE, READ_WHOLE * 50),
         "smuggled": lambda: _once(_smuggled(random)),
-        "strangers": lambda: _stranger(random),
+        "invalid-peers": lambda: _stranger(random),
     }
     return makers[kind]()
 

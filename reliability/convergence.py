@@ -59,15 +59,15 @@ def settle(cluster: Cluster, recording: Recording, *, within_s: float = WITHIN_S
     """Wait until all nodes show the same log, then append one entry and wait again."""
     client = RecordingClient(recording, 0, timeout_s=within_s)
     wait_equal(cluster, within_s=within_s)
-    message = f"all came right at {recording.now():.6f}"
+    message = f"converged at {recording.now():.6f}"
     append = client.append([message], w=len(cluster.nodes))
     if append.outcome != "ok":
-        raise Violation(f"no fault is left, and {append}\n{cluster.explain()}")
+        raise Violation(f"an append failed after all faults ended: {append}\n{cluster.explain()}")
     wait_equal(cluster, within_s=within_s)
     for node in cluster.nodes:
         read = client.read(cluster.url(node))
         if not read.messages or read.messages[-1] != message:
-            raise Violation(f"P5: {node} ended with another entry than {message!r}")
+            raise Violation(f"P5: {node} does not end with the entry {message!r}")
     client.close()
 
 
@@ -103,7 +103,7 @@ def note_disks(
         for node, directory in directories.items():
             held = held_on_disk(directory)
             if not (held.is_whole or is_torn):
-                raise Violation(f"P2: {node} came right, and its log does not verify to its end")
+                raise Violation(f"P2: {node} converged, but its log fails verification")
             recording.disk(snapshot, cluster.url(node), held.messages)
 
 

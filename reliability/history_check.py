@@ -27,7 +27,7 @@ def assert_no_defects(recording: Recording, failed: Collection[str] = ()) -> Non
     found = [defect.text for defect in recording.defects if defect.node not in failed]
     if found:
         said = "\n  ".join(found[:SHOWN])
-        raise Violation(f"a node told of a defect, {len(found)} times:\n  {said}")
+        raise Violation(f"{len(found)} responses indicate a defect:\n  {said}")
 
 
 def assert_holds(path: Path) -> Counts:

@@ -87,14 +87,14 @@ def _append_anew(number: int, ending: threading.Event, port: int, appended: Appe
             with Connection(port) as connection:
                 answer = connection.append(body)
         except (OSError, EOFError) as error:
-            appended.failed.append(f"a newcomer met {error!r}")
+            appended.failed.append(f"a new connection failed with {error!r}")
             continue
         appended.new_took_s.append(time.monotonic() - began)
         _judge(answer, appended)
 
 
 def _body(number: int, made: int) -> bytes:
-    return json.dumps({"message": f"honest {number} {made}"}).encode()
+    return json.dumps({"message": f"normal {number} {made}"}).encode()
 
 
 def _judge(answer: Answer, appended: Appended) -> None:

@@ -55,7 +55,7 @@ class Sent:
             data = response.read()
         except (OSError, http.client.HTTPException) as error:
             if isinstance(error, TimeoutError):
-                self._recording.count("no answer in time")
+                self._recording.count("response timeouts")
             return self.hang_up()
         headers = {name.lower(): value for name, value in response.getheaders()}
         answered(self._recording, self._line, response.status, data, headers)

@@ -23,7 +23,7 @@ class Progress:
         self._said = self._began
         self._is_terminal = sys.stderr.isatty()
         if total:
-            self._say(f"{harness.name}: {total * harness.per_case:,} {harness.unit} to do")
+            self._say(f"{harness.name}: {total * harness.per_case:,} {harness.unit} to run")
 
     def told(self, result: Result) -> None:
         self._done += 1
@@ -31,7 +31,7 @@ class Progress:
         if not result.held:
             self._broken += 1
             name = f"{self._harness.name} {result.case}"
-            print(f"\n{name} broke a promise:\n{result.violation}", file=sys.stderr, flush=True)
+            print(f"\n{name} failed:\n{result.violation}", file=sys.stderr, flush=True)
         is_last = self._done == self._total
         if is_last or now - self._said >= (0.2 if self._is_terminal else SAYS_EVERY_S):
             self._said = now
@@ -39,7 +39,7 @@ class Progress:
             done = self._done * self._harness.per_case
             self._say(
                 f"{self._harness.name}: {done:,} of {self._total * self._harness.per_case:,} "
-                f"{self._harness.unit}, {self._broken} broken, {_time(left_s)} left",
+                f"{self._harness.unit}, {self._broken} failed, {_time(left_s)} left",
                 is_last=is_last,
             )
 

@@ -226,7 +226,9 @@ class RecordingClient:
         except (OSError, http.client.HTTPException) as error:
             if isinstance(error, TimeoutError):
                 self._is_cut_off = False
-                self.recording.count("no answer in time" if give_up_s is None else "gave up")
+                self.recording.count(
+                    "response timeouts" if give_up_s is None else "clients that disconnected"
+                )
             connection.close()
             return None
         self.told = response.status, data, {k.lower(): v for k, v in response.getheaders()}
@@ -265,10 +267,10 @@ def answered(
     if line.outcome in {"ok", "pending"}:
         answer = json.loads(data)
         line.first_id = int(answer["log"]["id"] if "log" in answer else answer["first"])
-    recording.count(f"answers of status {status}")
+    recording.count(f"responses with status {status}")
     recording.heard(recording.nodes[0], line, status, data)
     if "idempotency-replayed" in headers:
-        recording.count("answers replayed")
+        recording.count("replayed responses")
 
 
 def brief(line: AppendRecord) -> str:
@@ -343,7 +345,7 @@ class Clients:
         if self.error is not None:
             if error is None:
                 raise self.error
-            error.add_note(f"and a client had met {self.error!r}")
+            error.add_note(f"in addition, a client raised {self.error!r}")
 
     def stop(self) -> None:
         """Start no new operations, and wait until the running ones finish or time out."""

@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from reliability.harness import Harness
 from reliability.journal import Journal
 
-BEGIN, END = "<!-- figures: make prove -->", "<!-- end of the figures -->"
+BEGIN, END = "<!-- results: make prove -->", "<!-- end of the results -->"
 
 
 def document(text: str, journals: Mapping[Harness, Journal]) -> str:

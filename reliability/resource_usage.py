@@ -110,7 +110,7 @@ def assert_flat(who: str, samples: Sequence[Usage]) -> None:
     for name in Usage.__struct_fields__:
         before, after = getattr(first, name), getattr(last, name)
         if after - before > getattr(GROWTH, name):
-            raise Violation(f"P10: {who} used {before:,} {name} at first, and {after:,} at last")
+            raise Violation(f"P10: {who} grew from {before:,} to {after:,} {name}")
 
 
 def _median(samples: Sequence[Usage]) -> Usage:

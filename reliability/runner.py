@@ -61,7 +61,7 @@ def run_case(name: str, case: int, parent: Path | None) -> Result:
     try:
         counts = dict(harness.run(case, directory))
     except Exception:  # noqa: BLE001 - it is told, kept and counted
-        violation = f"{_told(traceback.format_exc(limit=-6))}\nwhat it left: {directory}"
+        violation = f"{_told(traceback.format_exc(limit=-6))}\nfiles kept in: {directory}"
     else:
         shutil.rmtree(directory)
     return Result(case=case, counts=counts, violation=violation)

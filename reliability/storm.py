@@ -65,7 +65,7 @@ class Storm:
         if len(self.down) == len(self.cluster.nodes):
             snapshot = f"all ended {self.recording.now():.6f}"
             note_disks(self.cluster, self.recording, snapshot, is_torn=True)
-            self.counts["disks looked at after a kill"] += len(self.down)
+            self.counts["disks recorded after a kill"] += len(self.down)
 
     def start(self, node: str) -> None:
         """Start a node, without waiting for it."""

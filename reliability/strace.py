@@ -85,5 +85,5 @@ def wait_held(pid: int) -> None:
     stat = Path(f"/proc/{pid}/stat")
     wait_until(
         lambda: stat.read_text().rpartition(")")[2].split()[0] in {"T", "t"},
-        f"process {pid} holds still",
+        f"process {pid} has suspended itself",
     )

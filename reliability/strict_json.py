@@ -38,7 +38,7 @@ def _parse(data: bytes, hook: Callable[[list[tuple[str, object]]], dict[str, obj
 
 
 class _Twice(dict[str, object]):
-    """An object in which a name is given twice."""
+    """An object in which an object has a duplicate name."""
 
 
 def messages_in(body: bytes) -> tuple[str, ...] | None:
@@ -82,7 +82,7 @@ def messages_in_lines(body: bytes) -> tuple[str, ...] | None:
 def _once(pairs: list[tuple[str, object]]) -> dict[str, object]:
     value = dict(pairs)
     if len(value) != len(pairs):
-        raise ValueError("a name is given twice")
+        raise ValueError("an object has a duplicate name")
     return value
 
 

@@ -80,29 +80,29 @@ class _Disk:
             for path in self.changes:
                 if _SEGMENT.match(path) and self.changes[path]:
                     yield f"a new segment before {self.changes[path][-1].call} was synced: {call}"
-            yield from self._names_like(_SEGMENT, f"and only then a new segment: {call}")
+            yield from self._names_like(_SEGMENT, f"before creating a segment: {call}")
         if call.name == "rename" and self.changes.get(call.path):
-            yield f"a name before {self.changes[call.path][-1].call} was synced: {call}"
+            yield f"a rename before {self.changes[call.path][-1].call} was synced: {call}"
         ends = call.target if call.name == "rename" else call.path
         if call.name in {"unlink", "ftruncate", "rename"} and _SEGMENT.match(ends):
             for path, changes in self.changes.items():
                 if "/quarantine/" in path and changes:
-                    yield f"cut before {changes[-1].call} was synced: {call}"
-            yield from self._names_like(_IN_QUARANTINE, f"and only then the cut: {call}")
+                    yield f"a truncation before {changes[-1].call} was synced: {call}"
+            yield from self._names_like(_IN_QUARANTINE, f"before a truncation: {call}")
 
     def _to_telling(self, call: Call, told: Told) -> Iterator[str]:
         for path, changes in self.changes.items():
             is_segment = _SEGMENT.match(path)
             for change in changes:
                 if told.is_all or (is_segment and change.first_id <= told.last_id):
-                    yield f"told before {change.call} was synced: {call}"
+                    yield f"acknowledged before {change.call} was synced: {call}"
         for path, made in self.names.items():
             if told.is_all or (told.last_id and self._is_above_told(path, told.last_id)):
-                yield f"told before the directory of {made} was synced: {call}"
+                yield f"acknowledged before the directory of {made} was synced: {call}"
         if told.last_id > self.last_id:
-            yield f"told of entry {told.last_id}, which was not written: {call}"
+            yield f"acknowledged entry {told.last_id}, which was not written: {call}"
         if told.epoch > self.epoch:
-            yield f"told of epoch {told.epoch}, which was not stored: {call}"
+            yield f"acknowledged epoch {told.epoch}, which was not stored: {call}"
 
     def _is_above_told(self, path: str, last_id: int) -> bool:
         segment = _SEGMENT.match(path)
@@ -111,7 +111,7 @@ class _Disk:
     def _names_like(self, pattern: re.Pattern[str], what: str) -> Iterator[str]:
         for path, made in self.names.items():
             if pattern.match(path):
-                yield f"the directory of {made} is to be synced, {what}"
+                yield f"the directory of {made} must be synced {what}"
 
     # --- what calls do ------------------------------------------------------------------------
 

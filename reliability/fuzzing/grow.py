@@ -49,7 +49,7 @@ def grow(target: Target, seconds: int, directory: Path) -> Grown:
     broken = [path.read_bytes() for path in directory.glob("crash-*")]
     counts = _DONE.search(done.stderr)
     if counts is None and not broken:
-        raise RuntimeError(f"{target.name}: the fuzzer ended by itself:\n{done.stderr[-2000:]}")
+        raise RuntimeError(f"{target.name}: the fuzzer exited unexpectedly:\n{done.stderr[-2000:]}")
     keep(target, {path.read_bytes() for path in found.iterdir()}, broken)
     tried, edges = (int(counts[1]), int(counts[2])) if counts else (0, 0)
     return Grown(tried, edges, broken[0] if broken else None, done.stdout[-2000:])
@@ -65,11 +65,13 @@ def keep(target: Target, reached: set[bytes], broken: list[bytes]) -> None:
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m reliability.fuzzing.grow", description=__doc__)
-    parser.add_argument("targets", nargs="*", metavar="DECODER", help="these only")
-    parser.add_argument("--seconds", type=int, default=60, help="for each; 60 unless told")
+    parser.add_argument(
+        "targets", nargs="*", metavar="DECODER", help="the decoders to fuzz (default: all)"
+    )
+    parser.add_argument("--seconds", type=int, default=60, help="seconds per decoder (default: 60)")
     arguments = parser.parse_args()
     if unknown := set(arguments.targets) - {target.name for target in TARGETS}:
-        parser.error(f"there is no {min(unknown)}")
+        parser.error(f"unknown decoder {min(unknown)}")
     is_broken = False
     for target in TARGETS:
         if arguments.targets and target.name not in arguments.targets:
@@ -80,7 +82,7 @@ def main() -> int:
         print(f"{target.name:18} {said}", flush=True)
         if grown.broken_by is not None:
             is_broken = True
-            print(f"  broken by {grown.broken_by[:200]!r}\n{grown.said}", flush=True)
+            print(f"  fails on {grown.broken_by[:200]!r}\n{grown.said}", flush=True)
     return 1 if is_broken else 0
 
 

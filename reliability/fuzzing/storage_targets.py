@@ -107,7 +107,9 @@ def decode_frame(data: bytes) -> bool:
         return False
     again = Codec().encode(message)
     if Codec().decode(again) != message:
-        raise Wrong(f"{frame!r} is {message}, and is encoded as {again!r}")
+        raise Wrong(
+            f"{frame!r} decodes to {message}, which does not survive re-encoding as {again!r}"
+        )
     return True
 
 
@@ -162,9 +164,9 @@ def _decode_batches(data: bytes) -> bool:
     except (BadBatch, FormatError):
         return False
     if lenient.bad is not None or lenient.stop != run.stop or run.stop.offset != len(data):
-        raise Wrong(f"strictly it is {run}, else {lenient}")
+        raise Wrong(f"the strict scan found {run}, but the lenient one found {lenient}")
     if [span.stop for span in spans(data)] != [batch.stop for batch in run.batches]:
-        raise Wrong(f"the batches of {run} are not what stands there")
+        raise Wrong(f"the batches of {run} differ from the spans in the data")
     next_id = 1
     for batch in run.batches:
         for line in data[batch.entries_start : batch.entries_stop].splitlines(keepends=True):
@@ -181,7 +183,7 @@ def _check_entry(line: bytes, next_id: int) -> int:
         next_id,
         encode_message(entry["message"]),
     ):
-        raise Wrong(f"{line!r} is no canonical line of entry {next_id}")
+        raise Wrong(f"{line!r} is not the canonical line of entry {next_id}")
     return next_id + 1
 
 
@@ -208,11 +210,13 @@ def _decode_segment(data: bytes) -> bool:
             raise Wrong(f"{run} holds {ids}")
     covered = sum(run.stop.offset - run.start.offset for run in scanned.runs)
     if covered < len(data) and not scanned.bad:
-        raise Wrong(f"{len(data) - covered} bytes are neither good nor bad: {scanned}")
+        raise Wrong(
+            f"{len(data) - covered} bytes are reported as neither valid nor invalid: {scanned}"
+        )
     if seen is not None and scanned.runs and not scanned.bad:
         last = scanned.runs[-1].stop
         if (seen.stop.offset, seen.stop.head) != (last.offset, last.head):
-            raise Wrong(f"after a quick check it ends at {seen.stop}, read whole at {last}")
+            raise Wrong(f"the quick check ends at {seen.stop}, but the full scan ends at {last}")
     return bool(scanned.runs)
 
 
@@ -230,12 +234,12 @@ def decode_trailer(data: bytes) -> bool:
     terms = plain_keys_and_topics(plain[6], first=first, last=last)
     said = (trailer.first_id, trailer.last_id, trailer.epoch, trailer.committed_id)
     if said != (first, last, epoch, commit):
-        raise Wrong(f"{trailer} is quickly read as {plain.groups()}")
+        raise Wrong(f"the fast parser read {trailer} as {plain.groups()}")
     if terms is None:  # the group holds more than these, a seal perhaps: the thorough way is taken
         return True
     its = terms[0], topics_in(terms[1], first, last)
     if its != (trailer.keys, trailer.topics) or trailer.seal != (plain[7] is not None):
-        raise Wrong(f"{trailer} has quickly the keys and topics {its}")
+        raise Wrong(f"the fast parser found the keys and topics {its} in {trailer}")
     return True
 
 
@@ -247,7 +251,7 @@ def decode_header(data: bytes) -> bool:
         return False
     made = header_line(header.log_id, header.first_id, bytes.fromhex(header.prev.decode()))
     if header.format == 1 and len(made) == len(line) and made != line:
-        raise Wrong(f"{line!r} is {header}, which is written {made!r}")
+        raise Wrong(f"{line!r} decodes to {header}, which is encoded as {made!r}")
     return True
 
 
@@ -266,7 +270,7 @@ def decode_node_state(data: bytes) -> bool:
     except StorageError:  # FormatError is one
         return False
     if state is None or _encode(state) != data:
-        raise Wrong(f"{data!r} is taken for {state}")
+        raise Wrong(f"{data!r} decodes to {state}, which is encoded differently")
     return True
 
 
@@ -333,12 +337,12 @@ _JSON = tuple(
 )
 
 STORED = (
-    Target("link-frames", "messages of a link", decode_frame, FRAMES, _JSON),
-    Target("batches", "batches from a link", decode_batches, (SEGMENT, UNUSUAL, MUST), TOKENS),
-    Target("segments", "a segment's file", decode_segment, (SEGMENT, UNUSUAL, MUST), TOKENS),
-    Target("trailers", "a batch's trailer", decode_trailer, _TRAILERS, TOKENS),
-    Target("headers", "a segment's header", decode_header, _HEADER_LINES, TOKENS),
-    Target("marks", "the file of marks", decode_marks, _marks(), TOKENS, MARKS_BYTES),
+    Target("link-frames", "replication messages", decode_frame, FRAMES, _JSON),
+    Target("batches", "replicated batches", decode_batches, (SEGMENT, UNUSUAL, MUST), TOKENS),
+    Target("segments", "segment files", decode_segment, (SEGMENT, UNUSUAL, MUST), TOKENS),
+    Target("trailers", "batch trailers", decode_trailer, _TRAILERS, TOKENS),
+    Target("headers", "segment headers", decode_header, _HEADER_LINES, TOKENS),
+    Target("marks", "the marks file", decode_marks, _marks(), TOKENS, MARKS_BYTES),
     Target("node-state", "node.json", decode_node_state, _node_states(), ()),
     Target("histories", "recorded histories", decode_history, (HISTORY,), ()),
 )

@@ -78,7 +78,7 @@ class _Log:
         if self._read(node, what) != shown:  # stored at a lower `w`
             wait_until(
                 lambda: self._read(node, what) == shown,
-                f"{node} shows what the master shows, after {what}",
+                f"{node} returns the same log as the master, after {what}",
                 explain=self._cluster.explain,
             )
 
@@ -91,10 +91,10 @@ class _Log:
         try:
             entries = parse(shown)
         except NotStrict as error:
-            raise Violation(f"GET /logs is no strict JSON ({error}) after {what}") from error
+            raise Violation(f"GET /logs is not strict JSON ({error}) after {what}") from error
         held = [{"id": n, "message": text} for n, text in enumerate(self.messages, start=1)]
         if entries != held:
-            raise Violation(f"GET /logs shows {shown[-300:]!r}, not {held[-3:]!r}, after {what}")
+            raise Violation(f"GET /logs returns {shown[-300:]!r}, not {held[-3:]!r}, after {what}")
 
     def _read(self, node: str, what: str) -> bytes:
         answer = self._exchange(node, b"GET /logs HTTP/1.1\r\nHost: x\r\n\r\n", what)
@@ -107,7 +107,7 @@ class _Log:
         try:
             return self._ask(node, data)
         except (EOFError, OSError, ValueError) as error:
-            raise Violation(f"{node} gave no whole answer ({error!r}) to {what}") from error
+            raise Violation(f"{node} sent no complete response ({error!r}) to {what}") from error
 
     def _ask(self, node: str, data: bytes) -> Answer:
         connection = self._connections.get(node)
@@ -162,7 +162,7 @@ def _try(log: _Log, cluster: ProcessCluster, request: Request, *, case: int, num
         stores = _what_it_must_store(request)
     is_stored = answer.status in {200, 202}
     if stores is not None and is_stored != bool(stores):
-        raise Violation(f"{answer.status} {answer.body[:500]!r} was answered to {what}")
+        raise Violation(f"the master answered {answer.status} {answer.body[:500]!r} to {what}")
     if is_stored and "idempotency-replayed" not in answer.headers:
         log.messages += log.stored_by(answer) if stores is None else stores
     log.check(what)
@@ -193,9 +193,12 @@ HARNESSES = (
         name="bad-input",
         row=11,
         promise="no input makes the log unreadable",
-        how="a corpus of JSON's traps, and made-up neighbours of it, to all nodes; after each, and "
-        "after restarts, every node is read: 200, strict JSON, equal, and what was stored",
-        unit="runs of the corpus",
+        how=(
+            "a corpus of malformed requests and random mutations is sent to all nodes; after "
+            "each request and each "
+            "restart, every node must return the stored entries as strict JSON"
+        ),
+        unit="corpus runs",
         cases=30,
         run=run,
         sample=(0,),

@@ -229,20 +229,22 @@ def set_clocks(case: int, directory: Path) -> Counts:
             judged = settle_and_judge(cluster, recording)
             jumped_s = _longest_between_trailers_s(cluster)
     if jumped_s < AHEAD_S.get(act, 0.0):
-        raise Violation(f"the clock of the master was not set: it jumped by {jumped_s} s")
+        raise Violation(
+            f"libfaketime had no effect: the master's clock jumped by only {jumped_s} s"
+        )
     return {
         **judged,
         act.__name__.replace("_", " "): 1,
         "seconds that clocks jumped ahead": int(jumped_s),
         "changes of health": changes.total(),
-        "not judged, as the machine stalled": int(stalls.longest_s >= STALL_S),
+        "health not checked because the machine stalled": int(stalls.longest_s >= STALL_S),
     }
 
 
 def _go_on(cluster: ProcessCluster, clients: Clients) -> None:
     reached = clients.acknowledged
     wait_until(
-        lambda: clients.acknowledged > reached + 20, "appends go on", explain=cluster.explain
+        lambda: clients.acknowledged > reached + 20, "appends continue", explain=cluster.explain
     )
 
 
@@ -271,12 +273,12 @@ def _no_age_is_an_hour(cluster: ProcessCluster) -> None:
     for one in _told(cluster):
         silent_s = one["last_contact_s"]
         if not isinstance(silent_s, float) or not 0 <= silent_s < FAR_S:
-            raise Violation(f"R11: {one['url']} was last heard of {silent_s} s ago")
+            raise Violation(f"R11: {one['url']} was last contacted {silent_s} s ago")
     for name in (S1, S2):
         answer = call("GET", f"{cluster.url(name)}/logs?limit=1&max_lag_ms={FAR_S * 1000:.0f}")
         lag_s = answer.headers.get("log-lag", "0")
         if answer.status_code != 200 or not 0 <= float(lag_s) < FAR_S:
-            raise Violation(f"R11: {name} says that it lags by {lag_s} s: {answer.text[:200]}")
+            raise Violation(f"R11: {name} reports a lag of {lag_s} s: {answer.text[:200]}")
 
 
 def _longest_between_trailers_s(cluster: ProcessCluster) -> float:
@@ -320,7 +322,10 @@ HARNESSES = (
         name="clocks",
         row=14,
         promise="ordering, timeouts and health do not depend on wall clocks",
-        how="a clock of its own for each node under load: jumps, drift, a century, 1970, paces",
+        how=(
+            "each node has its own clock, which under load jumps, drifts, "
+            "or is set a century ahead or back to 1970"
+        ),
         unit="runs",
         cases=CASES + len(BRIEF),
         run=set_clocks,

@@ -58,7 +58,7 @@ def _image() -> str:
 def _wait_for_answers(cluster: ComposeCluster, clients: Clients) -> None:
     wanted = clients.acknowledged + 10
     wait_until(
-        lambda: clients.acknowledged >= wanted, "appends are answered", explain=cluster.explain
+        lambda: clients.acknowledged >= wanted, "appends are acknowledged", explain=cluster.explain
     )
 
 
@@ -118,8 +118,10 @@ HARNESSES = (
         name="compose-storms",
         row=9,
         promise="P1-P5, P9 over Docker Compose",
-        how="one container or several paused, killed, stopped in order or cut off the network; "
-        "or each in turn stopped in order and started, the next one once it serves",
+        how=(
+            "one or more containers are paused, killed, stopped or disconnected, "
+            "or all are restarted one at a time"
+        ),
         unit="faults",
         cases=25,
         per_case=FAULTS,

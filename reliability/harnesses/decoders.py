@@ -47,7 +47,8 @@ def try_one(target: Target, data: bytes, *, measured: bool) -> bool:
         return target.decode(data)
     except Exception as error:
         raise Violation(
-            f"{target.name}: {type(error).__name__}: {error}; keep the input as a line of "
+            f"{target.name}: {type(error).__name__}: {error}; add this input, in base64, as a "
+            "line of "
             f"{CORPUS.name}/{target.name}.b64: {data!r}"
         ) from error
 
@@ -61,7 +62,9 @@ def _measured(target: Target, data: bytes) -> bool:
         tracemalloc.stop()
     limit = FREE_BYTES + target.growth * len(data)
     if taken > limit:
-        raise Violation(f"{len(data)} bytes took {taken} to decode, and may take {limit}")
+        raise Violation(
+            f"decoding {len(data)} bytes used {taken} bytes of memory, but the limit is {limit}"
+        )
     return is_good
 
 
@@ -70,7 +73,7 @@ def _run(target: Target, case: int) -> Counts:
     corpus: Sequence[bytes] = (*target.seeds, *kept(target))
     good = sum(try_one(target, data, measured=True) for data in corpus)
     if good == 0:
-        raise Violation(f"{target.name}: none of its good inputs is good")
+        raise Violation(f"{target.name}: the decoder rejected every input of its corpus")
     usual = LARGE * max(map(len, corpus))
     measured = large = 0
     for number in range(RUNS):
@@ -89,8 +92,11 @@ def _harness(target: Target) -> Harness:
         name=f"decode-{target.name}",
         row=15,
         promise=f"decodes any input safely: {target.what}",
-        how="inputs like good ones, and all that are kept; only the documented errors, memory "
-        "within a bound, readers that agree, and what is decoded encodes to what it was",
+        how=(
+            "the corpus and its mutations may raise only documented errors, must use bounded "
+            "memory, "
+            "and must agree with other parsers and with re-encoding"
+        ),
         unit="runs",
         cases=1_000,
         run=lambda case, _: _run(target, case),

@@ -30,14 +30,19 @@ CASES = 24
 """The one behind them is brief, and not judged by time: `make test-long` runs it."""
 
 ACTS: tuple[tuple[str, Callable[[Hosts], None]], ...] = (
-    ("master alone", lambda hosts: hosts.part(MASTER, S1, S2)),
-    ("one alone", lambda hosts: hosts.part(MASTER, S1)),
-    ("master and its clients apart", lambda hosts: hosts.unplug(MASTER)),
-    ("split", lambda hosts: hosts.unplug(S2)),
-    ("deaf", lambda hosts: hosts.misdirect(MASTER, S1)),
-    ("mute", lambda hosts: hosts.misdirect(S1, MASTER)),
+    ("master isolated", lambda hosts: hosts.part(MASTER, S1, S2)),
+    ("one secondary isolated", lambda hosts: hosts.part(MASTER, S1)),
+    ("master unplugged", lambda hosts: hosts.unplug(MASTER)),
+    ("secondary unplugged", lambda hosts: hosts.unplug(S2)),
+    ("drops from the master", lambda hosts: hosts.misdirect(MASTER, S1)),
+    ("drops to the master", lambda hosts: hosts.misdirect(S1, MASTER)),
 )
-PARTED = {"one alone": S1, "deaf": S1, "mute": S1, "split": S2}
+PARTED = {
+    "one secondary isolated": S1,
+    "drops from the master": S1,
+    "drops to the master": S1,
+    "secondary unplugged": S2,
+}
 """Whom the master loses while it keeps the other one, and its clients."""
 
 
@@ -56,7 +61,7 @@ def drop_packets(case: int, directory: Path) -> Counts:
         with Clients(
             recording, seed=case, clients=6, timeouts=(None, 0.3), pause_s=0.01, timeout_s=3.0
         ) as clients:
-            wait_until(lambda: clients.acknowledged > 30, "appends are answered")
+            wait_until(lambda: clients.acknowledged > 30, "appends are acknowledged")
             recording.fault(name)
             act(hosts)
             began = time.monotonic()
@@ -66,7 +71,9 @@ def drop_packets(case: int, directory: Path) -> Counts:
             hosts.heal()
             took_s = wait_well(cluster, recording)
         if took_s > HEALS_WITHIN_S and not is_brief:
-            raise Violation(f"{took_s:.1f} s after {name} ({hold_s:.1f} s) until all was well")
+            raise Violation(
+                f"{took_s:.1f} s after {name} ({hold_s:.1f} s) until the cluster recovered"
+            )
         judged = settle_and_judge(cluster, recording)
     return {**judged, name: 1, f"healed within {int(took_s) + 1} s": 1}
 
@@ -89,7 +96,7 @@ HARNESSES = (
         name="dropped-packets",
         row=8,
         promise="the cluster stays safe and recovers when packets are dropped",
-        how="network namespaces on a switch that drops packets, both ways or one way",
+        how="a switch between network namespaces drops packets in one or both directions",
         unit="partitions",
         cases=CASES + 1,
         run=drop_packets,

@@ -72,7 +72,7 @@ def counts_of(written: bytes, *, by: Path) -> Counts:
         if file.missing_lines or file.missing_branches
     ]
     if missing:
-        raise Violation(f"{by} alone never took:\n  " + "\n  ".join(missing))
+        raise Violation(f"{by} does not cover:\n  " + "\n  ".join(missing))
     return {"statements": report.totals.num_statements, "branches": report.totals.num_branches}
 
 
@@ -101,7 +101,7 @@ HARNESSES = (
         name="error-paths",
         row=16,
         promise="tests cover every branch, including error paths",
-        how="the tests of core, of storage and of transport, each alone, measured by branch",
+        how="the tests of core, storage and transport each run separately with branch coverage",
         unit="packages",
         cases=len(PACKAGES),
         run=run_package,

@@ -64,10 +64,10 @@ class Appender:
     def goes_on(self, what: str) -> float:
         """Return how long it takes until more than `ENTRIES` further appends are acknowledged."""
         began, count = time.monotonic(), len(self.acknowledged)
-        wait_until(lambda: len(self.acknowledged) > count + ENTRIES, f"appends go on: {what}")
+        wait_until(lambda: len(self.acknowledged) > count + ENTRIES, f"appends continue: {what}")
         took_s = self.last_at - began
         if took_s > GOES_ON_WITHIN_S:
-            raise Violation(f"{what}: appends went on after {took_s:.1f} s")
+            raise Violation(f"{what}: appends resumed only after {took_s:.1f} s")
         return took_s
 
 
@@ -81,7 +81,10 @@ def appending(cluster: ProcessCluster) -> Iterator[Appender]:
         held = [entry.message for entry in client.read()]
     told = [message for message in held if message.startswith("entry ")]
     if told != appender.acknowledged:
-        raise Violation(f"acknowledged: {len(appender.acknowledged)} entries, held: {len(told)}")
+        raise Violation(
+            f"the log's {len(told)} entries differ from the {len(appender.acknowledged)} "
+            "acknowledged ones"
+        )
     for node in cluster.nodes:  # a clean stop would transfer leadership and extend the logs
         cluster.kill(node)
     verify(cluster)
@@ -119,7 +122,7 @@ def outage_of_a_minute(cluster: ProcessCluster, stack: ExitStack) -> Counts:
         took_s = appender.goes_on("after an outage of a minute, without the master")
         cluster.start(master)
         wait_live(cluster, master)
-    return {f"went on within {int(took_s) + 1} s": 1}
+    return {f"resumed within {int(took_s) + 1} s": 1}
 
 
 def thin_line(cluster: ProcessCluster, stack: ExitStack, *, rate: float) -> Counts:
@@ -147,8 +150,8 @@ def thin_line(cluster: ProcessCluster, stack: ExitStack, *, rate: float) -> Coun
         wait_live(cluster, S2)
         wait_equal(cluster, within_s=240.0)
     if _epoch_said(cluster) != epoch:
-        raise Violation(f"at {rate:.0f} bytes/s a master fell: {cluster.explain()}")
-    return {"bytes over a thin line": size}
+        raise Violation(f"at {rate:.0f} bytes/s the master was replaced: {cluster.explain()}")
+    return {"bytes over a slow link": size}
 
 
 def _epoch_said(cluster: ProcessCluster) -> int:
@@ -169,7 +172,7 @@ def hanging_disk(cluster: ProcessCluster, _: ExitStack) -> Counts:
         disk.hold()
         took_s = appender.goes_on("the master's disk hangs")
         disk.release()
-    return {f"went on within {int(took_s) + 1} s": 1}
+    return {f"resumed within {int(took_s) + 1} s": 1}
 
 
 def full_disk(cluster: ProcessCluster, stack: ExitStack) -> Counts:
@@ -182,7 +185,7 @@ def full_disk(cluster: ProcessCluster, stack: ExitStack) -> Counts:
         disk.fill(leave=0)
         took_s = appender.goes_on("the master's disk is full")
         disk.free()
-    return {f"went on within {int(took_s) + 1} s": 1}
+    return {f"resumed within {int(took_s) + 1} s": 1}
 
 
 def voters_that_never_meet(cluster: ProcessCluster, stack: ExitStack) -> Counts:
@@ -200,19 +203,19 @@ def voters_that_never_meet(cluster: ProcessCluster, stack: ExitStack) -> Counts:
         appender.goes_on("two secondaries do not reach each other")
         wait_until(names_the_pair, "doctor names the pair", explain=cluster.explain)
         if _health(cluster, MASTER)["voting"] is not None:
-            raise Violation("nodes that do not reach each other got votes")
+            raise Violation("nodes that do not reach each other became voters")
         hosts.heal()
         cluster.wait_voting()
         hosts.part(S1, S2)
         wait_until(names_the_pair, "doctor names the pair of voters", explain=cluster.explain)
         hosts.heal()
-    return {"pairs apart": 2}
+    return {"partitioned pairs": 2}
 
 
 ACTS: Mapping[str, Callable[[ProcessCluster, ExitStack], Counts]] = {
     "hanging disk": hanging_disk,
     "full disk": full_disk,
-    "voters that never meet": voters_that_never_meet,
+    "partitioned voters": voters_that_never_meet,
     "outage of a minute": outage_of_a_minute,
     **{f"{rate} Mbit/s": partial(thin_line, rate=rate * 125_000.0) for rate in (1, 2, 4, 8)},
 }
@@ -231,8 +234,10 @@ HARNESSES = (
         name="failovers",
         row=8,
         promise="appends continue while a majority is healthy",
-        how="a minute without network, lines of 1 to 8 Mbit/s, a master's disk that hangs or is "
-        "full, voters that never meet; the nodes elect their master",
+        how=(
+            "with failover: a one-minute outage, links of 1 to 8 Mbit/s, a hung or full disk on "
+            "the master, and voters that cannot reach each other"
+        ),
         unit="faults",
         cases=3 * len(ACTS),
         run=run_fault,

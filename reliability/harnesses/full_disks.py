@@ -26,7 +26,7 @@ from tests.support.waiting import wait_until
 
 NODES = (MASTER, S1, S2)
 PLACES = ((S1,), (MASTER,), NODES)
-WAYS = ("files", "appends", "names")
+WAYS = ("files", "appends", "inodes")
 TIMES = 3
 SIZE = "8m"
 NAMES = 200
@@ -38,7 +38,7 @@ def run_full(case: int, directory: Path) -> Counts:
     random = Random(case)
     with cluster_on_small_disks(directory, places) as (cluster, disks):
         # Bytes run out in the middle of a segment, and inodes when the next one is created.
-        patches = ("small_segments",) if way == "names" or case // 9 % 2 else ()
+        patches = ("small_segments",) if way == "inodes" or case // 9 % 2 else ()
         for node in cluster.node.values():
             patch(node, *patches)
         begin_on_a_full_disk(cluster, disks, places[-1])
@@ -73,7 +73,7 @@ def begin_on_a_full_disk(
     status = cluster.node[node].wait_ended()
     said = cluster.node[node].said()
     if status == 0 or "Traceback" in said or "free some space" not in said:
-        raise Violation(f"{node} began on a full disk, ended with {status} and said: {said}")
+        raise Violation(f"{node} started on a full disk, exited with {status} and logged: {said}")
     disks[node].free()
 
 
@@ -123,7 +123,7 @@ class FullDisks:
                 self._restart()
             else:
                 now = {node.name: node.pid for node in self.cluster.node.values()}
-                assert now == pids, "a node ended because its disk is full"
+                assert now == pids, "a node exited because its disk is full"
             self._free(way)
             self._await_resumed()
         self.counts[f"full by {way}"] += 1
@@ -137,7 +137,7 @@ class FullDisks:
             is_last = place == MASTER
             if way == "files":
                 disk.fill(leave=random.randint(0, 65_536) + (131_072 if is_last else 0))
-            elif way == "names":
+            elif way == "inodes":
                 disk.fill_names(leave=3 if is_last else 1)
             elif is_last and len(self.disks) > 1:
                 disk.resize(f"{(disk.size_bytes >> 20) + 1}m")
@@ -154,7 +154,7 @@ class FullDisks:
     def _await_full(self, place: str) -> None:
         wait_until(
             lambda: self._status(place) == "disk-full",
-            f"the disk of {place} runs full",
+            f"the disk of {place} is full",
             deadline_s=120.0,
             explain=self.cluster.explain,
         )
@@ -164,16 +164,16 @@ class FullDisks:
         for node in self.cluster.nodes:
             read = self.client.read(self.cluster.url(node))
             if read.outcome != "ok":
-                raise Violation(f"{node} does not serve beside a full disk: {self.client.told}")
+                raise Violation(f"{node} failed a read while a disk was full: {self.client.told}")
         wait_beats(self.cluster, MASTER)
         if self._is_master_full:
             wait_until(self._is_refused, "an append is refused", explain=self.cluster.explain)
-            self.counts["refused for want of space"] += 1
+            self.counts["refused for lack of space"] += 1
         else:
             append = self.client.append([self._probe()], w=2)
             if append.outcome != "ok" or self._status(S1) != "disk-full":
                 raise Violation(f"P8: w=2 waited for the full disk of a third node: {append}")
-            self.counts["answered beside a full disk"] += 1
+            self.counts["acknowledged despite a full disk"] += 1
 
     def _is_refused(self) -> bool:
         """Append more than a page, and return whether it was refused for the right reason."""
@@ -233,8 +233,10 @@ HARNESSES = (
         name="full-disks",
         row=13,
         promise="a node with a full disk serves reads and resumes automatically",
-        how="8 MiB tmpfs under one secondary, the master or all run full of appends, of other "
-        "files or of names, again right after it resumed, and across a restart",
+        how=(
+            "the 8 MiB tmpfs of one secondary, the master or all nodes runs out of bytes or "
+            "inodes three times, the last time across a restart"
+        ),
         unit="full disks",
         cases=54,
         per_case=TIMES,

@@ -27,8 +27,8 @@ CLOSED_WITHIN_S: Final = 15.0
 P99_FACTOR: Final = 2
 """Honest appends may take so many times as long under an attack, at their 99th percentile."""
 
-HONEST: Final = "honest appends"
-NEW: Final = "appends by newcomers"
+HONEST: Final = "normal appends"
+NEW: Final = "appends on new connections"
 """Of those every one is answered; how long that takes is told, and not judged."""
 
 CALM_S: Final = 12.0
@@ -79,10 +79,10 @@ ATTACKS: Final = (
     Attack("half-heads", 2_000, 0),
     Attack("half-bodies", 2_000, 0),
     Attack("stopped-readers", 100, 0),
-    Attack("stopped-followers", 1_000, 0),
+    Attack("stopped-subscribers", 1_000, 0),
     Attack("idle", 10_000, 0, extra=96 * MIB),
     Attack("pipelines", 500, 0),
-    Attack("strangers", 500, 20),
+    Attack("invalid-peers", 500, 20),
 )
 LATER_ATTACKS: Final = (
     Attack("long-trailers", 50, 5),
@@ -206,14 +206,14 @@ class Watched:
             [peak] = [line.split()[1] for line in status.splitlines() if "VmHWM" in line]
             grown[node] = 1024 * int(peak) - self._rss[node]
             if grown[node] > attack.extra:
-                raise Violation(f"P10: {node} took {grown[node] / MIB:.0f} MiB more under {what}")
+                raise Violation(f"P10: {node} grew by {grown[node] / MIB:.0f} MiB under {what}")
         for node in self._cluster.nodes:
             said = self._cluster.node[node].said()[self._said[node] :].splitlines()
             bad = [line for line in said if any(sign in line for sign in BAD_SIGNS)]
             if bad:
-                raise Violation(f"under {what} {node} said: {bad[:3]}")
+                raise Violation(f"under {what}, {node} logged: {bad[:3]}")
         if self.links() != self._health:
-            raise Violation(f"links were {self._health}, and are {self.links()} after {what}")
+            raise Violation(f"the links changed from {self._health} to {self.links()} after {what}")
         return grown
 
 
@@ -230,14 +230,14 @@ def run(case: int, directory: Path) -> Counts:
     runs = [first]
     if first.ratios[HONEST] > P99_FACTOR:
         runs += [_attack_a_cluster(case, directory / str(number)) for number in (2, 3)]
-    counts = {**first.counts, "p99 judged": 1, "p99 judged by three": len(runs) // 3}
+    counts = {**first.counts, "p99 checked": 1, "p99 checked over three runs": len(runs) // 3}
     for whose in first.ratios:
         ratio = median(each.ratios[whose] for each in runs)
         for bound in (1, 1.5, P99_FACTOR):
             counts[f"p99 of {whose} <= {bound:g} x"] = int(ratio <= bound)
         if whose == HONEST and ratio > P99_FACTOR:
             raise Violation(
-                f"under {count} {attack.kind} {whose} took {ratio:.2f} times as long (p99)"
+                f"under {count} {attack.kind}, {whose} took {ratio:.2f} times as long (p99)"
             )
     return counts
 
@@ -264,7 +264,7 @@ def _attack_a_cluster(case: int, directory: Path) -> _Outcome:
         if attack.kind.startswith("stopped-"):
             _fill(cluster)
         victim = MASTER if random.random() < 0.7 else random.choice(cluster.nodes[1:])
-        if attack.kind == "strangers":
+        if attack.kind == "invalid-peers":
             victim = random.choice(cluster.nodes)
         what = f"{count} {attack.kind} at {victim}, case {case}"
         calm = Appended()
@@ -316,7 +316,7 @@ def _attack(
         began = time.monotonic()
         wait_until(
             lambda: watched.is_rid(victim),
-            f"{victim} is rid of {what}",
+            f"{victim} has closed the connections of {what}",
             deadline_s=120,
             explain=cluster.explain,
             look_every_s=LOOK_EVERY_S,
@@ -325,15 +325,15 @@ def _attack(
         if seed not in SAMPLE:
             time.sleep(max(0.0, ATTACK_S - rid_s))
     if honest.failed:
-        raise Violation(f"under {what} honest appends were answered {honest.failed[:3]}")
+        raise Violation(f"under {what}, normal appends failed: {honest.failed[:3]}")
     return _Attacked(rid_s, honest)
 
 
 def _judge_times(watched: Watched, attacked: _Attacked, what: str) -> None:
     if watched.suspected():
-        raise Violation(f"under {what} heartbeats came late")
+        raise Violation(f"under {what}, heartbeats were late")
     if attacked.rid_s > CLOSED_WITHIN_S:
-        raise Violation(f"after {attacked.rid_s:.1f} s only the node was rid of {what}")
+        raise Violation(f"the node took {attacked.rid_s:.1f} s to close the connections of {what}")
 
 
 def _fill(cluster: ProcessCluster) -> None:
@@ -351,7 +351,7 @@ def _check_log(cluster: ProcessCluster, what: str) -> None:
     stories.wait_linked(cluster)
     shown = call("GET", f"{cluster.url(MASTER)}/logs").content
     if b"smuggled" in shown:
-        raise Violation(f"a request inside another was taken for one: {what}")
+        raise Violation(f"a smuggled request was executed: {what}")
     for node in cluster.nodes:
         cluster.stop(node)
     verify(cluster)
@@ -366,10 +366,13 @@ HARNESSES = (
         name="hostile-clients",
         row=12,
         promise="hostile clients do not affect other clients",
-        how="endless, slow and huge bodies, bombs, half requests, floods, readers that stop, idle "
-        "connections, pipelines, smuggled requests, strangers on links: the node is rid of them "
-        "within 15 s, in +64 MiB (+96 MiB with 10,000 idle), links undisturbed, p99 of honest "
-        "clients within 2 x",
+        how=(
+            "endless, slow and huge bodies, gzip bombs, partial and smuggled requests, header "
+            "floods, stalled readers, idle connections and invalid peers; the node must close "
+            "them within 15 s, grow by "
+            "at most 64 MiB (96 MiB with 10,000 idle connections), keep its links, and at most "
+            "double the p99 latency of normal clients"
+        ),
         unit="attacks",
         cases=len(SAMPLE) + len(TIMED),
         run=run,

@@ -33,7 +33,7 @@ def run_storm(case: int, directory: Path) -> Counts:
         with Recording(directory / "run.jsonl", cluster.urls) as recording:
             storm = Storm(cluster, recording, random)
             with Clients(recording, seed=case, clients=6, timeout_s=2.0) as clients:
-                wait_until(lambda: clients.acknowledged > 20, "appends are answered")
+                wait_until(lambda: clients.acknowledged > 20, "appends are acknowledged")
                 _rage(storm, clients, pause_s=_long_pause_s(case, random))
                 storm.heal()
             return {**storm.counts, **settle_and_judge(cluster, recording)}
@@ -76,7 +76,7 @@ def _rage(storm: Storm, clients: Clients, *, pause_s: float | None) -> None:
         storm.resume_due()
         return not storm.paused
 
-    wait_until(all_go_on, "all that hang go on", explain=storm.cluster.explain)
+    wait_until(all_go_on, "all paused nodes have resumed", explain=storm.cluster.explain)
 
 
 def _revived(storm: Storm) -> list[str]:
@@ -96,7 +96,7 @@ def _wait_for_answers(storm: Storm, clients: Clients, count: int) -> None:
         up = storm.up()
         return MASTER not in up or len(up) == 1 or clients.acknowledged >= wanted
 
-    wait_until(came_or_cannot, f"{count} more answers", explain=storm.cluster.explain)
+    wait_until(came_or_cannot, f"{count} more acknowledgements", explain=storm.cluster.explain)
 
 
 HARNESSES = (
@@ -104,8 +104,10 @@ HARNESSES = (
         name="kill-storms",
         row=9,
         promise="P1-P5, P9 across kills, pauses and clean stops",
-        how="SIGKILL of one, two or all nodes, SIGSTOP, SIGTERM at random moments under load, "
-        "of nodes that still start as well",
+        how=(
+            "one, two or all nodes get SIGKILL, SIGSTOP or SIGTERM at random "
+            "times under load, even while they start"
+        ),
         unit="kills",
         cases=1000 // KILLS,
         per_case=KILLS,

@@ -116,7 +116,9 @@ def _read_answers(scene: Scene, node: str, *, is_alone: bool) -> None:
     if read.outcome != "ok":
         raise Violation(f"P4: {node} did not answer a read: {read.outcome}")
     if is_alone and read.has_master:
-        raise Violation(f"P4: {node} was cut off for {scene.hold_s} s and says that it was not")
+        raise Violation(
+            f"P4: {node} was cut off for {scene.hold_s} s but reports that it has a master"
+        )
 
 
 def master_and_its_clients_apart(scene: Scene) -> None:
@@ -168,7 +170,7 @@ def black_hole(scene: Scene) -> None:
         while health_of(scene.cluster)[node] != word:
             late_s = time.monotonic() - began - after_s
             if late_s > NOTICED_LATE_S:
-                raise Violation(f"R11: {node} is not {word} {late_s:.1f} s after its time")
+                raise Violation(f"R11: {node} is not {word} {late_s:.1f} s after the threshold")
             append = client.append([f"{node} is not needed {next(numbers)}"], w=2)
             if append.outcome != "ok":
                 raise Violation(f"P8: {append.outcome} at w=2 while {node} is in a black hole")
@@ -300,7 +302,7 @@ def cut_off(case: int, directory: Path) -> Counts:
         with Clients(
             recording, seed=case, clients=6, timeouts=(None, 0.3), pause_s=0.01, timeout_s=3.0
         ) as clients:
-            wait_until(lambda: clients.acknowledged > 30, "appends are answered")
+            wait_until(lambda: clients.acknowledged > 30, "appends are acknowledged")
             recording.fault(act.__name__)
             act(scene)
             look_at_disks(cluster, recording, "before it heals")
@@ -311,7 +313,7 @@ def cut_off(case: int, directory: Path) -> Counts:
         **judged,
         act.__name__.replace("_", " "): 1,
         "with a quorum": int(has_quorum),
-        "bits turned over": bits,
+        "bits flipped": bits,
         "connections": sum(proxy.connections for proxy in network.proxies),
         f"healed within {int(healed_s) + 1} s": 1,
     }
@@ -323,7 +325,9 @@ def _heal(scene: Scene, name: str) -> float:
         proxy.pass_all()
     took_s = wait_well(scene.cluster, scene.recording)
     if took_s > HEALS_WITHIN_S and not scene.is_brief:
-        raise Violation(f"{took_s:.1f} s after {name} ({scene.hold_s:.1f} s) until all was well")
+        raise Violation(
+            f"{took_s:.1f} s after {name} ({scene.hold_s:.1f} s) until the cluster recovered"
+        )
     return took_s
 
 
@@ -337,7 +341,7 @@ def wait_well(cluster: ProcessCluster, recording: Recording) -> float:
         append = client.append([f"healed? {next(numbers)}"], w=3, timeout=1.0)
         return append.outcome == "ok" and all(map(_is_node_well, cluster.node.values()))
 
-    wait_until(is_well, "all is well again", explain=cluster.explain)
+    wait_until(is_well, "the cluster has recovered", explain=cluster.explain)
     client.close()
     return time.monotonic() - began
 
@@ -356,7 +360,7 @@ HARNESSES = (
         name="partitions",
         row=8,
         promise="the cluster stays safe and recovers after a partition",
-        how="each connection through a proxy that holds, loses, corrupts, delays and resets",
+        how="each connection goes through a proxy that stalls, drops, corrupts, delays and resets",
         unit="partitions",
         cases=CASES + len(BRIEF),
         run=cut_off,

@@ -39,7 +39,7 @@ class Plan:
 
     Attributes:
         what: What loses its volatile memory.
-        after: The number of appends that are answered before the cut.
+        after: The number of appends that are acknowledged before the cut.
         later_s: The additional delay before the cut.
         is_left_to_notice: Whether the nodes, instead of being killed, must detect the failure at
             the next append and exit.
@@ -91,7 +91,7 @@ def run_cuts_without_fsync(case: int, directory: Path) -> Counts:
                 powered.cut(number, plan, look=powered.judge)
             except Violation:
                 return {"planted": 1, f"caught by cut {number + 1}": 1}
-    raise Violation(f"nodes that sync nothing passed {CUTS} cuts")
+    raise Violation(f"no loss was detected in {CUTS} power cuts of nodes that never sync")
 
 
 class PoweredCluster:
@@ -130,7 +130,7 @@ class PoweredCluster:
         with clients:
             wait_until(
                 lambda: clients.acknowledged >= before + plan.after,
-                f"{plan.after} appends are answered before {plan}",
+                f"{plan.after} appends are acknowledged before {plan}",
                 explain=self.cluster.explain,
             )
             time.sleep(plan.later_s)
@@ -182,7 +182,7 @@ class PoweredCluster:
         client.close()
         for node in plan.victims:
             self._await_last_words(node, before=said[node])
-            self.counts["nodes that noticed"] += 1
+            self.counts["nodes that detected the failure"] += 1
 
     def _cut(self, plan: Plan) -> None:
         for node in plan.victims:
@@ -195,7 +195,9 @@ class PoweredCluster:
         words = self.cluster.node[node].said()[before:]
         last = [line for line in words.splitlines() if "the node is exiting: " in line]
         if status in {0, -signal.SIGKILL} or len(last) != 1 or "Input/output error" not in last[0]:
-            raise Violation(f"{node} ended with {status} on a dead disk, and said: {words}")
+            raise Violation(
+                f"{node} exited with {status} after its disk failed, and logged: {words}"
+            )
 
 
 @contextmanager
@@ -218,8 +220,11 @@ HARNESSES = (
         name="power-cuts",
         row=3,
         promise="acknowledged entries survive a power failure",
-        how="ext4 under one, two or all nodes is shut down in the middle of the load, with or "
-        "without its drive's cache; the disks are looked at before any node starts",
+        how=(
+            "the ext4 filesystems of one, two or all nodes are shut down under load, with or "
+            "without losing "
+            "the drive cache, and are inspected before the nodes restart"
+        ),
         unit="cuts",
         cases=100,
         per_case=CUTS,
@@ -231,7 +236,7 @@ HARNESSES = (
         name="power-cuts-without-fsync",
         row=3,
         promise="a build without fsync is caught within five cuts",
-        how="the same, with nodes that sync nothing",
+        how="like power-cuts, but the nodes never sync",
         unit="builds",
         cases=20,
         run=run_cuts_without_fsync,

@@ -66,7 +66,7 @@ def _rage(storm: Storm, clients: Clients) -> None:
     counts = storm.recording.counts
     end = time.monotonic() + 2 * ANSWER_WITHIN_S
     while counts.get("retries", 0) < RETRIES and clients.error is None:
-        assert time.monotonic() < end, f"appends go on\n{cluster.explain()}"
+        assert time.monotonic() < end, f"too few retries before the deadline\n{cluster.explain()}"
         kind = random.choice(("master", "secondary", "secondary", "delay", "delay", "stop", "all"))
         if kind == "delay":
             up = [node for node in storm.up() if node != MASTER]
@@ -157,16 +157,16 @@ def look_for_stuck_waiters(storm: Storm, *, within_s: float = DEADLINE_S) -> Non
     """
     cluster, recording = storm.cluster, storm.recording
     for status in range(100, 600):
-        count = recording.counts.get(f"answers of status {status}", 0)
+        count = recording.counts.get(f"responses with status {status}", 0)
         if count and status not in STATUSES:
             raise Violation(f"{count} appends were answered with status {status}")
-    late = recording.counts.get("no answer in time", 0)
+    late = recording.counts.get("response timeouts", 0)
     if late:
-        raise Violation(f"P8: {late} clients got no answer within {ANSWER_WITHIN_S:g} s")
+        raise Violation(f"P8: {late} clients got no response within {ANSWER_WITHIN_S:g} s")
     wait_equal(cluster)
     with ExitStack() as stack:
         _check_places(storm, stack, within_s)
-    storm.counts["places found free"] += PLACES
+    storm.counts["free slots verified"] += PLACES
 
 
 def _check_places(storm: Storm, stack: ExitStack, within_s: float) -> None:
@@ -177,7 +177,9 @@ def _check_places(storm: Storm, stack: ExitStack, within_s: float) -> None:
     sent = _fill(storm, stack, PLACES, "first", within_s=0)
     refused = client.append(["one too many"], w=len(cluster.nodes), timeout=0.1)
     if refused.outcome != "refused":
-        raise Violation(f"P10: {PLACES} appends wait, no more may, and {brief(refused)}")
+        raise Violation(
+            f"P10: all {PLACES} slots are taken, but an append was not refused: {brief(refused)}"
+        )
     for one in sent[PLACES // 2 :]:
         one.hang_up()
     sent = sent[: PLACES // 2]
@@ -189,7 +191,7 @@ def _check_places(storm: Storm, stack: ExitStack, within_s: float) -> None:
 
     wait_until(
         lambda: is_there_room().outcome == "pending",
-        "the places of those who hung up are free",
+        "the slots of disconnected clients are released",
         deadline_s=within_s,
         explain=cluster.explain,
     )
@@ -198,7 +200,7 @@ def _check_places(storm: Storm, stack: ExitStack, within_s: float) -> None:
     for one in sent:
         line = one.answer()
         if line.outcome != "ok":
-            raise Violation(f"P8: w is met, and {brief(line)}")
+            raise Violation(f"P8: the write concern is met, but the append failed: {brief(line)}")
 
 
 def _fill(storm: Storm, stack: ExitStack, places: int, name: str, *, within_s: float) -> list[Sent]:
@@ -226,14 +228,14 @@ def _fill(storm: Storm, stack: ExitStack, places: int, name: str, *, within_s: f
                 line = one.answer()
                 if line.outcome != "refused" or time.monotonic() > end:
                     raise Violation(
-                        f"P10: {places} places were free, and an append that waits for one "
-                        f"is answered: {brief(line)}"
+                        f"P10: {places} slots should be free, but an append did not wait: "
+                        f"{brief(line)}"
                     )
                 sent[place] = send(place)
         shown = call("GET", f"{cluster.url(MASTER)}/logs?last={2 * places}").text
         return all(f"{name} {place}." in shown for place in range(places))
 
-    wait_until(are_stored, f"{places} appends are stored, and wait", explain=cluster.explain)
+    wait_until(are_stored, f"{places} appends are stored and waiting", explain=cluster.explain)
     return sent
 
 
@@ -242,7 +244,10 @@ HARNESSES = (
         name="retries",
         row=10,
         promise="P6, P8: retries never hang or create duplicates",
-        how="retries under keys across kills and delays, by clients that wait or give up",
+        how=(
+            "clients wait, time out or disconnect, and retry with idempotency "
+            "keys while nodes are killed and delayed"
+        ),
         unit="retries",
         cases=10_000 // RETRIES,
         per_case=RETRIES,

@@ -58,13 +58,13 @@ def run_restart(case: int, directory: Path) -> Counts:
                 at_a_failure.pop_all()
             counts = settle_and_judge(cluster, recording)
             _check_cut_off(cluster, recording)
-        return {**storm.counts, **counts, "appends cut off": len(recording.cut_off)}
+        return {**storm.counts, **counts, "appends without a response": len(recording.cut_off)}
 
 
 def _wait_for_answers(cluster: Cluster, clients: Clients) -> None:
     wanted = clients.acknowledged + 20
     wait_until(
-        lambda: clients.acknowledged >= wanted, "appends are answered", explain=cluster.explain
+        lambda: clients.acknowledged >= wanted, "appends are acknowledged", explain=cluster.explain
     )
 
 
@@ -87,16 +87,17 @@ def restart_while_one_waits(storm: Storm) -> None:
     sent = Sent(recording, [message], w=len(cluster.nodes))
     wait_until(
         lambda: message in call("GET", f"{cluster.url(MASTER)}/logs?last=5000").text,
-        "what waits is stored",
+        "the waiting append is stored",
         explain=cluster.explain,
     )
     storm.stop(MASTER)
     line = sent.answer()
     if line.outcome != "pending":
         raise Violation(
-            f"P3: the master stopped in order, and answered one who waited: {brief(line)}"
+            "P3: the master stopped cleanly, but a waiting append was not reported as pending: "
+            f"{brief(line)}"
         )
-    storm.counts["answers by a master that stops"] += 1
+    storm.counts["responses from a stopping master"] += 1
     for node in (MASTER, secondary):
         storm.start(node)
 
@@ -118,11 +119,9 @@ def use_the_package(client: RecordingClient, random: Random, stopping: threading
                 line.outcome = "pending" if stored.is_pending else "ok"
                 line.first_id = stored.id
                 if made % 8 == 0 and package.get(stored.id).message != message:
-                    raise Violation(f"P4: entry {stored.id} was read back as another one")
+                    raise Violation(f"P4: entry {stored.id} was read back with a different message")
             except ClientError as error:
-                raise Violation(
-                    f"a client of the package met {error!r} on {brief(line)}"
-                ) from error
+                raise Violation(f"replog.Client raised {error!r} on {brief(line)}") from error
             finally:
                 recording.write(line)
             made += 1
@@ -139,7 +138,8 @@ def _check_cut_off(cluster: ProcessCluster, recording: Recording) -> None:
     for line in recording.cut_off:
         if not stored.isdisjoint(line.messages):
             raise Violation(
-                f"P3: every end was in order, and this was stored unanswered: {brief(line)}"
+                "P3: all nodes stopped cleanly, but this append was stored without a response: "
+                f"{brief(line)}"
             )
 
 
@@ -148,8 +148,10 @@ HARNESSES = (
         name="rolling-restarts",
         row=9,
         promise="rolling restarts lose nothing, and nodes exit cleanly",
-        how="each node in turn ends by SIGTERM and starts again, the master as well, under load; "
-        "in a quarter of them it is ended once more while it starts",
+        how=(
+            "under load, each node in turn is stopped with SIGTERM and restarted; in a quarter "
+            "of the cases it is stopped again during startup"
+        ),
         unit="rolling restarts",
         cases=100,
         run=run_restart,

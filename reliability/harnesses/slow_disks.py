@@ -48,8 +48,8 @@ def _run(case: int, directory: Path, *, slow: str, seconds: float, part: float) 
                 for number in range(SYNCS):
                     before = disk.slowed
                     _look_into_a_sync(cluster, disk, probe, f"{case} {number}", slow=slow)
-                    counts["slow syncs looked into"] += 1
-                    wait_until(lambda before=before: disk.slowed > before, "it ends")  # type: ignore[misc]
+                    counts["slow syncs checked"] += 1
+                    wait_until(lambda before=before: disk.slowed > before, "the slow sync ends")  # type: ignore[misc]
                 disk.take(0.0)
             probe.close()
             counts["slow syncs"] = disk.slowed
@@ -67,12 +67,12 @@ def _look_into_a_sync(
         for node in cluster.nodes:
             read = probe.read(cluster.url(node))
             if read.outcome != "ok":
-                raise Violation(f"{node} does not serve beside a slow sync: {probe.told}")
+                raise Violation(f"{node} failed a read during a slow sync: {probe.told}")
         if slow != MASTER:
             append(probe, f"{name} after {begun}", w=2)
         return disk.is_inside and disk.begun == begun
 
-    wait_until(answered_inside, f"all is answered inside one sync of {slow}", deadline_s=120.0)
+    wait_until(answered_inside, f"all requests finish within one sync of {slow}", deadline_s=120.0)
 
 
 def append(probe: RecordingClient, message: str, *, w: int) -> None:
@@ -99,12 +99,12 @@ def health_watched(cluster: Cluster, counts: Counter[str]) -> Iterator[None]:
             health |= {
                 f"the master, at {one['node_id']}": one["master"]["health"] for one in told[1:]
             }
-            counts["looks at the health"] += 1
+            counts["health checks"] += 1
             if set(health.values()) != {"HEALTHY"}:
                 if time.monotonic() - starved_at < 10.0:
-                    counts["looks on a starved machine"] += 1
+                    counts["health checks ignored after a stall"] += 1
                 else:
-                    unwell.append(f"R11: a slow disk is no silence: {health}")
+                    unwell.append(f"R11: a slow disk made a node unhealthy: {health}")
 
     thread = threading.Thread(target=watch)
     thread.start()
@@ -122,9 +122,11 @@ HARNESSES = (
         name="slow-secondary",
         row=13,
         promise="a slow secondary does not delay appends with a lower w",
-        how="each fdatasync of one secondary takes 2 s; reads, and appends at w=2, are answered "
-        "inside one, and all nodes stay healthy",
-        unit="slow syncs looked into",
+        how=(
+            "each fdatasync of one secondary takes 2 s; reads, and appends at w=2, "
+            "finish during one, and all nodes stay healthy"
+        ),
+        unit="slow syncs",
         cases=20,
         per_case=SYNCS,
         run=run_slow_secondary,
@@ -134,9 +136,9 @@ HARNESSES = (
         name="slow-master",
         row=13,
         promise="a slow disk on the master delays no read or heartbeat",
-        how="one fdatasync of the master in a hundred takes 5 s; reads are answered inside one, "
+        how="one fdatasync of the master in a hundred takes 5 s; reads finish during one, "
         "and all nodes stay healthy",
-        unit="slow syncs looked into",
+        unit="slow syncs",
         cases=20,
         per_case=SYNCS,
         run=run_slow_master,

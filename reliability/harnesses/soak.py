@@ -134,7 +134,7 @@ def _wait_for_answers(storm: Storm, clients: Clients) -> None:
     wanted = clients.acknowledged + 20
     wait_until(
         lambda: clients.acknowledged >= wanted or clients.error is not None,
-        "appends are answered again",
+        "appends are acknowledged again",
         explain=storm.cluster.explain,
     )
 
@@ -194,7 +194,7 @@ HARNESSES = (
         name="soak",
         row=17,
         promise="P10: memory, descriptors and threads stay flat, and P1-P9 hold",
-        how="half load, each client rests as long as it waited, and a random fault each minute",
+        how="clients run at half load, and a random fault occurs each minute",
         unit="minutes",
         cases=36,
         per_case=MINUTES,

@@ -33,7 +33,7 @@ def test_memory_far_beyond_the_input_is_a_finding() -> None:
 
     planted = Target("planted", "much", swell, (b"x",), ())
     assert try_one(planted, b"x" * 5_000, measured=False)
-    with pytest.raises(Violation, match="may take"):
+    with pytest.raises(Violation, match="but the limit is"):
         try_one(planted, b"x" * 5_000, measured=True)
 
 

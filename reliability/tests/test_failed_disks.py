@@ -76,10 +76,10 @@ def test_a_sync_that_failed_for_want_of_space_is_a_failed_sync() -> None:
 
 
 @pytest.mark.parametrize(
-    ("trace", "says"),
+    ("trace", "message"),
     [
         (Trace((one(1, "fdatasync", SEGMENT),), Left(2.0, 1)), "no call failed among 1"),
-        (Trace((FAILED,), None), "did not see the end"),
+        (Trace((FAILED,), None), "did not see the process exit"),
     ],
 )
 def test_a_trace_that_shows_nothing_is_refused(trace: Trace, says: str) -> None:

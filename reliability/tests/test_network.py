@@ -149,7 +149,7 @@ def test_a_forgetful_network_loses_what_stands_and_lets_new_connections_pass(
         assert is_silent(old)
 
 
-@pytest.mark.parametrize("hurt", [Proxy.cut, Proxy.refuse], ids=["cut", "refuse"])
+@pytest.mark.parametrize("fault", [Proxy.cut, Proxy.refuse], ids=["cut", "refuse"])
 def test_reset_reaches_the_peer_as_a_connection_reset(
     network: Network, echo: int, hurt: Callable[[Proxy], None]
 ) -> None:
@@ -222,7 +222,7 @@ def test_proxy_buffers_a_bounded_amount_for_a_peer_that_does_not_read(
         connection.settimeout(SILENT_S)
         with pytest.raises(TimeoutError):
             connection.sendall(bytes(64 << 20))
-        wait_until(lambda: proxy.passages[-1].onward.held > 1 << 20, "it holds something")
+        wait_until(lambda: proxy.passages[-1].onward.held > 1 << 20, "the proxy buffers data")
         assert proxy.passages[-1].onward.held < 8 << 20
 
 
@@ -237,7 +237,7 @@ def test_half_open_connection_is_closed_with_the_network() -> None:
                 proxy.lose()
                 connection.shutdown(socket.SHUT_WR)
                 (passage,) = proxy.passages
-                wait_until(lambda: passage.onward.has_ended, "the dialler has said all")
+                wait_until(lambda: passage.onward.has_ended, "the client has finished sending")
                 accepted.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
             wait_until(lambda: passage.back.has_ended, "the listener is gone")
     assert open_ends(network) == 0
@@ -261,5 +261,5 @@ def test_a_network_that_ends_while_it_dials_leaves_nothing_open() -> None:
             proxy = network.proxy(server.getsockname()[1])
             with closing(connect(proxy)) as connection:
                 connection.sendall(b"x")
-                wait_until(partial(bool, proxy.passages), "it dials")
+                wait_until(partial(bool, proxy.passages), "the proxy connects")
         assert open_ends(network) == 0

@@ -55,8 +55,8 @@ def test_failed_case_keeps_its_files_and_is_run_again(journal: Journal, tmp_path
     broken = again.results[3].violation
     assert broken is not None
     assert "P1: 3 is odd" in broken
-    assert Path(broken.rpartition("what it left: ")[2], "left").exists()
-    assert not list(tmp_path.glob("replog-fake-2-*")), "a case that held leaves nothing"
+    assert Path(broken.rpartition("files kept in: ")[2], "left").exists()
+    assert not list(tmp_path.glob("replog-fake-2-*")), "a passed case leaves no files"
 
 
 def test_long_failure_message_keeps_its_start_and_end(
@@ -99,11 +99,11 @@ def test_a_row_keeps_its_figures_where_not_all_of_it_was_run(journal: Journal) -
 
 
 @pytest.mark.parametrize(
-    ("arguments", "says"),
+    ("arguments", "message"),
     [
-        (["--case", "3"], "--case belongs to one harness: name it"),
+        (["--case", "3"], "--case requires exactly one harness name"),
         (["rejoins", "--case", "300"], "rejoins has the cases 0 to 299"),
-        (["rejoin"], "no harness is called rejoin; there are: histories, "),
+        (["rejoin"], "unknown harness rejoin; choose from: histories, "),
     ],
 )
 def test_what_there_is_not_is_said(

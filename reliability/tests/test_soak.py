@@ -51,7 +51,7 @@ def test_steady_growth_is_distinguished_from_noise(leak: Usage, found: str | Non
     if found is None:
         assert_flat("a node", samples)
     else:
-        with pytest.raises(Violation, match=f"a node used [0-9,]+ {found} at first"):
+        with pytest.raises(Violation, match=f"a node grew from [0-9,]+ to [0-9,]+ {found}"):
             assert_flat("a node", samples)
 
 

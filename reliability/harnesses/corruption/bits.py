@@ -73,7 +73,7 @@ def _flip(setting: Setting, offset: int, bit: int) -> str:
     if _was_unproved(was, setting, hit.before):
         _expect_remainder(disk, log, hit, bytes(rotten))
         _catch_up(log, is_last=setting.is_last)
-        what = "cut as a remainder and sent again"
+        what = "truncated as unacknowledged and replicated again"
     else:
         is_end = hit.span.head == was.original.head
         damage = expect_damage(
@@ -84,11 +84,13 @@ def _flip(setting: Setting, offset: int, bit: int) -> str:
             last=None if is_end else hit.span.last_id,
         )
         if damage.claimed_id != (was.original.head.last_id if is_end else hit.span.last_id):
-            raise Violation(f"R13: the damage is said to go to entry {damage.claimed_id}")
+            raise Violation(
+                f"R13: the damage is wrongly reported to end at entry {damage.claimed_id}"
+            )
         repair(log, good_log(is_last=setting.is_last))
         what = "repaired"
         if bytes(rotten[hit.span.start : hit.span.stop]) not in _quarantined(disk):
-            raise Violation("R14: the rotten batch is not in the quarantine")
+            raise Violation("R14: the corrupt batch is not in the quarantine")
     _expect_good_end(disk, log, was, again=offset % OPENED_AGAIN_EVERY == 0, role=setting.role)
     return what
 
@@ -102,7 +104,7 @@ def cut_off(case: int, directory: Path) -> Counts:
         try:
             counts[_cut_off(setting, stop)] += 1
         except AssertionError as error:
-            raise Violation(f"cut off at byte {stop}, {setting}: {error}") from error
+            raise Violation(f"truncated at byte {stop}, {setting}: {error}") from error
     return counts
 
 
@@ -118,14 +120,16 @@ def _cut_off(setting: Setting, stop: int) -> str:
         # What a torn write leaves: nothing of it had ever counted, on a master neither.
         _expect_remainder(disk, log, hit, content)
         _catch_up(log, is_last=setting.is_last)
-        what = "cut as torn and sent again"
+        what = "truncated as torn and replicated again"
     else:
         last = None if setting.is_last else _last_of(was, path)
         damage = expect_damage(
             log, before=hit.before, segment=hit.segment, offset=hit.span.start, last=last
         )
         if setting.is_last and damage.claimed_id != was.known:
-            raise Violation(f"R13: the damage is said to go to entry {damage.claimed_id}")
+            raise Violation(
+                f"R13: the damage is wrongly reported to end at entry {damage.claimed_id}"
+            )
         repair(log, good_log(is_last=setting.is_last))
         _catch_up(log, is_last=setting.is_last)
         what = "repaired"
@@ -152,10 +156,13 @@ def _last_of(was: Written, path: str) -> EntryId:
 
 def _expect_remainder(disk: SimFilesystem, log: Log, hit: Placed, content: bytes) -> None:
     if log.damage or log.head != hit.before:
-        raise Violation(f"rule 1: {log.damage}, and the log ends at {log.head}, not {hit.before}")
+        raise Violation(
+            f"expected an intact log up to {hit.before}, but found {log.head} and damage "
+            f"{log.damage}"
+        )
     rest = content[hit.span.start :]
     if _quarantined(disk) != rest or [cut.head for cut in log.cuts] != ([log.head] if rest else []):
-        raise Violation(f"R14: {log.cuts} was cut, not what stood behind {hit.before}")
+        raise Violation(f"R14: {log.cuts} was truncated instead of the data after {hit.before}")
 
 
 def _quarantined(disk: SimFilesystem) -> bytes:
@@ -188,7 +195,7 @@ def _expect_good_end(
     disk.end_process()
     log = opened(disk, role).log
     if log.cuts or log.notices:
-        raise Violation(f"a start after the repair says {log.cuts}, {log.notices}")
+        raise Violation(f"a restart after the repair reports {log.cuts}, {log.notices}")
     expect_whole(disk, log, was.original)
     serve(log, was.original)
 
@@ -197,10 +204,10 @@ _CASES: Final = len(SETTINGS) * CASES_EACH
 
 HARNESSES = (
     Harness(
-        name="rot-bits",
+        name="bit-flips",
         row=6,
         promise="corruption is detected, not served, and repaired",
-        how="one bit turned over in each byte of a 64 KiB segment, sealed and last, on a master "
+        how="one bit is flipped in each byte of a 64 KiB segment, sealed and last, on a master "
         "and a secondary",
         unit="flips",
         cases=_CASES,
@@ -210,10 +217,13 @@ HARNESSES = (
         is_parallel=True,
     ),
     Harness(
-        name="rot-truncations",
+        name="truncated-segments",
         row=6,
         promise="a truncated log is detected and repaired",
-        how="a 64 KiB segment cut off at each byte, with the same settings",
+        how=(
+            "a 64 KiB segment is truncated at each byte, sealed and "
+            "last, on a master and a secondary"
+        ),
         unit="truncations",
         cases=_CASES,
         per_case=PER_CASE,

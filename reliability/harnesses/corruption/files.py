@@ -35,7 +35,7 @@ ROLES: Final = tuple(Role)
 MARKS_BYTES: Final = 4 * 4096
 PER_CASE: Final = 256
 MARKS_CASES: Final = MARKS_BYTES // PER_CASE
-PARTS: Final = ("segments", "node.json", "beside", *range(MARKS_CASES))
+PARTS: Final = ("segments", "node.json", "other", *range(MARKS_CASES))
 
 
 def spoil_files(case: int, directory: Path) -> Counts:
@@ -55,11 +55,11 @@ def spoil_files(case: int, directory: Path) -> Counts:
             counts["node.json"] += 1
     else:
         was = written(role, is_last=True)
-        spoiled = _beside(was) if part == "beside" else _marks(was, int(part), Random(case))
+        spoiled = _beside(was) if part == "other" else _marks(was, int(part), Random(case))
         for what, files in spoiled:
             with _about(what, role):
                 _costs_nothing(role, files)
-            counts["files beside" if part == "beside" else "marks"] += 1
+            counts["other files" if part == "other" else "marks"] += 1
     return counts
 
 
@@ -102,9 +102,11 @@ def _mend(role: Role, files: Files, path: str, offset: int) -> None:
     serve(log, was.original)
     found = log.damage[0] if log.damage else None
     if found is None or log.head != hit.before or log.cuts:
-        raise Violation(f"R13: {log.damage} and {log.cuts}, and {log.head} is shown")
+        raise Violation(
+            f"R13: unexpected head {log.head}, damage {log.damage} or truncations {log.cuts}"
+        )
     if (found.before, found.segment, found.offset) != (hit.before, hit.segment, hit.span.start):
-        raise Violation(f"R13: {found} was named, not {hit}")
+        raise Violation(f"R13: {found} was reported instead of {hit}")
     while log.damage:
         repair(log, good_log(is_last=False))
         serve(log, was.original)  # a sealed segment shows its rot when it is read
@@ -121,7 +123,7 @@ def _node_json(was: Written) -> Iterator[tuple[str, tuple[str, bytes | None]]]:
             rotten = bytearray(right)
             rotten[offset] ^= 1 << bit
             yield f"with bit {bit} of byte {offset} flipped", (NODE_JSON, bytes(rotten))
-        yield f"cut off at {offset}", (NODE_JSON, right[:offset])
+        yield f"truncated at {offset}", (NODE_JSON, right[:offset])
     yield "lost", (NODE_JSON, None)
 
 
@@ -132,9 +134,9 @@ def _is_refused(role: Role, files: Files) -> None:
         opened(disk, role)
     except StorageError as error:
         if "node.json" not in str(error):
-            raise Violation(f"it is not named: {error}") from error
+            raise Violation(f"the error does not name node.json: {error}") from error
         return
-    raise Violation("R8: the node starts, and does not know what it promised")
+    raise Violation("R8: the node started without a valid node.json")
 
 
 def _marks(was: Written, chunk: int, random: Random) -> Iterator[tuple[str, Files]]:
@@ -145,7 +147,7 @@ def _marks(was: Written, chunk: int, random: Random) -> Iterator[tuple[str, File
         rotten[offset] ^= 1 << random.randrange(8)
         yield f"byte {offset} of the marks", changed(was.original.files, MARKS, bytes(rotten))
     stop = chunk * PER_CASE
-    yield f"marks cut off at {stop}", changed(was.original.files, MARKS, right[:stop])
+    yield f"marks truncated at {stop}", changed(was.original.files, MARKS, right[:stop])
 
 
 def _beside(was: Written) -> Iterator[tuple[str, Files]]:
@@ -170,7 +172,9 @@ def _costs_nothing(role: Role, files: Files) -> None:
     for _ in range(2):
         log = opened(disk, role).log
         if log.cuts or log.damage or log.head != was.original.head:
-            raise Violation(f"P2: {log.cuts} was cut, {log.damage}, {log.head} is the head")
+            raise Violation(
+                f"P2: unexpected head {log.head}, damage {log.damage} or truncations {log.cuts}"
+            )
         serve(log, was.original)
         log.close()
         disk.end_process()
@@ -178,11 +182,14 @@ def _costs_nothing(role: Role, files: Files) -> None:
 
 HARNESSES = (
     Harness(
-        name="rot-files",
+        name="corrupt-files",
         row=6,
         promise="lost, emptied, swapped or stale files are repaired",
-        how="segments lost, emptied, zeroed, swapped, replaced, stale; each bit of node.json, each "
-        "byte of the marks; lock, quarantine and strange names, on a master and a secondary",
+        how=(
+            "on a master and a secondary, segments are lost, emptied, zeroed, swapped or stale; "
+            "node.json and "
+            "the marks are corrupted byte by byte; and stray files are added"
+        ),
         unit="cases",
         cases=len(PARTS) * len(ROLES),
         run=spoil_files,

@@ -31,7 +31,7 @@ def serve(log: Log, original: Original) -> None:
         except DamagedLogError as error:
             if not log.damage or log.head.position >= head.position:
                 raise Violation(
-                    f"P5: a read broke off ({error}), and no damage is known"
+                    f"P5: a read was aborted ({error}), and no damage is known"
                 ) from error
             continue
         _page(log, original, head)
@@ -45,7 +45,7 @@ def _entries(log: Log, original: Original, head: Head) -> None:
     try:
         while (chunk := reader.next_chunk()) is not None:
             if right[at : at + len(chunk)] != chunk:
-                raise Violation(f"P3: wrong bytes were served to a reader, from {at} on")
+                raise Violation(f"P3: wrong bytes were served to a reader at offset {at}")
             at += len(chunk)
     finally:
         reader.close()
@@ -59,10 +59,12 @@ def _batches(log: Log, original: Original, head: Head) -> None:
     while after != head:
         found = log.read_batches(after, through=head.last_id, size_max=_WINDOW_BYTES)
         if found is None:
-            raise Violation(f"P9: nothing follows on {after}, below the head {head}")
+            raise Violation(f"P9: no batch follows {after}, although the head is {head}")
         after, payload = found
         if right[at : at + len(payload)] != payload or after not in original.heads:
-            raise Violation(f"P7: wrong bytes would have gone to another node, behind {after}")
+            raise Violation(
+                f"P7: wrong bytes would have been replicated, in the batches up to {after}"
+            )
         at += len(payload)
 
 
@@ -84,15 +86,19 @@ def expect_damage(
     """Return the log's first damage, which must be the expected one and hide what follows."""
     found = log.damage[0] if log.damage else None
     if found is None:
-        raise Violation(f"R13: the rot behind {before} was not found; the log ends at {log.head}")
+        raise Violation(
+            f"R13: the corruption after {before} was not found; the log ends at {log.head}"
+        )
     named = (found.before, found.segment, found.offset, found.last_id)
     if named != (before, segment, offset, last) or len(log.damage) != 1:
         raise Violation(
-            f"R13: {log.damage} was named, not id {before.last_id + 1} to {last} at byte "
+            f"R13: {log.damage} was reported instead of ids {before.last_id + 1} to {last} at byte "
             f"{offset} of {segment}"
         )
     if log.head != before or log.durable != before or log.cuts:
-        raise Violation(f"R13: {log.head} is shown, or {log.cuts} was cut, before {before}")
+        raise Violation(
+            f"R13: expected head {before} and no truncation, but found {log.head} and {log.cuts}"
+        )
     return found
 
 
@@ -111,7 +117,7 @@ def repair(log: Log, source: Log) -> int:
         try:
             log.repair(damage, payload)
         except BadBatch as error:
-            raise Violation(f"R13: good bytes do not close the chain: {error}") from error
+            raise Violation(f"R13: the repair rejected valid batches: {error}") from error
         ranges += 1
     return ranges
 
@@ -120,6 +126,8 @@ def expect_whole(disk: SimFilesystem, log: Log, original: Original) -> None:
     """Check that the segment files are byte-identical to what was written."""
     right: Mapping[str, bytes] = {path: original.files[path] for path in original.segments}
     if files_of(disk) != right:
-        raise Violation("R13: the files are not those that were written, once repaired")
+        raise Violation("R13: the repaired files differ from the original ones")
     if (log.head, log.durable, log.damage) != (original.head, original.head, ()):
-        raise Violation(f"R13: {log.head} and {log.damage} are left, once repaired")
+        raise Violation(
+            f"R13: after the repair, the head is {log.head} and the damage is {log.damage}"
+        )

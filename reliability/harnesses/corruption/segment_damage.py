@@ -32,9 +32,9 @@ class Spoiled:
 def spoil(original: Original, path: str, random: Random, *, only_bytes: bool) -> Spoiled:
     """Corrupt a segment in a random way. With `only_bytes`, its length is unchanged."""
     right = original.files[path]
-    ways = ["flipped bits", "a stretch of zeros"]
+    ways = ["flipped bits", "a range of zeros"]
     if not only_bytes:
-        ways += ["lost", "emptied", "cut off", "stale copy", "another segment's content"]
+        ways += ["lost", "emptied", "truncated", "stale copy", "another segment's content"]
     what = random.choice(ways)
     content, first = _spoiled(original, path, random, what)
     assert content != right, what
@@ -51,11 +51,11 @@ def _spoiled(original: Original, path: str, random: Random, what: str) -> tuple[
         for offset in offsets:
             content[offset] ^= 1 << random.randrange(8)
         return bytes(content), offsets[0]
-    if what == "a stretch of zeros":
+    if what == "a range of zeros":
         start = random.randrange(len(right) - 600)
         stop = start + random.randint(1, 600)
         return right[:start] + bytes(stop - start) + right[stop:], start
-    if what == "cut off":
+    if what == "truncated":
         stop = random.randrange(1, len(right))
         return right[:stop], stop
     if what == "stale copy":

@@ -19,10 +19,10 @@ from tests.support.cluster import MASTER, S2, ProcessCluster
 STORIES: Final[Mapping[str, Story]] = MappingProxyType(
     {
         "wiped": scenarios.wiped,
-        "away for 0": scenarios.away(0),
-        "away for 1": scenarios.away(1),
-        "away for 1,000": scenarios.away(1000),
-        "tail cut": scenarios.tail_is_cut,
+        "missed 0": scenarios.away(0),
+        "missed 1": scenarios.away(1),
+        "missed 1,000": scenarios.away(1000),
+        "tail truncated": scenarios.tail_is_cut,
         "tail adopted": scenarios.tail_is_adopted,
         "tail diverged": scenarios.tail_has_diverged,
         "stale backup": scenarios.stale_backup,
@@ -45,7 +45,7 @@ def rejoin(case: int, directory: Path) -> Counts:
 
 def rejoin_far_behind(case: int, directory: Path) -> Counts:
     """A secondary misses a million entries; in every other case its disk is wiped as well."""
-    return _play(case, directory, {"away for 1,000,000": scenarios.far_behind(MILLION)})
+    return _play(case, directory, {"missed 1,000,000": scenarios.far_behind(MILLION)})
 
 
 def _play(
@@ -80,7 +80,7 @@ def _come_by_holes(cluster: ProcessCluster, recording: Recording) -> None:
                 if client.read(cluster.url(node)).outcome == "ok":
                     break
             else:
-                raise Violation(f"R13: {node} broke off {HOLES_MAX} reads\n{cluster.explain()}")
+                raise Violation(f"R13: {node} aborted {HOLES_MAX} reads\n{cluster.explain()}")
 
 
 HARNESSES = (
@@ -88,8 +88,11 @@ HARNESSES = (
         name="rejoins",
         row=7,
         promise="a returning node ends up with an identical log",
-        how="a secondary comes back after 0, 1 and 1,000 entries, with a tail of its own, an old "
-        "directory, a hole, a wiped disk; it or the master is killed while it catches up",
+        how=(
+            "a secondary returns after missing 0, 1 or 1,000 entries, or with a divergent tail, "
+            "an old backup, a "
+            "gap or an empty disk; it or the master may be killed during catch-up"
+        ),
         unit="rejoins",
         cases=300,
         run=rejoin,
@@ -99,7 +102,10 @@ HARNESSES = (
         name="rejoin-far",
         row=7,
         promise="a node catches up however far behind it is",
-        how="a secondary comes back after 1,000,000 entries, with its log or with an empty disk",
+        how=(
+            "a secondary returns after missing 1,000,000 entries, "
+            "with its log or with an empty disk"
+        ),
         unit="rejoins",
         cases=4,
         run=rejoin_far_behind,

@@ -96,7 +96,7 @@ class Stage:
         wanted = last_id(self.cluster, MASTER)
         wait_until(
             lambda: self.link_of(S2) == "streaming" and last_id(self.cluster, S2) >= wanted,
-            "S2 is level",
+            "S2 has caught up",
             deadline_s=within_s,
             explain=self.cluster.explain,
         )
@@ -146,7 +146,7 @@ class Stage:
         shutil.rmtree(self.data(node))
         shutil.move(backup, self.data(node))
         self.recording.fault("wiped", self.cluster.url(node))
-        self.counts["stale directories put back"] += 1
+        self.counts["stale backups restored"] += 1
 
     def wipe(self, node: str) -> None:
         self.cluster.empty(node)
@@ -180,7 +180,7 @@ class Stage:
                 log.note_commit(EntryId(head.last_id))
             self.unanswered(messages)
         log.close()
-        self.counts["batches of a tail of its own"] += batches
+        self.counts["batches that only the secondary has"] += batches
         return self.content(node)[len(before) :]
 
     def unanswered(self, messages: list[str]) -> None:

@@ -156,15 +156,15 @@ def judged(apart: Pairs, sharing: Pairs) -> Counts:
     """Return the figures. Raises: Violation, where the p99 of those apart is beyond the ratio."""
     without, meanwhile = apart.p99_us()
     ratio = meanwhile / without
-    said = f"p99 {without} µs without, {meanwhile} µs while a secondary catches up: {ratio:.2f} x"
+    said = f"p99 {without} µs normally, {meanwhile} µs while a secondary catches up: {ratio:.2f} x"
     if ratio > RATIO_MAX:
         raise Violation(f"P8: {said}, of {len(apart.without)} and {len(apart.meanwhile)} appends")
     shared_without, shared_meanwhile = sharing.p99_us()
     return {
         "appends timed": len(apart.without) + len(apart.meanwhile),
-        "µs of p99, S2 away": without,
+        "µs of p99, S2 down": without,
         "µs of p99, S2 catching up": meanwhile,
-        "µs of p99 on shared cores, S2 away": shared_without,
+        "µs of p99 on shared cores, S2 down": shared_without,
         "µs of p99 on shared cores, S2 catching up": shared_meanwhile,
     }
 
@@ -191,9 +191,11 @@ HARNESSES = (
         name="rejoin-latency",
         row=7,
         promise=f"p99 append latency stays below {RATIO_MAX} times normal during catch-up",
-        how="appends of 4 paced clients at w=2 while an emptied secondary, on a core of its own, "
-        "catches up with 150,000 entries of 1 kB, beside as long a time just after, 4 pairs; a "
-        "fifth pair where all share all cores is told only",
+        how=(
+            "4 clients append at w=2 while an empty secondary on its own CPU core catches up "
+            "with 150,000 entries of 1 kB, and again "
+            "while it is down; a comparison on shared cores is reported but not checked"
+        ),
         unit="comparisons",
         cases=5,
         run=compare,

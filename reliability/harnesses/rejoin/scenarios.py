@@ -66,7 +66,7 @@ def tail_is_cut(stage: Stage) -> None:
         stage.start(S2)
         stage.wait_level()
     if stage.quarantined(S2) != tail:
-        raise Violation(f"R14: {len(tail)} bytes were cut, and are not in the quarantine")
+        raise Violation(f"R14: {len(tail)} truncated bytes are missing from the quarantine")
 
 
 def tail_is_adopted(stage: Stage) -> None:
@@ -78,7 +78,7 @@ def tail_is_adopted(stage: Stage) -> None:
     with _load(stage):
         stage.wait_level()
     if tail not in stage.content(MASTER) or stage.quarantined(S2):
-        raise Violation("R8: the master did not take over what its secondary held")
+        raise Violation("R8: the master did not adopt its secondary's entries")
 
 
 def tail_has_diverged(stage: Stage) -> None:
@@ -94,7 +94,7 @@ def tail_has_diverged(stage: Stage) -> None:
     stage.start(S2)
     stage.wait_link(S2, "diverged")
     if stage.append(1, w=1, timeout=0.3) != "refused":
-        raise Violation("R8: ids were given twice, and the master goes on")
+        raise Violation("R8: the master accepts appends although ids were reused")
     stage.stop(MASTER)
     stage.accept_loss()
     stage.append(2, w=2)
@@ -102,9 +102,9 @@ def tail_has_diverged(stage: Stage) -> None:
         raise Violation("P2: a diverged secondary was counted")
     stage.stop(S2)
     if stage.content(S2) != before or not tail or stage.quarantined(S2):
-        raise Violation("R3: something of a diverged log was cut")
+        raise Violation("R3: a diverged log was truncated")
     stage.wipe(S2)  # as docs/operations/backup.md says
-    stage.counts["diverged, and said so"] += 1
+    stage.counts["divergences reported"] += 1
     with _load(stage):
         stage.start(S2)
         stage.wait_level()
@@ -126,7 +126,7 @@ def stale_backup(stage: Stage) -> None:
     stage.start(S2, delay_s=600)
     stage.wait_link(S2, "streaming")
     if stage.cluster.url(S2) in stage.holders(entry_id):
-        raise Violation(f"R6: a directory from before counts for entry {entry_id}")
+        raise Violation(f"R6: a stale backup counts as a copy of entry {entry_id}")
     stage.stop(S2)
     with _load(stage):
         stage.start(S2, delay_s=0)
@@ -148,7 +148,7 @@ def hole(stage: Stage) -> None:
         stop = start + stage.random.randint(400, len(content) // 2)
         content[start:stop] = bytes(stop - start)
         victim.write_bytes(content)
-        stage.counts["stretches of zeros"] += 1
+        stage.counts["ranges of zeros"] += 1
     stage.recording.fault("rotted", stage.cluster.url(S2))
     stage.append(stage.random.randint(1, 300), w=2)
     with _load(stage):
@@ -174,7 +174,7 @@ def killed_while_catching_up(victim: str) -> Story:
             )
             time.sleep(stage.random.uniform(0, 0.5))  # randomise the timing
             stage.kill(victim)
-            stage.counts["killed in the middle"] += _is_behind(stage, end)
+            stage.counts["killed during catch-up"] += _is_behind(stage, end)
             stage.start(victim)
         with _load(stage):
             stage.wait_level()
@@ -199,7 +199,7 @@ def wiped(stage: Stage) -> None:
     stage.start(S2, delay_s=600)
     stage.wait_link(S2, "streaming")
     if url in stage.holders(entry_id):
-        raise Violation(f"R6: an empty disk counts for entry {entry_id}")
+        raise Violation(f"R6: an empty disk counts as a copy of entry {entry_id}")
     if stage.append(1, w=3, timeout=0.3) != "pending":
         raise Violation("P2: an empty disk was counted")
     stage.stop(S2)

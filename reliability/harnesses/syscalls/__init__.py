@@ -19,8 +19,10 @@ HARNESSES = (
         name="failing-calls",
         row=4,
         promise="a failed write or sync is never acknowledged",
-        how="one call of one thread of a master or a secondary fails by strace: the N-th sync, "
-        "write, rename, removal or truncation, for every N of eight runs",
+        how=(
+            "strace fails each sync, write, rename, removal and truncation of a master "
+            "or a secondary in turn, from eight initial states"
+        ),
         unit="calls",
         cases=sum(column.most for column in FAILING),
         run=run_failing,
@@ -31,8 +33,10 @@ HARNESSES = (
         name="short-writes",
         row=4,
         promise="a failed write or sync is never acknowledged",
-        how="the write of a batch by a master or a secondary is cut short by the kernel after "
-        "0 bytes, one, two … up to all of them",
+        how=(
+            "the kernel cuts a batch write of a master or a secondary "
+            "short after each possible number of bytes"
+        ),
         unit="writes",
         cases=short_writes.CASES,
         per_case=short_writes.LENGTHS,
@@ -41,11 +45,13 @@ HARNESSES = (
         needs=(ROOT,),
     ),
     Harness(
-        name="syncs-that-really-fail",
+        name="failing-disks",
         row=4,
         promise="a failed write or sync is never acknowledged",
-        how="one node's data on ext4 whose device finds no more room, under load; a trace shows "
-        "that after the first sync or write that failed it syncs no more, and is gone within 1 s",
+        how=(
+            "the device under one node's ext4 fails under load; a trace must show "
+            "that the node syncs no more and exits within 1 s"
+        ),
         unit="disks",
         cases=100,
         run=loop_device.run_case,
@@ -56,20 +62,22 @@ HARNESSES = (
         name="kill-at-each-call",
         row=5,
         promise="every system call boundary is crash-safe",
-        how="a program that opens, appends, rolls, cuts, stores epochs, adopts or repairs is "
+        how="a program that opens, appends, rolls, truncates, stores epochs, adopts or repairs is "
         "killed by strace at each call that it makes, and the order of its calls is checked",
-        unit="parts of its calls",
+        unit="groups of calls",
         cases=len(STORIES) * crash_points.PARTS,
         run=crash_points.run_part,
         sample=(50,),
         needs=(STRACE,),
     ),
     Harness(
-        name="answers-after-syncs",
+        name="responses-after-syncs",
         row=5,
         promise="every system call boundary is crash-safe",
-        how="a master and a secondary are traced under load: no answer and no acknowledgement "
-        "leaves before the sync that it rests on has returned",
+        how=(
+            "a master and a secondary are traced under load: no response or "
+            "acknowledgement is sent before its data is synced"
+        ),
         unit="runs",
         cases=50,
         run=response_order.run_case,
@@ -80,8 +88,10 @@ HARNESSES = (
         name="kill-nodes-at-each-call",
         row=5,
         promise="every system call boundary is crash-safe",
-        how="a master or a secondary is killed by strace at the N-th call of one thread that "
-        "changes its disk, for every N of eight runs",
+        how=(
+            "a master or a secondary is killed by strace at each call that "
+            "changes its disk, from eight initial states"
+        ),
         unit="calls",
         cases=sum(column.most for column in KILLING),
         run=run_killing,

@@ -43,7 +43,7 @@ def first_failure(trace: Trace, directory: str) -> Failure:
     """
     failed = [call for call in trace.calls if _has_failed(call, directory)]
     assert failed, f"no call failed among {len(trace.calls)} traced ones"
-    assert trace.left is not None, "strace did not see the end of the process"
+    assert trace.left is not None, "strace did not see the process exit"
     first = min(failed, key=_returned)
     return Failure(first, trace.left.at_s - first.at_s - first.took_s)
 

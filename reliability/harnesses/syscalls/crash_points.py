@@ -114,9 +114,9 @@ def check_whole(story: Story, whole: Run, directory: Path) -> None:
 
 def check_kill(story: Story, whole: Run, at: int, killed: Run) -> None:
     """Assert that the process was killed at the call that was meant, before it was made."""
-    assert killed.status == -signal.SIGKILL, f"it ended with {killed.status}"
+    assert killed.status == -signal.SIGKILL, f"the process exited with {killed.status}"
     assert [call.name for call in killed.calls] == [call.name for call in whole.calls[: at + 1]], (
-        f"{story.of} does not repeat itself"
+        f"{story.of} is not deterministic"
     )
     assert killed.calls[-1].result is None, killed.calls[-1]
 
@@ -131,15 +131,21 @@ def check_left(story: Story, killed: Run, directory: Path) -> None:
     epoch = killed.highest("epoch")
     first = opened(story, directory)
     second = opened(story, directory)
-    assert second == first, "opened twice, it is not the same"
-    assert first.last_id >= acknowledged or first.is_damaged, f"{acknowledged} were acknowledged"
-    assert first.epoch >= epoch, f"epoch {epoch} was acknowledged, there is {first.epoch}"
+    assert second == first, "opening the directory twice gave different results"
+    assert first.last_id >= acknowledged or first.is_damaged, (
+        f"{acknowledged} entries were acknowledged, but some are missing"
+    )
+    assert first.epoch >= epoch, (
+        f"epoch {epoch} was acknowledged, but the stored one is {first.epoch}"
+    )
     assert story.is_damaged or not first.is_damaged, "the log is damaged"
     data = open_here(directory, story.role)
     story.run(data, say_nothing)
     data.close()
     last = opened(story, directory)
-    assert (last.files, last.is_damaged) == (original(story.batches).files, False), "it went on"
+    assert (last.files, last.is_damaged) == (original(story.batches).files, False), (
+        "the resumed scenario reached a different state"
+    )
     assert held_on_disk(directory).messages == everything[: last.last_id]
 
 

@@ -116,7 +116,7 @@ class LoopDisk:
             except OSError as error:
                 if error.errno == errno.EROFS:
                     return
-        raise AssertionError(f"{SYNCS_MAX} syncs without room, and ext4 is not read-only")
+        raise AssertionError(f"{SYNCS_MAX} syncs on a full device did not make ext4 read-only")
 
     def give_the_room_back(self) -> None:
         self._ballast.unlink()
@@ -239,10 +239,12 @@ def _assert_the_others_go_on(recording: Recording, cluster: ProcessCluster, vict
     if victim == MASTER:
         outcomes = [client.read(cluster.url(name)).outcome for name in (S1, S2)]
     else:
-        outcomes = [client.append([f"{number} goes on"], w=2).outcome for number in range(5)]
+        outcomes = [
+            client.append([f"{number} after the failure"], w=2).outcome for number in range(5)
+        ]
     client.close()
     if set(outcomes) != {"ok"}:
-        raise Violation(f"the others did not go on: {outcomes}\n{cluster.explain()}")
+        raise Violation(f"the other nodes stopped serving: {outcomes}\n{cluster.explain()}")
 
 
 def _judge_end(status: int, said: Sequence[str]) -> Counts:
@@ -265,8 +267,8 @@ def _judge_last_calls(victim: str, trace: Trace, data: str, history: Path) -> Co
     refused = [one for line in appends if line.outcome == "refused" for one in line.messages]
     stored = refused_though_written(refused, trace.calls, data)
     if stored:
-        raise Violation(f"P3: {victim} wrote what was answered as not stored: {stored}")
+        raise Violation(f"P3: {victim} wrote messages that it reported as not stored: {stored}")
     assert_left_soon(failure.left_after_s)
     within_s = next((one for one in SHOWN_S if failure.left_after_s <= one), None)
-    took = "it lived on for longer" if within_s is None else f"gone within {within_s:g} s"
-    return {f"{victim} ended by a failed {failure.call.name}": 1, took: 1}
+    took = "exited later" if within_s is None else f"exited within {within_s:g} s"
+    return {f"{victim} exited after a failed {failure.call.name}": 1, took: 1}

@@ -71,7 +71,7 @@ def run_column(column: Column, number: int, directory: Path) -> Counts:
                 cluster.start(name)
         for name in cluster.nodes:
             wait_live(cluster, name)
-        wait_until(lambda: _are_whole(cluster), "all is mended", explain=cluster.explain)
+        wait_until(lambda: _are_whole(cluster), "all logs are repaired", explain=cluster.explain)
         failed = () if column.answer == KILL else (column.script.node,)
         counts.update(settle_and_judge(cluster, recording, failed=failed))
     return counts
@@ -122,10 +122,14 @@ def _run(
     if broken:
         raise Violation(f"{column}, {number}: " + "\n".join(broken))
     if not held.faulted:
-        assert status == 0, f"{column}, {number}: it ended with {status}\n{victim.said()[-3000:]}"
-        return {"calls that did not come": 1}
+        assert status == 0, (
+            f"{column}, {number}: the node exited with {status}\n{victim.said()[-3000:]}"
+        )
+        return {"call numbers not reached": 1}
     if number == column.most:
-        raise Violation(f"{column}: there are {number} or more; raise `most`")
+        raise Violation(
+            f"{column}: the run made at least {number} such calls; raise the bound in call_plan.py"
+        )
     try:
         return _judge(column, held, status)
     except AssertionError as error:
@@ -144,14 +148,16 @@ def _judge(column: Column, held: HeldNode, status: int) -> Counts:
     counts = Counter({f"{column.answer} from {where}": 1, "failed": 1})
     is_sync = column.call in {"fsync", "fdatasync"}
     if not is_sync and status == 0:
-        counts["the node went on"] += 1
+        counts["the node kept running"] += 1
         return counts
     assert status == 1, f"status {status} after a fault\n{held.node.said()[-3000:]}"
     named = [line for line in words if _NAMES_THE_FAULT.search(line)]
-    assert len(named) == 1, f"not one line that says why: {named}\n{held.node.said()[-3000:]}"
+    assert len(named) == 1, (
+        f"expected one log line with the reason: {named}\n{held.node.said()[-3000:]}"
+    )
     after_s = held.left_after_s(held.faulted[-1])
-    assert after_s is not None, "strace did not see its end"
-    counts["the node left"] += 1
+    assert after_s is not None, "strace did not see the node exit"
+    counts["the node exited"] += 1
     assert_left_soon(after_s)
     return counts
 
@@ -159,7 +165,9 @@ def _judge(column: Column, held: HeldNode, status: int) -> Counts:
 def assert_left_soon(after_s: float) -> None:
     """In a full run, assert that a node exited soon enough after its disk failed."""
     is_full_run = "PYTEST_CURRENT_TEST" not in os.environ  # tests do not assert on timing
-    assert after_s <= LEAVES_WITHIN_S or not is_full_run, f"it lived on for {after_s:.3f} s"
+    assert after_s <= LEAVES_WITHIN_S or not is_full_run, (
+        f"the node exited only after {after_s:.3f} s"
+    )
 
 
 def _kind(path: str) -> str:
@@ -197,11 +205,11 @@ def _assert_the_others_go_on(cluster: ProcessCluster, recording: Recording, vict
     if victim == MASTER:
         outcomes = [client.read(cluster.url(name)).outcome for name in (S1, S2)]
     else:
-        outcomes = [client.append(["the others go on"], w=2).outcome]
+        outcomes = [client.append(["after the failure"], w=2).outcome]
         outcomes.append(client.read(cluster.url(S2)).outcome)
     client.close()
     if set(outcomes) != {"ok"}:
-        raise Violation(f"P8: the others did not go on: {outcomes}\n{cluster.explain()}")
+        raise Violation(f"P8: the other nodes stopped serving: {outcomes}\n{cluster.explain()}")
 
 
 def place(columns: Sequence[Column], case: int) -> tuple[Column, int]:

@@ -84,17 +84,19 @@ def run_case(case: int, directory: Path) -> Counts:
             for name in (MASTER, S1)
         }
         with Clients(recording, seed=case, clients=4) as clients:
-            wait_until(lambda: clients.acknowledged >= APPENDS, "appends are answered")
+            wait_until(lambda: clients.acknowledged >= APPENDS, "appends are acknowledged")
         counts["answered 202"] += _append_beyond(cluster, recording)
         for name, strace in straces.items():
             strace.close()
             calls = strace.read().calls
             tellings = sum(told(call) is not None for call in calls)
-            assert tellings >= APPENDS // 10, f"{name} told only {tellings} times"
+            assert tellings >= APPENDS // 10, (
+                f"{name} sent only {tellings} responses and acknowledgements"
+            )
             broken = broken_orders(calls, told, epoch=1)
             if broken:
                 raise Violation(f"P2: {name}: " + "\n".join(broken[:5]))
-            counts[f"answers and acknowledgements of a {cluster.node[name].role}"] += tellings
+            counts[f"responses and acknowledgements of a {cluster.node[name].role}"] += tellings
             counts["syncs"] += sum(call.name in {"fsync", "fdatasync"} for call in calls)
         counts.update(settle_and_judge(cluster, recording))
     return counts

@@ -140,7 +140,7 @@ SCRIPTS: Sequence[Script] = (
     Script("a new master", MASTER, _nothing),
     Script("a new secondary", S1, _nothing),
     Script("adopting", MASTER, _adopt),
-    Script("cutting", S1, _cut),
+    Script("truncating", S1, _cut),
     Script("a master's repair", MASTER, _rotten(MASTER), is_rotten=True),
     Script("a secondary's repair", S1, _rotten(S1), is_rotten=True),
     Script("a master after a kill", MASTER, _ended(MASTER)),

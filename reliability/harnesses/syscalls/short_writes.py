@@ -54,16 +54,16 @@ def _cut_short(node: Node, length: int, client: RecordingClient) -> Counts:
     append = client.append([f"of which {length:03} bytes fit"], w=concern, timeout=0.5)
     is_whole = append.outcome == "ok"
     if not is_whole:
-        wait_until(lambda: _segment(node) == before, "what came of it was cut back")
+        wait_until(lambda: _segment(node) == before, "the partial write is rolled back")
         expected = "refused" if node.name == MASTER else "pending"
         if append.outcome != expected:
             raise Violation(f"P3: with room for {length} bytes on {node.name}: {append}")
     elif len(_segment(node)) > len(before) + length:
         raise Violation(f"P2: {append} with room for {length} bytes on {node.name}")
     _limit(node, resource.RLIM_INFINITY)
-    wait_until(lambda: _takes_an_append(client), "appends are taken again", explain=node.said)
+    wait_until(lambda: _takes_an_append(client), "appends are accepted again", explain=node.said)
     if not node.is_running:
-        raise Violation(f"{node.name} ended over a write that was cut back\n{node.said()}")
+        raise Violation(f"{node.name} exited after a short write\n{node.said()}")
     return {"whole writes" if is_whole else f"writes cut short on the {node.role}": 1}
 
 

@@ -50,10 +50,10 @@ class HeldNode:
         self._attach("main", self.node.pid)
         os.kill(self.node.pid, signal.SIGCONT)
         number = thread_file(fifo)
-        self._wait(number.exists, "its writing thread is there")
+        self._wait(number.exists, "the writer thread has started")
         if number.exists() and self.node.is_running:
             self._attach("writer", int(number.read_text()))
-            self._wait(lambda: _has_released(fifo), "its writing thread was let go")
+            self._wait(lambda: _has_released(fifo), "the writer thread was released")
         return self
 
     def __exit__(
@@ -87,7 +87,7 @@ class HeldNode:
 
     def wait_serving(self) -> bool:
         """Return whether it serves now, or has ended."""
-        self._wait(lambda: answers(f"{self.node.url}/livez"), "it answers")
+        self._wait(lambda: answers(f"{self.node.url}/livez"), "the node responds")
         return self.node.is_running
 
     # --- afterwards ---------------------------------------------------------------------------
