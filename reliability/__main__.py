@@ -14,8 +14,8 @@ from reliability.harness import Harness
 from reliability.journal import ROOT, Journal
 from reliability.progress import Progress
 from reliability.registry import HARNESS_BY_NAME, HARNESSES
-from reliability.report import document, met
-from reliability.runner import cases_left, run_case, run_cases
+from reliability.report import format_counts, update_document
+from reliability.runner import remaining_cases, run_case, run_cases
 from tests.support.needs import lacking
 
 DOCUMENT = ROOT / "docs/internals/testing.md"
@@ -23,31 +23,31 @@ DOCUMENT = ROOT / "docs/internals/testing.md"
 
 def main(arguments: Sequence[str] | None = None) -> int:
     options = parse(arguments)
-    chosen = [harness for harness in HARNESSES if is_named(harness, options.names)]
+    chosen = [harness for harness in HARNESSES if is_selected(harness, options.names)]
     journals = {harness: Journal(harness) for harness in HARNESSES}
     if options.list:
         for harness in chosen:
-            say_state(harness, journals[harness])
+            print_status(harness, journals[harness])
             if options.names:
-                print(f"    {harness.promise}: {harness.how}")
+                print(f"    {harness.guarantee}: {harness.method}")
         return 0
     if options.counts:
-        print(met([(harness, journals[harness]) for harness in chosen]))
+        print(format_counts([(harness, journals[harness]) for harness in chosen]))
         return 0
     if options.case is not None:
-        return repeat(chosen, options.case, options.directory)
-    end = None if options.minutes is None else time.monotonic() + 60 * options.minutes
+        return run_single_case(chosen, options.case, options.directory)
+    deadline = None if options.minutes is None else time.monotonic() + 60 * options.minutes
     failed = 0
     try:
         for harness in chosen:
-            failed += prove(harness, journals[harness], options, end)
+            failed += run_harness(harness, journals[harness], options, deadline)
     except KeyboardInterrupt:
         print("\nstopped; `make prove` resumes from here", file=sys.stderr)
     if options.write:
         text = DOCUMENT.read_text()
-        DOCUMENT.write_text(document(text, journals))
+        DOCUMENT.write_text(update_document(text, journals))
     for harness in chosen:
-        say_state(harness, journals[harness])
+        print_status(harness, journals[harness])
     return 1 if failed else 0
 
 
@@ -96,51 +96,55 @@ def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     return options
 
 
-def is_named(harness: Harness, names: Sequence[str]) -> bool:
+def is_selected(harness: Harness, names: Sequence[str]) -> bool:
     return not names or harness.name in names or str(harness.row) in names
 
 
-def prove(
-    harness: Harness, journal: Journal, options: argparse.Namespace, end: float | None
+def run_harness(
+    harness: Harness, journal: Journal, options: argparse.Namespace, deadline: float | None
 ) -> int:
     """Run the remaining cases of one harness and return the number that failed."""
-    lacks = lacking(harness.needs)
-    if lacks is not None:
-        print(f"{harness.name}: skipped, {lacks}", file=sys.stderr)
+    missing = lacking(harness.needs)
+    if missing is not None:
+        print(f"{harness.name}: skipped, {missing}", file=sys.stderr)
         return 0
     if options.start_over:
-        journal.forget()
-    cases = cases_left(harness, journal)[: options.cases]
+        journal.clear()
+    cases = remaining_cases(harness, journal)[: options.cases]
     progress = Progress(harness, total=len(cases))
 
-    broken = 0
-    timely = (case for case in cases if end is None or time.monotonic() < end)
-    for result in run_cases(harness, timely, jobs=options.jobs, directory=options.directory):
+    failed = 0
+    cases_before_deadline = (
+        case for case in cases if deadline is None or time.monotonic() < deadline
+    )
+    for result in run_cases(
+        harness, cases_before_deadline, jobs=options.jobs, directory=options.directory
+    ):
         journal.add(result)
-        progress.told(result)
-        broken += not result.held
-    return broken
+        progress.update(result)
+        failed += not result.has_passed
+    return failed
 
 
-def repeat(chosen: Sequence[Harness], case: int, directory: Path | None) -> int:
+def run_single_case(chosen: Sequence[Harness], case: int, directory: Path | None) -> int:
     """Run one case without recording its result."""
     [harness] = chosen
     result = run_case(harness.name, case, directory)
     print(result.violation or f"{harness.name} {case} passed: {result.counts}")
-    return 0 if result.held else 1
+    return 0 if result.has_passed else 1
 
 
-def say_state(harness: Harness, journal: Journal) -> None:
-    each = harness.per_case
-    held = len(journal.held)
-    broke = len(journal.results) - held
+def print_status(harness: Harness, journal: Journal) -> None:
+    per_case = harness.per_case
+    passed = len(journal.passed_cases)
+    failed = len(journal.results) - passed
     print(
-        f"{harness.row:>2}  {harness.name}: {held * each:,} of {harness.cases * each:,} "
-        f"{harness.unit} passed{f', {broke} cases failed' if broke else ''}"
+        f"{harness.row:>2}  {harness.name}: {passed * per_case:,} of {harness.cases * per_case:,} "
+        f"{harness.unit} passed{f', {failed} cases failed' if failed else ''}"
     )
 
 
 if __name__ == "__main__":
-    for ending in (signal.SIGINT, signal.SIGTERM):  # a shell's background job ignores the first
-        signal.signal(ending, signal.default_int_handler)
+    for number in (signal.SIGINT, signal.SIGTERM):  # background jobs ignore SIGINT
+        signal.signal(number, signal.default_int_handler)
     sys.exit(main())

@@ -17,9 +17,9 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from random import Random
 
-from reliability.subprogram import when_input_ends
+from reliability.subprogram import stdin_closed_event
 
-READ_WHOLE = b"GET /logs HTTP/1.1\r\nHost: x\r\n\r\n"
+READ_ALL = b"GET /logs HTTP/1.1\r\nHost: x\r\n\r\n"
 READ_PAGE = b"GET /logs?from=1&limit=240 HTTP/1.1\r\nHost: x\r\n\r\n"
 FOLLOW = b"GET /logs/stream?from=1 HTTP/1.1\r\nHost: x\r\n\r\n"
 POST = b"POST /logs HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\n"
@@ -30,11 +30,11 @@ PIECE = b"x" * (64 * 1024)
 CHUNK = b"%x\r\n%b\r\n" % (len(PIECE), PIECE)
 GIB = 1 << 30
 
-ANSWERED = frozenset({"smuggled", "gzip-bombs"})
-"""What is answered at once, and whose clients say then that they have no more to ask."""
+HALF_CLOSING_ATTACKS = frozenset({"smuggled", "gzip-bombs"})
+"""The attacks that get an immediate response. Their clients half-close after sending."""
 
 Bytes = Iterator[bytes]
-"""What one client sends, piece by piece; b"" waits a moment."""
+"""The pieces that one client sends. An empty piece skips one round of 20 ms."""
 
 
 def _slowly(head: bytes, piece: bytes) -> Bytes:
@@ -44,7 +44,7 @@ def _slowly(head: bytes, piece: bytes) -> Bytes:
         yield piece
 
 
-def _for_ever(head: bytes, piece: bytes) -> Bytes:
+def _endlessly(head: bytes, piece: bytes) -> Bytes:
     yield head
     while True:
         yield piece
@@ -82,7 +82,7 @@ def _smuggled(random: Random) -> bytes:
     return POST + random.choice(framings) + b"\r\n" + chunked
 
 
-def _stranger(random: Random) -> Bytes:
+def _invalid_peer(random: Random) -> Bytes:
     """Open a replication link and send invalid messages on it."""
     frames = (
         b"",
@@ -95,35 +95,37 @@ def _stranger(random: Random) -> Bytes:
     )
     frame = random.choice(frames)
     if frame.startswith(b"\0\0\0\x06+"):
-        return _for_ever(UPGRADE, frame * 100)
+        return _endlessly(UPGRADE, frame * 100)
     return _once(UPGRADE, frame)
 
 
-def scripts(kind: str, random: Random) -> Bytes:
+def script_for(kind: str, random: Random) -> Bytes:
     """Return what one client of the attack `kind` sends."""
     makers: dict[str, Callable[[], Bytes]] = {
-        "declared-bodies": lambda: _for_ever(POST + b"Content-Length: %d\r\n\r\n" % GIB, PIECE),
-        "chunked-bodies": lambda: _for_ever(POST + b"Transfer-Encoding: chunked\r\n\r\n", CHUNK),
+        "declared-bodies": lambda: _endlessly(POST + b"Content-Length: %d\r\n\r\n" % GIB, PIECE),
+        "chunked-bodies": lambda: _endlessly(POST + b"Transfer-Encoding: chunked\r\n\r\n", CHUNK),
         "slow-bodies": lambda: _slowly(POST + b"Content-Length: 900000\r\n\r\n", b"x"),
-        "tiny-chunks": lambda: _for_ever(
+        "tiny-chunks": lambda: _endlessly(
             POST + b"Transfer-Encoding: chunked\r\n\r\n", b"1;%b\r\nx\r\n" % (b"e" * 500)
         ),
         "gzip-bombs": lambda: _once(_bomb()),
         "half-heads": lambda: _once((POST + b"X: " + b"x" * 200)[: random.randint(1, 280)]),
         "long-half-heads": lambda: _once(POST + b"X: " + PIECE[:15_000]),
         "many-headers": lambda: _once(b"GET /livez HTTP/1.1\r\n" + b"a:b\r\n" * 9_000 + b"\r\n"),
-        "long-trailers": lambda: _for_ever(
+        "long-trailers": lambda: _endlessly(
             POST + b"Transfer-Encoding: chunked\r\n\r\n" + CHUNK * 10 + b"0\r\nX: ", PIECE[:1_000]
         ),
         "half-bodies": lambda: _once(POST + b"Content-Length: 65536\r\n\r\n" + PIECE[:32_768]),
-        "header-floods": lambda: _for_ever(b"GET /logs HTTP/1.1\r\n", b"X: %b\r\n" % (b"y" * 8000)),
-        "stopped-readers": lambda: _once(READ_WHOLE),
+        "header-floods": lambda: _endlessly(
+            b"GET /logs HTTP/1.1\r\n", b"X: %b\r\n" % (b"y" * 8000)
+        ),
+        "stopped-readers": lambda: _once(READ_ALL),
         "stopped-pages": lambda: _once(READ_PAGE),
         "stopped-subscribers": lambda: _once(FOLLOW),
         "idle": _once,
-        "pipelines": lambda: _for_ever(READ_WHOLE, READ_WHOLE * 50),
+        "pipelines": lambda: _endlessly(READ_ALL, READ_ALL * 50),
         "smuggled": lambda: _once(_smuggled(random)),
-        "invalid-peers": lambda: _stranger(random),
+        "invalid-peers": lambda: _invalid_peer(random),
     }
     return makers[kind]()
 
@@ -138,16 +140,16 @@ class Client:
         with suppress(BlockingIOError):
             self.socket.connect(("127.0.0.1", port))
         self._script = script
-        self._left = b""
+        self._unsent = b""
 
     def send(self) -> bool:
         """Send as much as the socket accepts, and return whether more remains."""
         try:
-            if not self._left:
-                self._left = next(self._script)
-                if not self._left:
-                    return True  # it waits a moment
-            self._left = self._left[self.socket.send(self._left) :]
+            if not self._unsent:
+                self._unsent = next(self._script)
+                if not self._unsent:
+                    return True  # the script skips this round
+            self._unsent = self._unsent[self.socket.send(self._unsent) :]
         except (StopIteration, ConnectionError):
             return False
         except BlockingIOError:
@@ -155,37 +157,37 @@ class Client:
         return True
 
 
-def attack(kind: str, port: int, count: int, seed: int, ending: threading.Event) -> None:
+def attack(kind: str, port: int, count: int, seed: int, stop_event: threading.Event) -> None:
     random = Random(seed)
     selector = selectors.DefaultSelector()
     clients: list[Client] = []
-    while len(clients) < count and not ending.is_set():
+    while len(clients) < count and not stop_event.is_set():
         try:
-            client = Client(port, scripts(kind, random))
+            client = Client(port, script_for(kind, random))
         except OSError as error:
             if error.errno not in {errno.EAGAIN, errno.EADDRNOTAVAIL}:
                 raise
-            ending.wait(0.01)
+            stop_event.wait(0.01)
             continue
         clients.append(client)
         selector.register(client.socket, selectors.EVENT_WRITE, client)
         if len(clients) % 100 == 0:
-            _turn(selector, kind)
-            ending.wait(0.02)  # the backlog of one node is 2,048
+            _send_round(selector, kind)
+            stop_event.wait(0.02)  # the backlog of one node is 2,048
     print(len(clients), flush=True)
-    while not ending.is_set():
-        _turn(selector, kind)
-        ending.wait(0.02)
+    while not stop_event.is_set():
+        _send_round(selector, kind)
+        stop_event.wait(0.02)
 
 
-def _turn(selector: selectors.BaseSelector, kind: str) -> None:
+def _send_round(selector: selectors.BaseSelector, kind: str) -> None:
     if not selector.get_map():
         return
     for key, _ in selector.select(0):
         client = key.data
         if not client.send():
             selector.unregister(client.socket)
-            if kind in ANSWERED:  # else it would be an idle connection
+            if kind in HALF_CLOSING_ATTACKS:  # otherwise the connection would stay idle
                 with suppress(OSError):
                     client.socket.shutdown(socket.SHUT_WR)
 
@@ -194,7 +196,7 @@ def main() -> None:
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
     kind, port, count, seed = sys.argv[1:]
-    attack(kind, int(port), int(count), int(seed), when_input_ends())
+    attack(kind, int(port), int(count), int(seed), stdin_closed_event())
 
 
 if __name__ == "__main__":

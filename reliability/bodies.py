@@ -40,8 +40,8 @@ class Request:
     headers: Headers = (JSON,)
 
     def __str__(self) -> str:
-        shown = self.body if len(self.body) <= 200 else self.body[:200] + b"..."
-        return f"POST /logs{self.query} {self.headers} {shown!r} ({len(self.body)} bytes)"
+        preview = self.body if len(self.body) <= 200 else self.body[:200] + b"..."
+        return f"POST /logs{self.query} {self.headers} {preview!r} ({len(self.body)} bytes)"
 
 
 VALUES = (
@@ -58,7 +58,7 @@ VALUES = (
     *('{"a":1,"a":1}', "[1,]", "[,1]", "[1,,2]", "{1:2}", '{"a"}', '{"a":}', '{"a":1,}', "{,}"),
     *("1 2", "1//x", "/*x*/1", "#1", "\ufeff1", "\u00a01", "\u20281", "\x0c1", "\x001", "１", "٣"),
 )  # fmt: skip
-"""Where a value is expected: numbers, words and structures, right and wrong."""
+"""Valid and invalid JSON values: numbers, literals and structures."""
 
 STRINGS = (
     *(r"\u0000", r"\u001f", r"\u007f", r"\u0085", r"\u2028", r"\u2029", r"\ufeff", r"\ufffe",
@@ -75,7 +75,7 @@ STRINGS = (
       r"\u005d"),
     *("a" * 100_000, "é" * 50_000, r"\u0000" * 20_000, r"\ud83d\ude00" * 10_000),
 )  # fmt: skip
-"""What may stand between the quotes of a string, right and wrong."""
+"""Valid and invalid contents of a JSON string."""
 
 BYTES = (
     *(b"\x80", b"\xbf", b"\xc0\x80", b"\xc1\xbf", b"\xc2", b"\xe0\x80\x80", b"\xe0\x9f\xbf",
@@ -87,9 +87,9 @@ BYTES = (
     *(b"\xfe", b"\xff", b"\xff\xfe", b"\xfe\xff", b"\xef\xbb", b"\xc3\x28", b"\xe2\x28\xa1",
       b"x\xc3"),
 )  # fmt: skip
-"""What no UTF-8 is: overlong forms, surrogates, beyond U+10FFFF, cut off."""
+"""Invalid UTF-8: overlong forms, surrogates, code points above U+10FFFF and truncations."""
 
-_WHOLE = '{"message":"é\\ud83d\\ude00\\u2028","key":"whole","w":3,"timeout":1.5}'.encode()
+_OBJECT = '{"message":"é\\ud83d\\ude00\\u2028","key":"whole","w":3,"timeout":1.5}'.encode()
 _ARRAY = b'[{"message":"one","key":"k-1"},{"message":"t\\u0077o"}]'
 _TWO_LINES = b'{"message":"one"}\n{"message":"two"}\n'
 
@@ -100,9 +100,9 @@ def all_requests() -> list[Request]:
 
 
 def some_requests(per_group: int) -> list[Request]:
-    """Return a sample of about the given size from each kind of request."""
-    some = [group[:: max(1, len(group) // per_group)][:per_group] for group in _groups()]
-    return sorted((request for group in some for request in group), key=is_large)
+    """Return up to `per_group` evenly spaced requests of each kind."""
+    samples = [group[:: max(1, len(group) // per_group)][:per_group] for group in _groups()]
+    return sorted((request for group in samples for request in group), key=is_large)
 
 
 def _groups() -> list[list[Request]]:
@@ -120,22 +120,22 @@ def is_large(request: Request) -> bool:
 
 def mutated(random: Random) -> Request:
     """Return a request whose body has random bytes changed, removed or inserted."""
-    source = random.choice((_WHOLE, _ARRAY, _TWO_LINES, b'{"message":"\\u0000\xe2\x80\xa8 x"}'))
+    source = random.choice((_OBJECT, _ARRAY, _TWO_LINES, b'{"message":"\\u0000\xe2\x80\xa8 x"}'))
     body = bytearray(source)
     for _ in range(random.randint(1, 4)):
-        at = random.randrange(len(body) + 1)
+        index = random.randrange(len(body) + 1)
         match random.randrange(4):
             case 0:
-                body[at : at + 1] = bytes([random.randrange(256)])
+                body[index : index + 1] = bytes([random.randrange(256)])
             case 1:
-                del body[at : at + random.randint(1, 5)]
+                del body[index : index + random.randint(1, 5)]
             case 2:
-                body[at:at] = random.choice(
+                body[index:index] = random.choice(
                     (*BYTES, b'"', b"\\", b"{", b"[", b"}", b",", b":", b"\n")
                 )
             case _:
                 start = random.randrange(len(body) + 1)
-                body[at:at] = body[start : start + random.randint(1, 20)]
+                body[index:index] = body[start : start + random.randint(1, 20)]
     kind = LINES if source is _TWO_LINES else random.choice((JSON, JSON, LINES, TEXT))
     unique = bytes(body).replace(b"whole", b"%08x" % random.getrandbits(32))
     return Request(unique.replace(b"k-1", b"%08x" % random.getrandbits(32)), headers=(kind,))
@@ -184,8 +184,8 @@ def _single_bytes() -> Iterator[Request]:
 
 def _truncations() -> Iterator[Request]:
     """Yield every proper prefix of a body as a complete HTTP request."""
-    for size in range(len(_WHOLE)):
-        yield Request(_WHOLE[:size], ())
+    for size in range(len(_OBJECT)):
+        yield Request(_OBJECT[:size], ())
     for size in range(len(_ARRAY)):
         yield Request(_ARRAY[:size], ())
     for size in range(len(_TWO_LINES)):

@@ -9,22 +9,22 @@ from pathlib import Path
 
 import httpx2
 
-from reliability.disks import held_on_disk
+from reliability.disks import read_disk
 from reliability.harness import Counts, Violation
-from reliability.history_check import assert_holds, assert_no_defects
+from reliability.history_check import assert_guarantees_hold, assert_no_defects
 from reliability.recording import Recording, RecordingClient
 from tests.support.cluster import Cluster, Node, ProcessCluster, call, verify
 from tests.support.waiting import wait_until
 
-WITHIN_S = 60.0
-"""Far beyond what nodes take to come right, on a machine that is busy with other things."""
+CONVERGENCE_TIMEOUT_S = 60.0
+"""The default time for the nodes to converge, with a wide margin for a busy machine."""
 
 
-def settle_and_judge(
+def converge_and_check(
     cluster: Cluster,
     recording: Recording,
     *,
-    within_s: float = WITHIN_S,
+    within_s: float = CONVERGENCE_TIMEOUT_S,
     is_killed: bool = False,
     failed: Collection[str] = (),
 ) -> Counts:
@@ -48,15 +48,17 @@ def settle_and_judge(
     settle(cluster, recording, within_s=within_s)
     for node in cluster.nodes:
         (cluster.kill if is_killed else cluster.stop)(node)
-    note_disks(cluster, recording, "end")
+    record_disks(cluster, recording, "end")
     recording.close()
-    judged = assert_holds(recording.path)
+    checked_counts = assert_guarantees_hold(recording.path)
     verify(cluster)
-    return {**recording.counts, **judged}
+    return {**recording.counts, **checked_counts}
 
 
-def settle(cluster: Cluster, recording: Recording, *, within_s: float = WITHIN_S) -> None:
-    """Wait until all nodes show the same log, then append one entry and wait again."""
+def settle(
+    cluster: Cluster, recording: Recording, *, within_s: float = CONVERGENCE_TIMEOUT_S
+) -> None:
+    """Wait until all nodes have the same log, then check that one more append reaches them all."""
     client = RecordingClient(recording, 0, timeout_s=within_s)
     wait_equal(cluster, within_s=within_s)
     message = f"converged at {recording.now():.6f}"
@@ -71,43 +73,43 @@ def settle(cluster: Cluster, recording: Recording, *, within_s: float = WITHIN_S
     client.close()
 
 
-def wait_equal(cluster: Cluster, *, within_s: float = WITHIN_S) -> None:
-    """Wait until every node is healthy and shows the same complete log."""
+def wait_equal(cluster: Cluster, *, within_s: float = CONVERGENCE_TIMEOUT_S) -> None:
+    """Wait until every node is healthy and has committed the same complete log."""
 
     def is_equal() -> bool:
-        each = [_whole_head(cluster, node) for node in cluster.nodes]
-        return each[0] is not None and len(set(each)) == 1
+        heads = [_committed_head(cluster, node) for node in cluster.nodes]
+        return heads[0] is not None and len(set(heads)) == 1
 
     wait_until(is_equal, "all nodes equal", deadline_s=within_s, explain=cluster.explain)
 
 
-def _whole_head(cluster: Cluster, node: str) -> str | None:
-    """Return the head hash of a node's log if the node is healthy and shows all of it."""
+def _committed_head(cluster: Cluster, node: str) -> str | None:
+    """Return a node's head hash if it is healthy and its whole log is committed, else None."""
     try:
         health = json.loads(call("GET", f"{cluster.url(node)}/health", timeout_s=5).content)
     except httpx2.TransportError:
         return None
-    is_whole = health["status"] == "ok" and health["committed_id"] == health["last_id"]
-    return str(health["head"]) if is_whole else None
+    is_ready = health["status"] == "ok" and health["committed_id"] == health["last_id"]
+    return str(health["head"]) if is_ready else None
 
 
-def note_disks(
+def record_disks(
     cluster: Cluster, recording: Recording, snapshot: str, *, is_torn: bool = False
 ) -> None:
-    """Record the contents of every node's disk. No node may be running.
+    """Record the contents of every node's disk. Every node must be down or suspended.
 
     Args:
-        is_torn: the last thing that a node wrote may be there in part.
+        is_torn: Whether a log may end with a partly written batch.
     """
     with cluster.directories() as directories:
         for node, directory in directories.items():
-            held = held_on_disk(directory)
-            if not (held.is_whole or is_torn):
+            contents = read_disk(directory)
+            if not (contents.is_intact or is_torn):
                 raise Violation(f"P2: {node} converged, but its log fails verification")
-            recording.disk(snapshot, cluster.url(node), held.messages)
+            recording.disk(snapshot, cluster.url(node), contents.messages)
 
 
-def look_at_disks(cluster: ProcessCluster, recording: Recording, snapshot: str) -> None:
+def snapshot_disks(cluster: ProcessCluster, recording: Recording, snapshot: str) -> None:
     """Record the contents of all disks in the middle of a run, with the nodes suspended.
 
     An append acknowledged at `w` must be on `w` disks now. This cannot be checked at the end, when
@@ -118,12 +120,14 @@ def look_at_disks(cluster: ProcessCluster, recording: Recording, snapshot: str) 
         node.send(signal.SIGSTOP)
     try:
         wait_until(lambda: all(map(_is_stopped, nodes)), "every node is stopped")
-        note_disks(cluster, recording, snapshot, is_torn=True)
+        record_disks(cluster, recording, snapshot, is_torn=True)
     finally:
         for node in nodes:
             node.send(signal.SIGCONT)
 
 
 def _is_stopped(node: Node) -> bool:
-    stat = Path("/proc", str(node.pid), "stat")  # macOS has none, and stops at once
+    stat = Path(
+        "/proc", str(node.pid), "stat"
+    )  # macOS has no /proc, so assume that the node has stopped
     return not stat.exists() or stat.read_text().rpartition(")")[2].split()[0] == "T"

@@ -10,19 +10,19 @@ from tests.simulator.reader import GENESIS_HASH, scan_once
 
 
 @dataclass(frozen=True, slots=True)
-class Held:
+class DiskContents:
     """The entries of the complete, correctly chained batches from id 1 onwards.
 
     Attributes:
-        messages: in order; the first has id 1.
-        is_whole: nothing follows the last good batch.
+        messages: The messages in order, starting with id 1.
+        is_intact: Whether no bytes follow the last valid batch.
     """
 
     messages: list[str]
-    is_whole: bool
+    is_intact: bool
 
 
-def held_on_disk(data: Path) -> Held:
+def read_disk(data: Path) -> DiskContents:
     """Return the verified contents of a data directory that no process is using."""
     prev, last_id, messages = GENESIS_HASH, 0, list[str]()
     for path in sorted((data / "segments").glob("*.ndjson")):
@@ -31,5 +31,5 @@ def held_on_disk(data: Path) -> Held:
             messages += map(json.loads, batch.messages)
             prev, last_id, stop = batch.hash, batch.last_id, batch.stop
         if stop != len(content):
-            return Held(messages, is_whole=False)
-    return Held(messages, is_whole=True)
+            return DiskContents(messages, is_intact=False)
+    return DiskContents(messages, is_intact=True)

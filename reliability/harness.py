@@ -12,7 +12,7 @@ from pathlib import Path
 from tests.support.needs import Need
 
 Counts = Mapping[str, int]
-"""What a case met: operations acknowledged, faults of each kind; added up in the report."""
+"""How often each event occurred in a case, such as acknowledged appends or faults."""
 
 
 class Violation(AssertionError):
@@ -26,8 +26,8 @@ class Harness:
     Attributes:
         name: The hyphenated name, as in `python -m reliability power-cuts`.
         row: The row in the table of docs/internals/testing.md. Harnesses may share a row.
-        promise: The guarantee that is tested, in a few words.
-        how: The method, in one sentence.
+        guarantee: The guarantee that is tested, in a few words.
+        method: The method, in one sentence.
         unit: What is counted, in the plural, such as "cuts" or "histories".
         cases: The number of cases in a full run. They are numbered from 0.
         per_case: The number of `unit` in one case.
@@ -40,8 +40,8 @@ class Harness:
 
     name: str
     row: int
-    promise: str
-    how: str
+    guarantee: str
+    method: str
     unit: str
     cases: int
     run: Callable[[int, Path], Counts]

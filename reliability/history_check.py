@@ -10,8 +10,8 @@ from reliability.recording import Recording
 from replog.history.checker import check_history
 from replog.history.findings import summarize_findings
 
-SHOWN = 5
-"""Findings of one kind that a message names; one fault can break thousands of lines."""
+FINDINGS_MAX = 5
+"""The maximum number of findings of one kind in a message. One fault can cause thousands."""
 
 
 def assert_no_defects(recording: Recording, failed: Collection[str] = ()) -> None:
@@ -24,13 +24,13 @@ def assert_no_defects(recording: Recording, failed: Collection[str] = ()) -> Non
     Raises:
         Violation: A node's response indicates a defect.
     """
-    found = [defect.text for defect in recording.defects if defect.node not in failed]
-    if found:
-        said = "\n  ".join(found[:SHOWN])
-        raise Violation(f"{len(found)} responses indicate a defect:\n  {said}")
+    defects = [defect.text for defect in recording.defects if defect.node not in failed]
+    if defects:
+        details = "\n  ".join(defects[:FINDINGS_MAX])
+        raise Violation(f"{len(defects)} responses indicate a defect:\n  {details}")
 
 
-def assert_holds(path: Path) -> Counts:
+def assert_guarantees_hold(path: Path) -> Counts:
     """Check a history and return its counts.
 
     Raises:
@@ -40,6 +40,6 @@ def assert_holds(path: Path) -> Counts:
     with path.open("rb") as file:
         verdict = check_history(file)
     if verdict.findings:
-        said = "\n  ".join(summarize_findings(verdict.findings, SHOWN))
-        raise Violation(f"{path}:\n  {said}")
+        details = "\n  ".join(summarize_findings(verdict.findings, FINDINGS_MAX))
+        raise Violation(f"{path}:\n  {details}")
     return verdict.counts

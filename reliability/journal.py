@@ -18,10 +18,10 @@ ROOT = Path(__file__).parents[1]
 
 
 class Result(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """What came of one case.
+    """The outcome of one case.
 
     Attributes:
-        violation: what was broken, or None.
+        violation: A description of the failure, or None if the case passed.
     """
 
     case: int
@@ -29,7 +29,7 @@ class Result(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     violation: str | None = None
 
     @property
-    def held(self) -> bool:
+    def has_passed(self) -> bool:
         return self.violation is None
 
 
@@ -51,14 +51,14 @@ class Journal:
         with self._path.open("ab") as file:
             file.write(msgspec.json.encode(result) + b"\n")
 
-    def forget(self) -> None:
+    def clear(self) -> None:
         self.results.clear()
         self._path.unlink(missing_ok=True)
 
     @property
-    def held(self) -> frozenset[int]:
+    def passed_cases(self) -> frozenset[int]:
         """The cases that passed in their latest run."""
-        return frozenset(result.case for result in self.results.values() if result.held)
+        return frozenset(result.case for result in self.results.values() if result.has_passed)
 
     def counts(self) -> Counts:
         """Return the summed event counts of all cases."""

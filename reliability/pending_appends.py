@@ -8,15 +8,15 @@ from contextlib import suppress
 from itertools import count
 from select import select
 
-from reliability.recording import Post, Recording, answered
+from reliability.recording import Post, Recording, record_response
 from replog.history.records import AppendRecord
 
 _numbers = count(1_000)
-"""No two appends under way are of one client."""
+"""A source of unique client numbers, because one client may have only one open request."""
 
 
-class Sent:
-    """An append under way, on a connection of its own; it ends by `answer` or by `hang_up`."""
+class PendingAppend:
+    """An append in flight on its own connection. `wait` or `disconnect` records its outcome."""
 
     def __init__(
         self,
@@ -34,7 +34,7 @@ class Sent:
         host = recording.nodes[0].removeprefix("http://")
         self._connection = http.client.HTTPConnection(host, timeout=timeout_s)
         post = Post.of(messages, w=w, key=key, timeout=None)
-        with suppress(OSError):  # then there is no answer
+        with suppress(OSError):  # the outcome then stays "unknown"
             self._connection.request("POST", post.path, post.body, dict(post.headers))
 
     @property
@@ -43,26 +43,26 @@ class Sent:
 
     @property
     def is_answered(self) -> bool:
-        """Whether something came: an answer, or the end of the connection."""
+        """Whether a response has arrived or the connection has ended."""
         return not self.was_connected or bool(select([self._connection.sock], [], [], 0)[0])
 
-    def answer(self) -> AppendRecord:
-        """Wait for the answer, and return the line that was written."""
+    def wait(self) -> AppendRecord:
+        """Wait for the response, and return the history record of the append."""
         if not self.was_connected:
-            return self.hang_up()
+            return self.disconnect()
         try:
             response = self._connection.getresponse()
             data = response.read()
         except (OSError, http.client.HTTPException) as error:
             if isinstance(error, TimeoutError):
                 self._recording.count("response timeouts")
-            return self.hang_up()
+            return self.disconnect()
         headers = {name.lower(): value for name, value in response.getheaders()}
-        answered(self._recording, self._line, response.status, data, headers)
-        return self.hang_up()
+        record_response(self._recording, self._line, response.status, data, headers)
+        return self.disconnect()
 
-    def hang_up(self) -> AppendRecord:
-        """Close the connection, and return the line that was written."""
+    def disconnect(self) -> AppendRecord:
+        """Close the connection, and return the history record of the append."""
         self.close()
         if self._line.returned is None:
             self._line.given_up = self._recording.now()

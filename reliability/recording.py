@@ -34,9 +34,9 @@ DEFECT = 500
 REFUSALS = frozenset(
     kind.status for name, kind in PROBLEMS.items() if name != "no-answer" and kind.status != DEFECT
 )
-"""The statuses by which a node says that it does not do something, and stored nothing.
+"""The statuses with which a node refuses a request without storing anything.
 
-Nobody here asks a node to pass something on, so none may answer that another one did not.
+The `no-answer` problem is excluded, because these clients never ask a node to forward a request.
 """
 
 
@@ -49,12 +49,12 @@ class Defect:
 
 
 class Recording:
-    """One history file, written by many threads; times are seconds since it was made.
+    """A thread-safe writer of one history file. Times are seconds since its creation.
 
     Attributes:
-        counts: operations by kind and outcome, and what else was counted.
-        cut_off: appends that were sent, and whose connections ended without an answer.
-        defects: answers of 500, and of any other status from 500 on that is not documented.
+        counts: The number of operations by kind and outcome, and of other counted events.
+        unanswered: The appends whose connections closed before a response arrived.
+        defects: The responses with status 500 or an undocumented 5xx status.
     """
 
     def __init__(self, path: Path, nodes: Sequence[str]) -> None:
@@ -62,15 +62,15 @@ class Recording:
         self.nodes = list(nodes)
         self._file = path.open("wb")
         self._lock = threading.Lock()
-        self._began = time.monotonic()
+        self._started_at = time.monotonic()
         self._encode = msgspec.json.Encoder().encode
         self.counts: dict[str, int] = {}
-        self.cut_off: list[AppendRecord] = []
+        self.unanswered: list[AppendRecord] = []
         self.defects: list[Defect] = []
         self.write(NodesRecord(self.nodes))
 
     def now(self) -> float:
-        return time.monotonic() - self._began
+        return time.monotonic() - self._started_at
 
     def write(self, line: HistoryRecord) -> None:
         data = self._encode(line) + b"\n"
@@ -79,31 +79,38 @@ class Recording:
             if isinstance(line, AppendRecord | ReadRecord):
                 self._count(f"{type(line).__name__.lower()} {line.outcome}")
 
-    def count(self, what: str) -> None:
+    def count(self, description: str) -> None:
         """Count an event that has no line in the history."""
         with self._lock:
-            self._count(what)
+            self._count(description)
 
-    def _count(self, what: str) -> None:
-        self.counts[what] = self.counts.get(what, 0) + 1
+    def _count(self, description: str) -> None:
+        self.counts[description] = self.counts.get(description, 0) + 1
 
-    def heard(self, node: str, asked: AppendRecord | ReadRecord, status: int, data: bytes) -> None:
+    def check_for_defect(
+        self, node: str, operation: AppendRecord | ReadRecord, status: int, data: bytes
+    ) -> None:
         """Record a response from `node` if it indicates a defect."""
         if status >= DEFECT and status not in REFUSALS:
-            what = f"{type(asked).__name__.lower()} of client {asked.client}"
-            text = f"{node} answered {status} to the {what} at {asked.invoked:.6f}: {data[:500]!r}"
+            description = f"{type(operation).__name__.lower()} of client {operation.client}"
+            text = (
+                f"{node} answered {status} to the {description} at "
+                f"{operation.invoked:.6f}: {data[:500]!r}"
+            )
             self.defects.append(Defect(node, text))
 
-    def fault(self, what: str, node: str | None = None, *, within_s: float | None = None) -> None:
+    def fault(
+        self, description: str, node: str | None = None, *, within_s: float | None = None
+    ) -> None:
         """Record a fault that was just applied to `node`, or to all nodes."""
-        self.write(FaultRecord(self.now(), what, node, within_s))
+        self.write(FaultRecord(self.now(), description, node, within_s))
 
     def disk(self, snapshot: str, node: str, messages: Sequence[str]) -> None:
-        """Note what a node's disk holds while no process uses it."""
+        """Record the messages on a node's disk while no process is writing to it."""
         self.write(DiskRecord(self.now(), snapshot, node, list(messages)))
 
     def flush(self) -> None:
-        """Return when all that was written so far can be read from the file."""
+        """Make all recorded lines readable from the file."""
         with self._lock:
             self._file.flush()
 
@@ -123,11 +130,12 @@ class Recording:
 
 
 class RecordingClient:
-    """One client, on one thread: one operation at a time, each written down as it ends.
+    """A single-threaded client that records each operation when it ends.
 
     Attributes:
-        was_connected: a node took the connection of the last operation.
-        told: status, body and headers of the last answer; None where none came whole.
+        was_connected: Whether the last operation connected to a node.
+        last_response: The status, body and headers of the last response, or None if it was
+            incomplete.
     """
 
     def __init__(self, recording: Recording, number: int, *, timeout_s: float = 10.0) -> None:
@@ -136,8 +144,8 @@ class RecordingClient:
         self._timeout_s = timeout_s
         self._connections: dict[str, http.client.HTTPConnection] = {}
         self.was_connected = False
-        self._is_cut_off = False
-        self.told: tuple[int, bytes, Mapping[str, str]] | None = None
+        self._is_unanswered = False
+        self.last_response: tuple[int, bytes, Mapping[str, str]] | None = None
 
     def append(
         self,
@@ -148,42 +156,42 @@ class RecordingClient:
         timeout: float | None = None,
         give_up_s: float | None = None,
     ) -> AppendRecord:
-        """Append at the master, and return the line that was written.
+        """Send an append to the master, and return its history record.
 
         Args:
-            timeout: seconds after which the master answers "pending".
-            give_up_s: seconds after which this client hangs up, instead of its own.
+            timeout: The seconds after which the master responds with "pending".
+            give_up_s: The seconds after which the client disconnects, overriding `timeout_s`.
         """
         recording = self.recording
         post = Post.of(messages, w=w, key=key, timeout=timeout)
         line = AppendRecord(self.number, recording.now(), "unknown", list(messages), w, key=key)
-        answer = self._call(
+        response = self._call(
             recording.nodes[0], "POST", post.path, post.body, post.headers, give_up_s=give_up_s
         )
-        if answer is not None:
-            status, data, headers = answer
-            answered(recording, line, status, data, headers)
+        if response is not None:
+            status, data, headers = response
+            record_response(recording, line, status, data, headers)
         else:
             line.given_up = recording.now()
-            if self._is_cut_off:
-                recording.cut_off.append(line)
+            if self._is_unanswered:
+                recording.unanswered.append(line)
         recording.write(line)
         return line
 
     def read(self, node: str, *, first: int = 1, limit: int | None = None) -> ReadRecord:
-        """Read at `node` from `first` on, and return the line that was written."""
+        """Read from `node`, starting at id `first`, and return the history record."""
         recording = self.recording
         query = f"?from={first}" + ("" if limit is None else f"&limit={limit}")
         invoked = recording.now()
-        answer = self._call(node, "GET", f"/logs{query}", None, {})
+        response = self._call(node, "GET", f"/logs{query}", None, {})
         line = ReadRecord(
             self.number, invoked, node, "unknown", first=first, is_whole=limit is None
         )
-        if answer is not None:
-            status, data, headers = answer
+        if response is not None:
+            status, data, headers = response
             line.returned = recording.now()
             line.outcome = "ok" if status == 200 else "refused"
-            recording.heard(node, line, status, data)
+            recording.check_for_defect(node, line, status, data)
             line.has_master = "log-master" not in headers
             if status == 200:
                 entries = json.loads(data)
@@ -207,32 +215,32 @@ class RecordingClient:
         *,
         give_up_s: float | None = None,
     ) -> tuple[int, bytes, Mapping[str, str]] | None:
-        """Return status, body and headers of an answer that came whole; else None."""
-        self.told = None
+        """Return the status, body and headers of a complete response, or None."""
+        self.last_response = None
         connection = self._connections.get(node)
         if connection is None:
             host = node.removeprefix("http://")
             connection = http.client.HTTPConnection(host, timeout=self._timeout_s)
             self._connections[node] = connection
-        self.was_connected = self._is_cut_off = False
+        self.was_connected = self._is_unanswered = False
         try:
             if connection.sock is None:
                 connection.connect()
-            self.was_connected = self._is_cut_off = True
+            self.was_connected = self._is_unanswered = True
             connection.sock.settimeout(self._timeout_s if give_up_s is None else give_up_s)
             connection.request(method, path, body, dict(headers))
             response = connection.getresponse()
             data = response.read()
         except (OSError, http.client.HTTPException) as error:
             if isinstance(error, TimeoutError):
-                self._is_cut_off = False
+                self._is_unanswered = False
                 self.recording.count(
                     "response timeouts" if give_up_s is None else "clients that disconnected"
                 )
             connection.close()
             return None
-        self.told = response.status, data, {k.lower(): v for k, v in response.getheaders()}
-        return self.told
+        self.last_response = response.status, data, {k.lower(): v for k, v in response.getheaders()}
+        return self.last_response
 
     def close(self) -> None:
         for connection in self._connections.values():
@@ -241,7 +249,7 @@ class RecordingClient:
 
 @dataclass(frozen=True, slots=True)
 class Post:
-    """The request of an append."""
+    """The HTTP request for an append."""
 
     path: str
     body: str
@@ -257,43 +265,43 @@ class Post:
         return cls(f"/logs{query}", json.dumps(each[0] if len(each) == 1 else each), headers)
 
 
-def answered(
+def record_response(
     recording: Recording, line: AppendRecord, status: int, data: bytes, headers: Mapping[str, str]
 ) -> None:
-    """Record in `line` the outcome of an append: see docs/reference/http.md."""
-    named: dict[int, Outcome] = {200: "ok", 202: "pending", 500: "unknown"}
+    """Fill in `line` from the response to an append (docs/reference/http.md)."""
+    outcomes: dict[int, Outcome] = {200: "ok", 202: "pending", 500: "unknown"}
     line.returned = recording.now()
-    line.outcome = named.get(status, "refused")
+    line.outcome = outcomes.get(status, "refused")
     if line.outcome in {"ok", "pending"}:
-        answer = json.loads(data)
-        line.first_id = int(answer["log"]["id"] if "log" in answer else answer["first"])
+        response = json.loads(data)
+        line.first_id = int(response["log"]["id"] if "log" in response else response["first"])
     recording.count(f"responses with status {status}")
-    recording.heard(recording.nodes[0], line, status, data)
+    recording.check_for_defect(recording.nodes[0], line, status, data)
     if "idempotency-replayed" in headers:
         recording.count("replayed responses")
 
 
-def brief(line: AppendRecord) -> str:
+def summarize(line: AppendRecord) -> str:
     """Format an append for display, shortening long messages."""
     messages = [message[:40] for message in line.messages]
     return str(msgspec.structs.replace(line, messages=messages))
 
 
-Life = Callable[[RecordingClient, Random, threading.Event], None]
-"""What one client does until the event is set."""
+ClientLoop = Callable[[RecordingClient, Random, threading.Event], None]
+"""A function that runs one client until the event is set."""
 
 
 class Clients:
     """Clients on threads that append and read at random until they are stopped.
 
     Args:
-        clients: how many of them.
-        lives: of clients that do something else, besides.
-        concerns: write concerns, one of which each append draws.
-        timeouts: what each append draws its `timeout` from; None for none.
-        reads: the part of operations that are reads, at a node drawn at random.
-        padding_max: the most bytes by which a message is made longer, drawn at random.
-        pause_s: how long a client waits after each operation, and after one that failed.
+        clients: The number of clients that append and read at random.
+        client_loops: One function for each additional client.
+        concerns: The write concerns from which each append draws one.
+        timeouts: The timeouts from which each append draws one. None means no timeout.
+        reads: The fraction of operations that read from a random node.
+        padding_max: The maximum number of random padding bytes per message.
+        pause_s: The pause after each operation. It is at least 50 ms after a failure.
     """
 
     def __init__(
@@ -302,7 +310,7 @@ class Clients:
         *,
         seed: int,
         clients: int = 8,
-        lives: Sequence[Life] = (),
+        client_loops: Sequence[ClientLoop] = (),
         concerns: Sequence[int] = (1, 2, 3),
         timeouts: Sequence[float | None] = (None,),
         reads: float = 0.2,
@@ -321,13 +329,15 @@ class Clients:
         self._stopping = threading.Event()
         self.error: Exception | None = None
         self._threads = [
-            threading.Thread(target=self._run, args=(number, life), name=f"client {number}")
-            for number, life in enumerate([self._append_and_read] * clients + [*lives], start=1)
+            threading.Thread(target=self._run, args=(number, client_loop), name=f"client {number}")
+            for number, client_loop in enumerate(
+                [self._append_and_read] * clients + [*client_loops], start=1
+            )
         ]
 
     @property
     def acknowledged(self) -> int:
-        """How many appends were answered "ok" so far."""
+        """The number of appends in the recording whose outcome is "ok"."""
         return self.recording.counts.get("append ok", 0)
 
     def __enter__(self) -> Self:
@@ -353,12 +363,12 @@ class Clients:
         for thread in self._threads:
             thread.join()
 
-    def _run(self, number: int, life: Life) -> None:
+    def _run(self, number: int, client_loop: ClientLoop) -> None:
         random = Random(f"{self._seed} {number}")
         client = RecordingClient(self.recording, number, timeout_s=self._timeout_s)
         try:
-            life(client, random, self._stopping)
-        except Exception as error:  # noqa: BLE001 - it is raised where the clients end
+            client_loop(client, random, self._stopping)
+        except Exception as error:  # noqa: BLE001 - `__exit__` raises it again
             self.error = error
         finally:
             client.close()
@@ -366,19 +376,21 @@ class Clients:
     def _append_and_read(
         self, client: RecordingClient, random: Random, stopping: threading.Event
     ) -> None:
-        made = 0
-        shown: dict[str, int] = {}
+        message_count = 0
+        next_ids: dict[str, int] = {}
         while not stopping.is_set():
             if random.random() < self._reads:
                 node = random.choice(self.recording.nodes)
-                first = max(1, shown.get(node, 0) - random.randrange(20))
+                first = max(1, next_ids.get(node, 0) - random.randrange(20))
                 read = client.read(node, first=first)
                 failed = read.outcome != "ok"
-                shown[node] = first + len(read.messages or ())
+                next_ids[node] = first + len(read.messages or ())
             else:
                 count = random.choice((1, 1, 1, 5))
-                messages = [f"{self._seed}-{client.number}-{made + one}" for one in range(count)]
-                made += count
+                messages = [
+                    f"{self._seed}-{client.number}-{message_count + one}" for one in range(count)
+                ]
+                message_count += count
                 if self._padding_max:
                     length = random.randint(0, self._padding_max)
                     messages = [f"{message} {length * 'x'}" for message in messages]

@@ -22,12 +22,11 @@ MIB = 1024 * 1024
 
 
 class Usage(msgspec.Struct, frozen=True):
-    """What one process used at one moment.
+    """The resources that one process used at one moment.
 
     Attributes:
-        descriptors: but for those of segments.
-        segment_files: a node keeps some open for the next small reads: more as the log grows, up
-            to `OPEN_FILES_MAX`.
+        descriptors: The open file descriptors, excluding those of segments.
+        segment_files: The open segment files. A node caches up to `OPEN_FILES_MAX` of them.
     """
 
     resident_bytes: int
@@ -37,9 +36,9 @@ class Usage(msgspec.Struct, frozen=True):
 
     @classmethod
     def of(cls, pid: int) -> Self:
-        """Raises: OSError, ValueError: it has ended."""
+        """Sample a process, or raise OSError or ValueError if it has exited."""
         process = Path("/proc", str(pid))
-        opened = _opened(process / "fd")
+        opened = _open_paths(process / "fd")
         segment_files = sum("/segments/" in target for target in opened)
         return cls(
             resident_bytes=resident_bytes((process / "status").read_text()),
@@ -49,22 +48,24 @@ class Usage(msgspec.Struct, frozen=True):
         )
 
 
-def _opened(descriptors: Path) -> list[str]:
+def _open_paths(descriptors: Path) -> list[str]:
     """Return the target of each descriptor, omitting any that were closed meanwhile."""
-    found = []
+    paths = []
     for name in os.listdir(descriptors):
         with suppress(FileNotFoundError):
-            found.append(os.readlink(descriptors / name))
-    return found
+            paths.append(os.readlink(descriptors / name))
+    return paths
 
 
-GROWTH = Usage(resident_bytes=8 * MIB, descriptors=4, threads=1, segment_files=OPEN_FILES_MAX)
-"""How much more may be used in the last third of a time than in the first, by the median: noise
-of the allocator. A leak of 100 bytes an append is more after 100,000 appends."""
+GROWTH_MAX = Usage(resident_bytes=8 * MIB, descriptors=4, threads=1, segment_files=OPEN_FILES_MAX)
+"""The allowed growth of the median from the first to the last third of a run.
+
+It tolerates allocator noise, but not a leak of 100 bytes per append over 100,000 appends.
+"""
 
 
-class Watch:
-    """Samples what some processes use, on a thread of its own, from `begin` until it is left."""
+class UsageSampler:
+    """Samples the usage of some processes on a thread, from `begin` until the context exits."""
 
     def __init__(self, pids: Sequence[int], *, every_s: float = 0.5) -> None:
         self.samples: dict[int, list[Usage]] = {pid: [] for pid in pids}
@@ -97,20 +98,20 @@ class Watch:
                     samples.append(Usage.of(pid))
 
 
-def thirds(samples: Sequence[Usage]) -> tuple[Usage, Usage]:
+def first_and_last_median(samples: Sequence[Usage]) -> tuple[Usage, Usage]:
     """Return the medians of the first and of the last third."""
     third = len(samples) // 3
     assert third, f"{len(samples)} samples are too few"
     return _median(samples[:third]), _median(samples[-third:])
 
 
-def assert_flat(who: str, samples: Sequence[Usage]) -> None:
-    """Raise Violation where the last third is above the first by more than `GROWTH`."""
-    first, last = thirds(samples)
+def assert_no_growth(node: str, samples: Sequence[Usage]) -> None:
+    """Raise `Violation` if the last third exceeds the first by more than `GROWTH_MAX`."""
+    first, last = first_and_last_median(samples)
     for name in Usage.__struct_fields__:
         before, after = getattr(first, name), getattr(last, name)
-        if after - before > getattr(GROWTH, name):
-            raise Violation(f"P10: {who} grew from {before:,} to {after:,} {name}")
+        if after - before > getattr(GROWTH_MAX, name):
+            raise Violation(f"P10: {node} grew from {before:,} to {after:,} {name}")
 
 
 def _median(samples: Sequence[Usage]) -> Usage:

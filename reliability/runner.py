@@ -15,9 +15,9 @@ from reliability.harness import Harness
 from reliability.journal import Journal, Result
 from reliability.registry import HARNESS_BY_NAME
 
-TOLD_FIRST = 1500
-TOLD_LAST = 500
-"""Characters of what broke a promise that are kept."""
+TRACEBACK_HEAD = 1500
+TRACEBACK_TAIL = 500
+"""The numbers of characters that are kept from the start and the end of a traceback."""
 
 
 def run_cases(
@@ -30,24 +30,24 @@ def run_cases(
     """
     workers = jobs if harness.is_parallel else 1
     context = multiprocessing.get_context("spawn")
-    left = iter(cases)
-    with ProcessPoolExecutor(workers, mp_context=context, initializer=_leave_ctrl_c) as pool:
+    remaining = iter(cases)
+    with ProcessPoolExecutor(workers, mp_context=context, initializer=_ignore_ctrl_c) as pool:
         running: set[Future[Result]] = set()
         try:
             while True:
-                while len(running) < workers and (case := next(left, None)) is not None:
+                while len(running) < workers and (case := next(remaining, None)) is not None:
                     running.add(pool.submit(run_case, harness.name, case, directory))
                 if not running:
                     return
-                ended, running = wait(running, return_when=FIRST_COMPLETED)
-                for future in ended:
+                finished, running = wait(running, return_when=FIRST_COMPLETED)
+                for future in finished:
                     yield future.result()
         finally:
             for future in running:
                 future.cancel()
 
 
-def _leave_ctrl_c() -> None:
+def _ignore_ctrl_c() -> None:
     """Let the current case finish and clean up when Ctrl-C ends the run."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
 
@@ -60,21 +60,21 @@ def run_case(name: str, case: int, parent: Path | None) -> Result:
     counts: dict[str, int] = {}
     try:
         counts = dict(harness.run(case, directory))
-    except Exception:  # noqa: BLE001 - it is told, kept and counted
-        violation = f"{_told(traceback.format_exc(limit=-6))}\nfiles kept in: {directory}"
+    except Exception:  # noqa: BLE001 - the result reports it
+        violation = f"{_shorten(traceback.format_exc(limit=-6))}\nfiles kept in: {directory}"
     else:
         shutil.rmtree(directory)
     return Result(case=case, counts=counts, violation=violation)
 
 
-def _told(trace: str) -> str:
+def _shorten(trace: str) -> str:
     """Return the start and end of a traceback, which may contain a 64 KiB input."""
-    left_out = len(trace) - TOLD_FIRST - TOLD_LAST
-    if left_out <= 0:
+    omitted = len(trace) - TRACEBACK_HEAD - TRACEBACK_TAIL
+    if omitted <= 0:
         return trace
-    return f"{trace[:TOLD_FIRST]} … {left_out:,} characters … {trace[-TOLD_LAST:]}"
+    return f"{trace[:TRACEBACK_HEAD]} … {omitted:,} characters … {trace[-TRACEBACK_TAIL:]}"
 
 
-def cases_left(harness: Harness, journal: Journal) -> list[int]:
+def remaining_cases(harness: Harness, journal: Journal) -> list[int]:
     """Return the cases of a full run that have not yet passed."""
-    return [case for case in range(harness.cases) if case not in journal.held]
+    return [case for case in range(harness.cases) if case not in journal.passed_cases]

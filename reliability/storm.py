@@ -12,24 +12,24 @@ from random import Random
 
 import httpx2
 
-from reliability.convergence import note_disks
+from reliability.convergence import record_disks
 from reliability.recording import Recording
 from tests.support.cluster import MASTER, ProcessCluster, call, wait_live
 from tests.support.waiting import wait_until
 
 SUSPECTED_S, UNHEALTHY_S = 2.0, 5.0
-"""R11: a node that was not heard for so long."""
+"""The seconds without contact after which a node gets each health state (R11)."""
 START_S = 0.2
-"""What a node that was forked takes until it serves, at the least."""
+"""A lower bound on the time that a forked node needs before it serves."""
 
 
 class Storm:
-    """One cluster under faults. All choices are those of `random`, all moments those of a caller.
+    """Applies process faults to a cluster. The caller decides when each one happens.
 
     Attributes:
-        counts: of each kind, how much of it was done.
-        down: nodes that do not run.
-        paused: nodes that hang, and since when.
+        counts: How often each kind of fault was applied.
+        down: The nodes that are not running.
+        paused: The suspended nodes, each with the time at which it was suspended.
     """
 
     def __init__(self, cluster: ProcessCluster, recording: Recording, random: Random) -> None:
@@ -41,35 +41,35 @@ class Storm:
         self.paused: dict[str, float] = {}
         self._resume_at: dict[str, float] = {}
         self._started_at: dict[str, float] = {}
-        self._said_before: dict[str, int] = {}
+        self._log_offsets: dict[str, int] = {}
 
     def running(self) -> list[str]:
         return [node for node in self.cluster.nodes if node not in self.down]
 
     def up(self) -> list[str]:
-        """Return the nodes that run and do not hang."""
+        """Return the nodes that are running and not suspended."""
         return [node for node in self.running() if node not in self.paused]
 
     def kill(self, nodes: Sequence[str]) -> None:
-        """Kill several nodes at once. If all nodes are killed, also record their disks."""
+        """Kill several nodes at once. If that leaves no node running, also record the disks."""
         for node in nodes:
             self.cluster.node[node].send(signal.SIGKILL)
         for node in nodes:
             self.cluster.node[node].wait_ended()
             self.counts["nodes killed while paused"] += self.paused.pop(node, None) is not None
-            self.counts["nodes killed while starting"] += self._is_young(node)
+            self.counts["nodes killed while starting"] += self._is_starting(node)
             self.counts[f"{'master' if node == MASTER else 'secondary'} killed"] += 1
             self.down.add(node)
             self.recording.fault("kill", self.cluster.url(node))
         self.counts[f"kills of {len(nodes)} at once"] += 1
         if len(self.down) == len(self.cluster.nodes):
             snapshot = f"all ended {self.recording.now():.6f}"
-            note_disks(self.cluster, self.recording, snapshot, is_torn=True)
+            record_disks(self.cluster, self.recording, snapshot, is_torn=True)
             self.counts["disks recorded after a kill"] += len(self.down)
 
     def start(self, node: str) -> None:
         """Start a node, without waiting for it."""
-        self._said_before[node] = len(self.cluster.node[node].said())
+        self._log_offsets[node] = len(self.cluster.node[node].said())
         self.cluster.start(node)
         self._started_at[node] = time.monotonic()
         self.down.discard(node)
@@ -84,11 +84,11 @@ class Storm:
         """
         self._wait_for_handler(node)
         self.cluster.stop(node)
-        said = self.cluster.node[node].said()[self._said_before.get(node, 0) :]
-        assert "Traceback" not in said, said
+        output = self.cluster.node[node].said()[self._log_offsets.get(node, 0) :]
+        assert "Traceback" not in output, output
         self.down.add(node)
         self.counts["stops"] += 1
-        self.counts["nodes stopped while starting"] += "stopped; the log ends at" not in said
+        self.counts["nodes stopped while starting"] += "stopped; the log ends at" not in output
         self.recording.fault("stop", self.cluster.url(node))
 
     def restart_twice(self, node: str) -> None:
@@ -126,15 +126,15 @@ class Storm:
         self.recording.fault("resume", self.cluster.url(node))
 
     def delay(self, node: str, seconds: float) -> None:
-        """Set the injected latency of a secondary that answers (R12)."""
+        """Set the injected delay of a running secondary (R12)."""
         body = json.dumps({"seconds": seconds})
-        answer = call("PUT", f"{self.cluster.url(node)}/delay", body=body)
-        assert answer.status_code == 200, answer.text
+        response = call("PUT", f"{self.cluster.url(node)}/delay", body=body)
+        assert response.status_code == 200, response.text
         self.counts["delays set"] += 1
         self.recording.fault(f"delay {seconds:g}", self.cluster.url(node))
 
     def heal(self) -> None:
-        """Let every node run, and return when each answers."""
+        """Resume or start every node, and wait until each one responds."""
         for node in list(self.paused):
             self.resume(node)
         for node in sorted(self.down):
@@ -154,22 +154,22 @@ class Storm:
         else:  # not Linux
             wait_live(self.cluster, node)
 
-    def _is_young(self, node: str) -> bool:
-        """Return whether a node may not have come to serve yet."""
+    def _is_starting(self, node: str) -> bool:
+        """Whether a node was started so recently that it cannot be serving yet."""
         return time.monotonic() - self._started_at.get(node, 0.0) < START_S
 
     def _health_of(self, node: str) -> str:
-        """Return how the master sees a secondary."""
+        """Return the master's view of a secondary's health."""
         try:
-            answer = call("GET", f"{self.cluster.url(MASTER)}/health", timeout_s=2)
+            response = call("GET", f"{self.cluster.url(MASTER)}/health", timeout_s=2)
         except httpx2.TransportError:
             return "unknown"
-        each = json.loads(answer.content)["secondaries"]
+        each = json.loads(response.content)["secondaries"]
         [health] = [one["health"] for one in each if one["url"] == self.cluster.url(node)]
         return str(health)
 
 
 def _catches(number: signal.Signals, status: str) -> bool:
-    """Return whether a process has a handler for a signal, by what Linux tells of it."""
+    """Whether the text of /proc/PID/status shows a handler for a signal."""
     [caught] = [line.split()[1] for line in status.splitlines() if line.startswith("SigCgt:")]
     return bool(int(caught, 16) >> (number - 1) & 1)

@@ -13,22 +13,22 @@ from typing import Self
 from reliability.strace_parser import Trace, parse_trace
 from tests.support.waiting import wait_until
 
-ON_DISK = (
+STORAGE_CALLS = (
     "openat", "close", "mkdir", "pwrite64", "pread64", "ftruncate", "fdatasync", "fsync",
     "rename", "unlink", "newfstatat", "getdents64", "lseek", "flock", "write",
 )  # fmt: skip
-"""What a log asks of the kernel, and how a program of ours tells what it has done."""
+"""The system calls that a log makes, plus the `write` with which a test program acknowledges."""
 
 
 class Strace:
-    """strace, attached to a thread, or to all threads of a process that there will ever be.
+    """An strace process that is attached to one thread or to all threads of a process.
 
     Args:
-        target: a process, or one thread.
-        trace: the file that it writes.
-        calls: what is traced.
-        inject: what is done to some of them: "fdatasync:error=EIO:when=3".
-        all_threads: those that exist and those that are to come; else `target` alone.
+        target: The id of a process or thread.
+        trace: The output file.
+        calls: The system calls to trace.
+        inject: The fault to inject, such as "fdatasync:error=EIO:when=3".
+        all_threads: Whether to trace all current and future threads instead of only `target`.
     """
 
     def __init__(
@@ -36,7 +36,7 @@ class Strace:
         target: int,
         trace: Path,
         *,
-        calls: Sequence[str] = ON_DISK,
+        calls: Sequence[str] = STORAGE_CALLS,
         inject: str | None = None,
         all_threads: bool = False,
     ) -> None:
@@ -65,23 +65,23 @@ class Strace:
         self.close()
 
     def close(self) -> None:
-        """Let the process go, if it still runs, and end the trace."""
+        """Detach from the process if it is still running, and end the trace."""
         self._process.send_signal(signal.SIGINT)
         self._process.communicate()
 
     def read(self) -> Trace:
-        """Return what was traced so far; all of it after `close`."""
+        """Return the trace so far. It is complete after `close`."""
         with self._trace.open(errors="replace") as lines:
             return parse_trace(lines)
 
 
-def hold() -> None:
-    """Stop this process until somebody has attached to it and sends it a SIGCONT."""
+def suspend_self() -> None:
+    """Suspend this process, so that a harness can attach strace and then send SIGCONT."""
     os.kill(os.getpid(), signal.SIGSTOP)
 
 
-def wait_held(pid: int) -> None:
-    """Return when a process has come to `hold`."""
+def wait_stopped(pid: int) -> None:
+    """Wait until a process has suspended itself with `suspend_self`."""
     stat = Path(f"/proc/{pid}/stat")
     wait_until(
         lambda: stat.read_text().rpartition(")")[2].split()[0] in {"T", "t"},

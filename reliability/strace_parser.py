@@ -2,8 +2,8 @@
 
 PURE.
 
-PURE. The format is that of `strace -T -y -s LONG --absolute-timestamps=format:unix,precision:ns`,
-with the number of the thread in front where several are traced.
+The format is that of `strace -T -y -s LONG --absolute-timestamps=format:unix,precision:ns`,
+with a leading thread id if several threads are traced.
 """
 
 from __future__ import annotations
@@ -13,14 +13,14 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 
 _LINE = re.compile(r"(?:(\d+) +)?(\d+\.\d+) (.*)")
-_WHOLE = re.compile(r"(\w+)\((.*)\)\s+= (.*)")
+_COMPLETE = re.compile(r"(\w+)\((.*)\)\s+= (.*)")
 _UNFINISHED = re.compile(r"(\w+)\((.*) <unfinished \.\.\.>")
 _RESUMED = re.compile(r"<\.\.\. (\w+) resumed>(.*)\)\s+= (.*)")
 _RESULT = re.compile(r"(-?\d+)(?:<(.*)>)?(?: (E[A-Z]+))?.*")
 _DESCRIPTOR = re.compile(r"(-?\d+)<([^>]*)>")
 _QUOTED = re.compile(r'"((?:[^"\\]|\\.)*)"')
-_TOOK = re.compile(r"(.*) <(\d+\.\d+)>")
-_LEFT = re.compile(r"\+\+\+ (exited with (\d+)|killed by (\w+)).*")
+_DURATION = re.compile(r"(.*) <(\d+\.\d+)>")
+_EXIT = re.compile(r"\+\+\+ (exited with (\d+)|killed by (\w+)).*")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -28,26 +28,26 @@ class Call:
     """One system call of one thread.
 
     Attributes:
-        thread: 0 where only one is traced.
-        name: "pwrite64", "fdatasync" …
-        arguments: as they stand in the trace.
-        began, ended: places in the trace, in order of time; `ended` is None where the call
-            never returned, since the process was killed in it.
-        at_s: when it began, in seconds.
-        took_s: for how long it ran; 0 where that is not told.
-        result: what it returned, -1 for an error; None where it never returned.
-        error: "EIO" …, None where there was none.
-        path: the file of its first descriptor, or its first name; "" for none.
-        target: its second name, that of a `rename`; "" for none.
-        descriptor: the first one, or that which an `openat` returned; -1 for none.
-        is_injected: strace answered in place of the kernel.
+        thread: The thread id, or 0 if only one thread is traced.
+        name: The name of the call, such as "pwrite64".…
+        arguments: The arguments as strace printed them.
+        start_line, end_line: The trace lines on which the call started and returned. `end_line` is
+            None if the process was killed inside the call.
+        at_s: The Unix time at which the call started.
+        took_s: The duration, or 0 if strace did not report it.
+        result: The return value, which is -1 for an error, or None if the call never returned.
+        error: The errno name, such as "EIO", or None.
+        path: The first path argument, or the file of the first descriptor, or "".
+        target: The new name of a `rename`, or "".
+        descriptor: The descriptor that `openat` returned, or the first one passed, or -1.
+        is_injected: Whether strace supplied the result instead of the kernel.
     """
 
     thread: int = 0
     name: str
     arguments: str = ""
-    began: int = 0
-    ended: int | None = None
+    start_line: int = 0
+    end_line: int | None = None
     at_s: float = 0.0
     took_s: float = 0.0
     result: int | None = 0
@@ -69,15 +69,15 @@ class Call:
 
     def __str__(self) -> str:
         result = "?" if self.result is None else f"{self.result} {self.error or ''}"
-        return f"line {self.began}: {self.name}({self.arguments[:160]}) = {result}".rstrip()
+        return f"line {self.start_line}: {self.name}({self.arguments[:160]}) = {result}".rstrip()
 
 
 @dataclass(frozen=True, slots=True)
-class Left:
-    """A traced thread ended.
+class ProcessExit:
+    """The exit of a traced process.
 
     Attributes:
-        status: of its process; None where a signal killed it.
+        status: The exit status, or None if a signal killed the process.
     """
 
     at_s: float
@@ -89,45 +89,48 @@ class Trace:
     """The strace output for a process, from the moment that strace attached."""
 
     calls: tuple[Call, ...]
-    left: Left | None
+    exit: ProcessExit | None
 
 
 def parse_trace(lines: Iterable[str]) -> Trace:
     """Return the calls in the order in which they began."""
     calls: list[Call] = []
     running: dict[tuple[int, str], int] = {}
-    left: Left | None = None
+    process_exit: ProcessExit | None = None
     for number, line in enumerate(lines):
         parts = _LINE.fullmatch(line.rstrip("\n"))
         if parts is None:
             continue
-        thread, at_s, what = int(parts[1] or 0), float(parts[2]), parts[3]
-        if whole := _WHOLE.fullmatch(what):
-            call = _call(whole[1], whole[2], whole[3])
-            calls.append(replace(call, thread=thread, at_s=at_s, began=number, ended=number))
-        elif begun := _UNFINISHED.fullmatch(what):
-            running[thread, begun[1]] = len(calls)
-            call = _call(begun[1], begun[2], "?")
-            calls.append(replace(call, thread=thread, at_s=at_s, began=number))
-        elif resumed := _RESUMED.fullmatch(what):
-            place = running.pop((thread, resumed[1]))
-            first = calls[place]
-            call = _call(first.name, first.arguments + resumed[2], resumed[3])
-            calls[place] = replace(
-                call, thread=thread, at_s=first.at_s, began=first.began, ended=number
+        thread, at_s, text = int(parts[1] or 0), float(parts[2]), parts[3]
+        if complete := _COMPLETE.fullmatch(text):
+            call = _parse_call(complete[1], complete[2], complete[3])
+            calls.append(
+                replace(call, thread=thread, at_s=at_s, start_line=number, end_line=number)
             )
-        elif ended := _LEFT.fullmatch(what):
-            left = Left(at_s, None if ended[2] is None else int(ended[2]))
+        elif begun := _UNFINISHED.fullmatch(text):
+            running[thread, begun[1]] = len(calls)
+            call = _parse_call(begun[1], begun[2], "?")
+            calls.append(replace(call, thread=thread, at_s=at_s, start_line=number))
+        elif resumed := _RESUMED.fullmatch(text):
+            index = running.pop((thread, resumed[1]))
+            first = calls[index]
+            call = _parse_call(first.name, first.arguments + resumed[2], resumed[3])
+            calls[index] = replace(
+                call, thread=thread, at_s=first.at_s, start_line=first.start_line, end_line=number
+            )
+        elif ended := _EXIT.fullmatch(text):
+            process_exit = ProcessExit(at_s, None if ended[2] is None else int(ended[2]))
     killed = [
-        replace(call, ended=None) if call.result is None and call.ended else call for call in calls
+        replace(call, end_line=None) if call.result is None and call.end_line else call
+        for call in calls
     ]
-    return Trace(tuple(killed), left)
+    return Trace(tuple(killed), process_exit)
 
 
-def _call(name: str, arguments: str, result: str) -> Call:
+def _parse_call(name: str, arguments: str, result: str) -> Call:
     """Parse one call, leaving its position in the trace unset."""
-    took = _TOOK.fullmatch(result)
-    result = result if took is None else took[1]
+    duration = _DURATION.fullmatch(result)
+    result = result if duration is None else duration[1]
     returned = _RESULT.fullmatch(result)
     value = None if returned is None else int(returned[1])
     first = _DESCRIPTOR.match(arguments)
@@ -137,7 +140,7 @@ def _call(name: str, arguments: str, result: str) -> Call:
     return Call(
         name=name,
         arguments=arguments,
-        took_s=0.0 if took is None else float(took[2]),
+        took_s=0.0 if duration is None else float(duration[2]),
         result=value,
         error=None if returned is None else returned[3],
         path=names[0] if takes_names and names else (first[2] if first else ""),
@@ -151,6 +154,6 @@ def merged(traces: Sequence[Trace]) -> tuple[Call, ...]:
     """Merge the calls of separately traced threads, treating each call as instantaneous."""
     calls = sorted((call for trace in traces for call in trace.calls), key=lambda call: call.at_s)
     return tuple(
-        replace(call, began=at, ended=None if call.ended is None else at)
-        for at, call in enumerate(calls)
+        replace(call, start_line=index, end_line=None if call.end_line is None else index)
+        for index, call in enumerate(calls)
     )

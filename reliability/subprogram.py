@@ -6,7 +6,7 @@ import sys
 import threading
 
 
-def when_input_ends() -> threading.Event:
+def stdin_closed_event() -> threading.Event:
     """Return an event that is set when the harness closes this program's input or exits."""
     ended = threading.Event()
 

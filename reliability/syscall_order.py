@@ -17,13 +17,13 @@ from reliability.strace_parser import Call
 
 _BATCH = re.compile(r'\{"batch":\{"first":(\d+),"last":(\d+)')
 _EPOCH = re.compile(r'"epoch": (\d+)')
-_SEGMENT = re.compile(r".*/segments/(\d{20})\.ndjson\Z")  # no *.ndjson.repair: it is none yet
-_COMMIT_NOTES_FROM = 8192
-"""Their byte offset in `marks`. They are not fsynced (docs/internals/storage-format.md)."""
+_SEGMENT = re.compile(r".*/segments/(\d{20})\.ndjson\Z")  # *.ndjson.repair is not yet a segment
+_COMMIT_MARKS_OFFSET = 8192
+"""The offset in `marks` of the commit marks, which are deliberately not synced."""
 
 
 @dataclass(frozen=True, slots=True)
-class Told:
+class Announcement:
     """What a call announces outside the process, which must then survive a power loss.
 
     Attributes:
@@ -39,7 +39,7 @@ class Told:
 
 @dataclass(frozen=True, slots=True)
 class _Change:
-    """What was done to a file's content, and the ids of the batches in it (0: not known)."""
+    """A change to a file's contents, and the range of ids that it wrote, or 0 if unknown."""
 
     call: Call
     first_id: int = 0
@@ -48,15 +48,15 @@ class _Change:
 
 @dataclass(slots=True)
 class _Disk:
-    """What the calls so far have left in the page cache alone.
+    """The state of the page cache after the calls so far.
 
     Attributes:
-        changes: what no sync has covered, by file.
-        names: what no sync of their directory has covered: names made, replaced or removed.
-        syncs: what each running sync will have covered when it returns.
-        failed: descriptors on which a sync failed.
-        last_id: the highest id that was written.
-        epochs: the epoch in a `node.json` that was written, by the name it has at the moment.
+        changes: The unsynced changes of each file.
+        names: The names that were created, replaced or removed without a directory sync.
+        syncs: The changes and names that each running sync will make durable.
+        failed: The descriptors on which a sync failed.
+        last_id: The highest id that was written.
+        epochs: The epoch in each written `node.json`, by the file's current path.
     """
 
     last_id: int
@@ -69,10 +69,10 @@ class _Disk:
 
     # --- what must hold when a call begins ----------------------------------------------------
 
-    def objections(self, call: Call, told: Told | None) -> Iterator[str]:
-        """Yield the steps that should have happened before this call."""
-        if told is not None:
-            yield from self._to_telling(call, told)
+    def violations_of(self, call: Call, announcement: Announcement | None) -> Iterator[str]:
+        """Yield a message for each ordering rule that starting this call would violate."""
+        if announcement is not None:
+            yield from self._announcement_violations(call, announcement)
         if call.name in _SYNCS and call.descriptor in self.failed:
             first = self.failed[call.descriptor]
             yield f"a second sync after one that failed ({first}): {call}"
@@ -80,45 +80,47 @@ class _Disk:
             for path in self.changes:
                 if _SEGMENT.match(path) and self.changes[path]:
                     yield f"a new segment before {self.changes[path][-1].call} was synced: {call}"
-            yield from self._names_like(_SEGMENT, f"before creating a segment: {call}")
+            yield from self._unsynced_names(_SEGMENT, f"before creating a segment: {call}")
         if call.name == "rename" and self.changes.get(call.path):
             yield f"a rename before {self.changes[call.path][-1].call} was synced: {call}"
-        ends = call.target if call.name == "rename" else call.path
-        if call.name in {"unlink", "ftruncate", "rename"} and _SEGMENT.match(ends):
+        affected_path = call.target if call.name == "rename" else call.path
+        if call.name in {"unlink", "ftruncate", "rename"} and _SEGMENT.match(affected_path):
             for path, changes in self.changes.items():
                 if "/quarantine/" in path and changes:
                     yield f"a truncation before {changes[-1].call} was synced: {call}"
-            yield from self._names_like(_IN_QUARANTINE, f"before a truncation: {call}")
+            yield from self._unsynced_names(_IN_QUARANTINE, f"before a truncation: {call}")
 
-    def _to_telling(self, call: Call, told: Told) -> Iterator[str]:
+    def _announcement_violations(self, call: Call, announcement: Announcement) -> Iterator[str]:
         for path, changes in self.changes.items():
             is_segment = _SEGMENT.match(path)
             for change in changes:
-                if told.is_all or (is_segment and change.first_id <= told.last_id):
+                if announcement.is_all or (is_segment and change.first_id <= announcement.last_id):
                     yield f"acknowledged before {change.call} was synced: {call}"
-        for path, made in self.names.items():
-            if told.is_all or (told.last_id and self._is_above_told(path, told.last_id)):
-                yield f"acknowledged before the directory of {made} was synced: {call}"
-        if told.last_id > self.last_id:
-            yield f"acknowledged entry {told.last_id}, which was not written: {call}"
-        if told.epoch > self.epoch:
-            yield f"acknowledged epoch {told.epoch}, which was not stored: {call}"
+        for path, cause in self.names.items():
+            if announcement.is_all or (
+                announcement.last_id and self._is_needed_for(path, announcement.last_id)
+            ):
+                yield f"acknowledged before the directory of {cause} was synced: {call}"
+        if announcement.last_id > self.last_id:
+            yield f"acknowledged entry {announcement.last_id}, which was not written: {call}"
+        if announcement.epoch > self.epoch:
+            yield f"acknowledged epoch {announcement.epoch}, which was not stored: {call}"
 
-    def _is_above_told(self, path: str, last_id: int) -> bool:
+    def _is_needed_for(self, path: str, last_id: int) -> bool:
         segment = _SEGMENT.match(path)
         return int(segment[1]) <= last_id if segment else basename(path) == "segments"
 
-    def _names_like(self, pattern: re.Pattern[str], what: str) -> Iterator[str]:
-        for path, made in self.names.items():
+    def _unsynced_names(self, pattern: re.Pattern[str], description: str) -> Iterator[str]:
+        for path, cause in self.names.items():
             if pattern.match(path):
-                yield f"the directory of {made} must be synced {what}"
+                yield f"the directory of {cause} must be synced {description}"
 
     # --- what calls do ------------------------------------------------------------------------
 
     def begin(self, call: Call) -> None:
         if call.name in _SYNCS:
             names = {path: by for path, by in self.names.items() if dirname(path) == call.path}
-            self.syncs[call.began] = (list(self.changes.get(call.path, ())), names)
+            self.syncs[call.start_line] = (list(self.changes.get(call.path, ())), names)
 
     def end(self, call: Call) -> None:
         """Apply the effect of a completed call."""
@@ -145,7 +147,7 @@ class _Disk:
     def _write(self, call: Call) -> None:
         data = call.data if call.name == "pwrite64" else ""
         offset = int(call.arguments.rpartition(",")[2])
-        if basename(call.path) == "marks" and offset >= _COMMIT_NOTES_FROM:
+        if basename(call.path) == "marks" and offset >= _COMMIT_MARKS_OFFSET:
             return
         ids = [(int(found[1]), int(found[2])) for found in _BATCH.finditer(data)]
         change = _Change(call, ids[0][0], ids[-1][1]) if ids else _Change(call)
@@ -156,14 +158,14 @@ class _Disk:
             self.epochs[call.path] = int(epoch[1])
 
     def _end_sync(self, call: Call) -> None:
-        covered, names = self.syncs.pop(call.began)
+        covered, names = self.syncs.pop(call.start_line)
         if not call.has_succeeded:
             self.failed[call.descriptor] = call
             return
-        left = self.changes.get(call.path, [])
-        self.changes[call.path] = [change for change in left if change not in covered]
-        for path, made in names.items():
-            if self.names.get(path) is made:
+        unsynced = self.changes.get(call.path, [])
+        self.changes[call.path] = [change for change in unsynced if change not in covered]
+        for path, cause in names.items():
+            if self.names.get(path) is cause:
                 del self.names[path]
                 if basename(path) == "node.json":
                     self.epoch = max(self.epoch, self.epochs.get(path, 0))
@@ -173,41 +175,41 @@ _SYNCS = frozenset({"fsync", "fdatasync"})
 _IN_QUARANTINE = re.compile(r".*/quarantine/")
 
 
-def broken_orders(
+def find_order_violations(
     calls: Sequence[Call],
-    told: Callable[[Call], Told | None],
+    announcement_of: Callable[[Call], Announcement | None],
     *,
     last_id: int = 0,
     epoch: int = 0,
 ) -> list[str]:
-    """Return what was done too early; empty where the order is right.
+    """Return a message for each call that happened too early, or an empty list.
 
-    - What `told` finds in a call leaves only once all of it is durable: content by a sync that
-      began after the write had returned, and names by a sync of their directory.
-    - A segment is made when the one before it is durable, its name included.
-    - A file takes another's place when its content is durable.
-    - A segment is cut, removed or replaced when what the quarantine got of it is durable.
-    - No descriptor is synced again after a sync of it that failed.
+    - Data is acknowledged only once it is durable. Contents need a sync that started after the
+      write returned, and names need a sync of their directory.
+    - A segment is created only once the previous one and its name are durable.
+    - A file is renamed only once its contents are durable.
+    - A segment is truncated, removed or replaced only once its quarantined copy is durable.
+    - A descriptor is not synced again after a failed sync.
 
     Args:
-        calls: of one trace, of all threads that touch the data directory.
-        told: what a call tells somebody outside, if it does.
-        last_id, epoch: what was durable before the first call.
+        calls: The calls of all threads that use the data directory.
+        announcement_of: Returns what a call acknowledges outside the process, or None.
+        last_id, epoch: The id and the epoch that were durable before the first call.
     """
     disk = _Disk(last_id=last_id, epoch=epoch)
-    found: list[str] = []
+    violations: list[str] = []
     for call, is_end in _moments(calls):
         if is_end:
             disk.end(call)
             continue
-        found.extend(disk.objections(call, told(call)))
+        violations.extend(disk.violations_of(call, announcement_of(call)))
         disk.begin(call)
-    return found
+    return violations
 
 
 def _moments(calls: Iterable[Call]) -> Iterator[tuple[Call, bool]]:
     """Yield the start (False) and the end (True) of each call, in time order."""
-    moments = [(call.began, False, call) for call in calls]
-    moments += [(call.ended, True, call) for call in calls if call.ended is not None]
+    moments = [(call.start_line, False, call) for call in calls]
+    moments += [(call.end_line, True, call) for call in calls if call.end_line is not None]
     for _, is_end, call in sorted(moments, key=lambda moment: moment[:2]):
         yield call, is_end

@@ -16,49 +16,49 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from reliability.fuzzing.target import Target
-from reliability.harnesses.decoders import CORPUS, TARGETS, kept
+from reliability.harnesses.decoders import CORPUS, TARGETS, load_corpus
 
 KEPT_BYTES_MAX = 1_024
-"""A longer input is not kept: the short ones reach nearly the same, and people can read them."""
+"""The largest input that is saved. Short inputs cover nearly as much and are readable."""
 
 _DONE = re.compile(r"^#(\d+)\s+DONE\s+cov: (\d+)", re.MULTILINE)
 
 
 @dataclass(frozen=True)
-class Grown:
-    """The result for one decoder: inputs tried, edges reached and any failing inputs."""
+class FuzzResult:
+    """The result for one decoder: inputs tried, edges reached and the first failing input."""
 
     tried: int
     edges: int
-    broken_by: bytes | None
-    said: str
+    failing_input: bytes | None
+    output: str
 
 
-def grow(target: Target, seconds: int, directory: Path) -> Grown:
+def grow(target: Target, seconds: int, directory: Path) -> FuzzResult:
     """Fuzz for the given time, and add inputs that reach new code to the corpus."""
-    found = directory / "found"
-    found.mkdir()
-    for number, data in enumerate((*target.seeds, *kept(target))):
-        (found / f"{number}").write_bytes(data)
+    corpus = directory / "found"
+    corpus.mkdir()
+    for number, data in enumerate((*target.seeds, *load_corpus(target))):
+        (corpus / f"{number}").write_bytes(data)
     command = [sys.executable, "-m", "reliability.fuzzing.guided", target.name, "-use_counters=0"]
     command += [f"-max_total_time={seconds}", f"-artifact_prefix={directory}/"]
     done = subprocess.run(
-        [*command, f"-max_len={target.bytes_max}", str(found)],
+        [*command, f"-max_len={target.bytes_max}", str(corpus)],
         check=False, capture_output=True, text=True, errors="replace",
     )  # fmt: skip
-    broken = [path.read_bytes() for path in directory.glob("crash-*")]
+    failing = [path.read_bytes() for path in directory.glob("crash-*")]
     counts = _DONE.search(done.stderr)
-    if counts is None and not broken:
+    if counts is None and not failing:
         raise RuntimeError(f"{target.name}: the fuzzer exited unexpectedly:\n{done.stderr[-2000:]}")
-    keep(target, {path.read_bytes() for path in found.iterdir()}, broken)
+    save_corpus(target, {path.read_bytes() for path in corpus.iterdir()}, failing)
     tried, edges = (int(counts[1]), int(counts[2])) if counts else (0, 0)
-    return Grown(tried, edges, broken[0] if broken else None, done.stdout[-2000:])
+    return FuzzResult(tried, edges, failing[0] if failing else None, done.stdout[-2000:])
 
 
-def keep(target: Target, reached: set[bytes], broken: list[bytes]) -> None:
-    """Replace the corpus with the short inputs of `reached` and all of `broken`."""
+def save_corpus(target: Target, reached: set[bytes], failing: list[bytes]) -> None:
+    """Replace the corpus with the short inputs of `reached` and all of `failing`."""
     small = {data for data in reached - set(target.seeds) if len(data) <= KEPT_BYTES_MAX}
-    ordered = sorted({*small, *broken}, key=lambda data: (len(data), data))
+    ordered = sorted({*small, *failing}, key=lambda data: (len(data), data))
     CORPUS.mkdir(exist_ok=True)
     (CORPUS / f"{target.name}.b64").write_bytes(b"".join(b64encode(one) + b"\n" for one in ordered))
 
@@ -72,18 +72,18 @@ def main() -> int:
     arguments = parser.parse_args()
     if unknown := set(arguments.targets) - {target.name for target in TARGETS}:
         parser.error(f"unknown decoder {min(unknown)}")
-    is_broken = False
+    has_failed = False
     for target in TARGETS:
         if arguments.targets and target.name not in arguments.targets:
             continue
         with tempfile.TemporaryDirectory() as directory:
-            grown = grow(target, arguments.seconds, Path(directory))
-        said = f"{grown.tried:,} inputs, {grown.edges} edges, {len(kept(target))} kept"
-        print(f"{target.name:18} {said}", flush=True)
-        if grown.broken_by is not None:
-            is_broken = True
-            print(f"  fails on {grown.broken_by[:200]!r}\n{grown.said}", flush=True)
-    return 1 if is_broken else 0
+            result = grow(target, arguments.seconds, Path(directory))
+        summary = f"{result.tried:,} inputs, {result.edges} edges, {len(load_corpus(target))} kept"
+        print(f"{target.name:18} {summary}", flush=True)
+        if result.failing_input is not None:
+            has_failed = True
+            print(f"  fails on {result.failing_input[:200]!r}\n{result.output}", flush=True)
+    return 1 if has_failed else 0
 
 
 if __name__ == "__main__":

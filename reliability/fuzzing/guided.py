@@ -13,7 +13,7 @@ from random import Random
 import atheris  # type: ignore[import-not-found, import-untyped, unused-ignore]
 
 with atheris.instrument_imports(include=["replog"]):
-    from reliability.harnesses.decoders import TARGETS, try_one
+    from reliability.harnesses.decoders import TARGETS, check_input
 
 from reliability.fuzzing.mutation import mutated
 
@@ -23,7 +23,7 @@ def main() -> None:
     [target] = (each for each in TARGETS if each.name == name)
 
     def decode(data: bytes) -> None:
-        try_one(target, data, measured=False)
+        check_input(target, data, measured=False)
 
     def mutate(data: bytes, size: int, seed: int) -> bytes:
         corpus = (data, *target.seeds)

@@ -20,7 +20,7 @@ class _Bytes:
         return self._data[offset : offset + size]
 
     def close(self) -> None:
-        """There is nothing to close."""
+        """Do nothing, because the file has no resources."""
 
 
 class _Disk:

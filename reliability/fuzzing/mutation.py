@@ -25,23 +25,23 @@ _BYTES: Final = (
 )
 
 BLOATED_EVERY: Final = 2_000
-"""One input of so many is large: a part of it is repeated until it is."""
+"""One input in this many is grown to the size limit by repeating a part of it."""
 
 NESTED_EVERY: Final = 20
-"""One of so many that are to be nested is: they are large as well, and take long."""
+"""`_nest` acts once in this many calls, because deeply nested inputs are slow to decode."""
 
 
 def mutated(random: Random, corpus: Sequence[bytes], tokens: Sequence[bytes], size: int) -> bytes:
-    """Return an input of at most `size` bytes, made of one of `corpus`."""
+    """Return a random mutation of one input of `corpus`, of at most `size` bytes."""
     data = bytearray(random.choice(corpus))
     for _ in range(1 + int(random.expovariate(0.6))):
-        random.choice(_WAYS)(random, data, corpus, tokens)
+        random.choice(_MUTATIONS)(random, data, corpus, tokens)
     if random.randrange(BLOATED_EVERY) == 0:
         _bloat(random, data, size)
     return bytes(data[:size])
 
 
-Way = Callable[[Random, bytearray, Sequence[bytes], Sequence[bytes]], None]
+Mutation = Callable[[Random, bytearray, Sequence[bytes], Sequence[bytes]], None]
 
 
 def _flip(random: Random, data: bytearray, _: Sequence[bytes], __: Sequence[bytes]) -> None:
@@ -54,29 +54,29 @@ def _set(random: Random, data: bytearray, _: Sequence[bytes], __: Sequence[bytes
         data[random.randrange(len(data))] = random.randrange(256)
 
 
-def _cut(random: Random, data: bytearray, _: Sequence[bytes], __: Sequence[bytes]) -> None:
-    at = random.randrange(len(data) + 1)
-    del data[at:]
+def _truncate(random: Random, data: bytearray, _: Sequence[bytes], __: Sequence[bytes]) -> None:
+    offset = random.randrange(len(data) + 1)
+    del data[offset:]
 
 
 def _remove(random: Random, data: bytearray, _: Sequence[bytes], __: Sequence[bytes]) -> None:
-    at = random.randrange(len(data) + 1)
-    del data[at : at + random.choice((1, 1, 2, 4, 16, 64))]
+    offset = random.randrange(len(data) + 1)
+    del data[offset : offset + random.choice((1, 1, 2, 4, 16, 64))]
 
 
 def _insert(random: Random, data: bytearray, _: Sequence[bytes], tokens: Sequence[bytes]) -> None:
-    at = random.randrange(len(data) + 1)
-    data[at:at] = random.choice(random.choice((_BYTES, tokens or _BYTES)))
+    offset = random.randrange(len(data) + 1)
+    data[offset:offset] = random.choice(random.choice((_BYTES, tokens or _BYTES)))
 
 
 def _replace(random: Random, data: bytearray, _: Sequence[bytes], tokens: Sequence[bytes]) -> None:
-    """Put one token in the place of another."""
+    """Replace one token with another."""
     if not tokens:
         return
     old, new = random.choice(tokens), random.choice(tokens)
-    at = data.find(old, random.randrange(len(data) + 1))
-    if at >= 0:
-        data[at : at + len(old)] = new
+    offset = data.find(old, random.randrange(len(data) + 1))
+    if offset >= 0:
+        data[offset : offset + len(old)] = new
 
 
 def _repeat(random: Random, data: bytearray, _: Sequence[bytes], __: Sequence[bytes]) -> None:
@@ -88,17 +88,17 @@ def _repeat(random: Random, data: bytearray, _: Sequence[bytes], __: Sequence[by
 def _splice(random: Random, data: bytearray, corpus: Sequence[bytes], _: Sequence[bytes]) -> None:
     """Replace the end of the input with the end of another one."""
     other = random.choice(corpus)
-    at, start = random.randrange(len(data) + 1), random.randrange(len(other) + 1)
-    data[at:] = other[start:]
+    offset, start = random.randrange(len(data) + 1), random.randrange(len(other) + 1)
+    data[offset:] = other[start:]
 
 
 def _number(random: Random, data: bytearray, _: Sequence[bytes], __: Sequence[bytes]) -> None:
-    found = _NUMBER.search(data, random.randrange(len(data) + 1))
-    if found is not None:
+    match = _NUMBER.search(data, random.randrange(len(data) + 1))
+    if match is not None:
         new = random.choice(_NUMBERS)
         if random.randrange(2):
-            new = b"%d" % max(0, int(found[0][:18]) + random.choice((-1, 1)))
-        data[found.start() : found.end()] = new
+            new = b"%d" % max(0, int(match[0][:18]) + random.choice((-1, 1)))
+        data[match.start() : match.end()] = new
 
 
 def _bloat(random: Random, data: bytearray, size: int) -> None:
@@ -111,14 +111,16 @@ def _nest(random: Random, data: bytearray, _: Sequence[bytes], __: Sequence[byte
     """Nest a value close to or beyond a parser's depth limit."""
     if random.randrange(NESTED_EVERY):
         return
-    at = data.find(random.choice((b"{", b",", b":")), random.randrange(len(data) + 1)) + 1
+    offset = data.find(random.choice((b"{", b",", b":")), random.randrange(len(data) + 1)) + 1
     name = random.choice((b"", b'"x":'))
     opening, closing = random.choice(((b"[", b"]"), (b'{"x":', b"}")))
     depth = random.choice((100, 400, 1_000, 5_000))
-    data[at:at] = name + opening * depth + random.choice((b"", b"1" + closing * depth + b","))
+    data[offset:offset] = (
+        name + opening * depth + random.choice((b"", b"1" + closing * depth + b","))
+    )
 
 
-_WAYS: tuple[Way, ...] = (
-    *(_flip, _flip, _set, _cut, _remove, _remove, _insert, _insert, _insert),
+_MUTATIONS: tuple[Mutation, ...] = (
+    *(_flip, _flip, _set, _truncate, _remove, _remove, _insert, _insert, _insert),
     *(_replace, _replace, _repeat, _splice, _number, _number, _nest),
 )

@@ -15,13 +15,13 @@ from typing import Final
 _END: Final = re.compile(rb'"prev":"([0-9a-f]{64})","hash":"([0-9a-f]{64})"\}\}\n')
 
 
-def resealed(data: bytes, prev: bytes = bytes(32)) -> bytes:
+def rehash(data: bytes, prev: bytes = bytes(32)) -> bytes:
     """Return `data` with each trailer's `prev` and `hash` recomputed to chain from `prev`."""
-    made: list[bytes] = []
+    parts: list[bytes] = []
     start = 0
     for end in _END.finditer(data):
         hashed = data[start : end.start(1)] + prev.hex().encode() + data[end.end(1) : end.start(2)]
         prev = sha256(prev + hashed).digest()
-        made += [hashed, prev.hex().encode(), b'"}}\n']
+        parts += [hashed, prev.hex().encode(), b'"}}\n']
         start = end.end()
-    return b"".join([*made, data[start:]])
+    return b"".join([*parts, data[start:]])

@@ -11,8 +11,8 @@ from itertools import pairwise
 from zlib import crc32
 
 from reliability.fuzzing.in_memory import disk_of, file_of
-from reliability.fuzzing.rehashing import resealed
-from reliability.fuzzing.target import Target, Wrong
+from reliability.fuzzing.rehashing import rehash
+from reliability.fuzzing.target import Target, WrongResult
 from replog.core.errors import FormatError, StorageError, WireError
 from replog.core.messages import (
     Acknowledgement,
@@ -75,12 +75,12 @@ UNUSUAL = format1.batch(
     prev=bytes(32),
     rest=',"note":{"x":[1,"y"]},"keys":{"1":"\\u0041"},"seal":true',
 ).payload
-MUST = format1.batch(
+WITH_REQUIRED_FEATURE = format1.batch(
     format1.header() + format1.entries(1, "a"), first=1, last=1, prev=bytes(32),
     rest=',"must":{"x":1}'
 ).payload  # fmt: skip
 
-GOOD = frozenset({SEGMENT, UNUSUAL, MUST})
+VALID_SEGMENTS = frozenset({SEGMENT, UNUSUAL, WITH_REQUIRED_FEATURE})
 
 TOKENS = (
     *(b'{"segment":{', b'"format":', b'"log_id":"', b'"first":', b'"prev":"', b'{"id":',
@@ -100,20 +100,20 @@ def decode_frame(data: bytes) -> bool:
 
     Half of the frames get a corrected checksum.
     """
-    frame = data if data in FRAMES or len(data) % 2 else _checked(data)
+    frame = data if data in FRAMES or len(data) % 2 else _with_checksum(data)
     try:
         message = Codec().decode(frame)
     except WireError:
         return False
-    again = Codec().encode(message)
-    if Codec().decode(again) != message:
-        raise Wrong(
-            f"{frame!r} decodes to {message}, which does not survive re-encoding as {again!r}"
+    encoded = Codec().encode(message)
+    if Codec().decode(encoded) != message:
+        raise WrongResult(
+            f"{frame!r} decodes to {message}, which does not survive re-encoding as {encoded!r}"
         )
     return True
 
 
-def _checked(data: bytes) -> bytes:
+def _with_checksum(data: bytes) -> bytes:
     """Return a link's first frame with a corrected checksum."""
     line, newline, payload = data.partition(b"\n")
     line = re.sub(rb" [0-9a-f]{8}\Z", b"", line)
@@ -153,8 +153,8 @@ FRAMES = tuple(Codec().encode(message) for message in _messages())
 
 
 def decode_batches(data: bytes) -> bool:
-    """Check for valid batches, `BadBatch` or `FormatError`. Half the inputs are resealed."""
-    return _decode_batches(data if data in GOOD or len(data) % 2 else resealed(data))
+    """Check for valid batches, `BadBatch` or `FormatError`. Half the inputs are rehashed."""
+    return _decode_batches(data if data in VALID_SEGMENTS or len(data) % 2 else rehash(data))
 
 
 def _decode_batches(data: bytes) -> bool:
@@ -164,59 +164,61 @@ def _decode_batches(data: bytes) -> bool:
     except (BadBatch, FormatError):
         return False
     if lenient.bad is not None or lenient.stop != run.stop or run.stop.offset != len(data):
-        raise Wrong(f"the strict scan found {run}, but the lenient one found {lenient}")
+        raise WrongResult(f"the strict scan found {run}, but the lenient one found {lenient}")
     if [span.stop for span in spans(data)] != [batch.stop for batch in run.batches]:
-        raise Wrong(f"the batches of {run} differ from the spans in the data")
+        raise WrongResult(f"the batches of {run} differ from the spans in the data")
     next_id = 1
     for batch in run.batches:
         for line in data[batch.entries_start : batch.entries_stop].splitlines(keepends=True):
             next_id = _check_entry(line, next_id)
         if batch.last_id != next_id - 1:
-            raise Wrong(f"{batch} ends with entry {next_id - 1}")
+            raise WrongResult(f"{batch} ends with entry {next_id - 1}")
     return True
 
 
 def _check_entry(line: bytes, next_id: int) -> int:
-    """bytes.splitlines knows more line ends than format 1 does; a strict entry holds none."""
+    """Check that a line is the canonical form of entry `next_id`, and return the next id."""
     entry = json.loads(line)
     if entry["id"] != next_id or line != b'{"id":%d,"message":%b}\n' % (
         next_id,
         encode_message(entry["message"]),
     ):
-        raise Wrong(f"{line!r} is not the canonical line of entry {next_id}")
+        raise WrongResult(f"{line!r} is not the canonical line of entry {next_id}")
     return next_id + 1
 
 
 def decode_segment(data: bytes) -> bool:
     """Check that any segment file is read to its end and that its valid parts are found."""
-    return _decode_segment(data if data in GOOD or len(data) % 2 else resealed(data))
+    return _decode_segment(data if data in VALID_SEGMENTS or len(data) % 2 else rehash(data))
 
 
 def _decode_segment(data: bytes) -> bool:
     file = file_of(data)
-    found = SegmentFile(segment_name(EntryId(1)), EntryId(1), _HEADS[-1].last_id + 1, len(data))  # type: ignore[arg-type]  # ids
-    seen = quick_check(file, found, BEGINNING, log_id=LOG)
+    segment = SegmentFile(segment_name(EntryId(1)), EntryId(1), _HEADS[-1].last_id + 1, len(data))  # type: ignore[arg-type]  # ids
+    quick = quick_check(file, segment, BEGINNING, log_id=LOG)
     try:
-        scanned = scan(file, found, BEGINNING, log_id=LOG)
+        scanned = scan(file, segment, BEGINNING, log_id=LOG)
     except FormatError:
         return True
     edges = [edge for run in scanned.runs for edge in (run.start.offset, run.stop.offset)]
     if edges != sorted(edges) or not all(0 <= edge <= len(data) for edge in edges):
-        raise Wrong(f"runs overlap: {scanned.runs}")
+        raise WrongResult(f"runs overlap: {scanned.runs}")
     for run in scanned.runs:
         payload = data[run.start.offset : run.stop.offset]
         ids = [(span.first_id, span.last_id) for span in spans(payload)]
         if not ids or any(before[1] + 1 != after[0] for before, after in pairwise(ids)):
-            raise Wrong(f"{run} holds {ids}")
+            raise WrongResult(f"{run} holds {ids}")
     covered = sum(run.stop.offset - run.start.offset for run in scanned.runs)
     if covered < len(data) and not scanned.bad:
-        raise Wrong(
+        raise WrongResult(
             f"{len(data) - covered} bytes are reported as neither valid nor invalid: {scanned}"
         )
-    if seen is not None and scanned.runs and not scanned.bad:
+    if quick is not None and scanned.runs and not scanned.bad:
         last = scanned.runs[-1].stop
-        if (seen.stop.offset, seen.stop.head) != (last.offset, last.head):
-            raise Wrong(f"the quick check ends at {seen.stop}, but the full scan ends at {last}")
+        if (quick.stop.offset, quick.stop.head) != (last.offset, last.head):
+            raise WrongResult(
+                f"the quick check ends at {quick.stop}, but the full scan ends at {last}"
+            )
     return bool(scanned.runs)
 
 
@@ -231,15 +233,15 @@ def decode_trailer(data: bytes) -> bool:
     if trailer is None or plain is None:
         return trailer is not None
     first, last, epoch, commit = (int(plain[group]) for group in range(1, 5))
-    terms = plain_keys_and_topics(plain[6], first=first, last=last)
-    said = (trailer.first_id, trailer.last_id, trailer.epoch, trailer.committed_id)
-    if said != (first, last, epoch, commit):
-        raise Wrong(f"the fast parser read {trailer} as {plain.groups()}")
-    if terms is None:  # the group holds more than these, a seal perhaps: the thorough way is taken
+    keys_and_topics = plain_keys_and_topics(plain[6], first=first, last=last)
+    fields = (trailer.first_id, trailer.last_id, trailer.epoch, trailer.committed_id)
+    if fields != (first, last, epoch, commit):
+        raise WrongResult(f"the fast parser read {trailer} as {plain.groups()}")
+    if keys_and_topics is None:  # other fields are present, so a node uses the thorough parser
         return True
-    its = terms[0], topics_in(terms[1], first, last)
-    if its != (trailer.keys, trailer.topics) or trailer.seal != (plain[7] is not None):
-        raise Wrong(f"the fast parser found the keys and topics {its} in {trailer}")
+    fast = keys_and_topics[0], topics_in(keys_and_topics[1], first, last)
+    if fast != (trailer.keys, trailer.topics) or trailer.seal != (plain[7] is not None):
+        raise WrongResult(f"the fast parser found the keys and topics {fast} in {trailer}")
     return True
 
 
@@ -249,9 +251,9 @@ def decode_header(data: bytes) -> bool:
         header = parse_header(line)
     except LineError:
         return False
-    made = header_line(header.log_id, header.first_id, bytes.fromhex(header.prev.decode()))
-    if header.format == 1 and len(made) == len(line) and made != line:
-        raise Wrong(f"{line!r} decodes to {header}, which is encoded as {made!r}")
+    encoded = header_line(header.log_id, header.first_id, bytes.fromhex(header.prev.decode()))
+    if header.format == 1 and len(encoded) == len(line) and encoded != line:
+        raise WrongResult(f"{line!r} decodes to {header}, which is encoded as {encoded!r}")
     return True
 
 
@@ -270,7 +272,7 @@ def decode_node_state(data: bytes) -> bool:
     except StorageError:  # FormatError is one
         return False
     if state is None or _encode(state) != data:
-        raise Wrong(f"{data!r} decodes to {state}, which is encoded differently")
+        raise WrongResult(f"{data!r} decodes to {state}, which is encoded differently")
     return True
 
 
@@ -297,7 +299,7 @@ def _marks() -> tuple[bytes, ...]:
         % HEAD.hash.hex().encode(),
         b'{"commit":{"sequence":41,"id":9',
     )
-    from replog.storage.node_state import _finish_line  # noqa: PLC0415 - what a writer writes
+    from replog.storage.node_state import _finish_line  # noqa: PLC0415 - the real encoding
 
     durable, commit = (_finish_line(line) for line in lines)
     return (durable + durable + commit + commit, durable[:4096] + b"x" * 4096 + commit * 2)
@@ -329,17 +331,29 @@ HISTORY = (
     b'"sha256":"%b"}' % (b"0" * 64)
 )  # fmt: skip
 
-_LINES = (SEGMENT + UNUSUAL + MUST).split(b"\n")
+_LINES = (SEGMENT + UNUSUAL + WITH_REQUIRED_FEATURE).split(b"\n")
 _TRAILERS = tuple(line for line in _LINES if line.startswith(b'{"batch":{'))
 _HEADER_LINES = tuple(each.split(b"\n")[0] for each in (SEGMENT, UNUSUAL))
 _JSON = tuple(
     b'"%b":' % name for name in (b"type", b"epoch", b"head", b"id", b"log_id", b"members")
 )
 
-STORED = (
+STORAGE_TARGETS = (
     Target("link-frames", "replication messages", decode_frame, FRAMES, _JSON),
-    Target("batches", "replicated batches", decode_batches, (SEGMENT, UNUSUAL, MUST), TOKENS),
-    Target("segments", "segment files", decode_segment, (SEGMENT, UNUSUAL, MUST), TOKENS),
+    Target(
+        "batches",
+        "replicated batches",
+        decode_batches,
+        (SEGMENT, UNUSUAL, WITH_REQUIRED_FEATURE),
+        TOKENS,
+    ),
+    Target(
+        "segments",
+        "segment files",
+        decode_segment,
+        (SEGMENT, UNUSUAL, WITH_REQUIRED_FEATURE),
+        TOKENS,
+    ),
     Target("trailers", "batch trailers", decode_trailer, _TRAILERS, TOKENS),
     Target("headers", "segment headers", decode_header, _HEADER_LINES, TOKENS),
     Target("marks", "the marks file", decode_marks, _marks(), TOKENS, MARKS_BYTES),

@@ -11,27 +11,27 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """One decoder.
+    """A decoder to fuzz, with its seed inputs and limits.
 
     Attributes:
         name: Lower-case words joined by hyphens.
-        what: A short description of the input.
+        description: A short description of the input.
         decode: Decodes an input, checks the result and returns whether the input was valid. Any
             exception is a finding.
         seeds: Valid inputs from which mutations are made.
         tokens: The tokens of the input's grammar.
         bytes_max: The node's size limit for such an input, capped at 64 KiB.
-        growth: The peak memory allowed per input byte during decoding.
+        memory_per_byte: The peak memory allowed per input byte during decoding.
     """
 
     name: str
-    what: str
+    description: str
     decode: Callable[[bytes], bool]
     seeds: tuple[bytes, ...]
     tokens: tuple[bytes, ...]
     bytes_max: int = 64 * 1024
-    growth: int = 100
+    memory_per_byte: int = 100
 
 
-class Wrong(AssertionError):
+class WrongResult(AssertionError):
     """The decoded value contradicts the input or another decoder."""

@@ -11,7 +11,7 @@ from pathlib import Path
 from random import Random
 from tempfile import mkdtemp
 
-from reliability.convergence import settle_and_judge, wait_equal
+from reliability.convergence import converge_and_check, wait_equal
 from reliability.harness import Counts, Harness
 from reliability.recording import Clients, Recording
 from tests.support.cluster import wait_live
@@ -32,19 +32,19 @@ def run_storm(case: int, directory: Path) -> Counts:
         with Recording(directory / "run.jsonl", urls) as recording:
             with Clients(recording, seed=case, clients=6, timeout_s=2.0) as clients:
                 for _ in range(FAULTS):
-                    _wait_for_answers(cluster, clients)
-                    hurt = random.choice((_pause, _kill, _cut_off, _restart, _restart_in_turn))
-                    how_many = (3,) if hurt is _restart_in_turn else (1, 1, 2, 3)
-                    nodes = random.sample(cluster.nodes, random.choice(how_many))
-                    counts[hurt.__name__.strip("_")] += len(nodes)
-                    lasts_s = random.choice((0.1, 1.0, 2.5))
-                    hurt(cluster, recording, nodes, lasts_s)
+                    _wait_for_acks(cluster, clients)
+                    fault = random.choice((_pause, _kill, _disconnect, _restart, _rolling_restart))
+                    node_counts = (3,) if fault is _rolling_restart else (1, 1, 2, 3)
+                    nodes = random.sample(cluster.nodes, random.choice(node_counts))
+                    counts[fault.__name__.strip("_")] += len(nodes)
+                    duration_s = random.choice((0.1, 1.0, 2.5))
+                    fault(cluster, recording, nodes, duration_s)
                     for node in nodes:
                         wait_live(cluster, node)
-                    if random.random() < 0.3:  # else the next one may come while they catch up
-                        _wait_for_answers(cluster, clients)
+                    if random.random() < 0.3:  # otherwise the next fault may hit during catch-up
+                        _wait_for_acks(cluster, clients)
             wait_equal(cluster)
-            return {**counts, **settle_and_judge(cluster, recording)}
+            return {**counts, **converge_and_check(cluster, recording)}
 
 
 @cache
@@ -55,61 +55,65 @@ def _image() -> str:
     return stack.enter_context(built_image(Path(mkdtemp())))
 
 
-def _wait_for_answers(cluster: ComposeCluster, clients: Clients) -> None:
-    wanted = clients.acknowledged + 10
+def _wait_for_acks(cluster: ComposeCluster, clients: Clients) -> None:
+    target = clients.acknowledged + 10
     wait_until(
-        lambda: clients.acknowledged >= wanted, "appends are acknowledged", explain=cluster.explain
+        lambda: clients.acknowledged >= target, "appends are acknowledged", explain=cluster.explain
     )
 
 
-def _pause(cluster: ComposeCluster, recording: Recording, nodes: list[str], lasts_s: float) -> None:
+def _pause(
+    cluster: ComposeCluster, recording: Recording, nodes: list[str], duration_s: float
+) -> None:
     for node in nodes:
         docker("pause", cluster.container(node))
         recording.fault("pause", cluster.url(node))
-    time.sleep(lasts_s)  # the fault's duration is a test parameter, here and below
+    time.sleep(duration_s)  # the fault's duration is a test parameter, here and below
     for node in nodes:
         docker("unpause", cluster.container(node))
         recording.fault("resume", cluster.url(node))
 
 
-def _kill(cluster: ComposeCluster, recording: Recording, nodes: list[str], lasts_s: float) -> None:
+def _kill(
+    cluster: ComposeCluster, recording: Recording, nodes: list[str], duration_s: float
+) -> None:
     docker("kill", "--signal", "KILL", *map(cluster.container, nodes))
     for node in nodes:
         recording.fault("kill", cluster.url(node))
-    time.sleep(lasts_s)
+    time.sleep(duration_s)
     for node in nodes:
         cluster.start(node)
 
 
-def _cut_off(
-    cluster: ComposeCluster, recording: Recording, nodes: list[str], lasts_s: float
+def _disconnect(
+    cluster: ComposeCluster, recording: Recording, nodes: list[str], duration_s: float
 ) -> None:
     for node in nodes:
         cluster.cut_off(node)
         recording.fault("cut off", cluster.url(node))
-    time.sleep(lasts_s)
+    time.sleep(duration_s)
     for node in nodes:
         cluster.reconnect(node)
         recording.fault("reconnect", cluster.url(node))
 
 
 def _restart(
-    cluster: ComposeCluster, recording: Recording, nodes: list[str], lasts_s: float
+    cluster: ComposeCluster, recording: Recording, nodes: list[str], duration_s: float
 ) -> None:
     for node in nodes:
         cluster.stop(node)
         recording.fault("stop", cluster.url(node))
-    time.sleep(lasts_s)
+    time.sleep(duration_s)
     for node in nodes:
         cluster.start(node)
 
 
-def _restart_in_turn(
-    cluster: ComposeCluster, recording: Recording, nodes: list[str], lasts_s: float
+def _rolling_restart(
+    cluster: ComposeCluster, recording: Recording, nodes: list[str], duration_s: float
 ) -> None:
     """Restart the nodes one at a time, waiting for each to serve before the next."""
     for node in nodes:
-        _restart(cluster, recording, [node], lasts_s)
+        _restart(cluster, recording, [node], duration_s)
         wait_live(cluster, node)
 
 
@@ -117,8 +121,8 @@ HARNESSES = (
     Harness(
         name="compose-storms",
         row=9,
-        promise="P1-P5, P9 over Docker Compose",
-        how=(
+        guarantee="P1-P5, P9 over Docker Compose",
+        method=(
             "one or more containers are paused, killed, stopped or disconnected, "
             "or all are restarted one at a time"
         ),

@@ -10,28 +10,28 @@ from pathlib import Path
 from random import Random
 
 from reliability.fuzzing.mutation import mutated
-from reliability.fuzzing.request_targets import ASKED
-from reliability.fuzzing.storage_targets import STORED
+from reliability.fuzzing.request_targets import REQUEST_TARGETS
+from reliability.fuzzing.storage_targets import STORAGE_TARGETS
 from reliability.fuzzing.target import Target
 from reliability.harness import Counts, Harness, Violation
 
-TARGETS: tuple[Target, ...] = (*STORED, *ASKED)
+TARGETS: tuple[Target, ...] = (*STORAGE_TARGETS, *REQUEST_TARGETS)
 CORPUS = Path(__file__).parents[1] / "corpus"
 
 RUNS = 10_000
-"""Inputs that a case tries."""
+"""The number of mutated inputs that one case tries."""
 
 MEASURED_EVERY = 200
-"""The memory that decoding takes is measured for one input of so many, and for all large ones."""
+"""Memory use is measured for one input in this many, and for every large input."""
 
-LARGE = 8
-"""An input is large where it is so many times as long as the longest of the good ones."""
+LARGE_FACTOR = 8
+"""An input counts as large if it is this many times longer than the longest in the corpus."""
 
-FREE_BYTES = 512 * 1024
-"""What decoding may take whatever the input is."""
+BASE_MEMORY_BYTES = 512 * 1024
+"""The memory that decoding may use regardless of the input's size."""
 
 
-def kept(target: Target) -> tuple[bytes, ...]:
+def load_corpus(target: Target) -> tuple[bytes, ...]:
     """Return the saved corpus, which has one base64 input per line."""
     path = CORPUS / f"{target.name}.b64"
     if not path.exists():
@@ -39,11 +39,11 @@ def kept(target: Target) -> tuple[bytes, ...]:
     return tuple(map(b64decode, path.read_bytes().splitlines()))
 
 
-def try_one(target: Target, data: bytes, *, measured: bool) -> bool:
+def check_input(target: Target, data: bytes, *, measured: bool) -> bool:
     """Return whether `data` was valid. Raise Violation unless it was cleanly rejected."""
     try:
         if measured:
-            return _measured(target, data)
+            return _decode_measured(target, data)
         return target.decode(data)
     except Exception as error:
         raise Violation(
@@ -53,46 +53,47 @@ def try_one(target: Target, data: bytes, *, measured: bool) -> bool:
         ) from error
 
 
-def _measured(target: Target, data: bytes) -> bool:
+def _decode_measured(target: Target, data: bytes) -> bool:
     tracemalloc.start()
     try:
-        is_good = target.decode(data)
-        taken = tracemalloc.get_traced_memory()[1]
+        is_valid = target.decode(data)
+        peak_bytes = tracemalloc.get_traced_memory()[1]
     finally:
         tracemalloc.stop()
-    limit = FREE_BYTES + target.growth * len(data)
-    if taken > limit:
+    limit = BASE_MEMORY_BYTES + target.memory_per_byte * len(data)
+    if peak_bytes > limit:
         raise Violation(
-            f"decoding {len(data)} bytes used {taken} bytes of memory, but the limit is {limit}"
+            f"decoding {len(data)} bytes used {peak_bytes} bytes of memory, but the limit is "
+            f"{limit}"
         )
-    return is_good
+    return is_valid
 
 
 def _run(target: Target, case: int) -> Counts:
     random = Random(f"{target.name} {case}")
-    corpus: Sequence[bytes] = (*target.seeds, *kept(target))
-    good = sum(try_one(target, data, measured=True) for data in corpus)
-    if good == 0:
+    corpus: Sequence[bytes] = (*target.seeds, *load_corpus(target))
+    valid = sum(check_input(target, data, measured=True) for data in corpus)
+    if valid == 0:
         raise Violation(f"{target.name}: the decoder rejected every input of its corpus")
-    usual = LARGE * max(map(len, corpus))
+    large_bytes = LARGE_FACTOR * max(map(len, corpus))
     measured = large = 0
     for number in range(RUNS):
         data = mutated(random, corpus, target.tokens, target.bytes_max)
-        is_large = len(data) > usual
+        is_large = len(data) > large_bytes
         is_measured = is_large or number % MEASURED_EVERY == 0
-        good += try_one(target, data, measured=is_measured)
+        valid += check_input(target, data, measured=is_measured)
         measured += is_measured
         large += is_large
     gc.collect()
-    return {"good": good, "measured": measured, "large": large, "replayed": len(corpus)}
+    return {"good": valid, "measured": measured, "large": large, "replayed": len(corpus)}
 
 
 def _harness(target: Target) -> Harness:
     return Harness(
         name=f"decode-{target.name}",
         row=15,
-        promise=f"decodes any input safely: {target.what}",
-        how=(
+        guarantee=f"decodes any input safely: {target.description}",
+        method=(
             "the corpus and its mutations may raise only documented errors, must use bounded "
             "memory, "
             "and must agree with other parsers and with re-encoding"

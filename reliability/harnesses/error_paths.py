@@ -28,7 +28,7 @@ class Totals(msgspec.Struct):
     num_branches: int
 
 
-class Measured(msgspec.Struct):
+class FileCoverage(msgspec.Struct):
     """The coverage of one file. A branch is a pair of source and target lines."""
 
     missing_lines: list[int]
@@ -39,35 +39,35 @@ class Report(msgspec.Struct):
     """A `coverage json` report."""
 
     totals: Totals
-    files: Mapping[str, Measured]
+    files: Mapping[str, FileCoverage]
 
 
 def run_package(case: int, directory: Path) -> Counts:
     """Run a package's own tests, and check that they cover every line and branch."""
     package = PACKAGES[case]
-    return take_all(Path("src/replog", package), Path("tests", package), directory)
+    return check_coverage(Path("src/replog", package), Path("tests", package), directory)
 
 
-def take_all(source: Path, tests: Path, directory: Path) -> Counts:
+def check_coverage(source: Path, tests: Path, directory: Path) -> Counts:
     """Check that `tests` fully cover `source`, and return the counts.
 
     Both paths are relative to the repository root.
 
     Raises:
-        Violation: tests failed, or lines or branches are missing, which are named.
+        Violation: A test failed, or coverage is incomplete. The message lists the gaps.
     """
-    data, written = directory / "measured", directory / "report.json"
+    data, report_path = directory / "measured", directory / "report.json"
     run_python("-m", "coverage", "run", f"--source={source}", f"--data-file={data}",
             "-m", "pytest", "-q", "-p", "no:cacheprovider", str(tests))  # fmt: skip
-    run_python("-m", "coverage", "json", "-q", f"--data-file={data}", "-o", str(written))
-    return counts_of(written.read_bytes(), by=tests)
+    run_python("-m", "coverage", "json", "-q", f"--data-file={data}", "-o", str(report_path))
+    return counts_of(report_path.read_bytes(), by=tests)
 
 
-def counts_of(written: bytes, *, by: Path) -> Counts:
+def counts_of(report_json: bytes, *, by: Path) -> Counts:
     """Return the counts of a coverage.py report, which must show full coverage."""
-    report = msgspec.json.decode(written, type=Report)
+    report = msgspec.json.decode(report_json, type=Report)
     missing = [
-        f"{name}: " + ", ".join(_places(file))
+        f"{name}: " + ", ".join(_gaps(file))
         for name, file in sorted(report.files.items())
         if file.missing_lines or file.missing_branches
     ]
@@ -76,7 +76,7 @@ def counts_of(written: bytes, *, by: Path) -> Counts:
     return {"statements": report.totals.num_statements, "branches": report.totals.num_branches}
 
 
-def _places(file: Measured) -> list[str]:
+def _gaps(file: FileCoverage) -> list[str]:
     lines = [f"line {line}" for line in file.missing_lines]
     branches = [
         f"{start} to {'the end' if stop < 0 else stop}"
@@ -87,7 +87,7 @@ def _places(file: Measured) -> list[str]:
 
 
 def run_python(*arguments: str) -> None:
-    """Run Python to its end. Raises: Violation: it failed."""
+    """Run Python with these arguments, and raise `Violation` if it fails."""
     command = [sys.executable, *arguments]
     done = subprocess.run(
         command, cwd=ROOT, capture_output=True, text=True, timeout=TIMEOUT_S, check=False
@@ -100,8 +100,8 @@ HARNESSES = (
     Harness(
         name="error-paths",
         row=16,
-        promise="tests cover every branch, including error paths",
-        how="the tests of core, storage and transport each run separately with branch coverage",
+        guarantee="tests cover every branch, including error paths",
+        method="the tests of core, storage and transport each run separately with branch coverage",
         unit="packages",
         cases=len(PACKAGES),
         run=run_package,

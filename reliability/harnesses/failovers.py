@@ -25,49 +25,51 @@ from tests.support.slow_disk import SlowDisk
 from tests.support.small_disk import small_disk
 from tests.support.waiting import wait_until
 
-GOES_ON_WITHIN_S = 10.0
+RESUME_TIMEOUT_S = 10.0
 ENTRIES = 20
-"""So many find no room in what is left of the last page of a full disk."""
+"""A number of entries that cannot fit into the last, partly used page of a full disk."""
 OUTAGE_S = 66.0
-"""After a minute TCP repeats what was lost only every minute or two."""
-TRAVELS_S = 16
-"""How long a batch takes over such a line: a master that nobody heard for 2 s would have fallen."""
+"""An outage so long that TCP's retransmission interval grows to about a minute."""
+TRANSFER_S = 16
+"""The transfer time of the large batch, which far exceeds the election timeout."""
 
 
 class Appender:
-    """Appends entries one at a time, and records the acknowledgements and the latest's time."""
+    """Appends entries one at a time, and records which were acknowledged and when the last was."""
 
     def __init__(self, cluster: ProcessCluster) -> None:
         self.acknowledged: list[str] = []
         self.last_at = time.monotonic()
         self._client = Client(cluster.urls, retry_for=120)
-        self._is_over = threading.Event()
+        self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._append)
 
     def _append(self) -> None:
-        while not self._is_over.is_set():
+        while not self._stopping.is_set():
             message = f"entry {len(self.acknowledged)} ".ljust(1000, "x")
             self._client.append(message)
             self.acknowledged.append(message)
             self.last_at = time.monotonic()
-            self._is_over.wait(0.02)
+            self._stopping.wait(0.02)
 
     def __enter__(self) -> Self:
         self._thread.start()
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._is_over.set()
+        self._stopping.set()
         self._thread.join()
         self._client.close()
 
-    def goes_on(self, what: str) -> float:
+    def wait_for_progress(self, description: str) -> float:
         """Return how long it takes until more than `ENTRIES` further appends are acknowledged."""
-        began, count = time.monotonic(), len(self.acknowledged)
-        wait_until(lambda: len(self.acknowledged) > count + ENTRIES, f"appends continue: {what}")
-        took_s = self.last_at - began
-        if took_s > GOES_ON_WITHIN_S:
-            raise Violation(f"{what}: appends resumed only after {took_s:.1f} s")
+        started_at, count = time.monotonic(), len(self.acknowledged)
+        wait_until(
+            lambda: len(self.acknowledged) > count + ENTRIES, f"appends continue: {description}"
+        )
+        took_s = self.last_at - started_at
+        if took_s > RESUME_TIMEOUT_S:
+            raise Violation(f"{description}: appends resumed only after {took_s:.1f} s")
         return took_s
 
 
@@ -78,11 +80,11 @@ def appending(cluster: ProcessCluster) -> Iterator[Appender]:
         yield appender
     wait_equal(cluster)
     with Client(cluster.urls) as client:
-        held = [entry.message for entry in client.read()]
-    told = [message for message in held if message.startswith("entry ")]
-    if told != appender.acknowledged:
+        messages = [entry.message for entry in client.read()]
+    stored = [message for message in messages if message.startswith("entry ")]
+    if stored != appender.acknowledged:
         raise Violation(
-            f"the log's {len(told)} entries differ from the {len(appender.acknowledged)} "
+            f"the log's {len(stored)} entries differ from the {len(appender.acknowledged)} "
             "acknowledged ones"
         )
     for node in cluster.nodes:  # a clean stop would transfer leadership and extend the logs
@@ -92,15 +94,15 @@ def appending(cluster: ProcessCluster) -> Iterator[Appender]:
 
 def wait_equal(cluster: ProcessCluster, *, within_s: float = 60.0) -> None:
     def is_equal() -> bool:
-        told = [_health(cluster, node) for node in cluster.nodes]
-        return len({one["head"] for one in told}) == 1
+        healths = [_health(cluster, node) for node in cluster.nodes]
+        return len({one["head"] for one in healths}) == 1
 
     wait_until(is_equal, "all nodes are equal", deadline_s=within_s, explain=cluster.explain)
 
 
 def _health(cluster: ProcessCluster, node: str) -> dict[str, object]:
-    told: dict[str, object] = json.loads(call("GET", f"{cluster.url(node)}/health").content)
-    return told
+    health: dict[str, object] = json.loads(call("GET", f"{cluster.url(node)}/health").content)
+    return health
 
 
 def _master_of(cluster: ProcessCluster) -> str:
@@ -113,34 +115,34 @@ def outage_of_a_minute(cluster: ProcessCluster, stack: ExitStack) -> Counts:
     stack.callback(cluster.close)
     cluster.start_all().wait_voting()
     with appending(cluster) as appender:
-        appender.goes_on("before")
+        appender.wait_for_progress("before")
         master = _master_of(cluster)
         hosts.part(*cluster.nodes)
         time.sleep(OUTAGE_S)
         cluster.kill(master)
         hosts.heal()
-        took_s = appender.goes_on("after an outage of a minute, without the master")
+        took_s = appender.wait_for_progress("after an outage of a minute, without the master")
         cluster.start(master)
         wait_live(cluster, master)
     return {f"resumed within {int(took_s) + 1} s": 1}
 
 
-def thin_line(cluster: ProcessCluster, stack: ExitStack, *, rate: float) -> Counts:
+def slow_link(cluster: ProcessCluster, stack: ExitStack, *, rate: float) -> Counts:
     """Check that a large batch and a full catch-up over a slow link cause no election."""
     network = stack.enter_context(Network())
-    line = {name: network.proxy(node.port) for name, node in cluster.node.items()}
-    named = [word for name in (S1, S2) for word in ("--secondary", line[name].url)]
-    own = cluster.master.options[len(named) :]
-    cluster.master.options = (*named, "--peer-url", line[MASTER].url, *own)
+    proxies = {name: network.proxy(node.port) for name, node in cluster.node.items()}
+    secondary_options = [word for name in (S1, S2) for word in ("--secondary", proxies[name].url)]
+    other_options = cluster.master.options[len(secondary_options) :]
+    cluster.master.options = (*secondary_options, "--peer-url", proxies[MASTER].url, *other_options)
     cluster.start_all().wait_voting()
 
     def throttle(proxy: Proxy) -> None:
         proxy.onward.bytes_per_s = proxy.back.bytes_per_s = rate
 
-    for proxy in line.values():
+    for proxy in proxies.values():
         proxy.change(throttle)
     epoch = _health(cluster, MASTER)["epoch"]
-    size = int(rate * TRAVELS_S)
+    size = int(rate * TRANSFER_S)
     with appending(cluster), Client(cluster.urls, retry_for=300) as client:
         client.append_many(["x" * 500_000] * (size // 500_000))
         wait_equal(cluster, within_s=240.0)
@@ -149,16 +151,16 @@ def thin_line(cluster: ProcessCluster, stack: ExitStack, *, rate: float) -> Coun
         cluster.start(S2)
         wait_live(cluster, S2)
         wait_equal(cluster, within_s=240.0)
-    if _epoch_said(cluster) != epoch:
+    if _highest_logged_epoch(cluster) != epoch:
         raise Violation(f"at {rate:.0f} bytes/s the master was replaced: {cluster.explain()}")
     return {"bytes over a slow link": size}
 
 
-def _epoch_said(cluster: ProcessCluster) -> int:
-    """Return the highest epoch in which a node said that it is the master."""
-    said = "".join(node.said() for node in cluster.node.values())
+def _highest_logged_epoch(cluster: ProcessCluster) -> int:
+    """Return the highest epoch in which a node logged that it is the master."""
+    output = "".join(node.said() for node in cluster.node.values())
     return max(
-        [int(rest.split(",")[0].split()[0]) for rest in said.split("the master in epoch ")[1:]],
+        [int(rest.split(",")[0].split()[0]) for rest in output.split("the master in epoch ")[1:]],
         default=1,
     )
 
@@ -168,9 +170,9 @@ def hanging_disk(cluster: ProcessCluster, _: ExitStack) -> Counts:
     disk = SlowDisk(cluster.master, cluster.master.data.parent / "slow")
     cluster.start_all().wait_voting()
     with appending(cluster) as appender:
-        appender.goes_on("before")
+        appender.wait_for_progress("before")
         disk.hold()
-        took_s = appender.goes_on("the master's disk hangs")
+        took_s = appender.wait_for_progress("the master's disk hangs")
         disk.release()
     return {f"resumed within {int(took_s) + 1} s": 1}
 
@@ -181,14 +183,14 @@ def full_disk(cluster: ProcessCluster, stack: ExitStack) -> Counts:
     stack.callback(cluster.close)
     cluster.start_all().wait_voting()
     with appending(cluster) as appender:
-        appender.goes_on("before")
+        appender.wait_for_progress("before")
         disk.fill(leave=0)
-        took_s = appender.goes_on("the master's disk is full")
+        took_s = appender.wait_for_progress("the master's disk is full")
         disk.free()
     return {f"resumed within {int(took_s) + 1} s": 1}
 
 
-def voters_that_never_meet(cluster: ProcessCluster, stack: ExitStack) -> Counts:
+def partitioned_voters(cluster: ProcessCluster, stack: ExitStack) -> Counts:
     """Partition the two secondaries from each other, first at startup and then later."""
     hosts = stack.enter_context(Hosts(cluster))
     stack.callback(cluster.close)
@@ -196,11 +198,11 @@ def voters_that_never_meet(cluster: ProcessCluster, stack: ExitStack) -> Counts:
     cluster.start_all()
 
     def names_the_pair() -> bool:
-        told = replog("doctor", "--url", cluster.url(MASTER)).stdout
-        return f"{cluster.url(S1)}: does not reach {cluster.url(S2)}" in told
+        output = replog("doctor", "--url", cluster.url(MASTER)).stdout
+        return f"{cluster.url(S1)}: does not reach {cluster.url(S2)}" in output
 
     with appending(cluster) as appender:
-        appender.goes_on("two secondaries do not reach each other")
+        appender.wait_for_progress("two secondaries do not reach each other")
         wait_until(names_the_pair, "doctor names the pair", explain=cluster.explain)
         if _health(cluster, MASTER)["voting"] is not None:
             raise Violation("nodes that do not reach each other became voters")
@@ -212,34 +214,34 @@ def voters_that_never_meet(cluster: ProcessCluster, stack: ExitStack) -> Counts:
     return {"partitioned pairs": 2}
 
 
-ACTS: Mapping[str, Callable[[ProcessCluster, ExitStack], Counts]] = {
+FAULTS: Mapping[str, Callable[[ProcessCluster, ExitStack], Counts]] = {
     "hanging disk": hanging_disk,
     "full disk": full_disk,
-    "partitioned voters": voters_that_never_meet,
+    "partitioned voters": partitioned_voters,
     "outage of a minute": outage_of_a_minute,
-    **{f"{rate} Mbit/s": partial(thin_line, rate=rate * 125_000.0) for rate in (1, 2, 4, 8)},
+    **{f"{rate} Mbit/s": partial(slow_link, rate=rate * 125_000.0) for rate in (1, 2, 4, 8)},
 }
 
 
 def run_fault(case: int, directory: Path) -> Counts:
-    """Let one fault happen to three nodes that elect their master."""
-    name = list(ACTS)[case % len(ACTS)]
+    """Inject one fault into three nodes that elect their master."""
+    name = list(FAULTS)[case % len(FAULTS)]
     with ExitStack() as stack:
         cluster = stack.enter_context(ProcessCluster(directory, failover=True))
-        return {**ACTS[name](cluster, stack), name: 1}
+        return {**FAULTS[name](cluster, stack), name: 1}
 
 
 HARNESSES = (
     Harness(
         name="failovers",
         row=8,
-        promise="appends continue while a majority is healthy",
-        how=(
+        guarantee="appends continue while a majority is healthy",
+        method=(
             "with failover: a one-minute outage, links of 1 to 8 Mbit/s, a hung or full disk on "
             "the master, and voters that cannot reach each other"
         ),
         unit="faults",
-        cases=3 * len(ACTS),
+        cases=3 * len(FAULTS),
         run=run_fault,
         sample=(0,),
         needs=(NAMESPACES,),

@@ -14,7 +14,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from random import Random
 
-from reliability.convergence import look_at_disks, settle_and_judge
+from reliability.convergence import converge_and_check, snapshot_disks
 from reliability.harness import Counts, Harness, Violation
 from reliability.recording import Clients, Recording, RecordingClient
 from tests.support.beating import wait_beats
@@ -25,55 +25,55 @@ from tests.support.small_disk import SmallDisk, small_disk
 from tests.support.waiting import wait_until
 
 NODES = (MASTER, S1, S2)
-PLACES = ((S1,), (MASTER,), NODES)
-WAYS = ("files", "appends", "inodes")
-TIMES = 3
+FULL_NODE_SETS = ((S1,), (MASTER,), NODES)
+FILL_METHODS = ("files", "appends", "inodes")
+FILLS_PER_CASE = 3
 SIZE = "8m"
-NAMES = 200
+INODES = 200
 
 
 def run_full(case: int, directory: Path) -> Counts:
     """Fill the disks three times, and check every response given meanwhile."""
-    places, way = PLACES[case % 3], WAYS[case // 3 % 3]
+    full_nodes, method = FULL_NODE_SETS[case % 3], FILL_METHODS[case // 3 % 3]
     random = Random(case)
-    with cluster_on_small_disks(directory, places) as (cluster, disks):
+    with cluster_on_small_disks(directory, full_nodes) as (cluster, disks):
         # Bytes run out in the middle of a segment, and inodes when the next one is created.
-        patches = ("small_segments",) if way == "inodes" or case // 9 % 2 else ()
+        patches = ("small_segments",) if method == "inodes" or case // 9 % 2 else ()
         for node in cluster.node.values():
             patch(node, *patches)
-        begin_on_a_full_disk(cluster, disks, places[-1])
+        check_first_start_on_a_full_disk(cluster, disks, full_nodes[-1])
         cluster.start_all()
         with Recording(directory / "run.jsonl", cluster.urls) as recording:
-            story = FullDisks(cluster, disks, recording, case=case)
-            for number in range(TIMES):
-                story.run_full(way, random, restarts=number == TIMES - 1)
-            story.client.close()
-            return {**settle_and_judge(cluster, recording), **story.counts}
+            scenario = FullDisks(cluster, disks, recording, case=case)
+            for number in range(FILLS_PER_CASE):
+                scenario.run_full(method, random, restarts=number == FILLS_PER_CASE - 1)
+            scenario.client.close()
+            return {**converge_and_check(cluster, recording), **scenario.counts}
 
 
 @contextmanager
 def cluster_on_small_disks(
-    directory: Path, places: tuple[str, ...]
+    directory: Path, full_nodes: tuple[str, ...]
 ) -> Iterator[tuple[ProcessCluster, Mapping[str, SmallDisk]]]:
-    """Yield a cluster that is not yet started, and the disks of `places`."""
+    """Yield a cluster that is not yet started, and the small disks of `full_nodes`."""
     with ExitStack() as stack:
         disks = {
-            place: stack.enter_context(small_disk(directory / place, size=SIZE, files=NAMES))
-            for place in places
+            name: stack.enter_context(small_disk(directory / name, size=SIZE, files=INODES))
+            for name in full_nodes
         }
         yield stack.enter_context(ProcessCluster(directory)), disks
 
 
-def begin_on_a_full_disk(
+def check_first_start_on_a_full_disk(
     cluster: ProcessCluster, disks: Mapping[str, SmallDisk], node: str
 ) -> None:
     """Check that a new node on a full disk reports that it cannot create a log."""
     disks[node].fill(leave=0)
     cluster.start(node)
     status = cluster.node[node].wait_ended()
-    said = cluster.node[node].said()
-    if status == 0 or "Traceback" in said or "free some space" not in said:
-        raise Violation(f"{node} started on a full disk, exited with {status} and logged: {said}")
+    output = cluster.node[node].said()
+    if status == 0 or "Traceback" in output or "free some space" not in output:
+        raise Violation(f"{node} started on a full disk, exited with {status} and logged: {output}")
     disks[node].free()
 
 
@@ -94,77 +94,79 @@ class FullDisks:
         self.client = RecordingClient(recording, 0, timeout_s=60.0)
         self.counts: Counter[str] = Counter()
         self._case = case
-        self._times = 0
+        self._fill_count = 0
         self._probes = 0
         self._is_master_full = MASTER in disks
 
-    def run_full(self, way: str, random: Random, *, restarts: bool) -> None:
+    def run_full(self, method: str, random: Random, *, restarts: bool) -> None:
         """Fill the disks under load, check what still works, and free the space."""
-        self._times += 1
+        self._fill_count += 1
         pids = {node.name: node.pid for node in self.cluster.node.values()}
         clients = Clients(
             self.recording,
-            seed=TIMES * self._case + self._times,
+            seed=FILLS_PER_CASE * self._case + self._fill_count,
             clients=4,
             timeouts=(0.5,),
-            padding_max=60_000 if way == "appends" else 4_000,
-            reads=0.02 if way == "appends" else 0.2,
+            padding_max=60_000 if method == "appends" else 4_000,
+            reads=0.02 if method == "appends" else 0.2,
         )
         with clients:
-            self._fill(way, random)
-            for place in self.disks:
-                self._await_full(place)
-                self.recording.fault("full", self.cluster.url(place))
-            self._look()
-            look_at_disks(self.cluster, self.recording, f"full, {self._times}")
-            if way == "appends":
-                clients.stop()  # or they fill what is freed before it is looked at
+            self._fill(method, random)
+            for name in self.disks:
+                self._await_full(name)
+                self.recording.fault("full", self.cluster.url(name))
+            self._check_available()
+            snapshot_disks(self.cluster, self.recording, f"full, {self._fill_count}")
+            if method == "appends":
+                clients.stop()  # otherwise they would refill the disk before the check
             if restarts:
                 self._restart()
             else:
                 now = {node.name: node.pid for node in self.cluster.node.values()}
                 assert now == pids, "a node exited because its disk is full"
-            self._free(way)
+            self._free(method)
             self._await_resumed()
-        self.counts[f"full by {way}"] += 1
+        self.counts[f"full by {method}"] += 1
 
-    def _fill(self, way: str, random: Random) -> None:
+    def _fill(self, method: str, random: Random) -> None:
         """Fill the disks, leaving the master the most space so that the others fill up first.
 
         The master's disk is filled last, or appends would use its space too early.
         """
-        for place, disk in sorted(self.disks.items(), key=lambda item: item[0] == MASTER):
-            is_last = place == MASTER
-            if way == "files":
+        for name, disk in sorted(self.disks.items(), key=lambda item: item[0] == MASTER):
+            is_last = name == MASTER
+            if method == "files":
                 disk.fill(leave=random.randint(0, 65_536) + (131_072 if is_last else 0))
-            elif way == "inodes":
+            elif method == "inodes":
                 disk.fill_names(leave=3 if is_last else 1)
             elif is_last and len(self.disks) > 1:
                 disk.resize(f"{(disk.size_bytes >> 20) + 1}m")
 
-    def _free(self, way: str) -> None:
+    def _free(self, method: str) -> None:
         for disk in self.disks.values():
-            if way == "appends":
-                # The others took appends meanwhile: there must be room for those as well.
-                held = sum(path.stat().st_size for path in self.cluster.master.segment_files())
-                disk.resize(f"{(held >> 20) + 4}m")
+            if method == "appends":
+                # The disk must also have room for the entries that other nodes stored meanwhile.
+                log_bytes = sum(path.stat().st_size for path in self.cluster.master.segment_files())
+                disk.resize(f"{(log_bytes >> 20) + 4}m")
             else:
                 disk.free()
 
-    def _await_full(self, place: str) -> None:
+    def _await_full(self, name: str) -> None:
         wait_until(
-            lambda: self._status(place) == "disk-full",
-            f"the disk of {place} is full",
+            lambda: self._status(name) == "disk-full",
+            f"the disk of {name} is full",
             deadline_s=120.0,
             explain=self.cluster.explain,
         )
 
-    def _look(self) -> None:
+    def _check_available(self) -> None:
         """Check that operations that do not need the full disks still work."""
         for node in self.cluster.nodes:
             read = self.client.read(self.cluster.url(node))
             if read.outcome != "ok":
-                raise Violation(f"{node} failed a read while a disk was full: {self.client.told}")
+                raise Violation(
+                    f"{node} failed a read while a disk was full: {self.client.last_response}"
+                )
         wait_beats(self.cluster, MASTER)
         if self._is_master_full:
             wait_until(self._is_refused, "an append is refused", explain=self.cluster.explain)
@@ -178,26 +180,26 @@ class FullDisks:
     def _is_refused(self) -> bool:
         """Append more than a page, and return whether it was refused for the right reason."""
         self.client.append([self._probe() + 8_000 * "x"], w=1, timeout=0)
-        assert self.client.told is not None, self.cluster.explain()
-        status, body, headers = self.client.told
+        assert self.client.last_response is not None, self.cluster.explain()
+        status, body, headers = self.client.last_response
         if status == 200:
-            return False  # The load had left some room.
+            return False  # The disk still had some space.
         problem = json.loads(body)
         if problem["type"] == "/problems/not-ready":
-            return False  # It has just started, and asks the others first what they hold.
-        why = (status, problem["type"], "retry-after" in headers)
-        if why != (507, "/problems/disk-full", True) or "No space left" not in problem["detail"]:
-            raise Violation(f"an append on a full disk was answered {self.client.told}")
+            return False  # The master has just started and is waiting for reports.
+        actual = (status, problem["type"], "retry-after" in headers)
+        if actual != (507, "/problems/disk-full", True) or "No space left" not in problem["detail"]:
+            raise Violation(f"an append on a full disk was answered {self.client.last_response}")
         return True
 
     def _restart(self) -> None:
         """Restart the nodes whose disks are full, and check that they serve their logs."""
-        for place in self.disks:
-            self.cluster.stop(place)
-        for place in self.disks:
-            self.cluster.start(place)
-        for place in self.disks:
-            wait_live(self.cluster, place)
+        for name in self.disks:
+            self.cluster.stop(name)
+        for name in self.disks:
+            self.cluster.start(name)
+        for name in self.disks:
+            wait_live(self.cluster, name)
         self._await_readable()
         if self._is_master_full:
             wait_until(self._is_refused, "an append is refused", explain=self.cluster.explain)
@@ -232,14 +234,14 @@ HARNESSES = (
     Harness(
         name="full-disks",
         row=13,
-        promise="a node with a full disk serves reads and resumes automatically",
-        how=(
+        guarantee="a node with a full disk serves reads and resumes automatically",
+        method=(
             "the 8 MiB tmpfs of one secondary, the master or all nodes runs out of bytes or "
             "inodes three times, the last time across a restart"
         ),
         unit="full disks",
         cases=54,
-        per_case=TIMES,
+        per_case=FILLS_PER_CASE,
         run=run_full,
         sample=(),
         needs=(ROOT,),

@@ -15,7 +15,7 @@ from statistics import median
 from typing import Final
 
 from reliability.harness import Counts, Harness, Violation
-from reliability.normal_clients import CLIENTS, NEWCOMERS, Appended
+from reliability.normal_clients import CLIENTS, RECONNECTING_CLIENTS, AppendResults
 from tests.http.raw import Connection
 from tests.support import stories
 from tests.support.cluster import MASTER, ProcessCluster, call, clean_environment, verify
@@ -25,46 +25,46 @@ from tests.support.waiting import wait_until
 MIB: Final = 1 << 20
 CLOSED_WITHIN_S: Final = 15.0
 P99_FACTOR: Final = 2
-"""Honest appends may take so many times as long under an attack, at their 99th percentile."""
+"""The factor by which an attack may increase the p99 latency of normal appends."""
 
-HONEST: Final = "normal appends"
-NEW: Final = "appends on new connections"
-"""Of those every one is answered; how long that takes is told, and not judged."""
+NORMAL: Final = "normal appends"
+RECONNECTING: Final = "appends on new connections"
+"""Appends on new connections must all succeed. Their latency is reported but not checked."""
 
-CALM_S: Final = 12.0
-"""How long honest clients are measured before an attack."""
+BASELINE_S: Final = 12.0
+"""How long the baseline latency is measured before an attack."""
 
 ATTACK_S: Final = 8.0
-"""How long an attack lasts at least; then it ends, or the node ends it."""
+"""The minimum duration of a timed attack."""
 
-LOOK_EVERY_S: Final = 0.5
-"""A node with 10,000 connections is not asked how many it has all the time."""
+POLL_INTERVAL_S: Final = 0.5
+"""The polling interval, which is long because listing 10,000 descriptors is costly."""
 
-BAD_SIGNS: Final = (
+DISTURBANCE_MESSAGES: Final = (
     "link to",
     "cannot reach",
     "is unhealthy",
     "Traceback",
     "internal error",
 )
-"""What a node says that was disturbed."""
+"""Parts of log lines that show that an attack has disturbed a node."""
 
 
 @dataclass(frozen=True)
 class Attack:
-    """One kind of attack.
+    """One kind of attack, with its size and limits.
 
     Attributes:
-        count: connections in a full run, and in the small one of the first cases.
-        extra: by how much the memory of the node may grow.
-        ends: the node ends all of its connections within `CLOSED_WITHIN_S`; those of the others
-            end with the attacker.
+        count: The number of connections in a timed case.
+        small_count: The number of connections in a small case, or 0 if there is none.
+        growth_bytes_max: The number of bytes by which a node's memory may grow.
+        ends: Whether the node closes the attacker's connections.
     """
 
     kind: str
     count: int
-    small: int
-    extra: int = 64 * MIB
+    small_count: int
+    growth_bytes_max: int = 64 * MIB
     ends: bool = True
 
 
@@ -80,7 +80,7 @@ ATTACKS: Final = (
     Attack("half-bodies", 2_000, 0),
     Attack("stopped-readers", 100, 0),
     Attack("stopped-subscribers", 1_000, 0),
-    Attack("idle", 10_000, 0, extra=96 * MIB),
+    Attack("idle", 10_000, 0, growth_bytes_max=96 * MIB),
     Attack("pipelines", 500, 0),
     Attack("invalid-peers", 500, 20),
 )
@@ -90,19 +90,19 @@ LATER_ATTACKS: Final = (
     Attack("many-headers", 1_000, 0),
     Attack("stopped-pages", 1_000, 0),
 )
-SMALL: Final = tuple(attack for attack in ATTACKS if attack.small)
+SMALL: Final = tuple(attack for attack in ATTACKS if attack.small_count)
 SAMPLE: Final = (0, 1)
-"""The first cases are small attacks on one cluster each: nothing is timed there."""
+"""The first cases, which are small attacks without timing checks."""
 
 TIMED: Final = (*4 * ATTACKS, *4 * LATER_ATTACKS)
-"""What the other cases are, in their order: it stays, so that a case is the same for ever."""
+"""The attacks of the remaining cases. The order is fixed, so that case numbers stay stable."""
 
 
 def _attack_of(case: int) -> tuple[Attack, int]:
     """Return a case's attack and its number of connections."""
     if case in SAMPLE:
         attack = SMALL[case]
-        return attack, attack.small
+        return attack, attack.small_count
     attack = TIMED[case - len(SAMPLE)]
     return attack, attack.count
 
@@ -111,11 +111,11 @@ def _attack_of(case: int) -> tuple[Attack, int]:
 
 
 @contextmanager
-def _program(*command: str, is_elsewhere: bool = False) -> Iterator[subprocess.Popen[bytes]]:
+def _program(*command: str, is_low_priority: bool = False) -> Iterator[subprocess.Popen[bytes]]:
     """Run a module until its input closes. The caller reads its first line of output.
 
     Args:
-        is_elsewhere: Whether it represents another machine and so runs at idle priority.
+        is_low_priority: Whether it represents another machine and so runs at idle priority.
     """
     with subprocess.Popen(
         [sys.executable, "-m", *command],
@@ -124,7 +124,7 @@ def _program(*command: str, is_elsewhere: bool = False) -> Iterator[subprocess.P
         env={**clean_environment(), "PYTHONPATH": ".:src"},
         cwd=Path(__file__).parents[2],
     ) as process:
-        if is_elsewhere:
+        if is_low_priority:
             os.sched_setscheduler(process.pid, os.SCHED_IDLE, os.sched_param(0))
         try:
             yield process
@@ -135,22 +135,22 @@ def _program(*command: str, is_elsewhere: bool = False) -> Iterator[subprocess.P
 
 
 @contextmanager
-def honest_clients(port: int) -> Iterator[Appended]:
+def normal_clients(port: int) -> Iterator[AppendResults]:
     """Run well-behaved clients against `port`. Their results are available on exit."""
-    appended = Appended()
+    appended = AppendResults()
     with _program("reliability.normal_clients", str(port)) as process:
         assert process.stdout is not None
         process.stdout.readline()
         yield appended
-        told, _ = process.communicate(timeout=60)
-    appended.take(told)
+        output, _ = process.communicate(timeout=60)
+    appended.add_json(output)
 
 
 @contextmanager
 def attacking(attack: Attack, port: int, count: int, seed: int) -> Iterator[None]:
     """Attack the node at `port`. All connections are open when the context is entered."""
     command = ("reliability.attacks", attack.kind, str(port), str(count), str(seed))
-    with _program(*command, is_elsewhere=True) as process:
+    with _program(*command, is_low_priority=True) as process:
         assert process.stdout is not None
         line = process.stdout.readline()
         if int(line or 0) != count:
@@ -158,21 +158,21 @@ def attacking(attack: Attack, port: int, count: int, seed: int) -> Iterator[None
         yield
 
 
-def p99_s(took_s: list[float]) -> float:
-    return sorted(took_s)[int(len(took_s) * 0.99)]
+def p99_s(latencies_s: list[float]) -> float:
+    return sorted(latencies_s)[int(len(latencies_s) * 0.99)]
 
 
 # --- the cluster under attack ---------------------------------------------------------------
 
 
-class Watched:
+class Baseline:
     """A cluster with baseline measurements from before an attack."""
 
     def __init__(self, cluster: ProcessCluster) -> None:
         self._cluster = cluster
         self._rss = {node: cluster.memory_bytes(node) for node in cluster.nodes}
         self._files = {node: self._open_files(node) for node in cluster.nodes}
-        self._said = {node: len(cluster.node[node].said()) for node in cluster.nodes}
+        self._log_offsets = {node: len(cluster.node[node].said()) for node in cluster.nodes}
         self._health = self.links()
         for node in cluster.nodes:  # reset the peak memory counter (VmHWM)
             Path(f"/proc/{cluster.node[node].pid}/clear_refs").write_text("5")
@@ -186,39 +186,43 @@ class Watched:
     def _open_files(self, node: str) -> int:
         return len(os.listdir(f"/proc/{self._cluster.node[node].pid}/fd"))
 
-    def is_rid(self, node: str) -> bool:
-        """Whether the node has closed all new connections except those of honest clients."""
-        return self._open_files(node) <= self._files[node] + CLIENTS + NEWCOMERS + 6
+    def has_closed_attack(self, node: str) -> bool:
+        """Whether the node has closed all new connections except those of normal clients."""
+        return self._open_files(node) <= self._files[node] + CLIENTS + RECONNECTING_CLIENTS + 6
 
     def suspected(self) -> int:
         """Count how often a node suspected another, which a busy machine can cause briefly."""
         nodes = self._cluster.nodes
         return sum(
-            self._cluster.node[node].said()[self._said[node] :].count("is suspected")
+            self._cluster.node[node].said()[self._log_offsets[node] :].count("is suspected")
             for node in nodes
         )
 
-    def check(self, attack: Attack, what: str) -> Mapping[str, int]:
-        """Return the peak memory growth, and raise Violation if it exceeds the limit."""
-        grown: dict[str, int] = {}
+    def check(self, attack: Attack, description: str) -> Mapping[str, int]:
+        """Return each node's peak memory growth, after checking it, the logs and the links."""
+        growth: dict[str, int] = {}
         for node in self._cluster.nodes:
             status = Path(f"/proc/{self._cluster.node[node].pid}/status").read_text()
             [peak] = [line.split()[1] for line in status.splitlines() if "VmHWM" in line]
-            grown[node] = 1024 * int(peak) - self._rss[node]
-            if grown[node] > attack.extra:
-                raise Violation(f"P10: {node} grew by {grown[node] / MIB:.0f} MiB under {what}")
+            growth[node] = 1024 * int(peak) - self._rss[node]
+            if growth[node] > attack.growth_bytes_max:
+                raise Violation(
+                    f"P10: {node} grew by {growth[node] / MIB:.0f} MiB under {description}"
+                )
         for node in self._cluster.nodes:
-            said = self._cluster.node[node].said()[self._said[node] :].splitlines()
-            bad = [line for line in said if any(sign in line for sign in BAD_SIGNS)]
+            output = self._cluster.node[node].said()[self._log_offsets[node] :].splitlines()
+            bad = [line for line in output if any(sign in line for sign in DISTURBANCE_MESSAGES)]
             if bad:
-                raise Violation(f"under {what}, {node} logged: {bad[:3]}")
+                raise Violation(f"under {description}, {node} logged: {bad[:3]}")
         if self.links() != self._health:
-            raise Violation(f"the links changed from {self._health} to {self.links()} after {what}")
-        return grown
+            raise Violation(
+                f"the links changed from {self._health} to {self.links()} after {description}"
+            )
+        return growth
 
 
 def run(case: int, directory: Path) -> Counts:
-    """Attack a cluster. If honest appends were slow, run twice more and use the median.
+    """Attack a cluster. If normal appends were slow, run twice more and use the median.
 
     One disk stall of 40 ms delays every client's append, and five such stalls are enough to move
     the 99th percentile.
@@ -228,16 +232,16 @@ def run(case: int, directory: Path) -> Counts:
     if case in SAMPLE:
         return first.counts
     runs = [first]
-    if first.ratios[HONEST] > P99_FACTOR:
+    if first.ratios[NORMAL] > P99_FACTOR:
         runs += [_attack_a_cluster(case, directory / str(number)) for number in (2, 3)]
     counts = {**first.counts, "p99 checked": 1, "p99 checked over three runs": len(runs) // 3}
-    for whose in first.ratios:
-        ratio = median(each.ratios[whose] for each in runs)
+    for client_kind in first.ratios:
+        ratio = median(each.ratios[client_kind] for each in runs)
         for bound in (1, 1.5, P99_FACTOR):
-            counts[f"p99 of {whose} <= {bound:g} x"] = int(ratio <= bound)
-        if whose == HONEST and ratio > P99_FACTOR:
+            counts[f"p99 of {client_kind} <= {bound:g} x"] = int(ratio <= bound)
+        if client_kind == NORMAL and ratio > P99_FACTOR:
             raise Violation(
-                f"under {count} {attack.kind}, {whose} took {ratio:.2f} times as long (p99)"
+                f"under {count} {attack.kind}, {client_kind} took {ratio:.2f} times as long (p99)"
             )
     return counts
 
@@ -247,7 +251,7 @@ class _Outcome:
     """The result of an attack.
 
     Attributes:
-        ratios: The p99 latency under attack relative to the baseline, by operation.
+        ratios: The p99 latency under attack relative to the baseline, by kind of client.
     """
 
     counts: Counts
@@ -266,74 +270,79 @@ def _attack_a_cluster(case: int, directory: Path) -> _Outcome:
         victim = MASTER if random.random() < 0.7 else random.choice(cluster.nodes[1:])
         if attack.kind == "invalid-peers":
             victim = random.choice(cluster.nodes)
-        what = f"{count} {attack.kind} at {victim}, case {case}"
-        calm = Appended()
+        description = f"{count} {attack.kind} at {victim}, case {case}"
+        before = AppendResults()
         if case not in SAMPLE:
-            with honest_clients(cluster.master.port) as calm:
-                time.sleep(CALM_S)
-        watched = Watched(cluster)
-        attacked = _attack(cluster, watched, attack, count, victim=victim, seed=case, what=what)
-        grown = watched.check(attack, what)
+            with normal_clients(cluster.master.port) as before:
+                time.sleep(BASELINE_S)
+        baseline = Baseline(cluster)
+        attacked = _attack(
+            cluster, baseline, attack, count, victim=victim, seed=case, description=description
+        )
+        growth = baseline.check(attack, description)
         if case not in SAMPLE:
-            _judge_times(watched, attacked, what)
-        _check_log(cluster, what)
+            _check_timing(baseline, attacked, description)
+        _check_log(cluster, description)
     counts = {
         f"{attack.kind} connections": count,
-        HONEST: len(attacked.honest.took_s),
-        NEW: len(attacked.honest.new_took_s),
-        "grew MiB": max(grown.values()) // MIB,
+        NORMAL: len(attacked.normal.latencies_s),
+        RECONNECTING: len(attacked.normal.reconnect_latencies_s),
+        "grew MiB": max(growth.values()) // MIB,
     }
-    return _Outcome(counts, {} if case in SAMPLE else _ratios(attacked.honest, calm))
+    return _Outcome(counts, {} if case in SAMPLE else _ratios(attacked.normal, before))
 
 
-def _ratios(attacked: Appended, calm: Appended) -> dict[str, float]:
+def _ratios(attacked: AppendResults, before: AppendResults) -> dict[str, float]:
     return {
-        HONEST: p99_s(attacked.took_s) / p99_s(calm.took_s),
-        NEW: p99_s(attacked.new_took_s) / p99_s(calm.new_took_s),
+        NORMAL: p99_s(attacked.latencies_s) / p99_s(before.latencies_s),
+        RECONNECTING: p99_s(attacked.reconnect_latencies_s) / p99_s(before.reconnect_latencies_s),
     }
 
 
 @dataclass
-class _Attacked:
-    """When the node closed the attacker's connections, and the honest clients' results."""
+class _AttackResult:
+    """When the node closed the attacker's connections, and the normal clients' results."""
 
-    rid_s: float
-    honest: Appended
+    closed_after_s: float
+    normal: AppendResults
 
 
 def _attack(
     cluster: ProcessCluster,
-    watched: Watched,
+    baseline: Baseline,
     attack: Attack,
     count: int,
     *,
     victim: str,
     seed: int,
-    what: str,
-) -> _Attacked:
+    description: str,
+) -> _AttackResult:
     port = cluster.node[victim].port
-    with honest_clients(cluster.master.port) as honest, attacking(attack, port, count, seed):
-        began = time.monotonic()
+    with normal_clients(cluster.master.port) as normal, attacking(attack, port, count, seed):
+        started_at = time.monotonic()
         wait_until(
-            lambda: watched.is_rid(victim),
-            f"{victim} has closed the connections of {what}",
+            lambda: baseline.has_closed_attack(victim),
+            f"{victim} has closed the connections of {description}",
             deadline_s=120,
             explain=cluster.explain,
-            look_every_s=LOOK_EVERY_S,
+            look_every_s=POLL_INTERVAL_S,
         )
-        rid_s = time.monotonic() - began
+        closed_after_s = time.monotonic() - started_at
         if seed not in SAMPLE:
-            time.sleep(max(0.0, ATTACK_S - rid_s))
-    if honest.failed:
-        raise Violation(f"under {what}, normal appends failed: {honest.failed[:3]}")
-    return _Attacked(rid_s, honest)
+            time.sleep(max(0.0, ATTACK_S - closed_after_s))
+    if normal.failed:
+        raise Violation(f"under {description}, normal appends failed: {normal.failed[:3]}")
+    return _AttackResult(closed_after_s, normal)
 
 
-def _judge_times(watched: Watched, attacked: _Attacked, what: str) -> None:
-    if watched.suspected():
-        raise Violation(f"under {what}, heartbeats were late")
-    if attacked.rid_s > CLOSED_WITHIN_S:
-        raise Violation(f"the node took {attacked.rid_s:.1f} s to close the connections of {what}")
+def _check_timing(baseline: Baseline, attacked: _AttackResult, description: str) -> None:
+    if baseline.suspected():
+        raise Violation(f"under {description}, heartbeats were late")
+    if attacked.closed_after_s > CLOSED_WITHIN_S:
+        raise Violation(
+            f"the node took {attacked.closed_after_s:.1f} s to close the connections of "
+            f"{description}"
+        )
 
 
 def _fill(cluster: ProcessCluster) -> None:
@@ -342,16 +351,16 @@ def _fill(cluster: ProcessCluster) -> None:
     for _ in range(10):
         with Connection(cluster.master.port) as connection:
             headers = {"Content-Type": "application/x-ndjson"}
-            answer = connection.request("POST", "/logs", lines * 10_000, headers)
-            assert answer.status == 200, answer
+            response = connection.request("POST", "/logs", lines * 10_000, headers)
+            assert response.status == 200, response
 
 
-def _check_log(cluster: ProcessCluster, what: str) -> None:
+def _check_log(cluster: ProcessCluster, description: str) -> None:
     """Check that the log accepts appends, has no smuggled entries and is equal on all nodes."""
     stories.wait_linked(cluster)
-    shown = call("GET", f"{cluster.url(MASTER)}/logs").content
-    if b"smuggled" in shown:
-        raise Violation(f"a smuggled request was executed: {what}")
+    body = call("GET", f"{cluster.url(MASTER)}/logs").content
+    if b"smuggled" in body:
+        raise Violation(f"a smuggled request was executed: {description}")
     for node in cluster.nodes:
         cluster.stop(node)
     verify(cluster)
@@ -365,8 +374,8 @@ HARNESSES = (
     Harness(
         name="hostile-clients",
         row=12,
-        promise="hostile clients do not affect other clients",
-        how=(
+        guarantee="hostile clients do not affect other clients",
+        method=(
             "endless, slow and huge bodies, gzip bombs, partial and smuggled requests, header "
             "floods, stalled readers, idle connections and invalid peers; the node must close "
             "them within 15 s, grow by "

@@ -9,7 +9,7 @@ import time
 from pathlib import Path
 from random import Random
 
-from reliability.convergence import settle_and_judge
+from reliability.convergence import converge_and_check
 from reliability.harness import Counts, Harness
 from reliability.recording import Clients, Recording
 from reliability.storm import SUSPECTED_S, UNHEALTHY_S, Storm
@@ -34,21 +34,21 @@ def run_storm(case: int, directory: Path) -> Counts:
             storm = Storm(cluster, recording, random)
             with Clients(recording, seed=case, clients=6, timeout_s=2.0) as clients:
                 wait_until(lambda: clients.acknowledged > 20, "appends are acknowledged")
-                _rage(storm, clients, pause_s=_long_pause_s(case, random))
+                _inject_faults(storm, clients, pause_s=_long_pause_s(case, random))
                 storm.heal()
-            return {**storm.counts, **settle_and_judge(cluster, recording)}
+            return {**storm.counts, **converge_and_check(cluster, recording)}
 
 
 def _long_pause_s(case: int, random: Random) -> float | None:
-    beyond = {1: UNHEALTHY_S, 3: SUSPECTED_S}.get(case % 4)
-    return None if beyond is None else beyond + random.uniform(0.2, 1.0)
+    threshold_s = {1: UNHEALTHY_S, 3: SUSPECTED_S}.get(case % 4)
+    return None if threshold_s is None else threshold_s + random.uniform(0.2, 1.0)
 
 
-def _rage(storm: Storm, clients: Clients, *, pause_s: float | None) -> None:
-    """Kill `KILLS` times.
+def _inject_faults(storm: Storm, clients: Clients, *, pause_s: float | None) -> None:
+    """Kill random nodes `KILLS` times, with random pauses, stops and starts in between.
 
     Args:
-        pause_s: for how long one node hangs at first, which is not killed then.
+        pause_s: The length of an initial pause of one node, which is never killed, or None.
     """
     random = storm.random
     spared = None
@@ -60,7 +60,7 @@ def _rage(storm: Storm, clients: Clients, *, pause_s: float | None) -> None:
             if random.random() < 0.8:
                 storm.start(node)
         if random.random() < 0.7:
-            _wait_for_answers(storm, clients, random.randrange(1, 40))
+            _wait_for_acks(storm, clients, random.randrange(1, 40))
         time.sleep(random.uniform(0, 0.3))  # randomise the timing
         storm.resume_due()
         if storm.up() and random.random() < 0.4:
@@ -69,17 +69,19 @@ def _rage(storm: Storm, clients: Clients, *, pause_s: float | None) -> None:
             node = random.choice(storm.up())
             storm.stop(node)
             storm.start(node)
-        victims = [node for node in storm.running() if node != spared] or _revived(storm)
+        victims = [node for node in storm.running() if node != spared] or _start_stopped_nodes(
+            storm
+        )
         storm.kill(random.sample(victims, min(len(victims), random.choice((1, 1, 2, 3)))))
 
-    def all_go_on() -> bool:
+    def have_all_resumed() -> bool:
         storm.resume_due()
         return not storm.paused
 
-    wait_until(all_go_on, "all paused nodes have resumed", explain=storm.cluster.explain)
+    wait_until(have_all_resumed, "all paused nodes have resumed", explain=storm.cluster.explain)
 
 
-def _revived(storm: Storm) -> list[str]:
+def _start_stopped_nodes(storm: Storm) -> list[str]:
     """Start the nodes that are down, and return them."""
     nodes = sorted(storm.down)
     for node in nodes:
@@ -87,24 +89,24 @@ def _revived(storm: Storm) -> list[str]:
     return nodes
 
 
-def _wait_for_answers(storm: Storm, clients: Clients, count: int) -> None:
-    """Return when `count` more appends were answered, or none can be."""
-    wanted = clients.acknowledged + count
+def _wait_for_acks(storm: Storm, clients: Clients, count: int) -> None:
+    """Wait for `count` more acknowledgements, unless too few nodes are up."""
+    target = clients.acknowledged + count
 
-    def came_or_cannot() -> bool:
+    def is_done() -> bool:
         storm.resume_due()
         up = storm.up()
-        return MASTER not in up or len(up) == 1 or clients.acknowledged >= wanted
+        return MASTER not in up or len(up) == 1 or clients.acknowledged >= target
 
-    wait_until(came_or_cannot, f"{count} more acknowledgements", explain=storm.cluster.explain)
+    wait_until(is_done, f"{count} more acknowledgements", explain=storm.cluster.explain)
 
 
 HARNESSES = (
     Harness(
         name="kill-storms",
         row=9,
-        promise="P1-P5, P9 across kills, pauses and clean stops",
-        how=(
+        guarantee="P1-P5, P9 across kills, pauses and clean stops",
+        method=(
             "one, two or all nodes get SIGKILL, SIGSTOP or SIGTERM at random "
             "times under load, even while they start"
         ),

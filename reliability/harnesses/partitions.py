@@ -16,7 +16,7 @@ from random import Random
 
 import httpx2
 
-from reliability.convergence import look_at_disks, settle_and_judge
+from reliability.convergence import converge_and_check, snapshot_disks
 from reliability.harness import Counts, Harness, Violation
 from reliability.recording import Clients, Recording, RecordingClient
 from tests.support.cluster import MASTER, S1, S2, Node, ProcessCluster, call
@@ -25,27 +25,29 @@ from tests.support.stories import LONG_S
 from tests.support.waiting import wait_until
 
 CASES = 250
-"""Judged by time; those from here on are brief, and are not: `make test-long` runs the first."""
-HEALS_WITHIN_S = 5.0
-NOTICED_LATE_S = 1.5
-"""What a busy machine may add to a threshold of R11 before a full run calls it late."""
+"""The number of full cases. Later ones are short, skip the timing checks and run in tests."""
+RECOVERY_TIMEOUT_S = 5.0
+DETECTION_MARGIN_S = 1.5
+"""The margin for a busy machine that is added to the health thresholds (R11)."""
 
-ALONE_S = 5.0 + NOTICED_LATE_S
-"""Who was cut off for so long says so."""
+NO_MASTER_AFTER_S = 5.0 + DETECTION_MARGIN_S
+"""The time after which a partitioned secondary must report that it has no master."""
 
 
-class Networked(ProcessCluster):
-    """Three nodes. `links` proxy the master to each secondary, and `doors` proxy clients."""
+class ProxiedCluster(ProcessCluster):
+    """A cluster whose replication links and client connections all go through proxies."""
 
     def __init__(self, directory: Path, network: Network, *, quorum: bool) -> None:
         super().__init__(directory)
-        self.doors = {name: network.proxy(node.port) for name, node in self.node.items()}
+        self.client_proxies = {name: network.proxy(node.port) for name, node in self.node.items()}
         self.links = {name: network.proxy(self.node[name].port) for name in (S1, S2)}
-        known = [word for link in self.links.values() for word in ("--secondary", link.url)]
-        self.master.options = (*known, *(["--quorum", "majority"] if quorum else []))
+        secondary_options = [
+            state for link in self.links.values() for state in ("--secondary", link.url)
+        ]
+        self.master.options = (*secondary_options, *(["--quorum", "majority"] if quorum else []))
 
     def url(self, node: str) -> str:
-        return self.doors[node].url
+        return self.client_proxies[node].url
 
 
 def health_of(cluster: ProcessCluster) -> dict[str, str]:
@@ -55,10 +57,10 @@ def health_of(cluster: ProcessCluster) -> dict[str, str]:
 
 
 @dataclass(frozen=True, slots=True)
-class Scene:
+class CaseContext:
     """The cluster and the random choices of one case."""
 
-    cluster: Networked
+    cluster: ProxiedCluster
     recording: Recording
     random: Random
     hold_s: float
@@ -77,100 +79,100 @@ class Scene:
         time.sleep(self.hold_s * part)
 
 
-Act = Callable[[Scene], None]
+Fault = Callable[[CaseContext], None]
 
 
-def master_alone(scene: Scene) -> None:
-    """Partition the master from all secondaries. If a quorum is required, it must refuse."""
-    for link in scene.links:
+def isolate_master(context: CaseContext) -> None:
+    """Partition the master from all secondaries. With a quorum, it must refuse appends."""
+    for link in context.links:
         link.hold()
-    if scene.has_quorum:
-        _refuses_before_it_stores(scene)
-    scene.hold()
+    if context.has_quorum:
+        _check_no_quorum_refusal(context)
+    context.hold()
     for node in (S1, S2):
-        _read_answers(scene, node, is_alone=scene.hold_s > ALONE_S)
+        _check_read(context, node, expects_no_master=context.hold_s > NO_MASTER_AFTER_S)
 
 
-def _refuses_before_it_stores(scene: Scene) -> None:
+def _check_no_quorum_refusal(context: CaseContext) -> None:
     """Check that an append is refused for the right reason. The checker verifies the rest."""
-    client = RecordingClient(scene.recording, 93, timeout_s=LONG_S)
+    client = RecordingClient(context.recording, 93, timeout_s=LONG_S)
     numbers = count()
 
     def is_refused() -> bool:
         append = client.append([f"is it refused? {next(numbers)}"], w=1)
         return append.outcome == "refused"
 
-    wait_until(is_refused, "the master is read-only", explain=scene.cluster.explain)
+    wait_until(is_refused, "the master is read-only", explain=context.cluster.explain)
     client.close()
-    url = f"{scene.cluster.master.url}/logs?w=1"
-    answer = call("POST", url, body=json.dumps({"message": "not to be stored"}))
-    if answer.status_code != 503 or "quorum" not in answer.text:
-        raise Violation(f"R11: a master without its quorum answered {answer.text}")
+    url = f"{context.cluster.master.url}/logs?w=1"
+    response = call("POST", url, body=json.dumps({"message": "not to be stored"}))
+    if response.status_code != 503 or "quorum" not in response.text:
+        raise Violation(f"R11: a master without its quorum answered {response.text}")
 
 
-def _read_answers(scene: Scene, node: str, *, is_alone: bool) -> None:
+def _check_read(context: CaseContext, node: str, *, expects_no_master: bool) -> None:
     """Check that a secondary answers reads even when it is partitioned (P4, R7)."""
-    client = RecordingClient(scene.recording, 90, timeout_s=LONG_S)
-    read = client.read(scene.cluster.url(node))
+    client = RecordingClient(context.recording, 90, timeout_s=LONG_S)
+    read = client.read(context.cluster.url(node))
     client.close()
     if read.outcome != "ok":
         raise Violation(f"P4: {node} did not answer a read: {read.outcome}")
-    if is_alone and read.has_master:
+    if expects_no_master and read.has_master:
         raise Violation(
-            f"P4: {node} was cut off for {scene.hold_s} s but reports that it has a master"
+            f"P4: {node} was cut off for {context.hold_s} s but reports that it has a master"
         )
 
 
-def master_and_its_clients_apart(scene: Scene) -> None:
-    for proxy in (*scene.links, scene.cluster.doors[MASTER]):
+def isolate_master_and_block_clients(context: CaseContext) -> None:
+    for proxy in (*context.links, context.cluster.client_proxies[MASTER]):
         proxy.hold()
-    scene.hold()
+    context.hold()
 
 
-def one_alone(scene: Scene) -> None:
-    node = scene.random.choice([S1, S2])
-    scene.cluster.links[node].hold()
-    scene.hold()
-    _read_answers(scene, node, is_alone=scene.hold_s > ALONE_S)
+def isolate_secondary(context: CaseContext) -> None:
+    node = context.random.choice([S1, S2])
+    context.cluster.links[node].hold()
+    context.hold()
+    _check_read(context, node, expects_no_master=context.hold_s > NO_MASTER_AFTER_S)
 
 
-def split(scene: Scene) -> None:
+def isolate_secondary_and_block_clients(context: CaseContext) -> None:
     """Partition one secondary from the other nodes and the clients."""
-    node = scene.random.choice([S1, S2])
-    scene.cluster.links[node].hold()
-    scene.cluster.doors[node].hold()
-    scene.hold()
+    node = context.random.choice([S1, S2])
+    context.cluster.links[node].hold()
+    context.cluster.client_proxies[node].hold()
+    context.hold()
 
 
-def deaf(scene: Scene) -> None:
+def block_from_master(context: CaseContext) -> None:
     """Block traffic from the master, but not traffic to it."""
-    for link in scene.some_links():
+    for link in context.some_links():
         link.hold(back=False)
-    scene.hold()
+    context.hold()
 
 
-def mute(scene: Scene) -> None:
+def block_to_master(context: CaseContext) -> None:
     """Block traffic to the master, but not traffic from it."""
-    for link in scene.some_links():
+    for link in context.some_links():
         link.hold(onward=False)
-    scene.hold()
+    context.hold()
 
 
-def black_hole(scene: Scene) -> None:
+def black_hole(context: CaseContext) -> None:
     """Drop bytes without a reset (R11). Appends with a lower write concern must continue."""
-    node = scene.random.choice([S1, S2])
-    if scene.is_brief:
-        scene.cluster.links[node].lose()
-        scene.hold()
+    node = context.random.choice([S1, S2])
+    if context.is_brief:
+        context.cluster.links[node].lose()
+        context.hold()
         return
-    client = RecordingClient(scene.recording, 91, timeout_s=LONG_S)
-    scene.cluster.links[node].lose()
-    began, numbers = time.monotonic(), count()
-    for word, after_s in (("SUSPECTED", 2.0), ("UNHEALTHY", 5.0)):
-        while health_of(scene.cluster)[node] != word:
-            late_s = time.monotonic() - began - after_s
-            if late_s > NOTICED_LATE_S:
-                raise Violation(f"R11: {node} is not {word} {late_s:.1f} s after the threshold")
+    client = RecordingClient(context.recording, 91, timeout_s=LONG_S)
+    context.cluster.links[node].lose()
+    started_at, numbers = time.monotonic(), count()
+    for state, after_s in (("SUSPECTED", 2.0), ("UNHEALTHY", 5.0)):
+        while health_of(context.cluster)[node] != state:
+            late_s = time.monotonic() - started_at - after_s
+            if late_s > DETECTION_MARGIN_S:
+                raise Violation(f"R11: {node} is not {state} {late_s:.1f} s after the threshold")
             append = client.append([f"{node} is not needed {next(numbers)}"], w=2)
             if append.outcome != "ok":
                 raise Violation(f"P8: {append.outcome} at w=2 while {node} is in a black hole")
@@ -178,140 +180,140 @@ def black_hole(scene: Scene) -> None:
     if pending.outcome != "pending":
         raise Violation(f"P3: {pending.outcome} at w=3 while {node} is in a black hole")
     client.close()
-    _read_answers(scene, node, is_alone=False)
-    scene.hold(0.5)
-    _read_answers(scene, node, is_alone=True)
+    _check_read(context, node, expects_no_master=False)
+    context.hold(0.5)
+    _check_read(context, node, expects_no_master=True)
 
 
-def unanswered_dials(scene: Scene) -> None:
+def unanswered_dials(context: CaseContext) -> None:
     """Reset the connections, and leave new ones unanswered."""
-    for link in scene.some_links():
+    for link in context.some_links():
         link.lose()
         link.cut()
-    scene.hold()
+    context.hold()
 
 
-def flapping(scene: Scene) -> None:
+def flapping(context: CaseContext) -> None:
     """Alternate between blocking and passing traffic."""
-    proxies = scene.some_links()
-    acts: list[Callable[[Proxy], None]] = [Proxy.hold, Proxy.cut, Proxy.refuse]
-    _again_and_again(
-        scene,
+    proxies = context.some_links()
+    faults: list[Callable[[Proxy], None]] = [Proxy.hold, Proxy.cut, Proxy.refuse]
+    _repeat(
+        context,
         0.4,
-        lambda: scene.random.choice([*acts, Proxy.pass_all])(scene.random.choice(proxies)),
+        lambda: context.random.choice([*faults, Proxy.pass_all])(context.random.choice(proxies)),
     )
 
 
-def resets(scene: Scene) -> None:
-    everywhere = [*scene.links, *scene.cluster.doors.values()]
-    _again_and_again(scene, 0.5, lambda: scene.random.choice(everywhere).cut())
+def resets(context: CaseContext) -> None:
+    everywhere = [*context.links, *context.cluster.client_proxies.values()]
+    _repeat(context, 0.5, lambda: context.random.choice(everywhere).cut())
 
 
-def corruption(scene: Scene) -> None:
+def corruption(context: CaseContext) -> None:
     """Flip single bits in frames, hellos and handshakes, in both directions."""
 
     def corrupt() -> None:
-        link = scene.random.choice(scene.links)
-        after, bit = int(10 ** scene.random.uniform(0, 4.3)), scene.random.randrange(8)
-        way = scene.random.choice([link.onward, link.back])
-        if scene.random.random() < 0.5:
+        link = context.random.choice(context.links)
+        after, bit = int(10 ** context.random.uniform(0, 4.3)), context.random.randrange(8)
+        direction = context.random.choice([link.onward, link.back])
+        if context.random.random() < 0.5:
             link.cut()
 
-        def turn_over(_: Proxy) -> None:
-            way.corrupt_after, way.bit = after, bit
+        def flip_bit(_: Proxy) -> None:
+            direction.corrupt_after, direction.bit = after, bit
 
-        link.change(turn_over)
+        link.change(flip_bit)
 
-    _again_and_again(scene, 0.3, corrupt)
+    _repeat(context, 0.3, corrupt)
 
 
-def half_open(scene: Scene) -> None:
+def half_open(context: CaseContext) -> None:
     """Kill and restart a secondary while the master's connection to it stays open."""
-    node = scene.random.choice([S1, S2])
+    node = context.random.choice([S1, S2])
 
-    def keep_quiet(proxy: Proxy) -> None:
+    def hide_close(proxy: Proxy) -> None:
         proxy.onward.keeps_ends = proxy.back.keeps_ends = True
 
-    scene.cluster.links[node].change(keep_quiet)
-    scene.cluster.kill(node)
-    scene.cluster.start(node)
-    scene.hold()
+    context.cluster.links[node].change(hide_close)
+    context.cluster.kill(node)
+    context.cluster.start(node)
+    context.hold()
 
 
-def slow_line(scene: Scene) -> None:
-    rate = scene.random.choice([30_000, 100_000, 300_000])
+def low_bandwidth(context: CaseContext) -> None:
+    rate = context.random.choice([30_000, 100_000, 300_000])
 
     def throttle(proxy: Proxy) -> None:
         proxy.onward.bytes_per_s = proxy.back.bytes_per_s = float(rate)
 
-    for link in scene.some_links():
+    for link in context.some_links():
         link.change(throttle)
-    scene.hold()
+    context.hold()
 
 
-def long_way(scene: Scene) -> None:
-    delay_s = scene.random.choice([0.02, 0.1, 0.4, 1.0])
+def high_latency(context: CaseContext) -> None:
+    delay_s = context.random.choice([0.02, 0.1, 0.4, 1.0])
 
     def delay(proxy: Proxy) -> None:
-        proxy.onward.delay_s, proxy.back.delay_s = delay_s, delay_s * scene.random.random()
+        proxy.onward.delay_s, proxy.back.delay_s = delay_s, delay_s * context.random.random()
 
-    for link in scene.some_links():
+    for link in context.some_links():
         link.change(delay)
-    scene.hold()
+    context.hold()
 
 
-def _again_and_again(scene: Scene, pause_s: float, act: Callable[[], object]) -> None:
-    end = time.monotonic() + scene.hold_s
+def _repeat(context: CaseContext, pause_s: float, fault: Callable[[], object]) -> None:
+    end = time.monotonic() + context.hold_s
     while time.monotonic() < end:
-        act()
-        time.sleep(scene.random.uniform(0.02, pause_s))
+        fault()
+        time.sleep(context.random.uniform(0.02, pause_s))
 
 
-ACTS: tuple[Act, ...] = (
-    master_alone,
-    master_and_its_clients_apart,
-    one_alone,
-    split,
-    deaf,
-    mute,
+FAULTS: tuple[Fault, ...] = (
+    isolate_master,
+    isolate_master_and_block_clients,
+    isolate_secondary,
+    isolate_secondary_and_block_clients,
+    block_from_master,
+    block_to_master,
     black_hole,
     unanswered_dials,
     flapping,
     resets,
     corruption,
     half_open,
-    slow_line,
-    long_way,
+    low_bandwidth,
+    high_latency,
 )
-BRIEF: tuple[Act, ...] = (corruption, split)
+BRIEF: tuple[Fault, ...] = (corruption, isolate_secondary_and_block_clients)
 
 
-def cut_off(case: int, directory: Path) -> Counts:
+def run_partition(case: int, directory: Path) -> Counts:
     """Inject a network fault into three nodes under load, heal it, and check the history."""
     random = Random(f"partitions {case}")
     is_brief = case >= CASES
-    act = BRIEF[case - CASES] if is_brief else ACTS[case % len(ACTS)]
+    fault = BRIEF[case - CASES] if is_brief else FAULTS[case % len(FAULTS)]
     hold_s = 0.7 if is_brief else random.uniform(1, 10)
     has_quorum = not is_brief and random.random() < 0.35
     with ExitStack() as stack:
         network = stack.enter_context(Network())
-        cluster = stack.enter_context(Networked(directory, network, quorum=has_quorum))
+        cluster = stack.enter_context(ProxiedCluster(directory, network, quorum=has_quorum))
         cluster.start_all()
         recording = stack.enter_context(Recording(directory / "run.jsonl", cluster.urls))
-        scene = Scene(cluster, recording, random, hold_s, is_brief, has_quorum)
+        context = CaseContext(cluster, recording, random, hold_s, is_brief, has_quorum)
         with Clients(
             recording, seed=case, clients=6, timeouts=(None, 0.3), pause_s=0.01, timeout_s=3.0
         ) as clients:
             wait_until(lambda: clients.acknowledged > 30, "appends are acknowledged")
-            recording.fault(act.__name__)
-            act(scene)
-            look_at_disks(cluster, recording, "before it heals")
-            healed_s = _heal(scene, act.__name__)
+            recording.fault(fault.__name__)
+            fault(context)
+            snapshot_disks(cluster, recording, "before it heals")
+            healed_s = _heal(context, fault.__name__)
         bits = sum(proxy.onward.corrupted + proxy.back.corrupted for proxy in network.proxies)
-        judged = settle_and_judge(cluster, recording)
+        checked_counts = converge_and_check(cluster, recording)
     return {
-        **judged,
-        act.__name__.replace("_", " "): 1,
+        **checked_counts,
+        fault.__name__.replace("_", " "): 1,
         "with a quorum": int(has_quorum),
         "bits flipped": bits,
         "connections": sum(proxy.connections for proxy in network.proxies),
@@ -319,34 +321,34 @@ def cut_off(case: int, directory: Path) -> Counts:
     }
 
 
-def _heal(scene: Scene, name: str) -> float:
+def _heal(context: CaseContext, name: str) -> float:
     """End the fault, and return the number of seconds until the cluster recovered."""
-    for proxy in (*scene.links, *scene.cluster.doors.values()):
+    for proxy in (*context.links, *context.cluster.client_proxies.values()):
         proxy.pass_all()
-    took_s = wait_well(scene.cluster, scene.recording)
-    if took_s > HEALS_WITHIN_S and not scene.is_brief:
+    took_s = wait_recovered(context.cluster, context.recording)
+    if took_s > RECOVERY_TIMEOUT_S and not context.is_brief:
         raise Violation(
-            f"{took_s:.1f} s after {name} ({scene.hold_s:.1f} s) until the cluster recovered"
+            f"{took_s:.1f} s after {name} ({context.hold_s:.1f} s) until the cluster recovered"
         )
     return took_s
 
 
-def wait_well(cluster: ProcessCluster, recording: Recording) -> float:
-    """Return how long it takes until an append at "all" is answered and every node is well."""
-    began = time.monotonic()
+def wait_recovered(cluster: ProcessCluster, recording: Recording) -> float:
+    """Wait until an append to all nodes succeeds and all are healthy, and return the seconds."""
+    started_at = time.monotonic()
     client = RecordingClient(recording, 92, timeout_s=LONG_S)
     numbers = count()
 
-    def is_well() -> bool:
+    def has_recovered() -> bool:
         append = client.append([f"healed? {next(numbers)}"], w=3, timeout=1.0)
-        return append.outcome == "ok" and all(map(_is_node_well, cluster.node.values()))
+        return append.outcome == "ok" and all(map(_is_healthy, cluster.node.values()))
 
-    wait_until(is_well, "the cluster has recovered", explain=cluster.explain)
+    wait_until(has_recovered, "the cluster has recovered", explain=cluster.explain)
     client.close()
-    return time.monotonic() - began
+    return time.monotonic() - started_at
 
 
-def _is_node_well(node: Node) -> bool:
+def _is_healthy(node: Node) -> bool:
     try:
         health = json.loads(call("GET", f"{node.url}/health").content)
     except httpx2.TransportError:
@@ -359,11 +361,13 @@ HARNESSES = (
     Harness(
         name="partitions",
         row=8,
-        promise="the cluster stays safe and recovers after a partition",
-        how="each connection goes through a proxy that stalls, drops, corrupts, delays and resets",
+        guarantee="the cluster stays safe and recovers after a partition",
+        method=(
+            "each connection goes through a proxy that stalls, drops, corrupts, delays and resets"
+        ),
         unit="partitions",
         cases=CASES + len(BRIEF),
-        run=cut_off,
+        run=run_partition,
         sample=(CASES,),
     ),
 )

@@ -14,10 +14,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from random import Random
 
-from reliability.convergence import settle_and_judge
-from reliability.disks import held_on_disk
+from reliability.convergence import converge_and_check
+from reliability.disks import read_disk
 from reliability.harness import Counts, Harness, Violation
-from reliability.history_check import assert_holds
+from reliability.history_check import assert_guarantees_hold
 from reliability.recording import Clients, Recording, RecordingClient
 from tests.support.cluster import MASTER, S1, S2, ProcessCluster, wait_live
 from tests.support.needs import LOOP_MOUNTS
@@ -26,7 +26,7 @@ from tests.support.power import Cut, PowerDisk, freeze, power_disks
 from tests.support.waiting import wait_until
 
 NODES = (MASTER, S1, S2)
-SOME: Sequence[tuple[str, ...]] = (
+VICTIM_SETS: Sequence[tuple[str, ...]] = (
     (MASTER,), (S1,), (S2,), (S1, S2), (MASTER, S1), (MASTER, S2),
 )  # fmt: skip
 CUTS = 5
@@ -38,37 +38,37 @@ class Plan:
     """One power cut.
 
     Attributes:
-        what: What loses its volatile memory.
+        kind: Whether only the host or also the drive loses its cache.
         after: The number of appends that are acknowledged before the cut.
-        later_s: The additional delay before the cut.
-        is_left_to_notice: Whether the nodes, instead of being killed, must detect the failure at
+        delay_s: The additional delay before the cut.
+        keeps_running: Whether the nodes, instead of being killed, must detect the failure at
             the next append and exit.
     """
 
     victims: tuple[str, ...]
-    what: Cut
+    kind: Cut
     after: int
-    later_s: float
-    is_left_to_notice: bool
+    delay_s: float
+    keeps_running: bool
 
     @property
-    def is_of_all(self) -> bool:
+    def affects_all(self) -> bool:
         return self.victims == NODES
 
 
-def plans(random: Random) -> list[Plan]:
+def draw_plans(random: Random) -> list[Plan]:
     """Return the power cuts of a case, two of which affect all nodes."""
     victims: list[tuple[str, ...]] = [NODES] * CUTS_OF_ALL
-    victims += [random.choice(SOME) for _ in range(CUTS - CUTS_OF_ALL)]
+    victims += [random.choice(VICTIM_SETS) for _ in range(CUTS - CUTS_OF_ALL)]
     random.shuffle(victims)
     return [
         Plan(
             victims=each,
-            what=random.choice(("host", "drive")),
+            kind=random.choice(("host", "drive")),
             after=random.randint(1, 200),
-            later_s=random.uniform(0, 0.01),
-            # Where the master is cut and a secondary too, that one gets nothing more to write.
-            is_left_to_notice=(MASTER not in each or len(each) == 1) and random.random() < 0.3,
+            delay_s=random.uniform(0, 0.01),
+            # If the master also fails, a secondary gets no write that would reveal the failure.
+            keeps_running=(MASTER not in each or len(each) == 1) and random.random() < 0.3,
         )
         for each in victims
     ]
@@ -77,28 +77,30 @@ def plans(random: Random) -> list[Plan]:
 def run_cuts(case: int, directory: Path) -> Counts:
     """Cut the power five times, and check that no acknowledged entry is lost or changed."""
     with cluster_with_power(case, directory) as powered:
-        for number, plan in enumerate(plans(Random(case))):
+        for number, plan in enumerate(draw_plans(Random(case))):
             powered.cut(number, plan)
-        judged = settle_and_judge(powered.cluster, powered.recording, failed=powered.failed)
-        return {**judged, **powered.counts}
+        checked_counts = converge_and_check(
+            powered.cluster, powered.recording, failed=powered.failed
+        )
+        return {**checked_counts, **powered.counts}
 
 
 def run_cuts_without_fsync(case: int, directory: Path) -> Counts:
     """Cut the power of nodes that never sync. The checker must detect a loss in five cuts."""
     with cluster_with_power(case, directory, "no_sync") as powered:
-        for number, plan in enumerate(plans(Random(case))):
+        for number, plan in enumerate(draw_plans(Random(case))):
             try:
-                powered.cut(number, plan, look=powered.judge)
+                powered.cut(number, plan, check=powered.check_so_far)
             except Violation:
                 return {"planted": 1, f"caught by cut {number + 1}": 1}
     raise Violation(f"no loss was detected in {CUTS} power cuts of nodes that never sync")
 
 
 class PoweredCluster:
-    """A cluster on disks whose power can be cut, clients that use it, and what came of it.
+    """A cluster on disks whose power can be cut, with its history and event counts.
 
     Attributes:
-        failed: nodes that met the failure of their disks while they ran.
+        failed: The nodes that were left running when their disks failed.
     """
 
     def __init__(
@@ -115,11 +117,11 @@ class PoweredCluster:
         self._case = case
         self._disks = disks
 
-    def cut(self, number: int, plan: Plan, *, look: Callable[[], None] = lambda: None) -> None:
-        """Cut the power under load, note the disks alone, and start the nodes again.
+    def cut(self, number: int, plan: Plan, *, check: Callable[[], None] = lambda: None) -> None:
+        """Cut the power under load, record the victims' disks, and restart the victims.
 
         Args:
-            look: is called before they start.
+            check: A check that runs before the victims restart.
         """
         before = self.recording.counts.get("append ok", 0)
         clients = Clients(
@@ -133,33 +135,33 @@ class PoweredCluster:
                 f"{plan.after} appends are acknowledged before {plan}",
                 explain=self.cluster.explain,
             )
-            time.sleep(plan.later_s)
+            time.sleep(plan.delay_s)
             random = Random(f"{self._case} {number}")
-            if plan.is_left_to_notice:
+            if plan.keeps_running:
                 clients.stop()
                 self._lose_disks(plan, random)
             else:
                 self._lose_power(plan, random)
-            if plan.is_of_all:
+            if plan.affects_all:
                 clients.stop()  # every response has now been recorded
             for node in plan.victims:
                 self._disks[node].restore()
             for node in plan.victims:
-                held = held_on_disk(self.cluster.node[node].data)
-                self.recording.disk(f"cut {number + 1}", self.cluster.url(node), held.messages)
-                self.counts["torn tails"] += not held.is_whole
-            look()
+                contents = read_disk(self.cluster.node[node].data)
+                self.recording.disk(f"cut {number + 1}", self.cluster.url(node), contents.messages)
+                self.counts["torn tails"] += not contents.is_intact
+            check()
             for node in plan.victims:
                 self.cluster.start(node)
             for node in plan.victims:
                 wait_live(self.cluster, node)
-        self.counts["cuts of all nodes" if plan.is_of_all else "cuts of some nodes"] += 1
-        self.counts[f"cuts of the {plan.what}"] += 1
+        self.counts["cuts of all nodes" if plan.affects_all else "cuts of some nodes"] += 1
+        self.counts[f"cuts of the {plan.kind}"] += 1
 
-    def judge(self) -> None:
-        """Judge what was recorded so far. Raises: Violation."""
+    def check_so_far(self) -> None:
+        """Check the history so far, and raise `Violation` if it violates a guarantee."""
         self.recording.flush()
-        assert_holds(self.recording.path)
+        assert_guarantees_hold(self.recording.path)
 
     def _lose_power(self, plan: Plan, random: Random) -> None:
         """Suspend the processes, cut the power and kill them, so that they send nothing more."""
@@ -175,28 +177,28 @@ class PoweredCluster:
     def _lose_disks(self, plan: Plan, random: Random) -> None:
         """Cut the power while idle, then append so that the nodes detect it and exit."""
         self.failed.update(plan.victims)
-        said = {node: len(self.cluster.node[node].said()) for node in plan.victims}
+        log_offsets = {node: len(self.cluster.node[node].said()) for node in plan.victims}
         self._cut(plan)
         client = RecordingClient(self.recording, 0)
         client.append([f"{self._case} on dead disks {random.random()}"], w=1, timeout=5)
         client.close()
         for node in plan.victims:
-            self._await_last_words(node, before=said[node])
+            self._await_exit(node, before=log_offsets[node])
             self.counts["nodes that detected the failure"] += 1
 
     def _cut(self, plan: Plan) -> None:
         for node in plan.victims:
-            self._disks[node].cut(plan.what)
+            self._disks[node].cut(plan.kind)
             self.recording.fault("lost-power", self.cluster.url(node))
 
-    def _await_last_words(self, node: str, *, before: int) -> None:
+    def _await_exit(self, node: str, *, before: int) -> None:
         """Wait until a node exits by itself and reports the disk failure in one line."""
         status = self.cluster.node[node].wait_ended()
-        words = self.cluster.node[node].said()[before:]
-        last = [line for line in words.splitlines() if "the node is exiting: " in line]
+        output = self.cluster.node[node].said()[before:]
+        last = [line for line in output.splitlines() if "the node is exiting: " in line]
         if status in {0, -signal.SIGKILL} or len(last) != 1 or "Input/output error" not in last[0]:
             raise Violation(
-                f"{node} exited with {status} after its disk failed, and logged: {words}"
+                f"{node} exited with {status} after its disk failed, and logged: {output}"
             )
 
 
@@ -219,8 +221,8 @@ HARNESSES = (
     Harness(
         name="power-cuts",
         row=3,
-        promise="acknowledged entries survive a power failure",
-        how=(
+        guarantee="acknowledged entries survive a power failure",
+        method=(
             "the ext4 filesystems of one, two or all nodes are shut down under load, with or "
             "without losing "
             "the drive cache, and are inspected before the nodes restart"
@@ -229,14 +231,14 @@ HARNESSES = (
         cases=100,
         per_case=CUTS,
         run=run_cuts,
-        sample=(),  # the next one cuts the same power
+        sample=(),  # the sample of the next harness covers the same code
         needs=(LOOP_MOUNTS,),
     ),
     Harness(
         name="power-cuts-without-fsync",
         row=3,
-        promise="a build without fsync is caught within five cuts",
-        how="like power-cuts, but the nodes never sync",
+        guarantee="a build without fsync is caught within five cuts",
+        method="like power-cuts, but the nodes never sync",
         unit="builds",
         cases=20,
         run=run_cuts_without_fsync,

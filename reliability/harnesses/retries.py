@@ -12,24 +12,24 @@ from functools import partial
 from pathlib import Path
 from random import Random
 
-from reliability.convergence import settle_and_judge, wait_equal
+from reliability.convergence import converge_and_check, wait_equal
 from reliability.harness import Counts, Harness, Violation
-from reliability.pending_appends import Sent
-from reliability.recording import Clients, Recording, RecordingClient, brief
+from reliability.pending_appends import PendingAppend
+from reliability.recording import Clients, Recording, RecordingClient, summarize
 from reliability.storm import Storm
 from replog.history.records import AppendRecord
 from tests.support.cluster import MASTER, ProcessCluster, call, wait_live
 from tests.support.waiting import DEADLINE_S, wait_until
 
 RETRIES = 50
-"""A case goes on until so many attempts reached the master that were not the first."""
-ANSWER_WITHIN_S = 60.0
-"""Far beyond what any fault here lasts: whoever waits for longer is stuck."""
-PLACES = 8
-"""Appends that may wait at the master: fewer than there are clients at times."""
+"""A case runs until this many retries have reached the master."""
+RESPONSE_TIMEOUT_S = 60.0
+"""A timeout far longer than any fault here, so a client that reaches it is stuck."""
+SLOTS = 8
+"""The master's limit on waiting appends, which the clients sometimes exceed."""
 HEAVY_BYTES = 48 * 1024
 LIMITS = (
-    *("--waiting-appends-max", str(PLACES)),
+    *("--waiting-appends-max", str(SLOTS)),
     *("--request-bytes-in-flight-max", str(1024 * 1024)),
     *("--message-bytes-max", str(64 * 1024)),
 )
@@ -40,31 +40,35 @@ def run_retries(case: int, directory: Path) -> Counts:
     """Retry keyed appends until each succeeds, then check for leaked waiters.
 
     Raises:
-        AssertionError: As in `settle_and_judge`, or a response never came, one key got two ids, or
-            the master kept a waiter slot for a disconnected client.
+        AssertionError: As in `converge_and_check`, or a response never came, one key got two ids,
+            or the master kept a waiter slot for a disconnected client.
     """
     random = Random(f"retries {case}")
     with ProcessCluster(directory, master_options=LIMITS) as cluster:
         cluster.start_all()
         with Recording(directory / "run.jsonl", cluster.urls) as recording:
             storm = Storm(cluster, recording, random)
-            lives = [partial(append_until_ok, case)] * 6
+            client_loops = [partial(append_until_ok, case)] * 6
             with Clients(
-                recording, seed=case, clients=2, lives=lives, timeout_s=ANSWER_WITHIN_S
+                recording,
+                seed=case,
+                clients=2,
+                client_loops=client_loops,
+                timeout_s=RESPONSE_TIMEOUT_S,
             ) as clients:
-                _rage(storm, clients)
+                _inject_faults(storm, clients)
                 storm.heal()
                 for node in cluster.nodes[1:]:
                     storm.delay(node, 0)
-            look_for_stuck_waiters(storm)
-            return {**storm.counts, **settle_and_judge(cluster, recording)}
+            check_no_stuck_waiters(storm)
+            return {**storm.counts, **converge_and_check(cluster, recording)}
 
 
-def _rage(storm: Storm, clients: Clients) -> None:
+def _inject_faults(storm: Storm, clients: Clients) -> None:
     """Kill, stop, start and delay nodes until there were enough retries."""
     random, cluster = storm.random, storm.cluster
     counts = storm.recording.counts
-    end = time.monotonic() + 2 * ANSWER_WITHIN_S
+    end = time.monotonic() + 2 * RESPONSE_TIMEOUT_S
     while counts.get("retries", 0) < RETRIES and clients.error is None:
         assert time.monotonic() < end, f"too few retries before the deadline\n{cluster.explain()}"
         kind = random.choice(("master", "secondary", "secondary", "delay", "delay", "stop", "all"))
@@ -98,25 +102,25 @@ def append_until_ok(
 
     An append in progress is finished even if `stopping` is set.
     """
-    made = 0
+    count = 0
     while not stopping.is_set():
-        key = f"{case}-{client.number}-{made}"
-        filling = "." * HEAVY_BYTES if random.random() < 0.25 else ""
-        messages = [f"{key}-{place}{filling}" for place in range(random.choice((1, 1, 3)))]
-        made += 1
+        key = f"{case}-{client.number}-{count}"
+        padding = "." * HEAVY_BYTES if random.random() < 0.25 else ""
+        messages = [f"{key}-{index}{padding}" for index in range(random.choice((1, 1, 3)))]
+        count += 1
         first_id = None
         is_first = True
         is_done = False
         while not is_done:
-            lines = _attempt(client, random, key, messages[:1] if filling else messages)
+            lines = _attempt(client, random, key, messages[:1] if padding else messages)
             if client.was_connected and not is_first:
                 client.recording.count("retries")
             is_first = False
             for line in lines:
-                told = {first_id, line.first_id} - {None}
-                if len(told) > 1:
+                first_ids = {first_id, line.first_id} - {None}
+                if len(first_ids) > 1:
                     raise Violation(
-                        f"P6: the first id of {key} was {first_id}, and then {brief(line)}"
+                        f"P6: the first id of {key} was {first_id}, and then {summarize(line)}"
                     )
                 first_id = first_id or line.first_id
             is_ok = any(line.outcome == "ok" for line in lines)
@@ -138,17 +142,17 @@ def _attempt(
         return [client.append(messages, w=w, key=key, give_up_s=random.uniform(0.005, 0.8))]
     if kind == "wait":
         return [client.append(messages, w=w, key=key)]
-    other = Sent(recording, messages, w=random.choice((1, 2, 3)), key=key)
+    other = PendingAppend(recording, messages, w=random.choice((1, 2, 3)), key=key)
     if other.was_connected:
         recording.count("retries")
     own = client.append(messages, w=w, key=key)
-    return [own, other.hang_up() if random.random() < 0.3 else other.answer()]
+    return [own, other.disconnect() if random.random() < 0.3 else other.wait()]
 
 
-# --- what the master keeps ----------------------------------------------------------------------
+# --- waiter slots -------------------------------------------------------------------------------
 
 
-def look_for_stuck_waiters(storm: Storm, *, within_s: float = DEADLINE_S) -> None:
+def check_no_stuck_waiters(storm: Storm, *, within_s: float = DEADLINE_S) -> None:
     """Raise Violation unless the master still has its full capacity for waiting appends.
 
     All nodes must be healthy and idle. With one secondary delayed indefinitely, appends at "all"
@@ -162,31 +166,33 @@ def look_for_stuck_waiters(storm: Storm, *, within_s: float = DEADLINE_S) -> Non
             raise Violation(f"{count} appends were answered with status {status}")
     late = recording.counts.get("response timeouts", 0)
     if late:
-        raise Violation(f"P8: {late} clients got no response within {ANSWER_WITHIN_S:g} s")
+        raise Violation(f"P8: {late} clients got no response within {RESPONSE_TIMEOUT_S:g} s")
     wait_equal(cluster)
     with ExitStack() as stack:
-        _check_places(storm, stack, within_s)
-    storm.counts["free slots verified"] += PLACES
+        _check_slots(storm, stack, within_s)
+    storm.counts["free slots verified"] += SLOTS
 
 
-def _check_places(storm: Storm, stack: ExitStack, within_s: float) -> None:
+def _check_slots(storm: Storm, stack: ExitStack, within_s: float) -> None:
     cluster, recording = storm.cluster, storm.recording
-    client = stack.enter_context(closing(RecordingClient(recording, 0, timeout_s=ANSWER_WITHIN_S)))
+    client = stack.enter_context(
+        closing(RecordingClient(recording, 0, timeout_s=RESPONSE_TIMEOUT_S))
+    )
     delayed = storm.random.choice(cluster.nodes[1:])
     storm.delay(delayed, 3600)
-    sent = _fill(storm, stack, PLACES, "first", within_s=0)
+    sent = _fill(storm, stack, SLOTS, "first", within_s=0)
     refused = client.append(["one too many"], w=len(cluster.nodes), timeout=0.1)
     if refused.outcome != "refused":
         raise Violation(
-            f"P10: all {PLACES} slots are taken, but an append was not refused: {brief(refused)}"
+            f"P10: all {SLOTS} slots are taken, but an append was not refused: {summarize(refused)}"
         )
-    for one in sent[PLACES // 2 :]:
-        one.hang_up()
-    sent = sent[: PLACES // 2]
-    tries = iter(range(10_000))
+    for one in sent[SLOTS // 2 :]:
+        one.disconnect()
+    sent = sent[: SLOTS // 2]
+    attempts = iter(range(10_000))
 
     def is_there_room() -> AppendRecord:  # each write concern has its own slots
-        message = f"is there room? {next(tries)}"
+        message = f"is there room? {next(attempts)}"
         return client.append([message], w=len(cluster.nodes), timeout=0)
 
     wait_until(
@@ -195,15 +201,19 @@ def _check_places(storm: Storm, stack: ExitStack, within_s: float) -> None:
         deadline_s=within_s,
         explain=cluster.explain,
     )
-    sent += _fill(storm, stack, PLACES - len(sent), "second", within_s=within_s)
+    sent += _fill(storm, stack, SLOTS - len(sent), "second", within_s=within_s)
     storm.delay(delayed, 0)
     for one in sent:
-        line = one.answer()
+        line = one.wait()
         if line.outcome != "ok":
-            raise Violation(f"P8: the write concern is met, but the append failed: {brief(line)}")
+            raise Violation(
+                f"P8: the write concern is met, but the append failed: {summarize(line)}"
+            )
 
 
-def _fill(storm: Storm, stack: ExitStack, places: int, name: str, *, within_s: float) -> list[Sent]:
+def _fill(
+    storm: Storm, stack: ExitStack, slots: int, name: str, *, within_s: float
+) -> list[PendingAppend]:
     """Send appends that will block, and return once they are waiting.
 
     A refused append is retried for up to `within_s`, because the slots of disconnected clients are
@@ -211,31 +221,31 @@ def _fill(storm: Storm, stack: ExitStack, places: int, name: str, *, within_s: f
     """
     cluster = storm.cluster
     end = time.monotonic() + within_s
-    tries = iter(range(10_000))
+    attempts = iter(range(10_000))
 
-    def send(place: int) -> Sent:
-        # What is sent again is told apart; the history is of appends, not of retries.
-        message = f"{name} {place}.{next(tries)}{'.' * HEAVY_BYTES}"
-        one = Sent(storm.recording, [message], w=len(cluster.nodes))
+    def send(index: int) -> PendingAppend:
+        # Each attempt has a different message, because it has no idempotency key.
+        message = f"{name} {index}.{next(attempts)}{'.' * HEAVY_BYTES}"
+        one = PendingAppend(storm.recording, [message], w=len(cluster.nodes))
         stack.callback(one.close)
         return one
 
-    sent = [send(place) for place in range(places)]
+    sent = [send(index) for index in range(slots)]
 
     def are_stored() -> bool:
-        for place, one in enumerate(sent):
+        for index, one in enumerate(sent):
             if one.is_answered:
-                line = one.answer()
+                line = one.wait()
                 if line.outcome != "refused" or time.monotonic() > end:
                     raise Violation(
-                        f"P10: {places} slots should be free, but an append did not wait: "
-                        f"{brief(line)}"
+                        f"P10: {slots} slots should be free, but an append did not wait: "
+                        f"{summarize(line)}"
                     )
-                sent[place] = send(place)
-        shown = call("GET", f"{cluster.url(MASTER)}/logs?last={2 * places}").text
-        return all(f"{name} {place}." in shown for place in range(places))
+                sent[index] = send(index)
+        visible = call("GET", f"{cluster.url(MASTER)}/logs?last={2 * slots}").text
+        return all(f"{name} {index}." in visible for index in range(slots))
 
-    wait_until(are_stored, f"{places} appends are stored and waiting", explain=cluster.explain)
+    wait_until(are_stored, f"{slots} appends are stored and waiting", explain=cluster.explain)
     return sent
 
 
@@ -243,8 +253,8 @@ HARNESSES = (
     Harness(
         name="retries",
         row=10,
-        promise="P6, P8: retries never hang or create duplicates",
-        how=(
+        guarantee="P6, P8: retries never hang or create duplicates",
+        method=(
             "clients wait, time out or disconnect, and retry with idempotency "
             "keys while nodes are killed and delayed"
         ),

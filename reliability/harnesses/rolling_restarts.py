@@ -9,11 +9,11 @@ from functools import partial
 from pathlib import Path
 from random import Random
 
-from reliability.convergence import settle_and_judge
-from reliability.disks import held_on_disk
+from reliability.convergence import converge_and_check
+from reliability.disks import read_disk
 from reliability.harness import Counts, Harness, Violation
-from reliability.pending_appends import Sent
-from reliability.recording import Clients, Recording, RecordingClient, brief
+from reliability.pending_appends import PendingAppend
+from reliability.recording import Clients, Recording, RecordingClient, summarize
 from reliability.storm import Storm
 from replog import Client, ClientError
 from replog.history.records import AppendRecord
@@ -35,15 +35,17 @@ def run_restart(case: int, directory: Path) -> Counts:
         with Recording(directory / "run.jsonl", cluster.urls) as recording:
             storm = Storm(cluster, recording, random)
             with (
-                Clients(recording, seed=case, clients=5, lives=[use_the_package]) as clients,
-                ExitStack() as at_a_failure,
+                Clients(
+                    recording, seed=case, clients=5, client_loops=[use_client_library]
+                ) as clients,
+                ExitStack() as on_failure,
             ):
-                # A client that waits for a node that is down would wait for ever.
-                at_a_failure.callback(cluster.close)
+                # A client that waits for a node that is down would wait forever.
+                on_failure.callback(cluster.close)
                 for node in random.sample(cluster.nodes, len(cluster.nodes)):
-                    _wait_for_answers(cluster, clients)
+                    _wait_for_acks(cluster, clients)
                     if node == MASTER and case % 3 == 2:
-                        restart_while_one_waits(storm)
+                        restart_with_a_waiting_append(storm)
                     elif case % 4 == 1:
                         storm.restart_twice(node)
                     else:
@@ -54,17 +56,17 @@ def run_restart(case: int, directory: Path) -> Counts:
                         wait_until(
                             partial(_is_linked, cluster), "all are linked", explain=cluster.explain
                         )
-                _wait_for_answers(cluster, clients)
-                at_a_failure.pop_all()
-            counts = settle_and_judge(cluster, recording)
-            _check_cut_off(cluster, recording)
-        return {**storm.counts, **counts, "appends without a response": len(recording.cut_off)}
+                _wait_for_acks(cluster, clients)
+                on_failure.pop_all()
+            counts = converge_and_check(cluster, recording)
+            _check_unanswered(cluster, recording)
+        return {**storm.counts, **counts, "appends without a response": len(recording.unanswered)}
 
 
-def _wait_for_answers(cluster: Cluster, clients: Clients) -> None:
-    wanted = clients.acknowledged + 20
+def _wait_for_acks(cluster: Cluster, clients: Clients) -> None:
+    target = clients.acknowledged + 20
     wait_until(
-        lambda: clients.acknowledged >= wanted, "appends are acknowledged", explain=cluster.explain
+        lambda: clients.acknowledged >= target, "appends are acknowledged", explain=cluster.explain
     )
 
 
@@ -74,72 +76,72 @@ def _is_linked(cluster: Cluster) -> bool:
     return all(one["link"] == "streaming" for one in health["secondaries"])
 
 
-def restart_while_one_waits(storm: Storm) -> None:
-    """Restart the master, and a secondary for which an append waits.
+def restart_with_a_waiting_append(storm: Storm) -> None:
+    """Stop a secondary, stop the master while an append waits, and start both again.
 
     Raises:
-        Violation: the append was not answered as pending (P3).
+        Violation: The append was not reported as pending (P3).
     """
     cluster, recording = storm.cluster, storm.recording
     secondary = storm.random.choice(cluster.nodes[1:])
     storm.stop(secondary)
     message = f"waits for {secondary} while the master stops"
-    sent = Sent(recording, [message], w=len(cluster.nodes))
+    sent = PendingAppend(recording, [message], w=len(cluster.nodes))
     wait_until(
         lambda: message in call("GET", f"{cluster.url(MASTER)}/logs?last=5000").text,
         "the waiting append is stored",
         explain=cluster.explain,
     )
     storm.stop(MASTER)
-    line = sent.answer()
+    line = sent.wait()
     if line.outcome != "pending":
         raise Violation(
             "P3: the master stopped cleanly, but a waiting append was not reported as pending: "
-            f"{brief(line)}"
+            f"{summarize(line)}"
         )
     storm.counts["responses from a stopping master"] += 1
     for node in (MASTER, secondary):
         storm.start(node)
 
 
-def use_the_package(client: RecordingClient, random: Random, stopping: threading.Event) -> None:
-    """Append with the package's client, and read back; raise whatever it raises."""
+def use_client_library(client: RecordingClient, random: Random, stopping: threading.Event) -> None:
+    """Append and read back with `replog.Client`. Any client error is a violation."""
     recording = client.recording
-    made = 0
-    with Client(recording.nodes, retry_for=60) as package:
+    count = 0
+    with Client(recording.nodes, retry_for=60) as library:
         while not stopping.is_set():
-            message = f"package-{made}"
+            message = f"package-{count}"
             w = random.choice((1, 2, 3))
             line = AppendRecord(
                 client.number, recording.now(), "unknown", [message], w, key=message
             )
             try:
-                stored = package.append(message, w=w, key=message)
+                stored = library.append(message, w=w, key=message)
                 line.returned = recording.now()
                 line.outcome = "pending" if stored.is_pending else "ok"
                 line.first_id = stored.id
-                if made % 8 == 0 and package.get(stored.id).message != message:
+                if count % 8 == 0 and library.get(stored.id).message != message:
                     raise Violation(f"P4: entry {stored.id} was read back with a different message")
             except ClientError as error:
-                raise Violation(f"replog.Client raised {error!r} on {brief(line)}") from error
+                raise Violation(f"replog.Client raised {error!r} on {summarize(line)}") from error
             finally:
                 recording.write(line)
-            made += 1
+            count += 1
             recording.count("appends by the package's client")
             stopping.wait(0.005)
 
 
-def _check_cut_off(cluster: ProcessCluster, recording: Recording) -> None:
+def _check_unanswered(cluster: ProcessCluster, recording: Recording) -> None:
     """Raise Violation if a cleanly stopped node accepted an append without answering it.
 
     A request that races with the close of an idle connection was never read, and does not count.
     """
-    stored = set(held_on_disk(cluster.master.data).messages)
-    for line in recording.cut_off:
+    stored = set(read_disk(cluster.master.data).messages)
+    for line in recording.unanswered:
         if not stored.isdisjoint(line.messages):
             raise Violation(
                 "P3: all nodes stopped cleanly, but this append was stored without a response: "
-                f"{brief(line)}"
+                f"{summarize(line)}"
             )
 
 
@@ -147,8 +149,8 @@ HARNESSES = (
     Harness(
         name="rolling-restarts",
         row=9,
-        promise="rolling restarts lose nothing, and nodes exit cleanly",
-        how=(
+        guarantee="rolling restarts lose nothing, and nodes exit cleanly",
+        method=(
             "under load, each node in turn is stopped with SIGTERM and restarted; in a quarter "
             "of the cases it is stopped again during startup"
         ),

@@ -46,8 +46,8 @@ HARNESSES = (
     Harness(
         name="histories",
         row=1,
-        promise="P1-P9 in every history",
-        how="the real core and log run on simulated disks, clocks and network",
+        guarantee="P1-P9 in every history",
+        method="the real core and log run on simulated disks, clocks and network",
         unit="histories",
         cases=1000,
         per_case=SEEDS,
@@ -58,8 +58,8 @@ HARNESSES = (
     Harness(
         name="elections",
         row=1,
-        promise="elections are safe, and succeed once faults stop",
-        how="nodes elect masters, change the membership, crash, are partitioned and lose disks",
+        guarantee="elections are safe, and succeed once faults stop",
+        method="nodes elect masters, change the membership, crash, are partitioned and lose disks",
         unit="histories",
         cases=100,
         per_case=SEEDS,

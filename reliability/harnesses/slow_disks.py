@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from reliability.convergence import settle_and_judge
+from reliability.convergence import converge_and_check
 from reliability.harness import Counts, Harness, Violation
 from reliability.recording import Clients, Recording, RecordingClient
 from tests.support.cluster import MASTER, S1, Cluster, ProcessCluster, call
@@ -20,9 +20,9 @@ from tests.support.slow_disk import SlowDisk
 from tests.support.waiting import wait_until
 
 SYNCS = 3
-"""So many slow syncs are looked into on each case."""
+"""The number of slow syncs that each case checks."""
 STARVED_S = 0.5
-"""A thread that wakes this much too late says that the machine, not the node, was too slow."""
+"""A thread that wakes up this late shows that the machine was slow, not the node."""
 
 
 def run_slow_secondary(case: int, directory: Path) -> Counts:
@@ -44,35 +44,37 @@ def _run(case: int, directory: Path, *, slow: str, seconds: float, part: float) 
             probe = RecordingClient(recording, 0, timeout_s=60.0)
             append(probe, f"{case} begins", w=3)
             disk.take(seconds, part=part)
-            with health_watched(cluster, counts), Clients(recording, seed=case, timeout_s=60.0):
+            with monitor_health(cluster, counts), Clients(recording, seed=case, timeout_s=60.0):
                 for number in range(SYNCS):
                     before = disk.slowed
-                    _look_into_a_sync(cluster, disk, probe, f"{case} {number}", slow=slow)
+                    _check_during_a_sync(cluster, disk, probe, f"{case} {number}", slow=slow)
                     counts["slow syncs checked"] += 1
                     wait_until(lambda before=before: disk.slowed > before, "the slow sync ends")  # type: ignore[misc]
                 disk.take(0.0)
             probe.close()
             counts["slow syncs"] = disk.slowed
-            return {**settle_and_judge(cluster, recording), **counts}
+            return {**converge_and_check(cluster, recording), **counts}
 
 
-def _look_into_a_sync(
+def _check_during_a_sync(
     cluster: ProcessCluster, disk: SlowDisk, probe: RecordingClient, name: str, *, slow: str
 ) -> None:
     """Send requests that must not wait for a sync, and check that it is still running."""
 
-    def answered_inside() -> bool:
+    def finishes_during_sync() -> bool:
         wait_until(lambda: disk.is_inside, "a sync takes long", deadline_s=120.0)
         begun = disk.begun
         for node in cluster.nodes:
             read = probe.read(cluster.url(node))
             if read.outcome != "ok":
-                raise Violation(f"{node} failed a read during a slow sync: {probe.told}")
+                raise Violation(f"{node} failed a read during a slow sync: {probe.last_response}")
         if slow != MASTER:
             append(probe, f"{name} after {begun}", w=2)
         return disk.is_inside and disk.begun == begun
 
-    wait_until(answered_inside, f"all requests finish within one sync of {slow}", deadline_s=120.0)
+    wait_until(
+        finishes_during_sync, f"all requests finish within one sync of {slow}", deadline_s=120.0
+    )
 
 
 def append(probe: RecordingClient, message: str, *, w: int) -> None:
@@ -82,10 +84,10 @@ def append(probe: RecordingClient, message: str, *, w: int) -> None:
 
 
 @contextmanager
-def health_watched(cluster: Cluster, counts: Counter[str]) -> Iterator[None]:
-    """Assert on exit that no node ever reported another as unhealthy."""
+def monitor_health(cluster: Cluster, counts: Counter[str]) -> Iterator[None]:
+    """Assert on exit that all nodes stayed healthy, except shortly after a machine stall."""
     stopping = threading.Event()
-    unwell: list[str] = []
+    violations: list[str] = []
 
     def watch() -> None:
         starved_at = 0.0
@@ -94,17 +96,17 @@ def health_watched(cluster: Cluster, counts: Counter[str]) -> Iterator[None]:
             stopping.wait(0.05)
             if time.monotonic() - slept > 0.05 + STARVED_S:
                 starved_at = time.monotonic()
-            told = [call("GET", f"{cluster.url(node)}/health").json() for node in cluster.nodes]
-            health = {row["url"]: row["health"] for row in told[0]["secondaries"]}
+            reports = [call("GET", f"{cluster.url(node)}/health").json() for node in cluster.nodes]
+            health = {row["url"]: row["health"] for row in reports[0]["secondaries"]}
             health |= {
-                f"the master, at {one['node_id']}": one["master"]["health"] for one in told[1:]
+                f"the master, at {one['node_id']}": one["master"]["health"] for one in reports[1:]
             }
             counts["health checks"] += 1
             if set(health.values()) != {"HEALTHY"}:
                 if time.monotonic() - starved_at < 10.0:
                     counts["health checks ignored after a stall"] += 1
                 else:
-                    unwell.append(f"R11: a slow disk made a node unhealthy: {health}")
+                    violations.append(f"R11: a slow disk made a node unhealthy: {health}")
 
     thread = threading.Thread(target=watch)
     thread.start()
@@ -113,16 +115,16 @@ def health_watched(cluster: Cluster, counts: Counter[str]) -> Iterator[None]:
     finally:
         stopping.set()
         thread.join()
-    if unwell:
-        raise Violation(unwell[0])
+    if violations:
+        raise Violation(violations[0])
 
 
 HARNESSES = (
     Harness(
         name="slow-secondary",
         row=13,
-        promise="a slow secondary does not delay appends with a lower w",
-        how=(
+        guarantee="a slow secondary does not delay appends with a lower w",
+        method=(
             "each fdatasync of one secondary takes 2 s; reads, and appends at w=2, "
             "finish during one, and all nodes stay healthy"
         ),
@@ -135,8 +137,8 @@ HARNESSES = (
     Harness(
         name="slow-master",
         row=13,
-        promise="a slow disk on the master delays no read or heartbeat",
-        how="one fdatasync of the master in a hundred takes 5 s; reads finish during one, "
+        guarantee="a slow disk on the master delays no read or heartbeat",
+        method="one fdatasync of the master in a hundred takes 5 s; reads finish during one, "
         "and all nodes stay healthy",
         unit="slow syncs",
         cases=20,

@@ -12,10 +12,10 @@ from functools import partial
 from pathlib import Path
 from random import Random
 
-from reliability.convergence import settle_and_judge
+from reliability.convergence import converge_and_check
 from reliability.harness import Counts, Harness
-from reliability.recording import Clients, Life, Recording, RecordingClient
-from reliability.resource_usage import Usage, Watch, assert_flat, thirds
+from reliability.recording import ClientLoop, Clients, Recording, RecordingClient
+from reliability.resource_usage import Usage, UsageSampler, assert_no_growth, first_and_last_median
 from reliability.storm import Storm
 from tests.support.cluster import MASTER, ProcessCluster
 from tests.support.needs import PROC
@@ -25,14 +25,14 @@ MINUTES = 10
 FAULT_EVERY_S = 60.0
 CLIENTS = 6
 WARM_BYTES = 6 * 1024 * 1024
-"""A log so long has filled what nodes keep of its end: some 12 MB of a master's memory."""
-FILLING = "." * 100
+"""The log size at which a node's caches are full (about 12 MB of a master's memory)."""
+PADDING = "." * 100
 OPTIONS = ("--key-window", "1000")
-"""What a master remembers of keys is full soon, and must not grow then."""
+"""A small key window, which fills up early so that it does not look like a leak."""
 
 
 @dataclass(frozen=True, slots=True)
-class Soaked:
+class SoakResult:
     """The result of a soak run. `samples` come from `spared`, the node never stopped."""
 
     counts: Counts
@@ -42,17 +42,17 @@ class Soaked:
 
 def run_soak(case: int, directory: Path) -> Counts:
     """Soak for `MINUTES`, and check that the spared node's resource usage did not grow."""
-    soaked = soak(
+    result = soak(
         case,
         directory,
         seconds=60 * MINUTES,
         fault_every_s=FAULT_EVERY_S,
         warm_bytes=WARM_BYTES,
     )
-    assert_flat(soaked.spared, soaked.samples)
-    first, last = thirds(soaked.samples)
+    assert_no_growth(result.spared, result.samples)
+    first, last = first_and_last_median(result.samples)
     return {
-        **soaked.counts,
+        **result.counts,
         "KiB of memory in the first third": first.resident_bytes // 1024,
         "KiB of memory in the last third": last.resident_bytes // 1024,
     }
@@ -60,7 +60,7 @@ def run_soak(case: int, directory: Path) -> Counts:
 
 def soak(
     case: int, directory: Path, *, seconds: float, fault_every_s: float, warm_bytes: int = 0
-) -> Soaked:
+) -> SoakResult:
     """Load a cluster for the given time. One node, chosen by the case, is never stopped.
 
     Args:
@@ -73,45 +73,49 @@ def soak(
         with Recording(directory / "run.jsonl", cluster.urls) as recording:
             storm = Storm(cluster, recording, random)
             is_warm = threading.Event()
-            lives: list[Life] = [partial(work_half_the_time, case, is_warm)] * CLIENTS
+            client_loops: list[ClientLoop] = [partial(work_half_the_time, case, is_warm)] * CLIENTS
             with (
-                Clients(recording, seed=case, clients=0, lives=[*lives, follow]) as clients,
-                Watch([cluster.node[spared].pid]) as watch,
+                Clients(
+                    recording, seed=case, clients=0, client_loops=[*client_loops, subscribe]
+                ) as clients,
+                UsageSampler([cluster.node[spared].pid]) as watch,
             ):
                 _wait_for_bytes(cluster, clients, warm_bytes)
                 is_warm.set()
                 watch.begin()
                 end = time.monotonic() + seconds
                 while (due := time.monotonic() + fault_every_s) < end:
-                    _hurt(storm, spared)
-                    _wait_for_answers(storm, clients)
+                    _inject_fault(storm, spared)
+                    _wait_for_acks(storm, clients)
                     while time.monotonic() < due and clients.error is None:
                         time.sleep(0.1)
-            counts = settle_and_judge(cluster, recording)
+            counts = converge_and_check(cluster, recording)
         log_bytes = _log_bytes(cluster)
         [samples] = watch.samples.values()
-        return Soaked({**storm.counts, **counts, "bytes of the log": log_bytes}, spared, samples)
+        return SoakResult(
+            {**storm.counts, **counts, "bytes of the log": log_bytes}, spared, samples
+        )
 
 
-def _hurt(storm: Storm, spared: str) -> None:
-    """Apply one fault to one or both of the unspared nodes, then end it."""
+def _inject_fault(storm: Storm, spared: str) -> None:
+    """Apply one fault and end it. The spared node may be paused or delayed, but not stopped."""
     random, cluster = storm.random, storm.cluster
     others = [node for node in cluster.nodes if node != spared]
     node = random.choice(others)
     kind = random.choice(("kill", "kill", "stop", "pause", "delay", "kill both"))
-    lasts_s = random.choice((0.1, 1.0, 3.0, 7.0))
+    duration_s = random.choice((0.1, 1.0, 3.0, 7.0))
     if kind == "pause":
-        storm.pause(random.choice(cluster.nodes), for_s=lasts_s)
+        storm.pause(random.choice(cluster.nodes), for_s=duration_s)
     elif kind == "delay":
         node = random.choice([node for node in cluster.nodes if node != MASTER])
         storm.delay(node, random.choice((0.05, 0.5)))
-    elif kind == "stop" and lasts_s < 1:
+    elif kind == "stop" and duration_s < 1:
         storm.restart_twice(node)
     elif kind == "stop":
         storm.stop(node)
     else:
         storm.kill(others if kind == "kill both" else [node])
-    time.sleep(lasts_s)  # the fault's duration is a test parameter
+    time.sleep(duration_s)  # the fault's duration is a test parameter
     storm.heal()
     if kind == "delay":
         storm.delay(node, 0)
@@ -130,10 +134,10 @@ def _wait_for_bytes(cluster: ProcessCluster, clients: Clients, count: int) -> No
     )
 
 
-def _wait_for_answers(storm: Storm, clients: Clients) -> None:
-    wanted = clients.acknowledged + 20
+def _wait_for_acks(storm: Storm, clients: Clients) -> None:
+    target = clients.acknowledged + 20
     wait_until(
-        lambda: clients.acknowledged >= wanted or clients.error is not None,
+        lambda: clients.acknowledged >= target or clients.error is not None,
         "appends are acknowledged again",
         explain=storm.cluster.explain,
     )
@@ -150,19 +154,19 @@ def work_half_the_time(
     stopping: threading.Event,
 ) -> None:
     """Append and read; once warm, rest after each operation for as long as it took."""
-    made, shown = 0, 1
+    count, next_id = 0, 1
     while not stopping.is_set():
-        began = time.monotonic()
-        name = f"{case}-{client.number}-{made}"
-        made += 1
+        started_at = time.monotonic()
+        name = f"{case}-{client.number}-{count}"
+        count += 1
         kind = random.choices(("one", "many", "keyed", "gives up", "reads"), (5, 2, 1, 0.2, 2))[0]
         w = random.choice((1, 1, 2, 3))
         if kind == "reads":
-            first = max(1, shown - random.randrange(100))
+            first = max(1, next_id - random.randrange(100))
             read = client.read(random.choice(client.recording.nodes), first=first, limit=500)
-            shown = first + len(read.messages or ())
+            next_id = first + len(read.messages or ())
         elif kind == "many":
-            client.append([f"{name}-{place}{FILLING}" for place in range(20)], w=w)
+            client.append([f"{name}-{index}{PADDING}" for index in range(20)], w=w)
         else:
             client.append(
                 [name],
@@ -171,11 +175,11 @@ def work_half_the_time(
                 give_up_s=0.002 if kind == "gives up" else None,
             )
         if is_warm.is_set():
-            stopping.wait(max(time.monotonic() - began, 0.001))
+            stopping.wait(max(time.monotonic() - started_at, 0.001))
 
 
-def follow(client: RecordingClient, random: Random, stopping: threading.Event) -> None:
-    """Open a stream at some node, take a few lines of it, and hang up; again and again."""
+def subscribe(client: RecordingClient, random: Random, stopping: threading.Event) -> None:
+    """Repeatedly open a stream on a random node, read a few lines and disconnect."""
     while not stopping.is_set():
         host = random.choice(client.recording.nodes).removeprefix("http://")
         connection = http.client.HTTPConnection(host, timeout=2)
@@ -193,8 +197,8 @@ HARNESSES = (
     Harness(
         name="soak",
         row=17,
-        promise="P10: memory, descriptors and threads stay flat, and P1-P9 hold",
-        how="clients run at half load, and a random fault occurs each minute",
+        guarantee="P10: memory, descriptors and threads stay flat, and P1-P9 hold",
+        method="clients run at half load, and a random fault occurs each minute",
         unit="minutes",
         cases=36,
         per_case=MINUTES,

@@ -9,12 +9,12 @@ import pytest
 
 from reliability.fuzzing import grow
 from reliability.fuzzing.mutation import mutated
-from reliability.fuzzing.rehashing import resealed
-from reliability.fuzzing.storage_targets import MUST, SEGMENT, UNUSUAL
+from reliability.fuzzing.rehashing import rehash
+from reliability.fuzzing.storage_targets import SEGMENT, UNUSUAL, WITH_REQUIRED_FEATURE
 from reliability.fuzzing.target import Target
 from reliability.harness import Harness, Violation
 from reliability.harnesses import decoders
-from reliability.harnesses.decoders import CORPUS, TARGETS, try_one
+from reliability.harnesses.decoders import CORPUS, TARGETS, check_input
 
 
 def test_an_undocumented_error_is_a_finding() -> None:
@@ -22,9 +22,9 @@ def test_an_undocumented_error_is_a_finding() -> None:
         return bool(1 / len(data))
 
     planted = Target("planted", "lengths", divide, (b"x",), ())
-    assert try_one(planted, b"x", measured=False)
+    assert check_input(planted, b"x", measured=False)
     with pytest.raises(Violation, match="ZeroDivisionError"):
-        try_one(planted, b"", measured=False)
+        check_input(planted, b"", measured=False)
 
 
 def test_memory_far_beyond_the_input_is_a_finding() -> None:
@@ -32,17 +32,17 @@ def test_memory_far_beyond_the_input_is_a_finding() -> None:
         return bool(data * 1_000)
 
     planted = Target("planted", "much", swell, (b"x",), ())
-    assert try_one(planted, b"x" * 5_000, measured=False)
+    assert check_input(planted, b"x" * 5_000, measured=False)
     with pytest.raises(Violation, match="but the limit is"):
-        try_one(planted, b"x" * 5_000, measured=True)
+        check_input(planted, b"x" * 5_000, measured=True)
 
 
-@pytest.mark.parametrize("segment", [SEGMENT, UNUSUAL, MUST])
-def test_resealing_corrects_wrong_hashes_and_keeps_correct_ones(segment: bytes) -> None:
-    assert resealed(segment) == segment
+@pytest.mark.parametrize("segment", [SEGMENT, UNUSUAL, WITH_REQUIRED_FEATURE])
+def test_rehashing_corrects_wrong_hashes_and_keeps_correct_ones(segment: bytes) -> None:
+    assert rehash(segment) == segment
     changed = segment.replace(b"1,", b"2,", 1)
-    assert resealed(changed) != changed
-    assert resealed(resealed(changed)) == resealed(changed)
+    assert rehash(changed) != changed
+    assert rehash(rehash(changed)) == rehash(changed)
 
 
 @pytest.mark.parametrize("one", TARGETS, ids=lambda one: one.name)
@@ -63,8 +63,8 @@ def test_corpus_keeps_short_new_inputs_and_all_failing_inputs(
         monkeypatch.setattr(module, "CORPUS", tmp_path / "corpus")
     one = Target("one", "anything", bool, (b"seed",), ())
     long = b"x" * 2_000
-    grow.keep(one, {b"seed", b"bb", b"", b"a\n", long}, [long + b"!"])
-    assert decoders.kept(one) == (b"", b"a\n", b"bb", long + b"!")
+    grow.save_corpus(one, {b"seed", b"bb", b"", b"a\n", long}, [long + b"!"])
+    assert decoders.load_corpus(one) == (b"", b"a\n", b"bb", long + b"!")
 
 
 @pytest.mark.parametrize("harness", decoders.HARNESSES, ids=lambda harness: harness.name)
@@ -84,8 +84,8 @@ def test_each_corpus_belongs_to_a_decoder_and_is_small() -> None:
 @pytest.mark.parametrize(
     ("name", "data"), [("queries", b"%" * 65536), ("request-headers", b'\x00"' + b"o" * 65534)]
 )
-def test_inputs_that_took_more_memory_than_they_may_are_refused_unread(
+def test_oversized_queries_and_headers_are_rejected_within_the_memory_limit(
     name: str, data: bytes
 ) -> None:
     [target] = [target for target in TARGETS if target.name == name]
-    assert not try_one(target, data, measured=True)
+    assert not check_input(target, data, measured=True)

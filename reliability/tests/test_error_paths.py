@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from reliability.harness import Violation
-from reliability.harnesses.error_paths import counts_of, run_python, take_all
+from reliability.harnesses.error_paths import check_coverage, counts_of, run_python
 
 SOURCE = """
 def half(number: int) -> int:
@@ -36,7 +36,7 @@ def test_uncovered_code_is_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPa
     tests = tmp_path / "test_halves.py"
     tests.write_text(TESTS.format(directory=str(tmp_path / "source")))
     with pytest.raises(Violation, match=r"halves\.py: line 4, line 7$"):
-        take_all(tmp_path / "source", tests, tmp_path)
+        check_coverage(tmp_path / "source", tests, tmp_path)
 
 
 def test_covered_code_is_counted() -> None:

@@ -10,11 +10,11 @@ import pytest
 from reliability.harnesses.syscalls.after_failure import (
     Failure,
     first_failure,
-    refused_though_written,
+    refused_but_written,
     syncs_after,
 )
 from reliability.harnesses.syscalls.loop_device import loop_disk
-from reliability.strace_parser import Call, Left, Trace
+from reliability.strace_parser import Call, ProcessExit, Trace
 from tests.support.needed import need
 from tests.support.needs import LOOP_MOUNTS
 
@@ -22,8 +22,8 @@ SEGMENT = "/d/segments/00000000000000000001.ndjson"
 MARKS = "/d/marks"
 
 
-def one(
-    at: int,
+def make_call(
+    line: int,
     name: str,
     path: str,
     *,
@@ -32,15 +32,15 @@ def one(
     descriptor: int = 3,
     lasts: int = 0,
 ) -> Call:
-    """Return a call that began at line `at` of a trace, which is second `at`."""
+    """Return a call that started at the given line of a trace. Each line counts as one second."""
     return Call(
         name=name,
         path=path,
         descriptor=descriptor,
         arguments=arguments,
-        began=at,
-        ended=at + lasts,
-        at_s=at,
+        start_line=line,
+        end_line=line + lasts,
+        at_s=line,
         took_s=lasts,
         result=0 if error is None else -1,
         error=error,
@@ -51,50 +51,53 @@ def failure(call: Call) -> Failure:
     return Failure(call, 0.0)
 
 
-FAILED = one(10, "fdatasync", SEGMENT, error="EIO", lasts=2)
+FAILED = make_call(10, "fdatasync", SEGMENT, error="EIO", lasts=2)
 
 
 def test_the_failure_that_returned_first_counts_and_time_runs_from_its_return() -> None:
-    """Files elsewhere may fail, names may be missing, and a full disk is no failed one."""
+    """Errors on other files, missing names and writes to a full disk are not disk failures."""
     before = [
-        one(1, "write", "socket:[7]", error="EIO"),
-        one(2, "openat", "/d/node.json.new", error="ENOENT"),
-        one(3, "pwrite64", SEGMENT, error="ENOSPC"),
-        one(4, "fdatasync", SEGMENT),
-        one(9, "pwrite64", MARKS, error="EROFS", lasts=9),
+        make_call(1, "write", "socket:[7]", error="EIO"),
+        make_call(2, "openat", "/d/node.json.new", error="ENOENT"),
+        make_call(3, "pwrite64", SEGMENT, error="ENOSPC"),
+        make_call(4, "fdatasync", SEGMENT),
+        make_call(9, "pwrite64", MARKS, error="EROFS", lasts=9),
     ]
-    found = first_failure(Trace((*before, FAILED), Left(12.5, 1)), "/d")
+    found = first_failure(Trace((*before, FAILED), ProcessExit(12.5, 1)), "/d")
     assert found == Failure(FAILED, 0.5)
     assert found.is_sync
-    written = one(5, "pwrite64", SEGMENT, error="EROFS")
-    assert not first_failure(Trace((*before, written, FAILED), Left(12.5, 1)), "/d").is_sync
+    written = make_call(5, "pwrite64", SEGMENT, error="EROFS")
+    assert not first_failure(Trace((*before, written, FAILED), ProcessExit(12.5, 1)), "/d").is_sync
 
 
-def test_a_sync_that_failed_for_want_of_space_is_a_failed_sync() -> None:
-    full = one(5, "fdatasync", SEGMENT, error="ENOSPC")
-    assert first_failure(Trace((full, FAILED), Left(12.5, 1)), "/d").call is full
+def test_a_sync_that_failed_with_enospc_counts_as_a_disk_failure() -> None:
+    full = make_call(5, "fdatasync", SEGMENT, error="ENOSPC")
+    assert first_failure(Trace((full, FAILED), ProcessExit(12.5, 1)), "/d").call is full
 
 
 @pytest.mark.parametrize(
     ("trace", "message"),
     [
-        (Trace((one(1, "fdatasync", SEGMENT),), Left(2.0, 1)), "no call failed among 1"),
+        (
+            Trace((make_call(1, "fdatasync", SEGMENT),), ProcessExit(2.0, 1)),
+            "no call failed among 1",
+        ),
         (Trace((FAILED,), None), "did not see the process exit"),
     ],
 )
-def test_a_trace_that_shows_nothing_is_refused(trace: Trace, says: str) -> None:
-    with pytest.raises(AssertionError, match=says):
+def test_a_trace_without_a_failure_or_an_exit_is_rejected(trace: Trace, message: str) -> None:
+    with pytest.raises(AssertionError, match=message):
         first_failure(trace, "/d")
 
 
 @pytest.mark.parametrize(
     "again",
     [
-        one(13, "fdatasync", SEGMENT),
-        one(13, "fsync", SEGMENT, error="EIO"),
-        one(13, "fdatasync", SEGMENT, descriptor=4),
-        one(13, "sync_file_range", MARKS),
-        one(13, "fsync", "/d/segments"),
+        make_call(13, "fdatasync", SEGMENT),
+        make_call(13, "fsync", SEGMENT, error="EIO"),
+        make_call(13, "fdatasync", SEGMENT, descriptor=4),
+        make_call(13, "sync_file_range", MARKS),
+        make_call(13, "fsync", "/d/segments"),
     ],
     ids=["again", "again and again", "another descriptor", "another file", "names"],
 )
@@ -104,19 +107,19 @@ def test_every_sync_after_a_failed_sync_is_reported(again: Call) -> None:
 
 def test_running_syncs_and_other_calls_are_allowed_after_a_failed_sync() -> None:
     calls = [
-        one(3, "fdatasync", SEGMENT),
-        one(11, "fsync", "/d/segments"),
+        make_call(3, "fdatasync", SEGMENT),
+        make_call(11, "fsync", "/d/segments"),
         FAILED,
-        one(13, "pwrite64", MARKS),
-        one(14, "fsync", "/elsewhere"),
+        make_call(13, "pwrite64", MARKS),
+        make_call(14, "fsync", "/elsewhere"),
     ]
     assert syncs_after(failure(FAILED), calls, "/d") == []
 
 
-def test_after_a_failed_write_a_sync_of_that_file_is_seen() -> None:
-    written = one(10, "pwrite64", SEGMENT, error="EROFS")
-    other = one(11, "fdatasync", MARKS)
-    same = one(12, "fdatasync", SEGMENT, descriptor=8)
+def test_after_a_failed_write_only_a_sync_of_that_file_is_reported() -> None:
+    written = make_call(10, "pwrite64", SEGMENT, error="EROFS")
+    other = make_call(11, "fdatasync", MARKS)
+    same = make_call(12, "fdatasync", SEGMENT, descriptor=8)
     assert syncs_after(failure(written), [written, other, same], "/d") == [same]
 
 
@@ -125,32 +128,32 @@ def test_refusal_of_a_partly_written_message_is_reported() -> None:
         r'"{\"id\":1,\"message\":\"a = \\\"\303\244\\\"\"}\n{\"id\":2,\"message\":\"b\"}\n", 44, 0'
     )
     calls = [
-        one(1, "pwrite64", SEGMENT, arguments=data, error="EIO"),
-        one(2, "pwrite64", "/elsewhere", arguments=data),
+        make_call(1, "pwrite64", SEGMENT, arguments=data, error="EIO"),
+        make_call(2, "pwrite64", "/elsewhere", arguments=data),
         Call(name="pwrite64", path=SEGMENT, arguments=data, result=0),
     ]
-    assert refused_though_written(["b"], calls, "/d") == []
+    assert refused_but_written(["b"], calls, "/d") == []
     calls.append(Call(name="pwrite64", path=SEGMENT, arguments=data, result=40))
-    assert refused_though_written(["b", "c"], calls, "/d") == ["b"]
-    assert refused_though_written(['a = "ä"'], calls, "/d") == ['a = "ä"']
+    assert refused_but_written(["b", "c"], calls, "/d") == ["b"]
+    assert refused_but_written(['a = "ä"'], calls, "/d") == ['a = "ä"']
 
 
 def test_filling_a_disk_allows_for_space_used_by_write_back(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     need(LOOP_MOUNTS)
-    real, looks = os.statvfs, 0
+    real, checks = os.statvfs, 0
 
-    def more_at_first(path: Path) -> os.statvfs_result:
-        nonlocal looks
-        looks += 1
-        room = list(real(path))
-        room[4] += 100 * (looks == 1)  # f_bavail, in blocks
-        return os.statvfs_result(room)
+    def overstate_once(path: Path) -> os.statvfs_result:
+        nonlocal checks
+        checks += 1
+        stats = list(real(path))
+        stats[4] += 100 * (checks == 1)  # f_bavail, in blocks
+        return os.statvfs_result(stats)
 
     memory = tmp_path / "memory"
     with loop_disk(memory, tmp_path / "disk", turns_read_only=False) as disk:
-        monkeypatch.setattr(os, "statvfs", more_at_first)
-        disk.take_the_room(but=0)
-        assert (looks, real(memory).f_bavail) == (2, 0)
-        disk.give_the_room_back()
+        monkeypatch.setattr(os, "statvfs", overstate_once)
+        disk.exhaust_space(leave=0)
+        assert (checks, real(memory).f_bavail) == (2, 0)
+        disk.release_space()

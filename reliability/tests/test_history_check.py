@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from reliability.harness import Violation
-from reliability.history_check import SHOWN, assert_holds, assert_no_defects
-from reliability.recording import Recording, answered
+from reliability.history_check import FINDINGS_MAX, assert_guarantees_hold, assert_no_defects
+from reliability.recording import Recording, record_response
 from replog.history.records import AppendRecord
 from tests.history.made import Made
 
@@ -21,25 +21,25 @@ def test_checked_operations_are_counted(tmp_path: Path) -> None:
     path = tmp_path / "run.jsonl"
     path.write_bytes(b"\n".join(made.data()) + b"\n")
     counts = {"appends": 1, "reads": 1, "disks": 3, "faults": 0, "entries": 1}
-    assert assert_holds(path) == counts
+    assert assert_guarantees_hold(path) == counts
 
 
 def test_violations_are_reported_by_line_up_to_a_limit(tmp_path: Path) -> None:
     made = Made()
-    for place in range(1, 10):
-        made.append(f"{place}", id=place, w=1)
-    made.read([f"{place}" for place in range(1, 10)])
+    for index in range(1, 10):
+        made.append(f"{index}", id=index, w=1)
+    made.read([f"{index}" for index in range(1, 10)])
     made.disks("1", "1", "1")
     path = tmp_path / "run.jsonl"
     path.write_bytes(b"\n".join(made.data()))
     with pytest.raises(Violation) as raised:
-        assert_holds(path)
-    said = str(raised.value).splitlines()
-    assert said[0] == f"{path}:"
+        assert_guarantees_hold(path)
+    lines = str(raised.value).splitlines()
+    assert lines[0] == f"{path}:"
     ended = "the log ends at 1"
-    assert said[1] == f"  lost: line 3: '2' was acknowledged with \"ok\" as id 2, but {ended}"
-    assert said[SHOWN + 1].startswith("  taken-back: line 11: ")
-    assert said[SHOWN + 2 :] == ["  lost: and 3 more"]
+    assert lines[1] == f"  lost: line 3: '2' was acknowledged with \"ok\" as id 2, but {ended}"
+    assert lines[FINDINGS_MAX + 1].startswith("  taken-back: line 11: ")
+    assert lines[FINDINGS_MAX + 2 :] == ["  lost: and 3 more"]
 
 
 @pytest.mark.parametrize(
@@ -50,7 +50,7 @@ def test_undocumented_error_response_is_a_defect(
     status: int, is_defect: bool, tmp_path: Path
 ) -> None:
     with Recording(tmp_path / "run.jsonl", ["http://m:8000"]) as recording:
-        answered(recording, AppendRecord(1, 0.0, "unknown", ["a"], 1), status, b"{}", {})
+        record_response(recording, AppendRecord(1, 0.0, "unknown", ["a"], 1), status, b"{}", {})
     assert bool(recording.defects) == is_defect
     assert_no_defects(recording, ["http://m:8000"])
     if is_defect:

@@ -16,7 +16,7 @@ from tests.support.network import Network, Proxy
 from tests.support.waiting import wait_until
 
 SILENT_S = 0.2
-"""What has not come by then was not passed: it would have been there in a hundredth of that."""
+"""The time after which data counts as blocked. Loopback needs about a hundredth of it."""
 
 
 @pytest.fixture
@@ -28,7 +28,7 @@ def network() -> Iterator[Network]:
 
 @pytest.fixture
 def echo() -> Iterator[int]:
-    """A server that sends back what it gets, and closes when it has nothing more to send."""
+    """The port of a server that echoes its input until the client stops sending."""
     with socket.create_server(("127.0.0.1", 0)) as server:
 
         def serve(connection: socket.socket) -> None:
@@ -49,7 +49,7 @@ def echo() -> Iterator[int]:
 
 
 def open_ends(network: Network) -> int:
-    """Return how many transports nobody closed."""
+    """Return the number of the proxies' transports that are still open."""
     ends = [
         transport
         for proxy in network.proxies
@@ -65,16 +65,16 @@ def connect(proxy: Proxy) -> socket.socket:
     return connection
 
 
-def says(connection: socket.socket, data: bytes) -> bytes:
+def round_trip(connection: socket.socket, data: bytes) -> bytes:
     connection.sendall(data)
-    return hears(connection, len(data))
+    return receive(connection, len(data))
 
 
-def hears(connection: socket.socket, size: int) -> bytes:
-    heard = b""
-    while len(heard) < size and (data := connection.recv(size - len(heard))):
-        heard += data
-    return heard
+def receive(connection: socket.socket, size: int) -> bytes:
+    received = b""
+    while len(received) < size and (data := connection.recv(size - len(received))):
+        received += data
+    return received
 
 
 def is_silent(connection: socket.socket) -> bool:
@@ -94,7 +94,7 @@ def test_healthy_proxy_passes_data_of_any_size_and_forwards_a_close(
         data = bytes(range(256)) * 8192
         writer = threading.Thread(target=connection.sendall, args=(data,))
         writer.start()
-        assert hears(connection, len(data)) == data
+        assert receive(connection, len(data)) == data
         writer.join()
         connection.shutdown(socket.SHUT_WR)
         assert connection.recv(1) == b""
@@ -104,7 +104,7 @@ def test_healthy_proxy_passes_data_of_any_size_and_forwards_a_close(
 def test_partition_delivers_held_data_when_it_heals(network: Network, echo: int, way: str) -> None:
     proxy = network.proxy(echo)
     with closing(connect(proxy)) as connection:
-        assert says(connection, b"before") == b"before"
+        assert round_trip(connection, b"before") == b"before"
         proxy.hold(onward=way != "back", back=way != "onward")
         connection.sendall(b"meanwhile")
         with closing(connect(proxy)) as other:
@@ -112,17 +112,17 @@ def test_partition_delivers_held_data_when_it_heals(network: Network, echo: int,
             assert is_silent(connection)
             assert is_silent(other)
             proxy.pass_all()
-            assert hears(connection, 9) == b"meanwhile"
-            assert hears(other, 3) == b"new"
+            assert receive(connection, 9) == b"meanwhile"
+            assert receive(other, 3) == b"new"
 
 
 @pytest.mark.parametrize("way", ["onward", "back", "both"])
-def test_a_black_hole_resets_nothing_and_never_gives_back_what_it_took(
+def test_black_hole_drops_data_permanently_without_a_reset(
     network: Network, echo: int, way: str
 ) -> None:
     proxy = network.proxy(echo)
     with closing(connect(proxy)) as old:
-        assert says(old, b"before") == b"before"
+        assert round_trip(old, b"before") == b"before"
         proxy.lose(onward=way != "back", back=way != "onward")
         old.sendall(b"lost")
         with closing(connect(proxy)) as new:
@@ -133,35 +133,35 @@ def test_a_black_hole_resets_nothing_and_never_gives_back_what_it_took(
                 dead.sendall(b"also lost: a byte is missing before it")
                 assert is_silent(dead)
         with closing(connect(proxy)) as healed:
-            assert says(healed, b"passes") == b"passes"
+            assert round_trip(healed, b"passes") == b"passes"
 
 
-def test_a_forgetful_network_loses_what_stands_and_lets_new_connections_pass(
+def test_black_hole_for_existing_connections_lets_new_ones_pass(
     network: Network, echo: int
 ) -> None:
     proxy = network.proxy(echo)
     with closing(connect(proxy)) as old:
-        assert says(old, b"before") == b"before"
+        assert round_trip(old, b"before") == b"before"
         proxy.lose(new=False)
         with closing(connect(proxy)) as new:
-            assert says(new, b"passes") == b"passes"
+            assert round_trip(new, b"passes") == b"passes"
         old.sendall(b"lost")
         assert is_silent(old)
 
 
 @pytest.mark.parametrize("fault", [Proxy.cut, Proxy.refuse], ids=["cut", "refuse"])
 def test_reset_reaches_the_peer_as_a_connection_reset(
-    network: Network, echo: int, hurt: Callable[[Proxy], None]
+    network: Network, echo: int, fault: Callable[[Proxy], None]
 ) -> None:
     proxy = network.proxy(echo)
     with closing(connect(proxy)) as connection:
-        assert says(connection, b"before") == b"before"
-        hurt(proxy)
+        assert round_trip(connection, b"before") == b"before"
+        fault(proxy)
         with pytest.raises(ConnectionResetError):
             connection.recv(1)
     proxy.pass_all()
     with closing(connect(proxy)) as connection:
-        assert says(connection, b"after") == b"after"
+        assert round_trip(connection, b"after") == b"after"
 
 
 def test_corruption_flips_one_bit_at_the_requested_position(network: Network, echo: int) -> None:
@@ -172,8 +172,8 @@ def test_corruption_flips_one_bit_at_the_requested_position(network: Network, ec
 
     proxy.change(corrupt)
     with closing(connect(proxy)) as connection:
-        assert says(connection, b"abcdef") == b"abcDef"
-        assert says(connection, b"abcdef") == b"abcdef"
+        assert round_trip(connection, b"abcdef") == b"abcDef"
+        assert round_trip(connection, b"abcdef") == b"abcdef"
     assert (proxy.onward.corrupted, proxy.back.corrupted) == (0, 1)
 
 
@@ -184,7 +184,7 @@ def test_close_can_be_hidden_from_the_peer(network: Network, echo: int) -> None:
         proxy.onward.keeps_ends = proxy.back.keeps_ends = True
 
     with closing(connect(proxy)) as connection:
-        assert says(connection, b"before") == b"before"
+        assert round_trip(connection, b"before") == b"before"
         proxy.change(keep)
         connection.shutdown(socket.SHUT_WR)
         assert is_silent(connection)
@@ -192,7 +192,7 @@ def test_close_can_be_hidden_from_the_peer(network: Network, echo: int) -> None:
         assert connection.recv(1) == b""
 
 
-def test_a_delay_is_latency_and_a_slow_line_is_slow(network: Network, echo: int) -> None:
+def test_proxy_applies_a_delay_and_a_bandwidth_limit(network: Network, echo: int) -> None:
     proxy = network.proxy(echo)
 
     def delay(proxy: Proxy) -> None:
@@ -203,14 +203,14 @@ def test_a_delay_is_latency_and_a_slow_line_is_slow(network: Network, echo: int)
 
     with closing(connect(proxy)) as connection:
         proxy.change(delay)
-        began = time.monotonic()
-        assert says(connection, b"there and back") == b"there and back"
-        assert time.monotonic() - began >= 0.2
+        started_at = time.monotonic()
+        assert round_trip(connection, b"there and back") == b"there and back"
+        assert time.monotonic() - started_at >= 0.2
         proxy.pass_all()
         proxy.change(slow)
-        began = time.monotonic()
-        assert says(connection, b"x" * 5_000) == b"x" * 5_000
-        assert time.monotonic() - began >= 0.15
+        started_at = time.monotonic()
+        assert round_trip(connection, b"x" * 5_000) == b"x" * 5_000
+        assert time.monotonic() - started_at >= 0.15
 
 
 def test_proxy_buffers_a_bounded_amount_for_a_peer_that_does_not_read(
@@ -255,7 +255,7 @@ def test_connection_is_released_once_both_ends_close(network: Network) -> None:
                 wait_until(lambda: open_ends(network) == 0, "both ends are closed")
 
 
-def test_a_network_that_ends_while_it_dials_leaves_nothing_open() -> None:
+def test_closing_the_network_during_a_connect_leaves_nothing_open() -> None:
     for _ in range(50):
         with socket.create_server(("127.0.0.1", 0)) as server, Network() as network:
             proxy = network.proxy(server.getsockname()[1])

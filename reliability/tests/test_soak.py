@@ -9,7 +9,13 @@ import pytest
 
 from reliability.harness import Violation
 from reliability.harnesses.soak import soak
-from reliability.resource_usage import MIB, Usage, Watch, assert_flat, thirds
+from reliability.resource_usage import (
+    MIB,
+    Usage,
+    UsageSampler,
+    assert_no_growth,
+    first_and_last_median,
+)
 from tests.support.needs import PROC, lacking
 from tests.support.waiting import wait_until
 
@@ -18,10 +24,10 @@ needs_proc = pytest.mark.skipif(lacking((PROC,)) is not None, reason="needs /pro
 
 @pytest.mark.processes
 @needs_proc
-def test_some_seconds_of_a_soak_hold(tmp_path: Path) -> None:
+def test_a_short_soak_run_passes(tmp_path: Path) -> None:
     soaked = soak(14, tmp_path, seconds=1.5, fault_every_s=1)
     assert soaked.spared == "secondary-2"
-    first, last = thirds(soaked.samples)
+    first, last = first_and_last_median(soaked.samples)
     assert min(first.resident_bytes, last.resident_bytes) > MIB
     assert soaked.counts["append ok"] > 0
     assert soaked.counts["bytes of the log"] > 0
@@ -49,15 +55,15 @@ def test_steady_growth_is_distinguished_from_noise(leak: Usage, found: str | Non
         for number in range(60)
     ]
     if found is None:
-        assert_flat("a node", samples)
+        assert_no_growth("a node", samples)
     else:
         with pytest.raises(Violation, match=f"a node grew from [0-9,]+ to [0-9,]+ {found}"):
-            assert_flat("a node", samples)
+            assert_no_growth("a node", samples)
 
 
 @needs_proc
-def test_files_of_segments_are_counted_apart(tmp_path: Path) -> None:
-    """They become more for as long as the log grows, and the rest must not."""
+def test_segment_files_are_counted_separately(tmp_path: Path) -> None:
+    """Open segment files may increase as the log grows, but other descriptors must not."""
     before = Usage.of(os.getpid())
     (tmp_path / "segments").mkdir()
     with (tmp_path / "segments" / "1.ndjson").open("w"), (tmp_path / "marks").open("w"):
@@ -67,8 +73,8 @@ def test_files_of_segments_are_counted_apart(tmp_path: Path) -> None:
 
 
 @needs_proc
-def test_a_watch_sees_what_a_process_opens() -> None:
-    with Watch([os.getpid()], every_s=0.01) as watch:
+def test_sampler_sees_newly_opened_files() -> None:
+    with UsageSampler([os.getpid()], every_s=0.01) as watch:
         watch.begin()
         [samples] = watch.samples.values()
         wait_until(lambda: len(samples) > 5, "there are samples")

@@ -1,11 +1,11 @@
-"""The reader that judges bodies and answers: as strict as RFC 8259 and I-JSON, and no stricter."""
+"""The strict JSON parser rejects exactly what RFC 8259 and I-JSON leave invalid or ambiguous."""
 
 from __future__ import annotations
 
 import pytest
 
 from reliability.bodies import all_requests
-from reliability.strict_json import NotStrict, messages_in, messages_in_lines, parse
+from reliability.strict_json import NotStrictJson, messages_in, messages_in_lines, parse
 
 
 @pytest.mark.parametrize(
@@ -26,7 +26,7 @@ from reliability.strict_json import NotStrict, messages_in, messages_in_lines, p
     ],
 )
 def test_strict_parser_rejects_ambiguous_json(data: bytes) -> None:
-    with pytest.raises(NotStrict):
+    with pytest.raises(NotStrictJson):
         parse(data)
 
 

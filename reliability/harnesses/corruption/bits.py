@@ -13,8 +13,18 @@ from random import Random
 from typing import Final
 
 from reliability.harness import Counts, Harness, Violation
-from reliability.harnesses.corruption.read_paths import expect_damage, expect_whole, repair, serve
-from reliability.harnesses.corruption.sample_log import SEGMENT_BYTES, Written, opened, written
+from reliability.harnesses.corruption.read_paths import (
+    check_reads,
+    expect_damage,
+    expect_intact,
+    repair,
+)
+from reliability.harnesses.corruption.sample_log import (
+    SEGMENT_BYTES,
+    SampleDirectory,
+    open_sample,
+    sample_directory,
+)
 from replog.core.types import EntryId, Head
 from replog.node.status import Role
 from replog.storage.log import Log
@@ -23,7 +33,7 @@ from tests.storage.logs import QUARANTINE, Placed, changed, disk_with, files_of,
 
 PER_CASE: Final = 64
 CASES_EACH: Final = SEGMENT_BYTES // PER_CASE
-OPENED_AGAIN_EVERY: Final = 16
+REOPEN_EVERY: Final = 16
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,107 +72,107 @@ def flip_bits(case: int, directory: Path) -> Counts:
 
 
 def _flip(setting: Setting, offset: int, bit: int) -> str:
-    was = written(setting.role, is_last=setting.is_last)
-    path = was.last if setting.is_last else was.middle
-    rotten = bytearray(was.original.files[path])
-    rotten[offset] ^= 1 << bit
-    hit = was.original.batch_at(path, offset)
-    disk = disk_with(changed(was.original.files, path, bytes(rotten)))
-    log = opened(disk, setting.role).log
-    serve(log, was.original)
-    if _was_unproved(was, setting, hit.before):
-        _expect_remainder(disk, log, hit, bytes(rotten))
+    sample = sample_directory(setting.role, is_last=setting.is_last)
+    path = sample.last if setting.is_last else sample.middle
+    corrupt = bytearray(sample.original.files[path])
+    corrupt[offset] ^= 1 << bit
+    batch = sample.original.batch_at(path, offset)
+    disk = disk_with(changed(sample.original.files, path, bytes(corrupt)))
+    log = open_sample(disk, setting.role).log
+    check_reads(log, sample.original)
+    if _may_truncate(sample, setting, batch.before):
+        _expect_quarantined_tail(disk, log, batch, bytes(corrupt))
         _catch_up(log, is_last=setting.is_last)
-        what = "truncated as unacknowledged and replicated again"
+        result = "truncated as unacknowledged and replicated again"
     else:
-        is_end = hit.span.head == was.original.head
+        is_end = batch.span.head == sample.original.head
         damage = expect_damage(
             log,
-            before=hit.before,
-            segment=hit.segment,
-            offset=hit.span.start,
-            last=None if is_end else hit.span.last_id,
+            before=batch.before,
+            segment=batch.segment,
+            offset=batch.span.start,
+            last=None if is_end else batch.span.last_id,
         )
-        if damage.claimed_id != (was.original.head.last_id if is_end else hit.span.last_id):
+        if damage.claimed_id != (sample.original.head.last_id if is_end else batch.span.last_id):
             raise Violation(
                 f"R13: the damage is wrongly reported to end at entry {damage.claimed_id}"
             )
         repair(log, good_log(is_last=setting.is_last))
-        what = "repaired"
-        if bytes(rotten[hit.span.start : hit.span.stop]) not in _quarantined(disk):
+        result = "repaired"
+        if bytes(corrupt[batch.span.start : batch.span.stop]) not in _quarantined(disk):
             raise Violation("R14: the corrupt batch is not in the quarantine")
-    _expect_good_end(disk, log, was, again=offset % OPENED_AGAIN_EVERY == 0, role=setting.role)
-    return what
+    _expect_recovered(disk, log, sample, reopens=offset % REOPEN_EVERY == 0, role=setting.role)
+    return result
 
 
-def cut_off(case: int, directory: Path) -> Counts:
+def truncate_segments(case: int, directory: Path) -> Counts:
     """Truncate at each byte in turn. Each loss must be reported, never served, and repaired."""
     del directory
     setting, stops = setting_of(case)
     counts: Counter[str] = Counter()
     for stop in stops:
         try:
-            counts[_cut_off(setting, stop)] += 1
+            counts[_truncate(setting, stop)] += 1
         except AssertionError as error:
             raise Violation(f"truncated at byte {stop}, {setting}: {error}") from error
     return counts
 
 
-def _cut_off(setting: Setting, stop: int) -> str:
-    was = written(setting.role, is_last=setting.is_last)
-    path = was.last if setting.is_last else was.middle
-    content = was.original.files[path][:stop]
-    hit = was.original.batch_at(path, stop)
-    disk = disk_with(changed(was.original.files, path, content))
-    log = opened(disk, setting.role).log
-    serve(log, was.original)
-    if setting.is_last and _is_beyond(was, hit.before):
-        # What a torn write leaves: nothing of it had ever counted, on a master neither.
-        _expect_remainder(disk, log, hit, content)
+def _truncate(setting: Setting, stop: int) -> str:
+    sample = sample_directory(setting.role, is_last=setting.is_last)
+    path = sample.last if setting.is_last else sample.middle
+    content = sample.original.files[path][:stop]
+    batch = sample.original.batch_at(path, stop)
+    disk = disk_with(changed(sample.original.files, path, content))
+    log = open_sample(disk, setting.role).log
+    check_reads(log, sample.original)
+    if setting.is_last and _is_past_durable(sample, batch.before):
+        # This looks like a torn write, which no node can have acknowledged.
+        _expect_quarantined_tail(disk, log, batch, content)
         _catch_up(log, is_last=setting.is_last)
-        what = "truncated as torn and replicated again"
+        result = "truncated as torn and replicated again"
     else:
-        last = None if setting.is_last else _last_of(was, path)
+        last = None if setting.is_last else _last_of(sample, path)
         damage = expect_damage(
-            log, before=hit.before, segment=hit.segment, offset=hit.span.start, last=last
+            log, before=batch.before, segment=batch.segment, offset=batch.span.start, last=last
         )
-        if setting.is_last and damage.claimed_id != was.known:
+        if setting.is_last and damage.claimed_id != sample.known_durable_id:
             raise Violation(
                 f"R13: the damage is wrongly reported to end at entry {damage.claimed_id}"
             )
         repair(log, good_log(is_last=setting.is_last))
         _catch_up(log, is_last=setting.is_last)
-        what = "repaired"
-    _expect_good_end(disk, log, was, again=stop % OPENED_AGAIN_EVERY == 0, role=setting.role)
-    return what
+        result = "repaired"
+    _expect_recovered(disk, log, sample, reopens=stop % REOPEN_EVERY == 0, role=setting.role)
+    return result
 
 
-def _was_unproved(was: Written, setting: Setting, before: Head) -> bool:
+def _may_truncate(sample: SampleDirectory, setting: Setting, before: Head) -> bool:
     """Whether a secondary may truncate after `before`, because it never acknowledged that.
 
     On a master, a batch that looks complete may have been acknowledged.
     """
-    return setting.is_last and setting.role is Role.SECONDARY and _is_beyond(was, before)
+    return setting.is_last and setting.role is Role.SECONDARY and _is_past_durable(sample, before)
 
 
-def _is_beyond(was: Written, before: Head) -> bool:
-    """Say whether all that is known to have been durable ends at `before` or below."""
-    return before.last_id >= was.known and before.position >= was.mark.position
+def _is_past_durable(sample: SampleDirectory, before: Head) -> bool:
+    """Whether nothing after `before` is known to have been durable."""
+    return before.last_id >= sample.known_durable_id and before.position >= sample.mark.position
 
 
-def _last_of(was: Written, path: str) -> EntryId:
-    return max(batch.span.last_id for batch in was.original.batches if batch.path == path)
+def _last_of(sample: SampleDirectory, path: str) -> EntryId:
+    return max(batch.span.last_id for batch in sample.original.batches if batch.path == path)
 
 
-def _expect_remainder(disk: SimFilesystem, log: Log, hit: Placed, content: bytes) -> None:
-    if log.damage or log.head != hit.before:
+def _expect_quarantined_tail(disk: SimFilesystem, log: Log, batch: Placed, content: bytes) -> None:
+    if log.damage or log.head != batch.before:
         raise Violation(
-            f"expected an intact log up to {hit.before}, but found {log.head} and damage "
+            f"expected an intact log up to {batch.before}, but found {log.head} and damage "
             f"{log.damage}"
         )
-    rest = content[hit.span.start :]
+    rest = content[batch.span.start :]
     if _quarantined(disk) != rest or [cut.head for cut in log.cuts] != ([log.head] if rest else []):
-        raise Violation(f"R14: {log.cuts} was truncated instead of the data after {hit.before}")
+        raise Violation(f"R14: {log.cuts} was truncated instead of the data after {batch.before}")
 
 
 def _quarantined(disk: SimFilesystem) -> bytes:
@@ -171,9 +181,9 @@ def _quarantined(disk: SimFilesystem) -> bytes:
 
 @cache
 def good_log(*, is_last: bool) -> Log:
-    """Return the log of another node, which holds the same bytes."""
-    was = written(Role.MASTER, is_last=is_last)
-    return opened(disk_with(was.original.files), Role.MASTER).log
+    """Return another node's intact copy of the log."""
+    sample = sample_directory(Role.MASTER, is_last=is_last)
+    return open_sample(disk_with(sample.original.files), Role.MASTER).log
 
 
 def _catch_up(log: Log, *, is_last: bool) -> None:
@@ -184,20 +194,20 @@ def _catch_up(log: Log, *, is_last: bool) -> None:
         log.sync()
 
 
-def _expect_good_end(
-    disk: SimFilesystem, log: Log, was: Written, *, again: bool, role: Role
+def _expect_recovered(
+    disk: SimFilesystem, log: Log, sample: SampleDirectory, *, reopens: bool, role: Role
 ) -> None:
-    expect_whole(disk, log, was.original)
-    if not again:
+    expect_intact(disk, log, sample.original)
+    if not reopens:
         return
-    serve(log, was.original)
+    check_reads(log, sample.original)
     log.close()
     disk.end_process()
-    log = opened(disk, role).log
+    log = open_sample(disk, role).log
     if log.cuts or log.notices:
         raise Violation(f"a restart after the repair reports {log.cuts}, {log.notices}")
-    expect_whole(disk, log, was.original)
-    serve(log, was.original)
+    expect_intact(disk, log, sample.original)
+    check_reads(log, sample.original)
 
 
 _CASES: Final = len(SETTINGS) * CASES_EACH
@@ -206,8 +216,8 @@ HARNESSES = (
     Harness(
         name="bit-flips",
         row=6,
-        promise="corruption is detected, not served, and repaired",
-        how="one bit is flipped in each byte of a 64 KiB segment, sealed and last, on a master "
+        guarantee="corruption is detected, not served, and repaired",
+        method="one bit is flipped in each byte of a 64 KiB segment, sealed and last, on a master "
         "and a secondary",
         unit="flips",
         cases=_CASES,
@@ -219,15 +229,15 @@ HARNESSES = (
     Harness(
         name="truncated-segments",
         row=6,
-        promise="a truncated log is detected and repaired",
-        how=(
+        guarantee="a truncated log is detected and repaired",
+        method=(
             "a 64 KiB segment is truncated at each byte, sealed and "
             "last, on a master and a secondary"
         ),
         unit="truncations",
         cases=_CASES,
         per_case=PER_CASE,
-        run=cut_off,
+        run=truncate_segments,
         sample=(),  # reliability/tests/test_planted.py runs some with a bug
         is_parallel=True,
     ),

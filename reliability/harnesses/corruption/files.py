@@ -15,22 +15,22 @@ from typing import Final
 
 from reliability.harness import Counts, Harness, Violation
 from reliability.harnesses.corruption.bits import good_log
-from reliability.harnesses.corruption.read_paths import expect_whole, repair, serve
+from reliability.harnesses.corruption.read_paths import check_reads, expect_intact, repair
 from reliability.harnesses.corruption.sample_log import (
     LOCK,
     MARKS,
     NODE_JSON,
-    Written,
-    opened,
-    written,
+    SampleDirectory,
+    open_sample,
+    sample_directory,
 )
 from replog.core.errors import StorageError
 from replog.node.status import Role
 from tests.simulator.disk import SimFilesystem
 from tests.storage.logs import DIRECTORY, QUARANTINE, SEGMENTS, Files, changed, disk_with
 
-STALE: Final = 8
-"""Copies of each segment from before, each up to another batch end."""
+STALE_COPIES: Final = 8
+"""The approximate number of stale copies of each segment, each ending at a different batch."""
 ROLES: Final = tuple(Role)
 MARKS_BYTES: Final = 4 * 4096
 PER_CASE: Final = 256
@@ -38,52 +38,56 @@ MARKS_CASES: Final = MARKS_BYTES // PER_CASE
 PARTS: Final = ("segments", "node.json", "other", *range(MARKS_CASES))
 
 
-def spoil_files(case: int, directory: Path) -> Counts:
+def corrupt_files(case: int, directory: Path) -> Counts:
     """Apply the corruptions of one part of `PARTS`, one at a time."""
     del directory
     role, part = ROLES[case % 2], PARTS[case // 2]
     counts: Counter[str] = Counter()
     if part == "segments":
-        for what, files, path, offset in _segments(written(role, is_last=False)):
-            with _about(what, role):
-                _mend(role, files, path, offset)
+        for description, files, path, offset in _segments(sample_directory(role, is_last=False)):
+            with _labelled(description, role):
+                _check_repair(role, files, path, offset)
             counts["segment files"] += 1
     elif part == "node.json":
-        for what, content in _node_json(written(role, is_last=False)):
-            with _about(f"node.json {what}", role):
-                _is_refused(role, changed(written(role, is_last=False).original.files, *content))
+        for description, content in _node_json(sample_directory(role, is_last=False)):
+            with _labelled(f"node.json {description}", role):
+                _check_start_refused(
+                    role, changed(sample_directory(role, is_last=False).original.files, *content)
+                )
             counts["node.json"] += 1
     else:
-        was = written(role, is_last=True)
-        spoiled = _beside(was) if part == "other" else _marks(was, int(part), Random(case))
-        for what, files in spoiled:
-            with _about(what, role):
-                _costs_nothing(role, files)
+        sample = sample_directory(role, is_last=True)
+        corrupted = (
+            _other_files(sample) if part == "other" else _marks(sample, int(part), Random(case))
+        )
+        for description, files in corrupted:
+            with _labelled(description, role):
+                _check_log_unaffected(role, files)
             counts["other files" if part == "other" else "marks"] += 1
     return counts
 
 
 @contextmanager
-def _about(what: str, role: Role) -> Iterator[None]:
+def _labelled(description: str, role: Role) -> Iterator[None]:
     try:
         yield
     except AssertionError as error:
-        raise Violation(f"{what}, of a {role.value}: {error}") from error
+        raise Violation(f"{description}, of a {role.value}: {error}") from error
 
 
 # --- segments -------------------------------------------------------------------------------
 
 
-def _segments(was: Written) -> Iterator[tuple[str, Files, str, int]]:
-    """Yield a description, the resulting files and the position of the first bad byte."""
-    files, paths = was.original.files, was.original.segments
+def _segments(sample: SampleDirectory) -> Iterator[tuple[str, Files, str, int]]:
+    """Yield a description, the resulting files, and the path and offset of the first bad byte."""
+    files, paths = sample.original.files, sample.original.segments
     for path in paths:
         name = path.rpartition("/")[2]
         yield f"{name} lost", changed(files, path, None), path, 0
         yield f"{name} emptied", changed(files, path, b""), path, 0
         yield f"{name} all zeros", changed(files, path, bytes(len(files[path]))), path, 0
-        ends = [batch.span.stop for batch in was.original.batches if batch.path == path][:-1]
-        for stop in ends[:: max(1, len(ends) // STALE)]:
+        ends = [batch.span.stop for batch in sample.original.batches if batch.path == path][:-1]
+        for stop in ends[:: max(1, len(ends) // STALE_COPIES)]:
             stale = changed(files, path, files[path][:stop])
             yield f"{name} as it was at {stop} bytes", stale, path, stop
     for one, other in permutations(paths, 2):
@@ -94,44 +98,48 @@ def _segments(was: Written) -> Iterator[tuple[str, Files, str, int]]:
             yield f"{one} and {other} swapped", swapped, one, 0
 
 
-def _mend(role: Role, files: Files, path: str, offset: int) -> None:
-    was = written(role, is_last=False)
-    hit = was.original.batch_at(path, offset)
+def _check_repair(role: Role, files: Files, path: str, offset: int) -> None:
+    sample = sample_directory(role, is_last=False)
+    batch = sample.original.batch_at(path, offset)
     disk = disk_with(files)
-    log = opened(disk, role).log
-    serve(log, was.original)
-    found = log.damage[0] if log.damage else None
-    if found is None or log.head != hit.before or log.cuts:
+    log = open_sample(disk, role).log
+    check_reads(log, sample.original)
+    damage = log.damage[0] if log.damage else None
+    if damage is None or log.head != batch.before or log.cuts:
         raise Violation(
             f"R13: unexpected head {log.head}, damage {log.damage} or truncations {log.cuts}"
         )
-    if (found.before, found.segment, found.offset) != (hit.before, hit.segment, hit.span.start):
-        raise Violation(f"R13: {found} was reported instead of {hit}")
+    if (damage.before, damage.segment, damage.offset) != (
+        batch.before,
+        batch.segment,
+        batch.span.start,
+    ):
+        raise Violation(f"R13: {damage} was reported instead of {batch}")
     while log.damage:
         repair(log, good_log(is_last=False))
-        serve(log, was.original)  # a sealed segment shows its rot when it is read
-    expect_whole(disk, log, was.original)
+        check_reads(log, sample.original)  # damage in a sealed segment is found only by a read
+    expect_intact(disk, log, sample.original)
 
 
-# --- beside the segments --------------------------------------------------------------------
+# --- other files ----------------------------------------------------------------------------
 
 
-def _node_json(was: Written) -> Iterator[tuple[str, tuple[str, bytes | None]]]:
-    right = was.original.files[NODE_JSON]
-    for offset in range(len(right)):
+def _node_json(sample: SampleDirectory) -> Iterator[tuple[str, tuple[str, bytes | None]]]:
+    expected = sample.original.files[NODE_JSON]
+    for offset in range(len(expected)):
         for bit in range(8):
-            rotten = bytearray(right)
-            rotten[offset] ^= 1 << bit
-            yield f"with bit {bit} of byte {offset} flipped", (NODE_JSON, bytes(rotten))
-        yield f"truncated at {offset}", (NODE_JSON, right[:offset])
+            corrupt = bytearray(expected)
+            corrupt[offset] ^= 1 << bit
+            yield f"with bit {bit} of byte {offset} flipped", (NODE_JSON, bytes(corrupt))
+        yield f"truncated at {offset}", (NODE_JSON, expected[:offset])
     yield "lost", (NODE_JSON, None)
 
 
-def _is_refused(role: Role, files: Files) -> None:
+def _check_start_refused(role: Role, files: Files) -> None:
     """Check that a node with an uncertain epoch or identity refuses to start and says why."""
     disk = disk_with(files)
     try:
-        opened(disk, role)
+        open_sample(disk, role)
     except StorageError as error:
         if "node.json" not in str(error):
             raise Violation(f"the error does not name node.json: {error}") from error
@@ -139,43 +147,43 @@ def _is_refused(role: Role, files: Files) -> None:
     raise Violation("R8: the node started without a valid node.json")
 
 
-def _marks(was: Written, chunk: int, random: Random) -> Iterator[tuple[str, Files]]:
-    right = was.original.files[MARKS]
-    assert len(right) == MARKS_BYTES
+def _marks(sample: SampleDirectory, chunk: int, random: Random) -> Iterator[tuple[str, Files]]:
+    expected = sample.original.files[MARKS]
+    assert len(expected) == MARKS_BYTES
     for offset in range(chunk * PER_CASE, (chunk + 1) * PER_CASE):
-        rotten = bytearray(right)
-        rotten[offset] ^= 1 << random.randrange(8)
-        yield f"byte {offset} of the marks", changed(was.original.files, MARKS, bytes(rotten))
+        corrupt = bytearray(expected)
+        corrupt[offset] ^= 1 << random.randrange(8)
+        yield f"byte {offset} of the marks", changed(sample.original.files, MARKS, bytes(corrupt))
     stop = chunk * PER_CASE
-    yield f"marks truncated at {stop}", changed(was.original.files, MARKS, right[:stop])
+    yield f"marks truncated at {stop}", changed(sample.original.files, MARKS, expected[:stop])
 
 
-def _beside(was: Written) -> Iterator[tuple[str, Files]]:
+def _other_files(sample: SampleDirectory) -> Iterator[tuple[str, Files]]:
     """Yield corrupt or unexpected files that hold no log data."""
-    files = was.original.files
+    files = sample.original.files
     yield "marks lost", changed(files, MARKS, None)
     yield "lock lost", changed(files, LOCK, None)
     yield "lock full of junk", changed(files, LOCK, b"\xff" * 100)
     for name in ("00000000000000000001-from-byte-0-damaged-1.ndjson", "junk"):
         yield f"quarantine/{name}", changed(files, f"{QUARANTINE}/{name}", b"\0junk\n")
-    last = was.last.rpartition("/")[2]
+    last = sample.last.rpartition("/")[2]
     for name in (f"{last}.repair", f"{last}~", "0.ndjson", "junk", f"{0:020d}.ndjson"):
-        yield f"segments/{name}", changed(files, f"{SEGMENTS}/{name}", files[was.last][:999])
+        yield f"segments/{name}", changed(files, f"{SEGMENTS}/{name}", files[sample.last][:999])
     for name in ("marks.new", "node.json.new"):
         yield name, changed(files, f"{DIRECTORY}/{name}", b"half of it")
 
 
-def _costs_nothing(role: Role, files: Files) -> None:
+def _check_log_unaffected(role: Role, files: Files) -> None:
     """Check that the log is complete and untruncated, and that the node keeps working."""
-    was = written(role, is_last=True)
+    sample = sample_directory(role, is_last=True)
     disk: SimFilesystem = disk_with(files)
     for _ in range(2):
-        log = opened(disk, role).log
-        if log.cuts or log.damage or log.head != was.original.head:
+        log = open_sample(disk, role).log
+        if log.cuts or log.damage or log.head != sample.original.head:
             raise Violation(
                 f"P2: unexpected head {log.head}, damage {log.damage} or truncations {log.cuts}"
             )
-        serve(log, was.original)
+        check_reads(log, sample.original)
         log.close()
         disk.end_process()
 
@@ -184,15 +192,15 @@ HARNESSES = (
     Harness(
         name="corrupt-files",
         row=6,
-        promise="lost, emptied, swapped or stale files are repaired",
-        how=(
+        guarantee="lost, emptied, swapped or stale files are repaired",
+        method=(
             "on a master and a secondary, segments are lost, emptied, zeroed, swapped or stale; "
             "node.json and "
             "the marks are corrupted byte by byte; and stray files are added"
         ),
         unit="cases",
         cases=len(PARTS) * len(ROLES),
-        run=spoil_files,
+        run=corrupt_files,
         sample=(4,),
         is_parallel=True,
     ),

@@ -1,6 +1,6 @@
-"""A log of three segments of 64 KiB each, in the data directory of a master or a secondary.
+"""Sample data directories of a master or a secondary, with segments of exact sizes.
 
-PURE. The disk is that of the simulator: in memory, and the same bytes each time.
+PURE. They are built on the simulator's in-memory disk, with the same bytes each time.
 """
 
 from __future__ import annotations
@@ -32,17 +32,18 @@ _LETTERS = 'abcdefghij klmnop"\\/é\u2028😀\t\x00'
 
 
 @dataclass(frozen=True, slots=True)
-class Written:
+class SampleDirectory:
     """The contents of a node's disk, and how much of it the node may have acknowledged.
 
     Attributes:
-        mark: the durable mark.
-        known: up to here the log is known to have been durable: mark, note, or last name.
+        mark: The head at the durable mark.
+        known_durable_id: The last id that is known to have been durable, from a mark or a segment's
+            name.
     """
 
     original: Original
     mark: Head
-    known: EntryId
+    known_durable_id: EntryId
 
     @property
     def middle(self) -> str:
@@ -55,31 +56,33 @@ class Written:
 
 
 @cache
-def written(role: Role, *, is_last: bool) -> Written:
+def sample_directory(role: Role, *, is_last: bool) -> SampleDirectory:
     """Return a data directory for this role with three segments, the target one of 64 KiB.
 
     The segments are identical for every role. If the target is the last segment, the node was
-    killed: its durable mark is halfway through, and its commit note precedes the last batch, which
+    killed: its durable mark is halfway through, and its commit mark precedes the last batch, which
     is a fifth of the segment. Otherwise the node closed cleanly and the mark covers everything.
     """
     middle, last = (_SMALL_BYTES, SEGMENT_BYTES) if is_last else (SEGMENT_BYTES, _SMALL_BYTES)
-    return _written(role, (_SMALL_BYTES, middle, last), is_killed=is_last)
+    return _build(role, (_SMALL_BYTES, middle, last), is_killed=is_last)
 
 
 @cache
-def copies(role: Role, number: int) -> Written:
+def cluster_directory(role: Role, number: int) -> SampleDirectory:
     """Return the data directory of cluster node `number`, with eight segments of 16 KiB."""
-    return _written(role, (16 * 1024,) * 8, is_killed=False, number=number)
+    return _build(role, (16 * 1024,) * 8, is_killed=False, number=number)
 
 
-def _written(role: Role, sizes: Sequence[int], *, is_killed: bool, number: int = 2) -> Written:
+def _build(
+    role: Role, sizes: Sequence[int], *, is_killed: bool, number: int = 2
+) -> SampleDirectory:
     disk = SimFilesystem(Random(0))
-    fillings = [size // 5 for size in sizes]  # letters of the message that fills a segment up
-    _write(disk, sizes, fillings, is_killed=is_killed)
-    for at, path in enumerate(Original(everything(disk)).segments):
-        fillings[at] += sizes[at] - disk.size(path)
+    paddings = [size // 5 for size in sizes]  # the length of each segment's padding
+    _write(disk, sizes, paddings, is_killed=is_killed)
+    for index, path in enumerate(Original(everything(disk)).segments):
+        paddings[index] += sizes[index] - disk.size(path)
     disk = SimFilesystem(Random(0))
-    mark, known = _write(disk, sizes, fillings, is_killed=is_killed)
+    mark, known_durable_id = _write(disk, sizes, paddings, is_killed=is_killed)
     if role is Role.SECONDARY:
         disk.end_process()
         state = NodeState(
@@ -91,23 +94,23 @@ def _written(role: Role, sizes: Sequence[int], *, is_killed: bool, number: int =
         )
         store_node_state(disk, NODE_JSON, state)
     original = Original(everything(disk))
-    assert [len(original.files[path]) for path in original.segments] == list(sizes), fillings
-    return Written(original, mark, known)
+    assert [len(original.files[path]) for path in original.segments] == list(sizes), paddings
+    return SampleDirectory(original, mark, known_durable_id)
 
 
-def opened(disk: SimFilesystem, role: Role) -> DataDirectory:
+def open_sample(disk: SimFilesystem, role: Role) -> DataDirectory:
     """Open the data directory as a node does when it starts."""
     return open_directory(disk, DIRECTORY, role=role, take_over=False, new_id=lambda: _OWNER)
 
 
 def _write(
-    disk: SimFilesystem, wanted: Sequence[int], fillings: Sequence[int], *, is_killed: bool
+    disk: SimFilesystem, sizes: Sequence[int], paddings: Sequence[int], *, is_killed: bool
 ) -> tuple[Head, EntryId]:
-    """Write the log and return the durable mark, and up to where it is known to be durable."""
+    """Write the log, and return its durable mark and the last id known to be durable."""
     random = Random("messages")
     filled: list[_Filled] = []
-    for number, (size, filling) in enumerate(zip(wanted, fillings, strict=True), 1):
-        is_last = number == len(wanted)
+    for number, (size, padding) in enumerate(zip(sizes, paddings, strict=True), 1):
+        is_last = number == len(sizes)
         directory = open_directory(
             disk,
             DIRECTORY,
@@ -118,7 +121,7 @@ def _write(
         )
         directory.store(log_id=LOG_ID, epoch=Epoch(number), epoch_owner=_OWNER)
         directory.log.set_log_id(LOG_ID)
-        filled.append(_fill(directory.log, random, Epoch(number), size, filling))
+        filled.append(_fill(directory.log, random, Epoch(number), size, padding))
         if is_last and is_killed:
             disk.end_process()
         else:
@@ -137,14 +140,14 @@ class _Filled:
     head: Head
 
 
-def _fill(log: Log, random: Random, epoch: Epoch, size: int, filling: int) -> _Filled:
-    """Fill one segment. Store the mark halfway, and the commit note before the last batch."""
+def _fill(log: Log, random: Random, epoch: Epoch, size: int, padding: int) -> _Filled:
+    """Fill one segment. Store the mark halfway, and the commit mark before the last batch."""
     heads = [log.head]
     written_bytes, marked = 0, None
     while written_bytes < size * 7 // 8:
         first = log.head.last_id + 1
         is_end = written_bytes > size * 3 // 4
-        texts = ["x" * filling] if is_end else _texts(random, first, is_small=size < 8192)
+        texts = ["x" * padding] if is_end else _texts(random, first, is_small=size < 8192)
         batch = log.append(
             [encode_message(text) for text in texts],
             epoch=epoch,
@@ -168,6 +171,6 @@ def _texts(random: Random, first: int, *, is_small: bool) -> list[str]:
     count = 1 if is_small else random.choice((1, 1, 2, 5, 20))
     letters = 5 if is_small else 60
     return [
-        f"{first + place} " + "".join(random.choices(_LETTERS, k=random.randint(0, letters)))
-        for place in range(count)
+        f"{first + index} " + "".join(random.choices(_LETTERS, k=random.randint(0, letters)))
+        for index in range(count)
     ]

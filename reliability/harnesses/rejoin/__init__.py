@@ -8,21 +8,21 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import Final
 
-from reliability.convergence import settle_and_judge, wait_equal
+from reliability.convergence import converge_and_check, wait_equal
 from reliability.harness import Counts, Harness, Violation
 from reliability.harnesses.rejoin import latency, scenarios
-from reliability.harnesses.rejoin.fixture import Stage
-from reliability.harnesses.rejoin.scenarios import Story
+from reliability.harnesses.rejoin.fixture import RejoinFixture
+from reliability.harnesses.rejoin.scenarios import Scenario
 from reliability.recording import Recording, RecordingClient
 from tests.support.cluster import MASTER, S2, ProcessCluster
 
-STORIES: Final[Mapping[str, Story]] = MappingProxyType(
+SCENARIOS: Final[Mapping[str, Scenario]] = MappingProxyType(
     {
         "wiped": scenarios.wiped,
-        "missed 0": scenarios.away(0),
-        "missed 1": scenarios.away(1),
-        "missed 1,000": scenarios.away(1000),
-        "tail truncated": scenarios.tail_is_cut,
+        "missed 0": scenarios.misses_entries(0),
+        "missed 1": scenarios.misses_entries(1),
+        "missed 1,000": scenarios.misses_entries(1000),
+        "tail truncated": scenarios.tail_is_truncated,
         "tail adopted": scenarios.tail_is_adopted,
         "tail diverged": scenarios.tail_has_diverged,
         "stale backup": scenarios.stale_backup,
@@ -34,40 +34,44 @@ STORIES: Final[Mapping[str, Story]] = MappingProxyType(
 )
 MILLION: Final = 1_000_000
 HOLES_MAX: Final = 10
-"""More than any story makes."""
+"""An upper bound on the number of gaps that a scenario creates."""
 
 
 def rejoin(case: int, directory: Path) -> Counts:
     """Run one scenario, and check that the logs converge with no acknowledged entry lost."""
-    name = list(STORIES)[case % len(STORIES)]
-    return _play(case, directory, {name: STORIES[name]}, is_grown=name == "hole")
+    name = list(SCENARIOS)[case % len(SCENARIOS)]
+    return _run_scenario(case, directory, {name: SCENARIOS[name]}, is_prefilled=name == "hole")
 
 
 def rejoin_far_behind(case: int, directory: Path) -> Counts:
-    """A secondary misses a million entries; in every other case its disk is wiped as well."""
-    return _play(case, directory, {"missed 1,000,000": scenarios.far_behind(MILLION)})
+    """Let a secondary miss a million entries, and wipe its disk in about half the cases."""
+    return _run_scenario(case, directory, {"missed 1,000,000": scenarios.far_behind(MILLION)})
 
 
-def _play(
-    case: int, directory: Path, named: Mapping[str, Story], *, is_grown: bool = False
+def _run_scenario(
+    case: int,
+    directory: Path,
+    scenario_by_name: Mapping[str, Scenario],
+    *,
+    is_prefilled: bool = False,
 ) -> Counts:
-    [(name, story)] = named.items()
+    [(name, scenario)] = scenario_by_name.items()
     with (
         ProcessCluster(directory) as cluster,
         Recording(directory / "run.jsonl", cluster.urls) as recording,
     ):
-        stage = Stage(cluster, recording, case)
-        if is_grown:
-            scenarios.grown(stage)
+        fixture = RejoinFixture(cluster, recording, case)
+        if is_prefilled:
+            scenarios.prefill(fixture)
         cluster.start_all()
-        story(stage)
-        stage.close()
-        if is_grown:
-            _come_by_holes(cluster, recording)
-        return {name: 1, **stage.counts, **settle_and_judge(cluster, recording)}
+        scenario(fixture)
+        fixture.close()
+        if is_prefilled:
+            _read_until_repaired(cluster, recording)
+        return {name: 1, **fixture.counts, **converge_and_check(cluster, recording)}
 
 
-def _come_by_holes(cluster: ProcessCluster, recording: Recording) -> None:
+def _read_until_repaired(cluster: ProcessCluster, recording: Recording) -> None:
     """Read from every node until a read completes.
 
     A node does not know of a hole in a segment until it reads that segment. The read that reaches
@@ -87,8 +91,8 @@ HARNESSES = (
     Harness(
         name="rejoins",
         row=7,
-        promise="a returning node ends up with an identical log",
-        how=(
+        guarantee="a returning node ends up with an identical log",
+        method=(
             "a secondary returns after missing 0, 1 or 1,000 entries, or with a divergent tail, "
             "an old backup, a "
             "gap or an empty disk; it or the master may be killed during catch-up"
@@ -101,8 +105,8 @@ HARNESSES = (
     Harness(
         name="rejoin-far",
         row=7,
-        promise="a node catches up however far behind it is",
-        how=(
+        guarantee="a node catches up however far behind it is",
+        method=(
             "a secondary returns after missing 1,000,000 entries, "
             "with its log or with an empty disk"
         ),

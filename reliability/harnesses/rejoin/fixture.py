@@ -22,12 +22,12 @@ from tests.support.cluster import MASTER, S2, ProcessCluster, call, wait_live
 from tests.support.stories import is_ready, last_id
 from tests.support.waiting import wait_until
 
-FILLING: Final = 900 * "x"
-"""Makes an entry of a kB, as in the benchmarks."""
+PADDING: Final = 900 * "x"
+"""Padding that makes an entry about 1 kB long, as in the benchmarks."""
 
 
-class Stage:
-    """One case, which records each fault as it is applied.
+class RejoinFixture:
+    """The cluster of one rejoin case, with operations that record each fault in the history.
 
     Attributes:
         counts: How often each event occurred.
@@ -39,24 +39,24 @@ class Stage:
         self.random = Random(f"rejoin {case}")
         self.counts: Counter[str] = Counter()
         self._client = RecordingClient(recording, 99, timeout_s=60)
-        self._made = 0
+        self._message_count = 0
 
-    def append(self, count: int, *, w: int, timeout: float | None = None, filling: str = "") -> str:
-        """Append `count` new entries at once; return the outcome, which is "ok" without timeout."""
-        first = self._made
-        self._made += count
-        messages = [f"s {number} {filling}" for number in range(first, self._made)]
-        self._client.close()  # the master may have been another process at the last call
+    def append(self, count: int, *, w: int, timeout: float | None = None, padding: str = "") -> str:
+        """Append `count` entries and return the outcome. Without `timeout` it must be "ok"."""
+        first = self._message_count
+        self._message_count += count
+        messages = [f"s {number} {padding}" for number in range(first, self._message_count)]
+        self._client.close()  # the master may have restarted since the last call
         outcome = self._client.append(messages, w=w, timeout=timeout).outcome
         if timeout is None and outcome != "ok":
             raise Violation(f"an append at w={w} was {outcome}\n{self.cluster.explain()}")
         return outcome
 
-    def append_many(self, count: int, *, w: int, at_once: int = 1000, filling: str = "") -> None:
-        """Append `count` entries, `at_once` a call."""
+    def append_many(self, count: int, *, w: int, batch_size: int = 1000, padding: str = "") -> None:
+        """Append `count` entries in batches of `batch_size`."""
         while count > 0:
-            self.append(min(count, at_once), w=w, filling=filling)
-            count -= at_once
+            self.append(min(count, batch_size), w=w, padding=padding)
+            count -= batch_size
 
     # --- nodes --------------------------------------------------------------------------
 
@@ -90,34 +90,34 @@ class Stage:
         self.recording.fault("start", self.cluster.url(MASTER))
         wait_until(lambda: is_ready(self.cluster, MASTER), "the master is ready")
 
-    def wait_level(self, *, within_s: float = 60.0) -> None:
+    def wait_caught_up(self, *, within_s: float = 60.0) -> None:
         """Wait until S2 has verified its log and caught up with the master."""
         wait_live(self.cluster, MASTER)
-        wanted = last_id(self.cluster, MASTER)
+        target = last_id(self.cluster, MASTER)
         wait_until(
-            lambda: self.link_of(S2) == "streaming" and last_id(self.cluster, S2) >= wanted,
+            lambda: self.link_state(S2) == "streaming" and last_id(self.cluster, S2) >= target,
             "S2 has caught up",
             deadline_s=within_s,
             explain=self.cluster.explain,
         )
 
-    def link_of(self, node: str) -> str:
-        """Return the state of the link to a secondary, as the master tells it."""
+    def link_state(self, node: str) -> str:
+        """Return the state of the link to a secondary, as the master reports it."""
         health = call("GET", f"{self.cluster.url(MASTER)}/health").json()
-        at = self.cluster.nodes.index(node) - 1
-        return str(health["secondaries"][at]["link"])
+        index = self.cluster.nodes.index(node) - 1
+        return str(health["secondaries"][index]["link"])
 
     def wait_link(self, node: str, state: str) -> None:
         wait_until(
-            lambda: self.link_of(node) == state,
+            lambda: self.link_state(node) == state,
             f"the link to {node} is {state}",
             explain=self.cluster.explain,
         )
 
     def holders(self, entry_id: int) -> set[str]:
         """Return the URLs of the nodes that count as holders of an entry now."""
-        answer = call("GET", f"{self.cluster.url(MASTER)}/logs/{entry_id}/acks?w=1")
-        return {str(ack["url"]) for ack in json.loads(answer.content)["acks"]}
+        response = call("GET", f"{self.cluster.url(MASTER)}/logs/{entry_id}/acks?w=1")
+        return {str(ack["url"]) for ack in json.loads(response.content)["acks"]}
 
     # --- disks --------------------------------------------------------------------------
 
@@ -125,7 +125,7 @@ class Stage:
         return self.cluster.node[node].data
 
     def content(self, node: str) -> bytes:
-        """Return all segment files of a node, one after the other."""
+        """Return the concatenated segment files of a node."""
         files = self.cluster.node[node].segment_files()
         return b"".join(path.read_bytes() for path in files)
 
@@ -134,7 +134,7 @@ class Stage:
         return b"".join(path.read_bytes() for path in paths)
 
     def backup(self, node: str, name: str) -> Path:
-        """Copy a node's directory as docs/operations/backup.md says, also while it runs."""
+        """Copy a node's directory as in docs/operations/backup.md. The node may be running."""
         target = self.data(node).parent / name
         target.mkdir()
         for file in ("node.json", "marks"):
@@ -142,7 +142,7 @@ class Stage:
         shutil.copytree(self.data(node) / "segments", target / "segments")
         return target
 
-    def put_back(self, node: str, backup: Path) -> None:
+    def restore(self, node: str, backup: Path) -> None:
         shutil.rmtree(self.data(node))
         shutil.move(backup, self.data(node))
         self.recording.fault("wiped", self.cluster.url(node))
@@ -153,7 +153,7 @@ class Stage:
         self.recording.fault("wiped", self.cluster.url(node))
         self.counts["disks wiped"] += 1
 
-    def grow_tail(self, node: str, *, batches: int, is_committed: bool) -> bytes:
+    def add_tail(self, node: str, *, batches: int, is_committed: bool) -> bytes:
         """Add batches to a stopped secondary's log as if its master had sent them.
 
         They represent batches that the master lost in a power cut before its sync, so no client was
@@ -167,8 +167,8 @@ class Stage:
         known = log.head.last_id
         for _ in range(batches):
             count = self.random.choice((1, 3, 50))
-            messages = [f"t {self._made + place}" for place in range(count)]
-            self._made += count
+            messages = [f"t {self._message_count + index}" for index in range(count)]
+            self._message_count += count
             log.append(
                 list(map(encode_message, messages)),
                 epoch=state.epoch,
@@ -178,12 +178,12 @@ class Stage:
             head = log.sync()
             if is_committed:
                 log.note_commit(EntryId(head.last_id))
-            self.unanswered(messages)
+            self.record_unanswered(messages)
         log.close()
         self.counts["batches that only the secondary has"] += batches
         return self.content(node)[len(before) :]
 
-    def unanswered(self, messages: list[str]) -> None:
+    def record_unanswered(self, messages: list[str]) -> None:
         """Record an append that received no response."""
         self.recording.write(AppendRecord(98, self.recording.now(), "unknown", messages, 1))
 

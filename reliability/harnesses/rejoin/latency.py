@@ -1,4 +1,4 @@
-"""Compares append latency during a secondary's catch-up with the latency just afterwards.
+"""Compares append latency while a secondary catches up with the latency while it is down.
 
 In production each secondary has its own machine. To approximate that, the recovering secondary gets
 its own CPU core, and the other nodes and the clients share the rest. The latency with all cores
@@ -19,93 +19,95 @@ from pathlib import Path
 from typing import Final
 
 from reliability.harness import Counts, Harness, Violation
-from reliability.harnesses.rejoin.fixture import FILLING
+from reliability.harnesses.rejoin.fixture import PADDING
 from tests.support.cluster import MASTER, S1, S2, ProcessCluster, wait_live
 from tests.support.stories import append as append_one
 from tests.support.stories import last_id, wait_equal
 
-BEHIND: Final = 150_000
-"""Entries of a kB: some seconds of catching up."""
-AT_ONCE: Final = 2000
+MISSED_ENTRIES: Final = 150_000
+"""The number of 1 kB entries to catch up with, which takes a few seconds."""
+BATCH_SIZE: Final = 2000
 ROUNDS: Final = 4
 CLIENTS: Final = 4
 PAUSE_S: Final = 0.005
-"""Between two appends of a client: the nodes are far from full load."""
-LOOK_EVERY_S: Final = 0.2
+"""The pause between two appends of a client, which keeps the nodes far from full load."""
+POLL_INTERVAL_S: Final = 0.2
 RATIO_MAX: Final = 1.5
 LONG_S: Final = 300.0
 
 
-class Paced:
-    """Clients that append one small entry at a time, at w=2, and note how long each took."""
+class PacedClients:
+    """Clients that append one small entry at a time at w=2, and record each latency."""
 
     def __init__(self, url: str) -> None:
         self._host = url.removeprefix("http://")
         self._stopping = threading.Event()
-        self._took: list[list[float]] = [[] for _ in range(CLIENTS)]
-        self._threads = [threading.Thread(target=self._run, args=(took,)) for took in self._took]
+        self._latencies: list[list[float]] = [[] for _ in range(CLIENTS)]
+        self._threads = [
+            threading.Thread(target=self._run, args=(latencies,)) for latencies in self._latencies
+        ]
 
-    def during(self, what: Callable[[], None]) -> list[float]:
-        """Return the sorted latencies, in seconds, of the appends made while `what` ran."""
+    def during(self, action: Callable[[], None]) -> list[float]:
+        """Return the sorted latencies, in seconds, of the appends made while `action` ran."""
         for thread in self._threads:
             thread.start()
         try:
-            what()
+            action()
         finally:
             self._stopping.set()
             for thread in self._threads:
                 thread.join()
-        return sorted(second for took in self._took for second in took)
+        return sorted(second for latencies in self._latencies for second in latencies)
 
-    def _run(self, took: list[float]) -> None:
+    def _run(self, latencies: list[float]) -> None:
         connection = http.client.HTTPConnection(self._host, timeout=LONG_S)
         body, headers = json.dumps({"message": "paced"}), {"content-type": "application/json"}
         while not self._stopping.wait(PAUSE_S):
-            began = time.monotonic()
+            started_at = time.monotonic()
             connection.request("POST", "/logs?w=2", body, headers)
-            answer = connection.getresponse()
-            assert answer.status == 200, answer.read()
-            answer.read()
-            took.append(time.monotonic() - began)
+            response = connection.getresponse()
+            assert response.status == 200, response.read()
+            response.read()
+            latencies.append(time.monotonic() - started_at)
         connection.close()
 
 
 @dataclass(slots=True)
-class Pairs:
-    """How long appends took in windows of one length each, in seconds."""
+class Latencies:
+    """Append latencies in seconds, from equally long periods without and during catch-up."""
 
-    without: list[float] = field(default_factory=list)
-    meanwhile: list[float] = field(default_factory=list)
+    baseline: list[float] = field(default_factory=list)
+    catching_up: list[float] = field(default_factory=list)
 
     def p99_us(self) -> tuple[int, int]:
-        without, meanwhile = sorted(self.without), sorted(self.meanwhile)
-        return _p99_us(without), _p99_us(meanwhile)
+        baseline, catching_up = sorted(self.baseline), sorted(self.catching_up)
+        return _p99_us(baseline), _p99_us(catching_up)
 
 
 def compare(case: int, directory: Path) -> Counts:
-    """Measure `ROUNDS` pairs where S2 has a core of its own, and one where all nodes share all."""
+    """Measure `ROUNDS` times with S2 on its own core, and once with all cores shared."""
     del case
     cores = sorted(os.sched_getaffinity(0))
-    apart, sharing = Pairs(), Pairs()
+    isolated, shared = Latencies(), Latencies()
     with ProcessCluster(directory) as cluster:
         cluster.start_all()
         _fill(cluster)
         wait_equal(cluster, deadline_s=LONG_S)
-        _measure(cluster, sharing, own_core=None)
+        _measure(cluster, shared, own_core=None)
         for node in (MASTER, S1):
-            _keep_on(cores[:-1] or cores, cluster.node[node].pid)
+            _pin(cores[:-1] or cores, cluster.node[node].pid)
         os.sched_setaffinity(0, cores[:-1] or cores)
         try:
             for _ in range(ROUNDS):
-                _measure(cluster, apart, own_core=cores[-1])
+                _measure(cluster, isolated, own_core=cores[-1])
         finally:
             os.sched_setaffinity(0, cores)
         append_one(cluster, "the end", w="all")
-    return judged(apart, sharing)
+    return check_ratio(isolated, shared)
 
 
-def _measure(cluster: ProcessCluster, pairs: Pairs, *, own_core: int | None) -> None:
-    """Measure one window while S2 catches up from empty, and an equally long one afterwards."""
+def _measure(cluster: ProcessCluster, latencies: Latencies, *, own_core: int | None) -> None:
+    """Measure one period while S2 catches up from empty, and an equal one while it is down."""
     cluster.stop(S2)
     cluster.empty(S2)
     end = last_id(cluster, MASTER)
@@ -114,21 +116,23 @@ def _measure(cluster: ProcessCluster, pairs: Pairs, *, own_core: int | None) -> 
 
     def catch_up() -> None:
         while last_id(cluster, S2) < end:
-            time.sleep(LOOK_EVERY_S)
+            time.sleep(POLL_INTERVAL_S)
 
-    began = time.monotonic()
-    pairs.meanwhile += Paced(cluster.url(MASTER)).during(catch_up)
-    window_s = time.monotonic() - began
+    started_at = time.monotonic()
+    latencies.catching_up += PacedClients(cluster.url(MASTER)).during(catch_up)
+    window_s = time.monotonic() - started_at
     wait_equal(cluster, deadline_s=LONG_S)
     cluster.stop(S2)
     until = time.monotonic() + window_s
 
-    def look_on() -> None:
+    def poll() -> None:
         while time.monotonic() < until:
-            last_id(cluster, S1)  # a look takes the clients' time, here as above
-            time.sleep(LOOK_EVERY_S)
+            last_id(
+                cluster, S1
+            )  # poll as `catch_up` does, so that both periods have the same overhead
+            time.sleep(POLL_INTERVAL_S)
 
-    pairs.without += Paced(cluster.url(MASTER)).during(look_on)
+    latencies.baseline += PacedClients(cluster.url(MASTER)).during(poll)
     _start_secondary(cluster, own_core)
     wait_equal(cluster, deadline_s=LONG_S)
 
@@ -145,44 +149,48 @@ def _start_secondary(cluster: ProcessCluster, own_core: int | None) -> None:
     wait_live(cluster, S2)
 
 
-def _keep_on(cores: Sequence[int], pid: int) -> None:
+def _pin(cores: Sequence[int], pid: int) -> None:
     """Pin a process and its future threads to the given cores."""
     for thread in os.listdir(f"/proc/{pid}/task"):
         with suppress(ProcessLookupError):
             os.sched_setaffinity(int(thread), cores)
 
 
-def judged(apart: Pairs, sharing: Pairs) -> Counts:
-    """Return the figures. Raises: Violation, where the p99 of those apart is beyond the ratio."""
-    without, meanwhile = apart.p99_us()
-    ratio = meanwhile / without
-    said = f"p99 {without} µs normally, {meanwhile} µs while a secondary catches up: {ratio:.2f} x"
+def check_ratio(isolated: Latencies, shared: Latencies) -> Counts:
+    """Return the results, or raise `Violation` if the `isolated` p99 ratio is too high."""
+    baseline, catching_up = isolated.p99_us()
+    ratio = catching_up / baseline
+    summary = (
+        f"p99 {baseline} µs normally, {catching_up} µs while a secondary catches up: {ratio:.2f} x"
+    )
     if ratio > RATIO_MAX:
-        raise Violation(f"P8: {said}, of {len(apart.without)} and {len(apart.meanwhile)} appends")
-    shared_without, shared_meanwhile = sharing.p99_us()
+        raise Violation(
+            f"P8: {summary}, of {len(isolated.baseline)} and {len(isolated.catching_up)} appends"
+        )
+    shared_baseline, shared_catching_up = shared.p99_us()
     return {
-        "appends timed": len(apart.without) + len(apart.meanwhile),
-        "µs of p99, S2 down": without,
-        "µs of p99, S2 catching up": meanwhile,
-        "µs of p99 on shared cores, S2 down": shared_without,
-        "µs of p99 on shared cores, S2 catching up": shared_meanwhile,
+        "appends timed": len(isolated.baseline) + len(isolated.catching_up),
+        "µs of p99, S2 down": baseline,
+        "µs of p99, S2 catching up": catching_up,
+        "µs of p99 on shared cores, S2 down": shared_baseline,
+        "µs of p99 on shared cores, S2 catching up": shared_catching_up,
     }
 
 
-def _p99_us(took: Sequence[float]) -> int:
-    return round(1e6 * took[len(took) * 99 // 100])
+def _p99_us(latencies: Sequence[float]) -> int:
+    return round(1e6 * latencies[len(latencies) * 99 // 100])
 
 
 def _fill(cluster: ProcessCluster) -> None:
     connection = http.client.HTTPConnection(
         cluster.url(MASTER).removeprefix("http://"), timeout=LONG_S
     )
-    body = json.dumps([{"message": f"{number} {FILLING}"} for number in range(AT_ONCE)])
-    for _ in range(BEHIND // AT_ONCE):
+    body = json.dumps([{"message": f"{number} {PADDING}"} for number in range(BATCH_SIZE)])
+    for _ in range(MISSED_ENTRIES // BATCH_SIZE):
         connection.request("POST", "/logs?w=2", body, {"content-type": "application/json"})
-        answer = connection.getresponse()
-        assert answer.status == 200, answer.read()
-        answer.read()
+        response = connection.getresponse()
+        assert response.status == 200, response.read()
+        response.read()
     connection.close()
 
 
@@ -190,8 +198,8 @@ HARNESSES = (
     Harness(
         name="rejoin-latency",
         row=7,
-        promise=f"p99 append latency stays below {RATIO_MAX} times normal during catch-up",
-        how=(
+        guarantee=f"p99 append latency stays below {RATIO_MAX} times normal during catch-up",
+        method=(
             "4 clients append at w=2 while an empty secondary on its own CPU core catches up "
             "with 150,000 entries of 1 kB, and again "
             "while it is down; a comparison on shared cores is reported but not checked"
@@ -199,6 +207,6 @@ HARNESSES = (
         unit="comparisons",
         cases=5,
         run=compare,
-        sample=(),  # a ratio of times is judged in full runs only
+        sample=(),  # timing is checked only in full runs
     ),
 )

@@ -7,8 +7,8 @@ import time
 from collections.abc import Callable
 
 from reliability.harness import Violation
-from reliability.harnesses.corruption.sample_log import copies
-from reliability.harnesses.rejoin.fixture import FILLING, Stage
+from reliability.harnesses.corruption.sample_log import cluster_directory
+from reliability.harnesses.rejoin.fixture import PADDING, RejoinFixture
 from reliability.recording import Clients
 from replog.core.types import EntryId
 from replog.history.records import AppendRecord
@@ -17,208 +17,208 @@ from tests.support.cluster import MASTER, S1, S2
 from tests.support.stories import last_id
 from tests.support.waiting import wait_until
 
-Story = Callable[[Stage], None]
+Scenario = Callable[[RejoinFixture], None]
 
 LONG_S = 600.0
-BEHIND = 20_000
-"""Entries of a kB that take long enough to catch up with that a kill falls into it."""
+MISSED_ENTRIES = 20_000
+"""The number of 1 kB entries to miss, so that catching up lasts long enough for a kill."""
 
 
-def away(entries: int) -> Story:
+def misses_entries(entries: int) -> Scenario:
     """Return a scenario in which a secondary misses some entries and rejoins under load."""
 
-    def story(stage: Stage) -> None:
-        stage.append(3, w=3)
-        (stage.stop if stage.random.random() < 0.5 else stage.kill)(S2)
-        stage.append_many(entries, w=2)
-        with _load(stage):
-            stage.start(S2)
-            stage.wait_level()
-        stage.counts["entries missed"] += entries
+    def scenario(fixture: RejoinFixture) -> None:
+        fixture.append(3, w=3)
+        (fixture.stop if fixture.random.random() < 0.5 else fixture.kill)(S2)
+        fixture.append_many(entries, w=2)
+        with _load(fixture):
+            fixture.start(S2)
+            fixture.wait_caught_up()
+        fixture.counts["entries missed"] += entries
 
-    return story
+    return scenario
 
 
-def far_behind(entries: int) -> Story:
+def far_behind(entries: int) -> Scenario:
     """Return a scenario in which a secondary misses very many entries, or all of them."""
 
-    def story(stage: Stage) -> None:
-        stage.append(3, w=3)
-        stage.stop(S2)
-        stage.append_many(entries, w=2, at_once=5000)
-        if stage.random.random() < 0.5:
-            stage.wipe(S2)
-        with _load(stage):
-            stage.start(S2)
-            stage.wait_level(within_s=LONG_S)
-        stage.counts["entries missed"] += entries
+    def scenario(fixture: RejoinFixture) -> None:
+        fixture.append(3, w=3)
+        fixture.stop(S2)
+        fixture.append_many(entries, w=2, batch_size=5000)
+        if fixture.random.random() < 0.5:
+            fixture.wipe(S2)
+        with _load(fixture):
+            fixture.start(S2)
+            fixture.wait_caught_up(within_s=LONG_S)
+        fixture.counts["entries missed"] += entries
 
-    return story
+    return scenario
 
 
-def tail_is_cut(stage: Stage) -> None:
+def tail_is_truncated(fixture: RejoinFixture) -> None:
     """Unacknowledged entries that the master lacks are truncated and quarantined."""
-    _stop_all(stage)
-    tail = stage.grow_tail(S2, batches=stage.random.randint(1, 4), is_committed=False)
-    stage.start_and_wait(S1, MASTER)
-    stage.append(stage.random.randint(1, 30), w=2)  # the master's own batch stands there now
-    with _load(stage):
-        stage.start(S2)
-        stage.wait_level()
-    if stage.quarantined(S2) != tail:
+    _stop_all(fixture)
+    tail = fixture.add_tail(S2, batches=fixture.random.randint(1, 4), is_committed=False)
+    fixture.start_and_wait(S1, MASTER)
+    fixture.append(fixture.random.randint(1, 30), w=2)  # the master reuses the tail's ids
+    with _load(fixture):
+        fixture.start(S2)
+        fixture.wait_caught_up()
+    if fixture.quarantined(S2) != tail:
         raise Violation(f"R14: {len(tail)} truncated bytes are missing from the quarantine")
 
 
-def tail_is_adopted(stage: Stage) -> None:
+def tail_is_adopted(fixture: RejoinFixture) -> None:
     """Before its first batch, a master adopts the extra entries of a secondary (R8)."""
-    _stop_all(stage)
-    tail = stage.grow_tail(S2, batches=stage.random.randint(1, 4), is_committed=True)
-    stage.start_and_wait(S2, S1)
-    stage.start_and_wait(MASTER)
-    with _load(stage):
-        stage.wait_level()
-    if tail not in stage.content(MASTER) or stage.quarantined(S2):
+    _stop_all(fixture)
+    tail = fixture.add_tail(S2, batches=fixture.random.randint(1, 4), is_committed=True)
+    fixture.start_and_wait(S2, S1)
+    fixture.start_and_wait(MASTER)
+    with _load(fixture):
+        fixture.wait_caught_up()
+    if tail not in fixture.content(MASTER) or fixture.quarantined(S2):
         raise Violation("R8: the master did not adopt its secondary's entries")
 
 
-def tail_has_diverged(stage: Stage) -> None:
+def tail_has_diverged(fixture: RejoinFixture) -> None:
     """Entries known to be committed are never truncated, and the link is diverged (R3).
 
     The master has reused their ids, so it accepts no appends until an operator decides (R8).
     """
-    _stop_all(stage)
-    tail = stage.grow_tail(S2, batches=stage.random.randint(1, 4), is_committed=True)
-    before = stage.content(S2)
-    stage.start_and_wait(S1, MASTER)
-    stage.append(stage.random.randint(1, 30), w=2)
-    stage.start(S2)
-    stage.wait_link(S2, "diverged")
-    if stage.append(1, w=1, timeout=0.3) != "refused":
+    _stop_all(fixture)
+    tail = fixture.add_tail(S2, batches=fixture.random.randint(1, 4), is_committed=True)
+    before = fixture.content(S2)
+    fixture.start_and_wait(S1, MASTER)
+    fixture.append(fixture.random.randint(1, 30), w=2)
+    fixture.start(S2)
+    fixture.wait_link(S2, "diverged")
+    if fixture.append(1, w=1, timeout=0.3) != "refused":
         raise Violation("R8: the master accepts appends although ids were reused")
-    stage.stop(MASTER)
-    stage.accept_loss()
-    stage.append(2, w=2)
-    if stage.append(1, w=3, timeout=0.3) != "pending":
+    fixture.stop(MASTER)
+    fixture.accept_loss()
+    fixture.append(2, w=2)
+    if fixture.append(1, w=3, timeout=0.3) != "pending":
         raise Violation("P2: a diverged secondary was counted")
-    stage.stop(S2)
-    if stage.content(S2) != before or not tail or stage.quarantined(S2):
+    fixture.stop(S2)
+    if fixture.content(S2) != before or not tail or fixture.quarantined(S2):
         raise Violation("R3: a diverged log was truncated")
-    stage.wipe(S2)  # as docs/operations/backup.md says
-    stage.counts["divergences reported"] += 1
-    with _load(stage):
-        stage.start(S2)
-        stage.wait_level()
+    fixture.wipe(S2)  # as docs/operations/backup.md says
+    fixture.counts["divergences reported"] += 1
+    with _load(fixture):
+        fixture.start(S2)
+        fixture.wait_caught_up()
 
 
-def stale_backup(stage: Stage) -> None:
+def stale_backup(fixture: RejoinFixture) -> None:
     """A secondary restored from an old backup does not count for the entries that it lacks."""
-    stage.append(stage.random.randint(1, 200), w=3)
-    is_live = stage.random.random() < 0.5
+    fixture.append(fixture.random.randint(1, 200), w=3)
+    is_live = fixture.random.random() < 0.5
     if not is_live:
-        stage.stop(S2)
-    backup = stage.backup(S2, "backup")
+        fixture.stop(S2)
+    backup = fixture.backup(S2, "backup")
     if not is_live:
-        stage.start_and_wait(S2)
-    stage.append(stage.random.randint(1, 2000), w=3)
-    entry_id = last_id(stage.cluster, MASTER)
-    stage.stop(S2)
-    stage.put_back(S2, backup)
-    stage.start(S2, delay_s=600)
-    stage.wait_link(S2, "streaming")
-    if stage.cluster.url(S2) in stage.holders(entry_id):
+        fixture.start_and_wait(S2)
+    fixture.append(fixture.random.randint(1, 2000), w=3)
+    entry_id = last_id(fixture.cluster, MASTER)
+    fixture.stop(S2)
+    fixture.restore(S2, backup)
+    fixture.start(S2, delay_s=600)
+    fixture.wait_link(S2, "streaming")
+    if fixture.cluster.url(S2) in fixture.holders(entry_id):
         raise Violation(f"R6: a stale backup counts as a copy of entry {entry_id}")
-    stage.stop(S2)
-    with _load(stage):
-        stage.start(S2, delay_s=0)
-        stage.wait_level()
-    stage.counts["backups made while the node ran"] += is_live
+    fixture.stop(S2)
+    with _load(fixture):
+        fixture.start(S2, delay_s=0)
+        fixture.wait_caught_up()
+    fixture.counts["backups made while the node ran"] += is_live
 
 
-def hole(stage: Stage) -> None:
+def hole(fixture: RejoinFixture) -> None:
     """The middle of the log loses a whole file, or some batches are overwritten with zeros."""
-    stage.stop(S2)
-    files = stage.cluster.node[S2].segment_files()
-    victim = stage.random.choice(files[1:-1])
-    if stage.random.random() < 0.5:
+    fixture.stop(S2)
+    files = fixture.cluster.node[S2].segment_files()
+    victim = fixture.random.choice(files[1:-1])
+    if fixture.random.random() < 0.5:
         victim.unlink()
-        stage.counts["files lost in the middle"] += 1
+        fixture.counts["files lost in the middle"] += 1
     else:
         content = bytearray(victim.read_bytes())
-        start = stage.random.randrange(len(content) // 2)
-        stop = start + stage.random.randint(400, len(content) // 2)
+        start = fixture.random.randrange(len(content) // 2)
+        stop = start + fixture.random.randint(400, len(content) // 2)
         content[start:stop] = bytes(stop - start)
         victim.write_bytes(content)
-        stage.counts["ranges of zeros"] += 1
-    stage.recording.fault("rotted", stage.cluster.url(S2))
-    stage.append(stage.random.randint(1, 300), w=2)
-    with _load(stage):
-        stage.start(S2)
-        stage.wait_level()
+        fixture.counts["ranges of zeros"] += 1
+    fixture.recording.fault("rotted", fixture.cluster.url(S2))
+    fixture.append(fixture.random.randint(1, 300), w=2)
+    with _load(fixture):
+        fixture.start(S2)
+        fixture.wait_caught_up()
 
 
-def killed_while_catching_up(victim: str) -> Story:
+def killed_while_catching_up(victim: str) -> Scenario:
     """Return a scenario in which a node is killed repeatedly while S2 catches up."""
 
-    def story(stage: Stage) -> None:
-        (stage.stop if stage.random.random() < 0.5 else stage.kill)(S2)
-        if stage.random.random() < 0.3:
-            stage.wipe(S2)
-        stage.append_many(BEHIND, w=2, filling=FILLING)
-        end = last_id(stage.cluster, MASTER)
-        stage.start(S2)
-        for _ in range(stage.random.randint(1, 4)):
+    def scenario(fixture: RejoinFixture) -> None:
+        (fixture.stop if fixture.random.random() < 0.5 else fixture.kill)(S2)
+        if fixture.random.random() < 0.3:
+            fixture.wipe(S2)
+        fixture.append_many(MISSED_ENTRIES, w=2, padding=PADDING)
+        end = last_id(fixture.cluster, MASTER)
+        fixture.start(S2)
+        for _ in range(fixture.random.randint(1, 4)):
             wait_until(
-                lambda: last_id(stage.cluster, S2) >= 0,
+                lambda: last_id(fixture.cluster, S2) >= 0,
                 "S2 answers",
-                explain=stage.cluster.explain,
+                explain=fixture.cluster.explain,
             )
-            time.sleep(stage.random.uniform(0, 0.5))  # randomise the timing
-            stage.kill(victim)
-            stage.counts["killed during catch-up"] += _is_behind(stage, end)
-            stage.start(victim)
-        with _load(stage):
-            stage.wait_level()
+            time.sleep(fixture.random.uniform(0, 0.5))  # randomise the timing
+            fixture.kill(victim)
+            fixture.counts["killed during catch-up"] += _is_behind(fixture, end)
+            fixture.start(victim)
+        with _load(fixture):
+            fixture.wait_caught_up()
 
-    return story
-
-
-def _is_behind(stage: Stage, end: int) -> bool:
-    """Say whether S2's files lack something yet."""
-    return f'{{"id":{end},'.encode() not in stage.content(S2)
+    return scenario
 
 
-def wiped(stage: Stage) -> None:
-    """A wiped disk is a new node: what the old one acknowledged counts no more (R2, R6)."""
-    stage.append(stage.random.randint(1, 50), w=3)
-    entry_id = last_id(stage.cluster, MASTER)
-    url = stage.cluster.url(S2)
-    if url not in stage.holders(entry_id):
+def _is_behind(fixture: RejoinFixture, end: int) -> bool:
+    """Whether S2's files do not yet contain entry `end`."""
+    return f'{{"id":{end},'.encode() not in fixture.content(S2)
+
+
+def wiped(fixture: RejoinFixture) -> None:
+    """A wiped disk is a new node, so its earlier acknowledgements no longer count (R2, R6)."""
+    fixture.append(fixture.random.randint(1, 50), w=3)
+    entry_id = last_id(fixture.cluster, MASTER)
+    url = fixture.cluster.url(S2)
+    if url not in fixture.holders(entry_id):
         raise Violation(f"R10: entry {entry_id} was acknowledged by all, but not by S2")
-    (stage.stop if stage.random.random() < 0.5 else stage.kill)(S2)
-    stage.wipe(S2)
-    stage.start(S2, delay_s=600)
-    stage.wait_link(S2, "streaming")
-    if url in stage.holders(entry_id):
+    (fixture.stop if fixture.random.random() < 0.5 else fixture.kill)(S2)
+    fixture.wipe(S2)
+    fixture.start(S2, delay_s=600)
+    fixture.wait_link(S2, "streaming")
+    if url in fixture.holders(entry_id):
         raise Violation(f"R6: an empty disk counts as a copy of entry {entry_id}")
-    if stage.append(1, w=3, timeout=0.3) != "pending":
+    if fixture.append(1, w=3, timeout=0.3) != "pending":
         raise Violation("P2: an empty disk was counted")
-    stage.stop(S2)
-    with _load(stage):
-        stage.start(S2, delay_s=0)
-        stage.wait_level()
+    fixture.stop(S2)
+    with _load(fixture):
+        fixture.start(S2, delay_s=0)
+        fixture.wait_caught_up()
 
 
-def grown(stage: Stage) -> None:
+def prefill(fixture: RejoinFixture) -> None:
     """Give every node one log of several small segments, before any of them starts."""
-    for number, node in enumerate(stage.cluster.nodes, 1):
+    for number, node in enumerate(fixture.cluster.nodes, 1):
         role = Role.MASTER if node == MASTER else Role.SECONDARY
-        for path, content in copies(role, number).original.files.items():
-            target = stage.data(node) / path.partition("/")[2]
+        for path, content in cluster_directory(role, number).original.files.items():
+            target = fixture.data(node) / path.partition("/")[2]
             target.parent.mkdir(parents=True, exist_ok=True)
             target.write_bytes(content)
-    original = copies(Role.MASTER, 1).original
+    original = cluster_directory(Role.MASTER, 1).original
     lines = original.lines(EntryId(original.head.last_id)).splitlines()
-    stage.recording.write(
+    fixture.recording.write(
         AppendRecord(98, 0, "ok", list(map(_message, lines)), 3, first_id=1, returned=0)
     )
 
@@ -227,13 +227,13 @@ def _message(line: bytes) -> str:
     return str(json.loads(line)["message"])
 
 
-def _load(stage: Stage) -> Clients:
-    """Clients that append and read while S2 comes back."""
-    seed = stage.random.randrange(1 << 30)
-    return Clients(stage.recording, seed=seed, clients=3, pause_s=0.01, timeout_s=60)
+def _load(fixture: RejoinFixture) -> Clients:
+    """Return clients that append and read while S2 rejoins."""
+    seed = fixture.random.randrange(1 << 30)
+    return Clients(fixture.recording, seed=seed, clients=3, pause_s=0.01, timeout_s=60)
 
 
-def _stop_all(stage: Stage) -> None:
-    stage.append(stage.random.randint(1, 100), w=3)
-    for node in stage.cluster.nodes:
-        stage.stop(node)
+def _stop_all(fixture: RejoinFixture) -> None:
+    fixture.append(fixture.random.randint(1, 100), w=3)
+    for node in fixture.cluster.nodes:
+        fixture.stop(node)

@@ -11,20 +11,20 @@ from reliability.harnesses.syscalls.call_plan import (
     run_failing,
     run_killing,
 )
-from reliability.harnesses.syscalls.programs import STORIES
+from reliability.harnesses.syscalls.programs import SCENARIOS
 from tests.support.needs import LOOP_MOUNTS, ROOT, STRACE
 
 HARNESSES = (
     Harness(
         name="failing-calls",
         row=4,
-        promise="a failed write or sync is never acknowledged",
-        how=(
+        guarantee="a failed write or sync is never acknowledged",
+        method=(
             "strace fails each sync, write, rename, removal and truncation of a master "
             "or a secondary in turn, from eight initial states"
         ),
         unit="calls",
-        cases=sum(column.most for column in FAILING),
+        cases=sum(series.calls_max for series in FAILING),
         run=run_failing,
         sample=(case_of(FAILING, "a new secondary", "writer", "fdatasync", 8),),
         needs=(STRACE,),
@@ -32,8 +32,8 @@ HARNESSES = (
     Harness(
         name="short-writes",
         row=4,
-        promise="a failed write or sync is never acknowledged",
-        how=(
+        guarantee="a failed write or sync is never acknowledged",
+        method=(
             "the kernel cuts a batch write of a master or a secondary "
             "short after each possible number of bytes"
         ),
@@ -47,8 +47,8 @@ HARNESSES = (
     Harness(
         name="failing-disks",
         row=4,
-        promise="a failed write or sync is never acknowledged",
-        how=(
+        guarantee="a failed write or sync is never acknowledged",
+        method=(
             "the device under one node's ext4 fails under load; a trace must show "
             "that the node syncs no more and exits within 1 s"
         ),
@@ -61,11 +61,11 @@ HARNESSES = (
     Harness(
         name="kill-at-each-call",
         row=5,
-        promise="every system call boundary is crash-safe",
-        how="a program that opens, appends, rolls, truncates, stores epochs, adopts or repairs is "
-        "killed by strace at each call that it makes, and the order of its calls is checked",
+        guarantee="every system call boundary is crash-safe",
+        method="a program that opens, appends, rolls, truncates, stores epochs, adopts or repairs "
+        "is killed by strace at each of its calls, and the order of its calls is checked",
         unit="groups of calls",
-        cases=len(STORIES) * crash_points.PARTS,
+        cases=len(SCENARIOS) * crash_points.PARTS,
         run=crash_points.run_part,
         sample=(50,),
         needs=(STRACE,),
@@ -73,8 +73,8 @@ HARNESSES = (
     Harness(
         name="responses-after-syncs",
         row=5,
-        promise="every system call boundary is crash-safe",
-        how=(
+        guarantee="every system call boundary is crash-safe",
+        method=(
             "a master and a secondary are traced under load: no response or "
             "acknowledgement is sent before its data is synced"
         ),
@@ -87,13 +87,13 @@ HARNESSES = (
     Harness(
         name="kill-nodes-at-each-call",
         row=5,
-        promise="every system call boundary is crash-safe",
-        how=(
+        guarantee="every system call boundary is crash-safe",
+        method=(
             "a master or a secondary is killed by strace at each call that "
             "changes its disk, from eight initial states"
         ),
         unit="calls",
-        cases=sum(column.most for column in KILLING),
+        cases=sum(series.calls_max for series in KILLING),
         run=run_killing,
         sample=(),  # `failing-calls` runs the same way
         needs=(STRACE,),

@@ -13,8 +13,8 @@ from dataclasses import dataclass
 from reliability.strace_parser import Call, Trace
 
 _SYNCS = frozenset({"fsync", "fdatasync", "sync_file_range", "syncfs"})
-_GONE = frozenset({"EIO", "EROFS"})
-"""What no call succeeds after; of a full disk (ENOSPC), which comes back, a write may tell too."""
+_FATAL_ERRORS = frozenset({"EIO", "EROFS"})
+"""The errors that mean that a disk has failed. ENOSPC on a write is only temporary."""
 
 _MESSAGE = re.compile(r'"message":("(?:[^"\\]|\\.)*")')
 
@@ -24,11 +24,11 @@ class Failure:
     """The first call of a node that failed because of its disk.
 
     Attributes:
-        left_after_s: how long the process lived on after the call had returned.
+        exit_delay_s: The time from the return of the call to the exit of the process.
     """
 
     call: Call
-    left_after_s: float
+    exit_delay_s: float
 
     @property
     def is_sync(self) -> bool:
@@ -39,24 +39,24 @@ def first_failure(trace: Trace, directory: str) -> Failure:
     """Return the first failed call under `directory` of a node that exited by itself.
 
     Raises:
-        AssertionError: none failed, or the trace does not know of the process's end.
+        AssertionError: No call failed, or the trace does not contain the process's exit.
     """
     failed = [call for call in trace.calls if _has_failed(call, directory)]
     assert failed, f"no call failed among {len(trace.calls)} traced ones"
-    assert trace.left is not None, "strace did not see the process exit"
-    first = min(failed, key=_returned)
-    return Failure(first, trace.left.at_s - first.at_s - first.took_s)
+    assert trace.exit is not None, "strace did not see the process exit"
+    first = min(failed, key=_end_line)
+    return Failure(first, trace.exit.at_s - first.at_s - first.took_s)
 
 
 def _has_failed(call: Call, directory: str) -> bool:
     if not call.path.startswith(directory) or call.error is None:
         return False
-    return call.name in _SYNCS or call.error in _GONE
+    return call.name in _SYNCS or call.error in _FATAL_ERRORS
 
 
-def _returned(call: Call) -> int:
-    assert call.ended is not None, call
-    return call.ended
+def _end_line(call: Call) -> int:
+    assert call.end_line is not None, call
+    return call.end_line
 
 
 def syncs_after(failure: Failure, calls: Sequence[Call], directory: str) -> list[Call]:
@@ -71,12 +71,12 @@ def syncs_after(failure: Failure, calls: Sequence[Call], directory: str) -> list
         for call in calls
         if call.name in _SYNCS
         and call.path.startswith(directory)
-        and call.began > _returned(failed)
+        and call.start_line > _end_line(failed)
         and (failure.is_sync or call.path == failed.path)
     ]
 
 
-def written(calls: Sequence[Call], directory: str) -> Iterator[str]:
+def written_messages(calls: Sequence[Call], directory: str) -> Iterator[str]:
     """Yield each message that was at least partly written under `directory`."""
     for call in calls:
         if call.name == "pwrite64" and (call.result or 0) > 0 and call.path.startswith(directory):
@@ -84,8 +84,8 @@ def written(calls: Sequence[Call], directory: str) -> Iterator[str]:
                 yield json.loads(found[1].encode("latin-1"))
 
 
-def refused_though_written(
+def refused_but_written(
     refused: Collection[str], calls: Sequence[Call], directory: str
 ) -> list[str]:
     """Return the written messages that were reported as not stored. There must be none."""
-    return sorted(set(refused).intersection(written(calls, directory)))
+    return sorted(set(refused).intersection(written_messages(calls, directory)))

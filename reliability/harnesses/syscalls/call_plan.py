@@ -1,7 +1,7 @@
 """The system calls to fail, by node and thread, covering every call that a run makes.
 
 The counts come from fault-free runs plus a margin, because some writes depend on timing. The last
-case of each column asserts that its call number is never reached.
+case of each series asserts that its call number is never reached.
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ from reliability.harnesses.syscalls.nodes import (
     EIO,
     KILL,
     NOTHING_WRITTEN,
-    Column,
-    place,
-    run_column,
+    FaultSeries,
+    locate_case,
+    run_series_case,
 )
-from reliability.harnesses.syscalls.setups import SCRIPTS
+from reliability.harnesses.syscalls.setups import SETUPS
 from reliability.harnesses.syscalls.traced_node import Thread
 
 _MAIN: Mapping[str, Sequence[int]] = {
@@ -28,7 +28,7 @@ _MAIN: Mapping[str, Sequence[int]] = {
     "rename": (5, 5, 2, 2, 3, 2, 2, 2),
     "ftruncate": (1, 1, 2, 2, 2, 2, 3, 3),
 }
-"""By script, in the order of `SCRIPTS`."""
+"""Upper bounds on the main thread's calls, for each setup in the order of `SETUPS`."""
 
 _WRITER: Mapping[str, Sequence[int]] = {
     "fdatasync": (22, 22, 24, 28, 22, 26, 22, 26),
@@ -40,36 +40,38 @@ _WRITER: Mapping[str, Sequence[int]] = {
 }
 
 
-def _columns(answer: str, calls: Sequence[str]) -> list[Column]:
+def _series(injection: str, calls: Sequence[str]) -> list[FaultSeries]:
     threads: Sequence[tuple[Thread, Mapping[str, Sequence[int]]]]
     threads = (("main", _MAIN), ("writer", _WRITER))
     return [
-        Column(script, thread, call, answer, most[call][at])
-        for at, script in enumerate(SCRIPTS)
-        for thread, most in threads
+        FaultSeries(setup, thread, call, injection, bounds[call][index])
+        for index, setup in enumerate(SETUPS)
+        for thread, bounds in threads
         for call in calls
-        if call in most
+        if call in bounds
     ]
 
 
 CALLS = ("fdatasync", "fsync", "pwrite64", "rename", "unlink", "ftruncate")
-FAILING: Sequence[Column] = (*_columns(EIO, CALLS), *_columns(NOTHING_WRITTEN, ["pwrite64"]))
-KILLING: Sequence[Column] = _columns(KILL, CALLS)
+FAILING: Sequence[FaultSeries] = (*_series(EIO, CALLS), *_series(NOTHING_WRITTEN, ["pwrite64"]))
+KILLING: Sequence[FaultSeries] = _series(KILL, CALLS)
 
 
 def run_failing(case: int, directory: Path) -> Counts:
-    return run_column(*place(FAILING, case), directory)
+    return run_series_case(*locate_case(FAILING, case), directory)
 
 
 def run_killing(case: int, directory: Path) -> Counts:
-    return run_column(*place(KILLING, case), directory)
+    return run_series_case(*locate_case(KILLING, case), directory)
 
 
-def case_of(columns: Sequence[Column], script: str, thread: Thread, call: str, number: int) -> int:
-    """Return the case that is the N-th such call."""
+def case_of(
+    all_series: Sequence[FaultSeries], setup: str, thread: Thread, call: str, number: int
+) -> int:
+    """Return the number of the case that injects a fault into the N-th such call."""
     before = 0
-    for column in columns:
-        if (column.script.of, column.thread, column.call) == (script, thread, call):
+    for series in all_series:
+        if (series.setup.name, series.thread, series.call) == (setup, thread, call):
             return before + number - 1
-        before += column.most
-    raise LookupError((script, thread, call))
+        before += series.calls_max
+    raise LookupError((setup, thread, call))

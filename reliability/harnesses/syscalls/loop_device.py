@@ -19,14 +19,14 @@ from pathlib import Path
 from random import Random
 from typing import Self
 
-from reliability.convergence import settle_and_judge
+from reliability.convergence import converge_and_check
 from reliability.harness import Counts, Violation
 from reliability.harnesses.syscalls.after_failure import (
     first_failure,
-    refused_though_written,
+    refused_but_written,
     syncs_after,
 )
-from reliability.harnesses.syscalls.nodes import assert_left_soon
+from reliability.harnesses.syscalls.nodes import assert_prompt_exit
 from reliability.recording import Clients, Recording, RecordingClient
 from reliability.strace import Strace
 from reliability.strace_parser import Trace
@@ -36,30 +36,30 @@ from tests.support.patched import patch
 from tests.support.waiting import wait_until
 
 VICTIMS = (MASTER, S1, MASTER)
-"""Of the cases by turns; at the last one the secondaries are down."""
-ROOM = "16m"
+"""The failing node, rotating by case. In the last position, the secondaries are down."""
+TMPFS_SIZE = "16m"
 SIZE_BYTES = 32 * 1024 * 1024
-ROOM_LEFT_BYTES = 1024 * 1024
-"""The most that is left to the device when the room is taken: some hundreds of appends."""
+FREE_BYTES_MAX = 1024 * 1024
+"""The most space that is left to the device, enough for a few hundred appends."""
 
 SYNCS_MAX = 100
-LATER = 1_000_000
-"""Added to the seed of the clients that come after the failure: their messages are others."""
+LATER_SEED_OFFSET = 1_000_000
+"""An offset to the seed of the later clients, so that their messages are unique."""
 CALLS = (
     "openat", "close", "pwrite64", "write", "ftruncate", "fdatasync", "fsync", "sync_file_range",
     "syncfs", "rename", "unlink", "mkdir",
 )  # fmt: skip
-SHOWN_S = (0.01, 0.03, 0.1, 0.3, 1.0)
-"""How long the node lived on is counted as within one of these."""
+EXIT_BUCKETS_S = (0.01, 0.03, 0.1, 0.3, 1.0)
+"""The histogram buckets for the time that a node takes to exit."""
 
-_NAMES_THE_FAULT = re.compile(r"Input/output error|Read-only file system|sync failed .*No space")
+_FAULT_MESSAGE = re.compile(r"Input/output error|Read-only file system|sync failed .*No space")
 
 
 class LoopDisk:
-    """An ext4 on a loop device, mounted at `mount`; its file stands in `memory`, a tmpfs.
+    """An ext4 filesystem at `mount`, on a loop device backed by a file in the tmpfs `memory`.
 
     Args:
-        turns_read_only: ext4 does so as soon as it could not write some file's content.
+        turns_read_only: Whether ext4 becomes read-only after the first failed data write.
     """
 
     def __init__(self, memory: Path, mount: Path, *, turns_read_only: bool) -> None:
@@ -85,13 +85,13 @@ class LoopDisk:
         run("umount", self._mount)
         wait_until(lambda: not run("losetup", "-j", self._image), "the loop device is free")
 
-    def take_the_room(self, *, but: int) -> None:
-        """Leave the device only `but` more bytes of space.
+    def exhaust_space(self, *, leave: int) -> None:
+        """Leave the device only `leave` more bytes of space.
 
         Kernel write-back may use some of the space meanwhile, so the free space is checked again.
         """
         with self._ballast.open("wb") as file:
-            while (size := self._room_bytes() - but) > 0:
+            while (size := self._free_bytes() - leave) > 0:
                 try:
                     os.posix_fallocate(file.fileno(), 0, size)
                 except OSError as error:
@@ -100,11 +100,11 @@ class LoopDisk:
                 else:
                     return
 
-    def _room_bytes(self) -> int:
-        room = os.statvfs(self._memory)
-        return room.f_bavail * room.f_frsize
+    def _free_bytes(self) -> int:
+        stats = os.statvfs(self._memory)
+        return stats.f_bavail * stats.f_frsize
 
-    def fail_somebody_else(self) -> None:
+    def fail_another_sync(self) -> None:
         """Make the sync of another file fail, and wait until ext4 is read-only."""
         path = self._mount / "lost+found" / "another"
         for _ in range(SYNCS_MAX):
@@ -118,12 +118,12 @@ class LoopDisk:
                     return
         raise AssertionError(f"{SYNCS_MAX} syncs on a full device did not make ext4 read-only")
 
-    def give_the_room_back(self) -> None:
+    def release_space(self) -> None:
         self._ballast.unlink()
 
 
 def run(*command: str | Path) -> str:
-    """Run a command to its end, and return what it printed."""
+    """Run a command, assert that it succeeds, and return its output."""
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert done.returncode == 0, (command, done.stdout, done.stderr)
     return done.stdout
@@ -134,7 +134,7 @@ def loop_disk(memory: Path, mount: Path, *, turns_read_only: bool) -> Iterator[L
     """Yield a new mounted disk, and remove it completely afterwards."""
     for directory in (memory, mount):
         directory.mkdir()
-    run("mount", "-t", "tmpfs", "-o", f"size={ROOM}", "replog-reliability", memory)
+    run("mount", "-t", "tmpfs", "-o", f"size={TMPFS_SIZE}", "replog-reliability", memory)
     try:
         disk = LoopDisk(memory, mount, turns_read_only=turns_read_only)
         disk.make()
@@ -150,12 +150,12 @@ def loop_disk(memory: Path, mount: Path, *, turns_read_only: bool) -> Iterator[L
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """What a case is to be.
+    """The parameters of one case.
 
     Attributes:
-        victim: the node whose disk fails.
-        is_alone: the secondaries are down then, and nobody else has a copy.
-        is_read_only: a sync of somebody else fails first, and the node meets what comes of it.
+        victim: The node whose disk fails.
+        is_alone: Whether the secondaries are down, so that the victim has the only copy.
+        is_read_only: Whether another process's sync fails first, which makes ext4 read-only.
     """
 
     case: int
@@ -173,7 +173,7 @@ def run_case(case: int, directory: Path, *patches: str) -> Counts:
     """Make one node's disk fail permanently under load. The case number selects how and when.
 
     Args:
-        patches: bugs of that node, for tests of what is seen here.
+        patches: Bugs to plant in that node, for testing this harness.
     """
     plan = Plan.of(case)
     with (
@@ -188,27 +188,27 @@ def run_case(case: int, directory: Path, *patches: str) -> Counts:
         cluster.start_all()
         with Strace(node.pid, directory / "trace", calls=CALLS, all_threads=True) as strace:
             status = _fail(plan, disk, cluster, recording)
-        counts = Counter(_judge_end(status, node.said().splitlines()))
+        counts = Counter(_check_exit(status, node.said().splitlines()))
         disk.unmount()
         recording.fault("lost-power", node.url)
-        disk.give_the_room_back()
+        disk.release_space()
         disk.mount()
         for name in cluster.nodes:
             if not cluster.node[name].is_running:
                 cluster.start(name)
                 wait_live(cluster, name)
-        counts.update(settle_and_judge(cluster, recording, failed=(plan.victim,)))
-        counts.update(_judge_last_calls(plan.victim, strace.read(), str(node.data), recording.path))
+        counts.update(converge_and_check(cluster, recording, failed=(plan.victim,)))
+        counts.update(_check_last_calls(plan.victim, strace.read(), str(node.data), recording.path))
         cluster.close()
         return counts
 
 
 def _fail(plan: Plan, disk: LoopDisk, cluster: ProcessCluster, recording: Recording) -> int:
-    """Take the disk away under load, and return the status with which the node ended."""
+    """Make the disk fail under load, and return the node's exit status."""
     random = Random(plan.case)
     node = cluster.node[plan.victim]
     concerns = (1,) if plan.is_alone else (1, 2, 3)
-    seeds = (plan.case, plan.case + LATER)
+    seeds = (plan.case, plan.case + LATER_SEED_OFFSET)
     before, after = (
         Clients(recording, seed=seed, clients=4, concerns=concerns, timeout_s=5) for seed in seeds
     )
@@ -220,20 +220,20 @@ def _fail(plan: Plan, disk: LoopDisk, cluster: ProcessCluster, recording: Record
             for name in (S1, S2):
                 cluster.kill(name)
         if plan.is_read_only:
-            before.stop()  # nothing is left to sync: what comes next is a write
-            disk.take_the_room(but=0)
-            disk.fail_somebody_else()
+            before.stop()  # with nothing left to sync, the next call is a write
+            disk.exhaust_space(leave=0)
+            disk.fail_another_sync()
             stack.enter_context(after)
         else:
-            disk.take_the_room(but=random.randrange(ROOM_LEFT_BYTES))
+            disk.exhaust_space(leave=random.randrange(FREE_BYTES_MAX))
         status = node.wait_ended(120)
         recording.fault("disk-failed", node.url)
         if not plan.is_alone:
-            _assert_the_others_go_on(recording, cluster, plan.victim)
+            _assert_others_serve(recording, cluster, plan.victim)
     return status
 
 
-def _assert_the_others_go_on(recording: Recording, cluster: ProcessCluster, victim: str) -> None:
+def _assert_others_serve(recording: Recording, cluster: ProcessCluster, victim: str) -> None:
     client = RecordingClient(recording, 100, timeout_s=20)
     outcomes: list[str]
     if victim == MASTER:
@@ -247,16 +247,16 @@ def _assert_the_others_go_on(recording: Recording, cluster: ProcessCluster, vict
         raise Violation(f"the other nodes stopped serving: {outcomes}\n{cluster.explain()}")
 
 
-def _judge_end(status: int, said: Sequence[str]) -> Counts:
-    """Assert that the node ended by itself, and said why in one line."""
-    assert status == 1, (status, said[-20:])
-    assert not any("Traceback" in line for line in said), "\n".join(said)
-    named = [line for line in said if _NAMES_THE_FAULT.search(line)]
-    assert len(named) == 1, "\n".join(said)
+def _check_exit(status: int, output: Sequence[str]) -> Counts:
+    """Assert that the node exited with status 1 and logged the reason in one line."""
+    assert status == 1, (status, output[-20:])
+    assert not any("Traceback" in line for line in output), "\n".join(output)
+    reasons = [line for line in output if _FAULT_MESSAGE.search(line)]
+    assert len(reasons) == 1, "\n".join(output)
     return {"failed": 1}
 
 
-def _judge_last_calls(victim: str, trace: Trace, data: str, history: Path) -> Counts:
+def _check_last_calls(victim: str, trace: Trace, data: str, history: Path) -> Counts:
     """Assert that the node exited soon, synced no more, and refused nothing that it wrote."""
     failure = first_failure(trace, data)
     syncs = syncs_after(failure, trace.calls, data)
@@ -265,10 +265,10 @@ def _judge_last_calls(victim: str, trace: Trace, data: str, history: Path) -> Co
     with history.open("rb") as lines:
         appends = read_history(lines).appends
     refused = [one for line in appends if line.outcome == "refused" for one in line.messages]
-    stored = refused_though_written(refused, trace.calls, data)
+    stored = refused_but_written(refused, trace.calls, data)
     if stored:
         raise Violation(f"P3: {victim} wrote messages that it reported as not stored: {stored}")
-    assert_left_soon(failure.left_after_s)
-    within_s = next((one for one in SHOWN_S if failure.left_after_s <= one), None)
-    took = "exited later" if within_s is None else f"exited within {within_s:g} s"
-    return {f"{victim} exited after a failed {failure.call.name}": 1, took: 1}
+    assert_prompt_exit(failure.exit_delay_s)
+    within_s = next((one for one in EXIT_BUCKETS_S if failure.exit_delay_s <= one), None)
+    bucket = "exited later" if within_s is None else f"exited within {within_s:g} s"
+    return {f"{victim} exited after a failed {failure.call.name}": 1, bucket: 1}

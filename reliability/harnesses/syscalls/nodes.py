@@ -1,6 +1,6 @@
 """Rows 4 and 5 on running nodes: one call of one thread fails or kills the process.
 
-A column selects the initial state, the thread, the system call and the fault. A case number N
+A series selects the initial state, the thread, the system call and the fault. A case number N
 selects the N-th such call of that thread.
 """
 
@@ -16,12 +16,12 @@ from pathlib import Path
 
 import httpx2
 
-from reliability.convergence import settle_and_judge
+from reliability.convergence import converge_and_check
 from reliability.harness import Counts, Violation
-from reliability.harnesses.syscalls.setups import Script
-from reliability.harnesses.syscalls.traced_node import HeldNode, Thread
+from reliability.harnesses.syscalls.setups import Setup
+from reliability.harnesses.syscalls.traced_node import Thread, TracedNode
 from reliability.recording import Recording, RecordingClient
-from reliability.syscall_order import broken_orders
+from reliability.syscall_order import find_order_violations
 from tests.support.cluster import MASTER, S1, S2, ProcessCluster, answers, call, wait_live
 from tests.support.waiting import wait_until
 
@@ -30,176 +30,178 @@ PROGRAM = "reliability.harnesses.syscalls.small_node"
 KILL = "signal=KILL"
 EIO = "error=EIO"
 NOTHING_WRITTEN = "retval=0"
-"""A write that returns 0 and has written nothing: the only short write that strace can make."""
+"""A write that returns 0 without writing, the only short write that strace can make."""
 
 PLAN = ((1, 1), (3, 2), (1, 3), (2, 2), (1, 1), (3, 3), (1, 2))
-"""How many messages each append has, and its write concern; segments are sealed on the way."""
+"""The size and write concern of each append. Together they fill several segments."""
 
 PENDING_AFTER_S = 2.0
-LEAVES_WITHIN_S = 1.0
-_NAMES_THE_FAULT = re.compile(r"Input/output error|EIO|wrote nothing")
+EXIT_TIMEOUT_S = 1.0
+_FAULT_MESSAGE = re.compile(r"Input/output error|EIO|wrote nothing")
 
 
 @dataclass(frozen=True, slots=True)
-class Column:
-    """Cases 1 to `most`: the N-th `call` of `thread` gets `answer`.
+class FaultSeries:
+    """Cases 1 to `calls_max`, where case N applies `injection` to the N-th `call` of `thread`.
 
     Attributes:
-        most: a number that no run comes to; its case proves that.
+        calls_max: A number of calls that no run reaches. The last case checks this.
     """
 
-    script: Script
+    setup: Setup
     thread: Thread
     call: str
-    answer: str
-    most: int
+    injection: str
+    calls_max: int
 
     def __str__(self) -> str:
-        return f"{self.script.of}: {self.call} of the {self.thread} thread gets {self.answer}"
+        return f"{self.setup.name}: {self.call} of the {self.thread} thread gets {self.injection}"
 
 
-def run_column(column: Column, number: int, directory: Path) -> Counts:
-    """Run one case; its number counts from 1."""
+def run_series_case(series: FaultSeries, number: int, directory: Path) -> Counts:
+    """Run case `number` of a series, counting from 1."""
     with (
         ProcessCluster(directory) as cluster,
         Recording(directory / "run.jsonl", cluster.urls) as recording,
     ):
-        _begin(column.script, cluster, recording)
-        counts = Counter(_run(column, number, cluster, recording, directory))
+        _prepare(series.setup, cluster, recording)
+        counts = Counter(_run(series, number, cluster, recording, directory))
         for name in cluster.nodes:
             if not cluster.node[name].is_running:
                 cluster.start(name)
         for name in cluster.nodes:
             wait_live(cluster, name)
-        wait_until(lambda: _are_whole(cluster), "all logs are repaired", explain=cluster.explain)
-        failed = () if column.answer == KILL else (column.script.node,)
-        counts.update(settle_and_judge(cluster, recording, failed=failed))
+        wait_until(
+            lambda: _are_logs_complete(cluster), "all logs are repaired", explain=cluster.explain
+        )
+        failed = () if series.injection == KILL else (series.setup.node,)
+        counts.update(converge_and_check(cluster, recording, failed=failed))
     return counts
 
 
-def _begin(script: Script, cluster: ProcessCluster, recording: Recording) -> None:
+def _prepare(setup: Setup, cluster: ProcessCluster, recording: Recording) -> None:
     """Prepare the disks, and start every node except the one that gets the fault."""
     for node in cluster.node.values():
         node.program = PROGRAM
-    for line in script.prepare(cluster):
+    for line in setup.prepare(cluster):
         recording.write(line)
-    if script.is_rotten:
-        recording.fault("rotted", cluster.url(script.node))
-    others = [name for name in (S2, S1, MASTER) if name != script.node]
+    if setup.is_corrupt:
+        recording.fault("rotted", cluster.url(setup.node))
+    others = [name for name in (S2, S1, MASTER) if name != setup.node]
     for name in others:
         cluster.start(name)
     for name in others:
         wait_live(cluster, name)
 
 
-def _are_whole(cluster: ProcessCluster) -> bool:
-    """Return whether a read of each node comes to the end of the master's log."""
-    shown: list[int] = []
+def _are_logs_complete(cluster: ProcessCluster) -> bool:
+    """Whether a read on each node returns the whole log of the master."""
+    counts: list[int] = []
     try:
         for name in cluster.nodes:
-            answer = call("GET", f"{cluster.url(name)}/logs")
-            shown.append(len(answer.json()) if answer.status_code == 200 else -1)
+            response = call("GET", f"{cluster.url(name)}/logs")
+            counts.append(len(response.json()) if response.status_code == 200 else -1)
         health = call("GET", f"{cluster.url(MASTER)}/health").json()
     except httpx2.TransportError:
         return False
-    return set(shown) == {health["last_id"]}
+    return set(counts) == {health["last_id"]}
 
 
 def _run(
-    column: Column, number: int, cluster: ProcessCluster, recording: Recording, directory: Path
+    series: FaultSeries, number: int, cluster: ProcessCluster, recording: Recording, directory: Path
 ) -> Counts:
     """Run the cluster until the faulty node exits, and check the result."""
-    victim = cluster.node[column.script.node]
-    inject = f"{column.call}:{column.answer}:when={number}"
-    held = HeldNode(victim, directory, thread=column.thread, inject=inject)
-    with held:
-        if held.wait_serving():
-            _use(cluster, recording, column.script)
-        has_left = not victim.is_running
-        _assert_the_others_go_on(cluster, recording, victim.name)
-        status = victim.wait_ended() if has_left else victim.end(signal.SIGTERM)
-    broken = broken_orders(held.calls, lambda _: None)
-    if broken:
-        raise Violation(f"{column}, {number}: " + "\n".join(broken))
-    if not held.faulted:
+    victim = cluster.node[series.setup.node]
+    inject = f"{series.call}:{series.injection}:when={number}"
+    traced = TracedNode(victim, directory, thread=series.thread, inject=inject)
+    with traced:
+        if traced.wait_serving():
+            _run_workload(cluster, recording, series.setup)
+        has_exited = not victim.is_running
+        _assert_others_serve(cluster, recording, victim.name)
+        status = victim.wait_ended() if has_exited else victim.end(signal.SIGTERM)
+    violations = find_order_violations(traced.calls, lambda _: None)
+    if violations:
+        raise Violation(f"{series}, {number}: " + "\n".join(violations))
+    if not traced.faulted:
         assert status == 0, (
-            f"{column}, {number}: the node exited with {status}\n{victim.said()[-3000:]}"
+            f"{series}, {number}: the node exited with {status}\n{victim.said()[-3000:]}"
         )
         return {"call numbers not reached": 1}
-    if number == column.most:
+    if number == series.calls_max:
         raise Violation(
-            f"{column}: the run made at least {number} such calls; raise the bound in call_plan.py"
+            f"{series}: the run made at least {number} such calls; raise the bound in call_plan.py"
         )
     try:
-        return _judge(column, held, status)
+        return _check_reaction(series, traced, status)
     except AssertionError as error:
-        where = ", ".join(map(str, held.faulted))
-        raise Violation(f"{column}, {number}, {where}: {error}") from error
+        where = ", ".join(map(str, traced.faulted))
+        raise Violation(f"{series}, {number}, {where}: {error}") from error
 
 
-def _judge(column: Column, held: HeldNode, status: int) -> Counts:
+def _check_reaction(series: FaultSeries, traced: TracedNode, status: int) -> Counts:
     """Assert that the node reacted correctly to its fault."""
-    where = f"{column.call} of {_kind(held.faulted[0].path)}"
-    if column.answer == KILL:
+    where = f"{series.call} of {_kind(traced.faulted[0].path)}"
+    if series.injection == KILL:
         assert status == -signal.SIGKILL, status
         return {f"killed at {where}": 1, "killed": 1}
-    words = held.node.said().splitlines()
-    assert not any("Traceback" in line for line in words), "\n".join(words)
-    counts = Counter({f"{column.answer} from {where}": 1, "failed": 1})
-    is_sync = column.call in {"fsync", "fdatasync"}
+    lines = traced.node.said().splitlines()
+    assert not any("Traceback" in line for line in lines), "\n".join(lines)
+    counts = Counter({f"{series.injection} from {where}": 1, "failed": 1})
+    is_sync = series.call in {"fsync", "fdatasync"}
     if not is_sync and status == 0:
         counts["the node kept running"] += 1
         return counts
-    assert status == 1, f"status {status} after a fault\n{held.node.said()[-3000:]}"
-    named = [line for line in words if _NAMES_THE_FAULT.search(line)]
-    assert len(named) == 1, (
-        f"expected one log line with the reason: {named}\n{held.node.said()[-3000:]}"
+    assert status == 1, f"status {status} after a fault\n{traced.node.said()[-3000:]}"
+    reasons = [line for line in lines if _FAULT_MESSAGE.search(line)]
+    assert len(reasons) == 1, (
+        f"expected one log line with the reason: {reasons}\n{traced.node.said()[-3000:]}"
     )
-    after_s = held.left_after_s(held.faulted[-1])
+    after_s = traced.exit_delay_s(traced.faulted[-1])
     assert after_s is not None, "strace did not see the node exit"
     counts["the node exited"] += 1
-    assert_left_soon(after_s)
+    assert_prompt_exit(after_s)
     return counts
 
 
-def assert_left_soon(after_s: float) -> None:
+def assert_prompt_exit(after_s: float) -> None:
     """In a full run, assert that a node exited soon enough after its disk failed."""
     is_full_run = "PYTEST_CURRENT_TEST" not in os.environ  # tests do not assert on timing
-    assert after_s <= LEAVES_WITHIN_S or not is_full_run, (
+    assert after_s <= EXIT_TIMEOUT_S or not is_full_run, (
         f"the node exited only after {after_s:.3f} s"
     )
 
 
 def _kind(path: str) -> str:
-    """Return what a file of a data directory is."""
+    """Return the kind of a path in a data directory, such as "segments" or "marks"."""
     for kind in ("segments", "quarantine", "marks", "node.json"):
         if kind in path:
             return kind
     return "the directory"
 
 
-def _use(cluster: ProcessCluster, recording: Recording, script: Script) -> None:
+def _run_workload(cluster: ProcessCluster, recording: Recording, setup: Setup) -> None:
     """Append and read as planned while the faulty node is running."""
-    url, node = cluster.url(MASTER), cluster.node[script.node]
+    url, node = cluster.url(MASTER), cluster.node[setup.node]
     wait_until(
         lambda: (
             not node.is_running
-            or (answers(f"{url}/readyz") and (not script.is_rotten or _are_whole(cluster)))
+            or (answers(f"{url}/readyz") and (not setup.is_corrupt or _are_logs_complete(cluster)))
         ),
         "the master is ready",
         explain=cluster.explain,
     )
     client = RecordingClient(recording, 1, timeout_s=20)
-    for at, (count, concern) in enumerate(PLAN):
+    for index, (count, concern) in enumerate(PLAN):
         if not node.is_running:
             break
-        messages = [f"message {one} of append {at} by plan" for one in range(count)]
-        client.append(messages, w=concern, timeout=PENDING_AFTER_S, key=f"plan {at}")
+        messages = [f"message {one} of append {index} by plan" for one in range(count)]
+        client.append(messages, w=concern, timeout=PENDING_AFTER_S, key=f"plan {index}")
         client.read(node.url)
     client.close()
 
 
-def _assert_the_others_go_on(cluster: ProcessCluster, recording: Recording, victim: str) -> None:
+def _assert_others_serve(cluster: ProcessCluster, recording: Recording, victim: str) -> None:
     client = RecordingClient(recording, 2, timeout_s=20)
     outcomes: list[str]
     if victim == MASTER:
@@ -212,10 +214,10 @@ def _assert_the_others_go_on(cluster: ProcessCluster, recording: Recording, vict
         raise Violation(f"P8: the other nodes stopped serving: {outcomes}\n{cluster.explain()}")
 
 
-def place(columns: Sequence[Column], case: int) -> tuple[Column, int]:
-    """Return the column and the number of a case."""
-    for column in columns:
-        if case < column.most:
-            return column, case + 1
-        case -= column.most
+def locate_case(all_series: Sequence[FaultSeries], case: int) -> tuple[FaultSeries, int]:
+    """Return the series that contains a case, and the case's number within it."""
+    for series in all_series:
+        if case < series.calls_max:
+            return series, case + 1
+        case -= series.calls_max
     raise IndexError(case)

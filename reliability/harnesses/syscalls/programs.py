@@ -14,7 +14,7 @@ from functools import cache
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from reliability.strace import hold
+from reliability.strace import suspend_self
 from replog.core.messages import Batches
 from replog.core.types import GENESIS, NO_ENTRY, EntryId, Epoch, Head, LogId, NodeId
 from replog.node.directory import DataDirectory, open_directory
@@ -27,28 +27,28 @@ NODE_ID = NodeId("0123456789abcdef")
 MASTER_ID = NodeId("fedcba9876543210")
 TIME_MS = 1_795_687_200_000
 SMALL_BYTES = 1100
-"""Segments of some three batches."""
+"""A segment size that holds about three batches."""
 
 SIZES = (1, 3, 1, 1, 2, 1, 1, 3, 1, 1, 2)
-"""How many entries the batches of the master's log have."""
+"""The number of entries in each batch of the master's log."""
 
-COMMON = 5
-"""How many of these batches a log has that then went another way, or that is to be extended."""
-
-
-Say = Callable[[str, int], None]
-"""Acknowledges: whoever hears it builds on it."""
+COMMON_BATCHES = 5
+"""The number of batches that a divergent or shorter log shares with the master's."""
 
 
-def say_aloud(what: str, number: int) -> None:
-    os.write(1, f"{what} {number}\n".encode())
+Acknowledge = Callable[[str, int], None]
+"""A callback that acknowledges an entry or an epoch, which must already be durable."""
 
 
-def say_nothing(what: str, number: int) -> None:
-    del what, number
+def print_ack(kind: str, number: int) -> None:
+    os.write(1, f"{kind} {number}\n".encode())
 
 
-# --- logs that are made before a story begins -------------------------------------------------
+def discard_ack(kind: str, number: int) -> None:
+    del kind, number
+
+
+# --- building logs ----------------------------------------------------------------------------
 
 
 def messages_of(batch: int, *, of: str = "the log") -> list[str]:
@@ -56,7 +56,7 @@ def messages_of(batch: int, *, of: str = "the log") -> list[str]:
     return [f"entry {number} of {of}" for number in range(first, first + SIZES[batch])]
 
 
-def open_here(directory: Path, role: Role, *, node_id: NodeId = NODE_ID) -> DataDirectory:
+def open_data_directory(directory: Path, role: Role, *, node_id: NodeId = NODE_ID) -> DataDirectory:
     return open_directory(
         PosixFilesystem(),
         str(directory),
@@ -68,7 +68,7 @@ def open_here(directory: Path, role: Role, *, node_id: NodeId = NODE_ID) -> Data
 
 
 def append(data: DataDirectory, batch: int, *, epoch: int = 1, of: str = "the log") -> Head:
-    """Append one batch, unsynced; every second one has a key."""
+    """Append one batch without a sync. Every second batch has a key."""
     first = EntryId(data.log.head.last_id + 1)
     return data.log.append(
         [encode_message(message) for message in messages_of(batch, of=of)],
@@ -99,8 +99,8 @@ def make_log(
     node_id: NodeId = NODE_ID,
     owner: NodeId = NODE_ID,
 ) -> None:
-    """Make the master's log up to `batches`, and `tail` batches of another master behind it."""
-    data = open_here(directory, role, node_id=node_id)
+    """Create a log with the master's first `batches` batches and `tail` divergent ones."""
+    data = open_data_directory(directory, role, node_id=node_id)
     begin_log(data, owner=owner)
     if epoch > 1:
         data.store(epoch=Epoch(epoch), epoch_owner=owner)
@@ -115,12 +115,12 @@ def make_log(
 
 @dataclass(frozen=True, slots=True)
 class Original:
-    """The master's whole log.
+    """The master's complete log.
 
     Attributes:
-        heads: after no batch, one, two …
-        payloads: the bytes of each batch, its segment's header line included.
-        files: the segment files, by name.
+        heads: The head before the first batch and after each batch.…
+        payloads: The bytes of each batch, including any segment header before it.
+        files: The segment files, by name.
     """
 
     heads: tuple[Head, ...]
@@ -128,10 +128,12 @@ class Original:
     files: Mapping[str, bytes]
 
     def batches(self, after: Head, stop: int = len(SIZES)) -> list[Batches]:
-        """Return what a link would carry: the batches behind `after`, up to `stop`."""
+        """Return the replication messages for the batches that follow `after`, up to `stop`."""
         return [
-            Batches(Epoch(1), self.heads[at], self.heads[at + 1], NO_ENTRY, self.payloads[at])
-            for at in range(self.heads.index(after), stop)
+            Batches(
+                Epoch(1), self.heads[index], self.heads[index + 1], NO_ENTRY, self.payloads[index]
+            )
+            for index in range(self.heads.index(after), stop)
         ]
 
 
@@ -139,7 +141,7 @@ class Original:
 def original(batches: int = len(SIZES)) -> Original:
     with TemporaryDirectory() as directory:
         make_log(Path(directory), Role.MASTER, batches)
-        data = open_here(Path(directory), Role.MASTER)
+        data = open_data_directory(Path(directory), Role.MASTER)
         heads, payloads = [GENESIS], list[bytes]()
         last = data.log.head.last_id
         while (found := data.log.read_batches(heads[-1], through=last, size_max=1)) is not None:
@@ -155,99 +157,99 @@ def segments_of(directory: Path) -> dict[str, bytes]:
     }
 
 
-# --- the stories ------------------------------------------------------------------------------
+# --- scenarios --------------------------------------------------------------------------------
 
 
-def write_own(data: DataDirectory, say: Say) -> None:
-    """Append what is missing of the master's log, and note it as a node does."""
+def append_as_master(data: DataDirectory, acknowledge: Acknowledge) -> None:
+    """Append the missing batches one at a time, and update the marks as a master does."""
     for batch in range(original().heads.index(data.log.head), len(SIZES)):
         append(data, batch)
         data.log.sync()
-        say("entry", data.log.durable.last_id)
+        acknowledge("entry", data.log.durable.last_id)
         data.log.note_commit(data.log.durable.last_id)
         if batch % 4 == 3:
             data.log.note_durable()
 
 
-def write_received(data: DataDirectory, say: Say) -> None:
-    """Store what is missing of the master's log, three batches at a time."""
+def store_as_secondary(data: DataDirectory, acknowledge: Acknowledge) -> None:
+    """Store the missing batches three at a time, as a secondary does."""
     rest = original().batches(data.log.head)
-    for at in range(0, len(rest), 3):
-        data.log.append_batches(rest[at : at + 3])
+    for index in range(0, len(rest), 3):
+        data.log.append_batches(rest[index : index + 3])
         data.log.sync()
-        say("entry", data.log.durable.last_id)
+        acknowledge("entry", data.log.durable.last_id)
         data.log.note_commit(data.log.durable.last_id)
 
 
-def new_master(data: DataDirectory, say: Say) -> None:
+def new_master(data: DataDirectory, acknowledge: Acknowledge) -> None:
     begin_log(data)
-    say("epoch", data.state.epoch)
-    append_some(data, say)
+    acknowledge("epoch", data.state.epoch)
+    append_some(data, acknowledge)
 
 
-def append_some(data: DataDirectory, say: Say) -> None:
-    """Append up to a log of four batches: two segments."""
+def append_some(data: DataDirectory, acknowledge: Acknowledge) -> None:
+    """Append until the log has four batches, which span two segments."""
     for batch in range(original().heads.index(data.log.head), 4):
         append(data, batch)
         data.log.sync()
-        say("entry", data.log.durable.last_id)
+        acknowledge("entry", data.log.durable.last_id)
         data.log.note_commit(data.log.durable.last_id)
 
 
-def follow_from_nothing(data: DataDirectory, say: Say) -> None:
-    """Be a new secondary: the epoch and the log are the master's."""
+def new_secondary(data: DataDirectory, acknowledge: Acknowledge) -> None:
+    """Store the master's epoch, log id and batches, as a new secondary does."""
     if data.state.epoch < 1:
         data.store(epoch=Epoch(1), epoch_owner=MASTER_ID)
-    say("epoch", data.state.epoch)
+    acknowledge("epoch", data.state.epoch)
     if data.state.log_id is None:
         data.store(log_id=LOG_ID, members=("http://a", "http://b"))
         data.log.set_log_id(LOG_ID)
-    write_received(data, say)
+    store_as_secondary(data, acknowledge)
 
 
-def raise_epochs(data: DataDirectory, say: Say) -> None:
+def raise_epochs(data: DataDirectory, acknowledge: Acknowledge) -> None:
     for epoch in range(data.state.epoch + 1, 5):
         data.store(epoch=Epoch(epoch), epoch_owner=MASTER_ID)
-        say("epoch", epoch)
+        acknowledge("epoch", epoch)
     data.store(members=("http://a", "http://b"))
     data.store(is_loss_unsettled=False)
 
 
-def rejoin(data: DataDirectory, say: Say) -> None:
+def rejoin(data: DataDirectory, acknowledge: Acknowledge) -> None:
     """Truncate the entries that the master lacks, then store the master's entries."""
     heads = original().heads
     if data.log.head not in heads:
-        data.log.cut(heads[COMMON])
-    say("entry", data.log.durable.last_id)
-    write_received(data, say)
+        data.log.cut(heads[COMMON_BATCHES])
+    acknowledge("entry", data.log.durable.last_id)
+    store_as_secondary(data, acknowledge)
 
 
-def start_again(data: DataDirectory, say: Say) -> None:
+def rejoin_from_scratch(data: DataDirectory, acknowledge: Acknowledge) -> None:
     """Truncate the whole log, as if nothing were in common, then store the master's entries."""
     if data.log.head not in original().heads:
         data.log.cut(GENESIS)
-    say("entry", data.log.durable.last_id)
-    write_received(data, say)
+    acknowledge("entry", data.log.durable.last_id)
+    store_as_secondary(data, acknowledge)
 
 
-def adopt(data: DataDirectory, say: Say) -> None:
+def adopt(data: DataDirectory, acknowledge: Acknowledge) -> None:
     """Adopt the entries that only a secondary has, then open an epoch and append."""
-    rest = original().batches(data.log.head, COMMON + 4)
+    rest = original().batches(data.log.head, COMMON_BATCHES + 4)
     if rest:
         data.log.append_batches(rest[:2])
         data.log.sync()
-        say("entry", data.log.durable.last_id)
+        acknowledge("entry", data.log.durable.last_id)
         if rest[2:]:
             data.log.append_batches(rest[2:])
             data.log.sync()
-            say("entry", data.log.durable.last_id)
+            acknowledge("entry", data.log.durable.last_id)
     if data.state.epoch < 2:
         data.store(epoch=Epoch(2), epoch_owner=NODE_ID)
-    say("epoch", data.state.epoch)
-    write_own(data, say)
+    acknowledge("epoch", data.state.epoch)
+    append_as_master(data, acknowledge)
 
 
-def mend(data: DataDirectory, say: Say) -> None:
+def repair(data: DataDirectory, acknowledge: Acknowledge) -> None:
     """Replace each damaged range with the master's bytes."""
     known = original()
     for _ in known.files:  # a sealed segment is verified at first use, or by the scrubber
@@ -255,80 +257,82 @@ def mend(data: DataDirectory, say: Say) -> None:
     while data.log.damage:
         damage = data.log.damage[0]
         first = known.heads.index(damage.before)
-        wanted = damage.last_id or known.heads[-1].last_id
-        stop = next(at for at, head in enumerate(known.heads) if head.last_id >= wanted)
+        target = damage.last_id or known.heads[-1].last_id
+        stop = next(index for index, head in enumerate(known.heads) if head.last_id >= target)
         data.log.repair(damage, b"".join(known.payloads[first:stop]))
-        say("entry", data.log.durable.last_id)
-    write_own(data, say)
+        acknowledge("entry", data.log.durable.last_id)
+    append_as_master(data, acknowledge)
 
 
-# --- how a story begins -----------------------------------------------------------------------
+# --- initial states ---------------------------------------------------------------------------
 
 
-def nothing(directory: Path) -> None:
+def empty_directory(directory: Path) -> None:
     directory.mkdir()
 
 
-def three(directory: Path) -> None:
+def short_master(directory: Path) -> None:
     make_log(directory, Role.MASTER, 3)
 
 
-def followed(directory: Path) -> None:
+def short_secondary(directory: Path) -> None:
     make_log(directory, Role.SECONDARY, 3)
 
 
-def shorter(directory: Path) -> None:
-    make_log(directory, Role.MASTER, COMMON)
+def master_missing_a_tail(directory: Path) -> None:
+    make_log(directory, Role.MASTER, COMMON_BATCHES)
 
 
-def another_way(directory: Path) -> None:
-    make_log(directory, Role.SECONDARY, COMMON, tail=6)
+def divergent_tail(directory: Path) -> None:
+    make_log(directory, Role.SECONDARY, COMMON_BATCHES, tail=6)
 
 
-def altogether_another(directory: Path) -> None:
+def divergent_log(directory: Path) -> None:
     make_log(directory, Role.SECONDARY, 0, tail=7)
 
 
-def end_amid_a_write(
+def simulate_kill_during_write(
     directory: Path, role: Role, *, node_id: NodeId = NODE_ID, owner: NodeId = NODE_ID
 ) -> None:
     """Simulate a kill that leaves batches after the durable mark, then half a batch."""
-    make_log(directory, role, COMMON, node_id=node_id, owner=owner)
+    make_log(directory, role, COMMON_BATCHES, node_id=node_id, owner=owner)
     marks = (directory / "marks").read_bytes()
-    data = open_here(directory, role)
-    append(data, COMMON)
-    append(data, COMMON + 1)
+    data = open_data_directory(directory, role)
+    append(data, COMMON_BATCHES)
+    append(data, COMMON_BATCHES + 1)
     data.close()
     (directory / "marks").write_bytes(marks)
     with max((directory / "segments").iterdir()).open("ab") as file:
-        file.write(original().payloads[COMMON + 2][:-30])
+        file.write(original().payloads[COMMON_BATCHES + 2][:-30])
 
 
-def ended_master(directory: Path) -> None:
-    end_amid_a_write(directory, Role.MASTER)
+def killed_master(directory: Path) -> None:
+    simulate_kill_during_write(directory, Role.MASTER)
 
 
-def ended_secondary(directory: Path) -> None:
-    end_amid_a_write(directory, Role.SECONDARY)
+def killed_secondary(directory: Path) -> None:
+    simulate_kill_during_write(directory, Role.SECONDARY)
 
 
-def ended_amid_a_roll(directory: Path) -> None:
+def killed_during_a_roll(directory: Path) -> None:
     """Leave an empty last segment whose first batch was never written."""
     files = original().files
     sealed = next(
-        at for at in range(len(SIZES)) if at and original().payloads[at].startswith(b'{"segment"')
+        index
+        for index in range(len(SIZES))
+        if index and original().payloads[index].startswith(b'{"segment"')
     )
     make_log(directory, Role.MASTER, sealed)
     (directory / "segments" / sorted(files)[1]).touch()
 
 
-def rotten(directory: Path) -> None:
+def corrupt_master(directory: Path) -> None:
     make_log(directory, Role.MASTER, len(SIZES))
-    rot(directory)
+    corrupt_log(directory)
 
 
-def rot(directory: Path) -> None:
-    """Flip one bit in a sealed segment, and take the last bytes of the last one away."""
+def corrupt_log(directory: Path) -> None:
+    """Flip one bit in a sealed segment, and truncate the last segment."""
     files = sorted((directory / "segments").iterdir())
     data = bytearray(files[1].read_bytes())
     data[len(data) // 2] ^= 1
@@ -337,61 +341,119 @@ def rot(directory: Path) -> None:
 
 
 @dataclass(frozen=True, slots=True)
-class Story:
+class Scenario:
     """One scenario and its initial state.
 
     Attributes:
-        of: The description used in the table.
+        name: A short description for counts and messages.
         role: The role in which the directory is opened.
         batches: How many batches of the master's log are present at the end.
-        held: The entries that were acknowledged before the scenario began.
-        is_damaged: Whether fewer than `held` entries may be readable until the scenario ends.
+        acknowledged_id: The entries that were acknowledged before the scenario began.
+        is_damaged: Whether fewer than `acknowledged_id` entries may be readable until the scenario
+            ends.
     """
 
-    of: str
+    name: str
     role: Role
     prepare: Callable[[Path], None]
-    run: Callable[[DataDirectory, Say], None]
+    run: Callable[[DataDirectory, Acknowledge], None]
     batches: int = len(SIZES)
-    held: int = field(default=0)
+    acknowledged_id: int = field(default=0)
     is_damaged: bool = False
 
-    def tell(self, directory: Path) -> None:
+    def execute(self, directory: Path) -> None:
         """Open the directory, print its state, run the scenario and close it."""
-        data = open_here(directory, self.role)
-        is_known = data.log.head in original().heads  # what is cut later is nothing to count on
-        say_aloud("entry" if is_known else "another's", data.log.durable.last_id)
-        self.run(data, say_aloud)
+        data = open_data_directory(directory, self.role)
+        is_known = data.log.head in original().heads  # a divergent tail is truncated later
+        print_ack("entry" if is_known else "another's", data.log.durable.last_id)
+        self.run(data, print_ack)
         data.close()
-        say_aloud("closed", 0)
+        print_ack("closed", 0)
 
 
-def _count(batches: int) -> int:
+def _entry_count(batches: int) -> int:
     return sum(SIZES[:batches])
 
 
-STORIES: Sequence[Story] = (
-    Story("open (a new master)", Role.MASTER, nothing, new_master, batches=4),
-    Story("open (a new secondary)", Role.SECONDARY, nothing, follow_from_nothing),
-    Story("append", Role.MASTER, three, append_some, batches=4, held=_count(3)),
-    Story("roll (a master)", Role.MASTER, three, write_own, held=_count(3)),
-    Story("roll (a secondary)", Role.SECONDARY, followed, write_received, held=_count(3)),
-    Story("epoch write", Role.MASTER, three, raise_epochs, batches=3, held=_count(3)),
-    Story("truncate", Role.SECONDARY, another_way, rejoin, held=_count(COMMON)),
-    Story("truncate (everything)", Role.SECONDARY, altogether_another, start_again),
-    Story("adopt", Role.MASTER, shorter, adopt, held=_count(COMMON)),
-    Story("open (a torn tail)", Role.MASTER, ended_master, write_own, held=_count(COMMON)),
-    Story("open (a secondary's torn tail)", Role.SECONDARY, ended_secondary, write_received,
-          held=_count(COMMON)),
-    Story("open (an empty last file)", Role.MASTER, ended_amid_a_roll, write_own, held=1),
-    Story("repair", Role.MASTER, rotten, mend, held=_count(len(SIZES)), is_damaged=True),
-)  # fmt: skip
+SCENARIOS: Sequence[Scenario] = (
+    Scenario("open (a new master)", Role.MASTER, empty_directory, new_master, batches=4),
+    Scenario("open (a new secondary)", Role.SECONDARY, empty_directory, new_secondary),
+    Scenario(
+        "append", Role.MASTER, short_master, append_some, batches=4, acknowledged_id=_entry_count(3)
+    ),
+    Scenario(
+        "roll (a master)",
+        Role.MASTER,
+        short_master,
+        append_as_master,
+        acknowledged_id=_entry_count(3),
+    ),
+    Scenario(
+        "roll (a secondary)",
+        Role.SECONDARY,
+        short_secondary,
+        store_as_secondary,
+        acknowledged_id=_entry_count(3),
+    ),
+    Scenario(
+        "epoch write",
+        Role.MASTER,
+        short_master,
+        raise_epochs,
+        batches=3,
+        acknowledged_id=_entry_count(3),
+    ),
+    Scenario(
+        "truncate",
+        Role.SECONDARY,
+        divergent_tail,
+        rejoin,
+        acknowledged_id=_entry_count(COMMON_BATCHES),
+    ),
+    Scenario("truncate (everything)", Role.SECONDARY, divergent_log, rejoin_from_scratch),
+    Scenario(
+        "adopt",
+        Role.MASTER,
+        master_missing_a_tail,
+        adopt,
+        acknowledged_id=_entry_count(COMMON_BATCHES),
+    ),
+    Scenario(
+        "open (a torn tail)",
+        Role.MASTER,
+        killed_master,
+        append_as_master,
+        acknowledged_id=_entry_count(COMMON_BATCHES),
+    ),
+    Scenario(
+        "open (a secondary's torn tail)",
+        Role.SECONDARY,
+        killed_secondary,
+        store_as_secondary,
+        acknowledged_id=_entry_count(COMMON_BATCHES),
+    ),
+    Scenario(
+        "open (an empty last file)",
+        Role.MASTER,
+        killed_during_a_roll,
+        append_as_master,
+        acknowledged_id=1,
+    ),
+    Scenario(
+        "repair",
+        Role.MASTER,
+        corrupt_master,
+        repair,
+        acknowledged_id=_entry_count(len(SIZES)),
+        is_damaged=True,
+    ),
+)
 
 
 def main() -> None:
     """Run scenario NUMBER in DIRECTORY once strace has attached. `launch` starts this."""
     number, directory = sys.argv[1:]
-    original()  # known before anything is traced
-    hold()
-    STORIES[int(number)].tell(Path(directory))
+    original()  # fill the cache before tracing starts
+    suspend_self()
+    SCENARIOS[int(number)].execute(Path(directory))
     os._exit(0)

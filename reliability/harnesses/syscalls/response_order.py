@@ -11,12 +11,12 @@ import signal
 from collections import Counter
 from pathlib import Path
 
-from reliability.convergence import settle_and_judge
+from reliability.convergence import converge_and_check
 from reliability.harness import Counts, Violation
 from reliability.recording import Clients, Recording, RecordingClient
 from reliability.strace import Strace
 from reliability.strace_parser import Call
-from reliability.syscall_order import Told, broken_orders
+from reliability.syscall_order import Announcement, find_order_violations
 from tests.support.cluster import MASTER, S1, S2, ProcessCluster
 from tests.support.waiting import wait_until
 
@@ -31,26 +31,26 @@ CALLS = (
 )  # fmt: skip
 _SENDS = frozenset(CALLS[-4:])
 
-_ANSWERED = re.compile(
+_RESPONSE = re.compile(
     r'\\"status\\":\\"(?:success|pending)\\",\\"(?:log\\":\{\\"id\\":(\d+)|first\\":\d+,\\"last\\":(\d+))'
 )
-_ACKNOWLEDGED = re.compile(
+_ACKNOWLEDGEMENT = re.compile(
     r'\\"type\\":\\"acknowledgement\\",\\"head\\":\{\\"epoch\\":\d+,\\"last_id\\":(\d+)'
 )
 
 
-def told(call: Call) -> Told | None:
-    """Return the response or acknowledgement that a call sends."""
+def announcement_of(call: Call) -> Announcement | None:
+    """Return the highest id that a call acknowledges on a socket, or None."""
     if call.name not in _SENDS or not call.path.startswith(("socket:", "TCP:")):
         return None
-    found = [*_ANSWERED.findall(call.arguments), *_ACKNOWLEDGED.findall(call.arguments)]
+    found = [*_RESPONSE.findall(call.arguments), *_ACKNOWLEDGEMENT.findall(call.arguments)]
     ids = [
         int(one) for each in found for one in (each if isinstance(each, tuple) else [each]) if one
     ]
-    return Told(last_id=max(ids)) if ids else None
+    return Announcement(last_id=max(ids)) if ids else None
 
 
-def _append_beyond(cluster: ProcessCluster, recording: Recording) -> int:
+def _append_pending(cluster: ProcessCluster, recording: Recording) -> int:
     """Make appends that end as pending while S2 is suspended, and return their number."""
     node = cluster.node[S2]
     node.send(signal.SIGSTOP)
@@ -65,7 +65,7 @@ def _append_beyond(cluster: ProcessCluster, recording: Recording) -> int:
 
 
 def run_case(case: int, directory: Path) -> Counts:
-    """Trace one run; the number seeds the clients."""
+    """Trace one run, and check the order of its calls. The case number seeds the clients."""
     counts: Counter[str] = Counter()
     with (
         ProcessCluster(directory) as cluster,
@@ -85,18 +85,20 @@ def run_case(case: int, directory: Path) -> Counts:
         }
         with Clients(recording, seed=case, clients=4) as clients:
             wait_until(lambda: clients.acknowledged >= APPENDS, "appends are acknowledged")
-        counts["answered 202"] += _append_beyond(cluster, recording)
+        counts["answered 202"] += _append_pending(cluster, recording)
         for name, strace in straces.items():
             strace.close()
             calls = strace.read().calls
-            tellings = sum(told(call) is not None for call in calls)
-            assert tellings >= APPENDS // 10, (
-                f"{name} sent only {tellings} responses and acknowledgements"
+            announcements = sum(announcement_of(call) is not None for call in calls)
+            assert announcements >= APPENDS // 10, (
+                f"{name} sent only {announcements} responses and acknowledgements"
             )
-            broken = broken_orders(calls, told, epoch=1)
-            if broken:
-                raise Violation(f"P2: {name}: " + "\n".join(broken[:5]))
-            counts[f"responses and acknowledgements of a {cluster.node[name].role}"] += tellings
+            violations = find_order_violations(calls, announcement_of, epoch=1)
+            if violations:
+                raise Violation(f"P2: {name}: " + "\n".join(violations[:5]))
+            counts[f"responses and acknowledgements of a {cluster.node[name].role}"] += (
+                announcements
+            )
             counts["syncs"] += sum(call.name in {"fsync", "fdatasync"} for call in calls)
-        counts.update(settle_and_judge(cluster, recording))
+        counts.update(converge_and_check(cluster, recording))
     return counts

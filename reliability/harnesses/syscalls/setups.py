@@ -9,12 +9,12 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from reliability.harnesses.syscalls.programs import (
-    COMMON,
+    COMMON_BATCHES,
     SIZES,
-    end_amid_a_write,
+    corrupt_log,
     make_log,
     messages_of,
-    rot,
+    simulate_kill_during_write,
 )
 from replog.core.types import NodeId
 from replog.history.records import AppendRecord
@@ -29,20 +29,20 @@ NODE_IDS = {
 
 
 @dataclass(frozen=True, slots=True)
-class Script:
+class Setup:
     """One initial cluster state.
 
     Attributes:
-        of: The description used in the table.
+        name: A short description for messages.
         node: The node that gets the fault.
-        is_rotten: Whether the node's data is corrupt when it starts.
+        is_corrupt: Whether the node's data is corrupt when it starts.
         prepare: Fills the data directories and returns the start of the history.
     """
 
-    of: str
+    name: str
     node: str
     prepare: Callable[[ProcessCluster], Sequence[AppendRecord]]
-    is_rotten: bool = False
+    is_corrupt: bool = False
 
 
 def _make(
@@ -62,25 +62,25 @@ def _make(
     )
 
 
-def _told(
-    batches: int, *, of: str = "the log", begin: int = 0, known: bool = True
+def _history_of(
+    batches: int, *, of: str = "the log", begin: int = 0, is_acknowledged: bool = True
 ) -> list[AppendRecord]:
     """Return history records for the appends that created these initial batches."""
     return [
         AppendRecord(
             client=100,
             invoked=0.0,
-            outcome="ok" if known else "unknown",
+            outcome="ok" if is_acknowledged else "unknown",
             messages=messages_of(batch, of=of),
             w=1,
-            returned=0.0 if known else None,
-            first_id=sum(SIZES[:batch]) + 1 if known else None,
+            returned=0.0 if is_acknowledged else None,
+            first_id=sum(SIZES[:batch]) + 1 if is_acknowledged else None,
         )
         for batch in range(begin, batches)
     ]
 
 
-def _nothing(cluster: ProcessCluster) -> Sequence[AppendRecord]:
+def _empty(cluster: ProcessCluster) -> Sequence[AppendRecord]:
     del cluster
     return ()
 
@@ -90,59 +90,67 @@ def _adopt(cluster: ProcessCluster) -> Sequence[AppendRecord]:
 
     A starting master waits only a few seconds for its secondaries (R8).
     """
-    _make(cluster.node[MASTER], COMMON)
-    _make(cluster.node[S1], COMMON + 4)
-    _make(cluster.node[S2], COMMON)
-    return [*_told(COMMON), *_told(COMMON + 4, begin=COMMON, known=False)]
-
-
-def _cut(cluster: ProcessCluster) -> Sequence[AppendRecord]:
-    """A secondary has four batches of an epoch in which the master made others."""
-    _make(cluster.node[MASTER], COMMON, tail=5, of="the master", epoch=2)
-    _make(cluster.node[S1], COMMON, tail=4, of="nobody")
-    _make(cluster.node[S2], COMMON)
+    _make(cluster.node[MASTER], COMMON_BATCHES)
+    _make(cluster.node[S1], COMMON_BATCHES + 4)
+    _make(cluster.node[S2], COMMON_BATCHES)
     return [
-        *_told(COMMON),
-        *_told(COMMON + 5, of="the master", begin=COMMON),
-        *_told(COMMON + 4, of="nobody", begin=COMMON, known=False),
+        *_history_of(COMMON_BATCHES),
+        *_history_of(COMMON_BATCHES + 4, begin=COMMON_BATCHES, is_acknowledged=False),
     ]
 
 
-def _rotten(name: str) -> Callable[[ProcessCluster], Sequence[AppendRecord]]:
+def _divergent_tail(cluster: ProcessCluster) -> Sequence[AppendRecord]:
+    """A secondary has four batches from an old epoch that conflict with the master's log."""
+    _make(cluster.node[MASTER], COMMON_BATCHES, tail=5, of="the master", epoch=2)
+    _make(cluster.node[S1], COMMON_BATCHES, tail=4, of="nobody")
+    _make(cluster.node[S2], COMMON_BATCHES)
+    return [
+        *_history_of(COMMON_BATCHES),
+        *_history_of(COMMON_BATCHES + 5, of="the master", begin=COMMON_BATCHES),
+        *_history_of(COMMON_BATCHES + 4, of="nobody", begin=COMMON_BATCHES, is_acknowledged=False),
+    ]
+
+
+def _corrupted(name: str) -> Callable[[ProcessCluster], Sequence[AppendRecord]]:
     def prepare(cluster: ProcessCluster) -> Sequence[AppendRecord]:
         for node in cluster.node.values():
             _make(node, len(SIZES))
-        rot(cluster.node[name].data)
-        return _told(len(SIZES))
+        corrupt_log(cluster.node[name].data)
+        return _history_of(len(SIZES))
 
     return prepare
 
 
-def _ended(name: str) -> Callable[[ProcessCluster], Sequence[AppendRecord]]:
-    """The node was killed amid a write; as a secondary it wrote what the master has."""
+def _killed(name: str) -> Callable[[ProcessCluster], Sequence[AppendRecord]]:
+    """Return a setup in which node `name` was killed in the middle of a write."""
 
     def prepare(cluster: ProcessCluster) -> Sequence[AppendRecord]:
         for node in cluster.node.values():
             if node.name == name:
                 role = Role.MASTER if name == MASTER else Role.SECONDARY
                 node.data.mkdir()
-                end_amid_a_write(node.data, role, node_id=NODE_IDS[name], owner=NODE_IDS[MASTER])
+                simulate_kill_during_write(
+                    node.data, role, node_id=NODE_IDS[name], owner=NODE_IDS[MASTER]
+                )
             else:
-                _make(node, COMMON if name == MASTER or node.name == S2 else len(SIZES))
+                _make(node, COMMON_BATCHES if name == MASTER or node.name == S2 else len(SIZES))
         if name == MASTER:
-            return [*_told(COMMON), *_told(COMMON + 3, begin=COMMON, known=False)]
-        return _told(len(SIZES))
+            return [
+                *_history_of(COMMON_BATCHES),
+                *_history_of(COMMON_BATCHES + 3, begin=COMMON_BATCHES, is_acknowledged=False),
+            ]
+        return _history_of(len(SIZES))
 
     return prepare
 
 
-SCRIPTS: Sequence[Script] = (
-    Script("a new master", MASTER, _nothing),
-    Script("a new secondary", S1, _nothing),
-    Script("adopting", MASTER, _adopt),
-    Script("truncating", S1, _cut),
-    Script("a master's repair", MASTER, _rotten(MASTER), is_rotten=True),
-    Script("a secondary's repair", S1, _rotten(S1), is_rotten=True),
-    Script("a master after a kill", MASTER, _ended(MASTER)),
-    Script("a secondary after a kill", S1, _ended(S1)),
+SETUPS: Sequence[Setup] = (
+    Setup("a new master", MASTER, _empty),
+    Setup("a new secondary", S1, _empty),
+    Setup("adopting", MASTER, _adopt),
+    Setup("truncating", S1, _divergent_tail),
+    Setup("a master's repair", MASTER, _corrupted(MASTER), is_corrupt=True),
+    Setup("a secondary's repair", S1, _corrupted(S1), is_corrupt=True),
+    Setup("a master after a kill", MASTER, _killed(MASTER)),
+    Setup("a secondary after a kill", S1, _killed(S1)),
 )

@@ -10,7 +10,7 @@ import resource
 from collections import Counter
 from pathlib import Path
 
-from reliability.convergence import settle_and_judge
+from reliability.convergence import converge_and_check
 from reliability.harness import Counts, Violation
 from reliability.recording import Recording, RecordingClient
 from tests.support.cluster import MASTER, S1, Node, ProcessCluster
@@ -18,19 +18,19 @@ from tests.support.waiting import wait_until
 
 VICTIMS = (MASTER, S1)
 LENGTHS = 10
-"""How many numbers of bytes a case tries."""
+"""The number of write lengths that one case tries."""
 
 BATCH_BYTES_MAX = 400
-"""More than the batch of one short message has: the longest of these writes are whole."""
+"""More than the size of a batch with one short message, so the longest writes succeed."""
 
 CASES = len(VICTIMS) * BATCH_BYTES_MAX // LENGTHS
 _FIRST_BYTES = 200_000
-"""The log is longer than all else that a node writes to, so that the limit meets nothing else."""
+"""The size of the first entry, which makes the segment the only file near the limit."""
 
 
 def run_case(case: int, directory: Path) -> Counts:
-    """Cut the writes of one node short after each of some numbers of bytes."""
-    at, turn = divmod(case, len(VICTIMS))
+    """Cut one node's writes short at each of `LENGTHS` consecutive lengths."""
+    group, victim_index = divmod(case, len(VICTIMS))
     counts: Counter[str] = Counter()
     with (
         ProcessCluster(directory) as cluster,
@@ -39,10 +39,10 @@ def run_case(case: int, directory: Path) -> Counts:
         cluster.start_all()
         client = RecordingClient(recording, 1, timeout_s=20)
         client.append(["x" * _FIRST_BYTES], w=3)
-        for length in range(at * LENGTHS, (at + 1) * LENGTHS):
-            counts.update(_cut_short(cluster.node[VICTIMS[turn]], length, client))
+        for length in range(group * LENGTHS, (group + 1) * LENGTHS):
+            counts.update(_cut_short(cluster.node[VICTIMS[victim_index]], length, client))
         client.close()
-        counts.update(settle_and_judge(cluster, recording))
+        counts.update(converge_and_check(cluster, recording))
     return counts
 
 
@@ -52,8 +52,8 @@ def _cut_short(node: Node, length: int, client: RecordingClient) -> Counts:
     _limit(node, len(before) + length)
     concern = 1 if node.name == MASTER else 3
     append = client.append([f"of which {length:03} bytes fit"], w=concern, timeout=0.5)
-    is_whole = append.outcome == "ok"
-    if not is_whole:
+    is_complete = append.outcome == "ok"
+    if not is_complete:
         wait_until(lambda: _segment(node) == before, "the partial write is rolled back")
         expected = "refused" if node.name == MASTER else "pending"
         if append.outcome != expected:
@@ -61,13 +61,13 @@ def _cut_short(node: Node, length: int, client: RecordingClient) -> Counts:
     elif len(_segment(node)) > len(before) + length:
         raise Violation(f"P2: {append} with room for {length} bytes on {node.name}")
     _limit(node, resource.RLIM_INFINITY)
-    wait_until(lambda: _takes_an_append(client), "appends are accepted again", explain=node.said)
+    wait_until(lambda: _accepts_an_append(client), "appends are accepted again", explain=node.said)
     if not node.is_running:
         raise Violation(f"{node.name} exited after a short write\n{node.said()}")
-    return {"whole writes" if is_whole else f"writes cut short on the {node.role}": 1}
+    return {"whole writes" if is_complete else f"writes cut short on the {node.role}": 1}
 
 
-def _takes_an_append(client: RecordingClient) -> bool:
+def _accepts_an_append(client: RecordingClient) -> bool:
     message = f"taken at {client.recording.now():.6f}"
     return client.append([message], w=3, timeout=10).outcome == "ok"
 

@@ -12,26 +12,29 @@ from functools import partial
 from pathlib import Path
 
 from reliability.harnesses.syscalls.programs import SMALL_BYTES
-from reliability.strace import hold
+from reliability.strace import suspend_self
 from replog.__main__ import main as run_command_line
 from replog.node import node
 from replog.node.directory import open_directory
 from replog.node.disk_worker import DiskWorker
 
-HOLDS = "PROVING_HOLDS"
-"""Names a FIFO: the node stops itself at its start, and its writing thread reads the FIFO to
-its end before its first job. Its number stands in a file beside it."""
+FIFO_VARIABLE = "PROVING_HOLDS"
+"""The environment variable that names a FIFO and makes the node wait for strace.
+
+The node suspends itself at startup. Its writer thread stores its thread id in `thread_file`, and
+reads the FIFO to the end before its first job.
+"""
 
 
 def thread_file(fifo: Path) -> Path:
     return fifo.with_suffix(".thread")
 
 
-class HeldWriter(DiskWorker):
-    """A writer whose thread waits at its beginning."""
+class WaitingDiskWorker(DiskWorker):
+    """A disk worker whose thread waits for strace before its first job."""
 
     def _run(self) -> None:
-        fifo = Path(os.environ[HOLDS])
+        fifo = Path(os.environ[FIFO_VARIABLE])
         written = fifo.with_suffix(".new")
         written.write_text(str(threading.get_native_id()))
         written.rename(thread_file(fifo))
@@ -43,7 +46,7 @@ def main() -> None:
     """Run a node. `launch` starts this function."""
     opening = partial(open_directory, segment_bytes_max=SMALL_BYTES)
     setattr(node, "open_directory", opening)  # noqa: B010 - a name of another module
-    if HOLDS in os.environ:
-        setattr(node, "DiskWorker", HeldWriter)  # noqa: B010 - as above
-        hold()
+    if FIFO_VARIABLE in os.environ:
+        setattr(node, "DiskWorker", WaitingDiskWorker)  # noqa: B010 - as above
+        suspend_self()
     run_command_line()

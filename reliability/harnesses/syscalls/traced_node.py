@@ -10,26 +10,26 @@ from pathlib import Path
 from types import TracebackType
 from typing import Literal, Self
 
-from reliability.harnesses.syscalls.small_node import HOLDS, thread_file
-from reliability.strace import Strace, wait_held
+from reliability.harnesses.syscalls.small_node import FIFO_VARIABLE, thread_file
+from reliability.strace import Strace, wait_stopped
 from reliability.strace_parser import Call, Trace, merged
 from tests.support.cluster import Node, answers
 from tests.support.waiting import wait_until
 
 Thread = Literal["main", "writer"]
-"""The one that opens the directory and then runs the event loop; the one that writes the log."""
+"""The main thread opens the directory and runs the event loop. The writer thread writes the log."""
 
-CHANGES = (
+MODIFYING_CALLS = (
     "openat", "close", "mkdir", "pwrite64", "ftruncate", "fdatasync", "fsync", "rename", "unlink",
 )  # fmt: skip
 
 
-class HeldNode:
-    """A node that is started under strace; leaving the context lets it go.
+class TracedNode:
+    """A context manager that starts a node under strace, and detaches strace on exit.
 
     Args:
-        node: one that runs `small_node`.
-        inject: what is done to a call of `thread`, as strace takes it; None for nothing.
+        node: A node that runs `small_node`.
+        inject: The fault for a call of `thread`, in strace's `inject` syntax, or None.
     """
 
     def __init__(
@@ -44,16 +44,16 @@ class HeldNode:
     def __enter__(self) -> Self:
         fifo = self._directory / f"{self.node.name}.fifo"
         os.mkfifo(fifo)
-        self.node.settings = {HOLDS: str(fifo)}
+        self.node.settings = {FIFO_VARIABLE: str(fifo)}
         self.node.start()
-        wait_held(self.node.pid)
+        wait_stopped(self.node.pid)
         self._attach("main", self.node.pid)
         os.kill(self.node.pid, signal.SIGCONT)
         number = thread_file(fifo)
         self._wait(number.exists, "the writer thread has started")
         if number.exists() and self.node.is_running:
             self._attach("writer", int(number.read_text()))
-            self._wait(lambda: _has_released(fifo), "the writer thread was released")
+            self._wait(lambda: _try_release(fifo), "the writer thread was released")
         return self
 
     def __exit__(
@@ -70,27 +70,27 @@ class HeldNode:
     def _attach(self, thread: Thread, number: int) -> None:
         trace = self._directory / f"{self.node.name}.{thread}.trace"
         try:
-            strace = Strace(number, trace, calls=CHANGES, inject=self._inject[thread])
+            strace = Strace(number, trace, calls=MODIFYING_CALLS, inject=self._inject[thread])
         except AssertionError:
             if self.node.is_running:
                 raise
-            return  # it has ended in the meantime
+            return  # the node has already exited
         self._straces[thread] = strace
 
-    def _wait(self, condition: Callable[[], bool], what: str) -> None:
+    def _wait(self, condition: Callable[[], bool], description: str) -> None:
         """Return when the condition holds, or the node has ended."""
         wait_until(
             lambda: condition() or not self.node.is_running,
-            f"{self.node.name}: {what}",
+            f"{self.node.name}: {description}",
             explain=self.node.said,
         )
 
     def wait_serving(self) -> bool:
-        """Return whether it serves now, or has ended."""
+        """Wait until the node serves or exits, and return whether it serves."""
         self._wait(lambda: answers(f"{self.node.url}/livez"), "the node responds")
         return self.node.is_running
 
-    # --- afterwards ---------------------------------------------------------------------------
+    # --- results ------------------------------------------------------------------------------
 
     @property
     def calls(self) -> tuple[Call, ...]:
@@ -99,7 +99,7 @@ class HeldNode:
 
     @property
     def faulted(self) -> tuple[Call, ...]:
-        """The calls that strace answered, or in which it killed the node."""
+        """The calls into which strace injected a result or a kill."""
         threads = [thread for thread, inject in self._inject.items() if inject is not None]
         kills = any("KILL" in (inject or "") for inject in self._inject.values())
         return tuple(
@@ -110,18 +110,18 @@ class HeldNode:
             if call.is_injected or (kills and call.result is None)
         )
 
-    def left_after_s(self, call: Call) -> float | None:
-        """Return how long the node lived on after a call; None where that is not known."""
-        ends = [trace.left.at_s for trace in self.traces.values() if trace.left is not None]
+    def exit_delay_s(self, call: Call) -> float | None:
+        """Return the seconds from a call to the node's exit, or None if no exit was traced."""
+        ends = [trace.exit.at_s for trace in self.traces.values() if trace.exit is not None]
         return max(ends) - call.at_s if ends else None
 
 
-def _has_released(fifo: Path) -> bool:
-    """Return whether a thread that reads the FIFO has come to its end."""
+def _try_release(fifo: Path) -> bool:
+    """Try to release the thread that reads the FIFO, and return whether that succeeded."""
     try:
         os.close(os.open(fifo, os.O_WRONLY | os.O_NONBLOCK))
     except OSError as error:
-        if error.errno != errno.ENXIO:  # nobody reads it yet
+        if error.errno != errno.ENXIO:  # ENXIO means that there is no reader yet
             raise
         return False
     return True
