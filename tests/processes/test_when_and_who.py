@@ -137,10 +137,15 @@ def test_a_search_combines_with_topics_metadata_and_paging(audited: Audited) -> 
         assert found(by="web", page=1) == [10, 12, 14, 16]
         assert found(topic="s-1") == [1, 7, 10, 16]
         assert found(topic="s-*", by="orders", last=3, page=2) == [3, 5, 7]
+        assert found(topic="s-1*") == [1, 7, 10, 16]
         assert found(by="nobody") == found(until="2000-01-01") == []
     assert len(audited.read(f"?contains=%22hit&min_id={last}")) == 8
     assert len(audited.read("?contains=%22HIT&case=ignore")) == 8
     assert audited.read("?contains=%22HIT") == []
+    many = [{"message": f"dense {n}", "topic": f"d-{n % 2}-{n}"} for n in range(60)]
+    last = audited.append(0, "web", many)
+    odd = audited.read(f"?contains=dense&topic=d-1-*&min_id={last}")
+    assert [one["message"] for one in odd] == [f"dense {n}" for n in range(1, 60, 2)]
     for query in ("contains=", "by=", "contains=x&wait=1"):
         assert audited.ask(0, "orders", f"/logs?{query}").status_code == 400
 

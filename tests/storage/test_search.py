@@ -1,22 +1,30 @@
 """Scans by author and text, compared with filtering the appended entries."""
 
 import json
+from itertools import product
 from random import Random
+
+import pytest
 
 from replog.storage import search
 from replog.storage.files import PosixFilesystem
 from replog.storage.search import SearchTerms
 from tests.storage.logs import append, open_log
 
-PIECES = ("n", "\n", "\\", '"', "ü", "\x01", "u0001", "id", "1", "}", "word")
+PIECES = ("n", "\n", "\\", '"', "ü", "\x01", "u0001", "id", "1", "}", "word", "Ü", "ß", "Word")
+TEXTS = (*PIECES, "\\n", "message", "sag", "SS", "01", ":1", "1,", "{", "d", '"}', 'n"', None)
 AUTHORS = ("ada", "ad", 'b"en', None)
 
 
-def test_scan_matches_the_decoded_message_and_the_author_of_each_entry(tmp_path, monkeypatch):
+@pytest.mark.parametrize("few_matches", [1, 100])
+def test_scan_matches_the_decoded_message_and_the_author_of_each_entry(
+    tmp_path, monkeypatch, few_matches
+):
     monkeypatch.setattr(search, "SCAN_BYTES", 1)
+    monkeypatch.setattr(search, "FEW_MATCHES", few_matches)
     random, entries = Random(1), []
-    log = open_log(PosixFilesystem(), directory=str(tmp_path), segment_bytes_max=3000)
-    for _ in range(30):
+    log = open_log(PosixFilesystem(), directory=str(tmp_path), segment_bytes_max=1000)
+    for _ in range(100):
         messages = ["".join(random.choices(PIECES, k=3)) for _ in range(random.randint(1, 4))]
         authors = random.choices(AUTHORS, k=len(messages))
         append(
@@ -25,18 +33,21 @@ def test_scan_matches_the_decoded_message_and_the_author_of_each_entry(tmp_path,
             authors=tuple(enumerate(authors, len(entries) + 1)) if any(authors) else (),
         )
         entries += zip(messages, authors, strict=True)
-    for by in AUTHORS:
-        for text in (*PIECES, "\\n", "message", None):
-            first, last = sorted(random.sample(range(1, len(entries) + 1), 2))
-            expected = [
-                {"id": entry_id, "message": message}
-                for entry_id, (message, author) in enumerate(entries, 1)
-                if first <= entry_id <= last and by in {None, author} and (text or "") in message
-            ]
-            found = []
-            while first <= last:
-                lines, done = log.scan(first, last, SearchTerms(by, text))
-                found += map(json.loads, lines.splitlines())
-                first = done + 1
-            assert found == expected, (by, text)
+    ids = range(1, len(entries) + 1)
+    for by, text, fold in product(AUTHORS, TEXTS, (str, str.casefold)):
+        first, last = sorted(random.sample(ids, 2))
+        among = random.choice([None, sorted(random.sample(ids, len(ids) * 3 // 4))])
+        expected = [
+            {"id": entry_id, "message": message}
+            for entry_id, (message, author) in enumerate(entries, 1)
+            if first <= entry_id <= last and entry_id in (among or ids)
+            if by in {None, author} and fold(text or "") in fold(message)
+        ]
+        found, terms = [], SearchTerms(by, text, ignores_case=fold is not str)
+        while first <= last:
+            remaining = among and [entry_id for entry_id in among if entry_id >= first]
+            lines, done = log.scan(first, last, terms, remaining)
+            found += map(json.loads, lines.splitlines())
+            first = done + 1
+        assert found == expected, terms
     log.close()

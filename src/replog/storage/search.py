@@ -7,18 +7,25 @@ the lines that can match.
 from __future__ import annotations
 
 import re
+from bisect import bisect_left, bisect_right
+from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Final
+from functools import partial
+from io import BytesIO
+from itertools import compress, repeat
+from typing import Final, cast
 
 import msgspec
 
 from replog.core.types import EntryId
 from replog.storage.batches import TRAILER_LINE
 from replog.storage.format import (
+    ENTRY_BEGINNING,
     ENTRY_END,
     HEADER_BEGINNING,
     encode_message,
     entry_beginning,
+    id_of_last,
     origin_in,
 )
 from replog.storage.lookup import batches_at, parsing
@@ -27,9 +34,20 @@ from replog.storage.segment_set import SegmentSet
 SCAN_BYTES: Final = 512 * 1024
 """One step reads this much, or one batch if that is larger. It holds the GIL for about 1 ms."""
 
+FEW_MATCHES: Final = 100
+"""After this many matches in one step, it is faster to test each line than to skip ahead."""
+
 _ENTRY_ID: Final = re.compile(rb'\{"id":([0-9]+),')
-_ENVELOPE_BYTES: Final = frozenset(b'{"id":0123456789,"message":""}')
-_decode_text = msgspec.json.Decoder(str).decode
+_TRAILER: Final = re.compile(b"(%b)" % TRAILER_LINE.pattern)
+_PART_OF_ENVELOPE: Final = re.compile(rb"[{}]|i?d|i|:?[0-9]*,?")
+_ASCII: Final = bytes(range(128))
+
+
+class _Entry(msgspec.Struct, frozen=True, gc=False):
+    message: str
+
+
+_decode_entries = msgspec.json.Decoder(_Entry).decode_lines
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,9 +66,16 @@ class SearchTerms:
 
 
 def scan(
-    contents: SegmentSet, first: EntryId, last: EntryId, terms: SearchTerms
+    contents: SegmentSet,
+    first: EntryId,
+    last: EntryId,
+    terms: SearchTerms,
+    among: Sequence[EntryId] | None = None,
 ) -> tuple[bytes, EntryId]:
     """Scan one step from `first` on. Return the matching lines and the last id scanned.
+
+    Args:
+        among: if given, only these ids can match. They ascend, and none is below `first`.
 
     Raises:
         DamagedLogError: the entries are trimmed or fail verification.
@@ -60,48 +85,59 @@ def scan(
         payload = payload[payload.find(b"\n") + 1 :]
     last = min(last, end.head.last_id)
     with parsing(contents, first):
-        start = payload.index(entry_beginning(first))
-        batches = TRAILER_LINE.split(payload[start:])
-        lines = b"".join(batches)
+        payload = payload[payload.index(entry_beginning(first)) :]
+        parts = (TRAILER_LINE if terms.by is None else _TRAILER).split(payload)
+        lines = b"".join(parts if terms.by is None else parts[::2])
         if lines.count(ENTRY_END) != end.head.last_id + 1 - first:
             raise ValueError("entry lines are missing")
         if terms.by is not None:
-            lines = _by_author(payload[start:], batches, terms.by)
+            lines = _by_author(parts[::2], parts[1::2], terms.by)
+        if last < end.head.last_id:
+            lines = lines_between(lines, first, last)
+        if among is not None and len(among := among[: bisect_right(among, last)]) <= last - first:
+            lines = lines_among(lines, among)
         if terms.contains is not None:
             select = _containing_in_any_case if terms.ignores_case else _containing
             lines = select(lines, terms.contains)
-    return (lines if last == end.head.last_id else lines_between(lines, first, last)), last
+    return lines, last
 
 
-def ids_in(lines: bytes) -> list[EntryId]:
-    """Return the ids of entry lines."""
-    return [EntryId(int(digits)) for digits in _ENTRY_ID.findall(lines)]
+def ids_in(lines: bytes) -> Sequence[EntryId]:
+    """Return the ids of ascending entry lines."""
+    if lines:
+        consecutive = range(_id_at(lines, 0), id_of_last(lines) + 1)
+        if len(consecutive) == lines.count(ENTRY_END):
+            return cast("Sequence[EntryId]", consecutive)
+    return cast("Sequence[EntryId]", [*map(int, _ENTRY_ID.findall(lines))])
 
 
 def lines_between(lines: bytes, first: EntryId, last: EntryId) -> bytes:
     """Return those of the ascending entry lines whose ids are from `first` to `last`."""
-    start = len(lines)
-    for line in _ENTRY_ID.finditer(lines):
-        entry_id = int(line[1])
-        if entry_id > last:
-            return lines[start : line.start()]
-        if entry_id >= first:
-            start = min(start, line.start())
-    return lines[start:]
+    offsets, key = range(len(lines)), partial(_id_at, lines)
+    return lines[bisect_left(offsets, first, key=key) : bisect_right(offsets, last, key=key)]
 
 
-def _by_author(payload: bytes, batches: list[bytes], author: str) -> bytes:
-    """Return the lines that `author` appended. `batches` is `payload` split at its trailers."""
+def lines_among(lines: bytes, ids: Sequence[EntryId]) -> bytes:
+    """Return those of the ascending entry lines that have one of `ids`."""
+    return b"".join(compress(BytesIO(lines), map(set(ids).__contains__, ids_in(lines))))
+
+
+def _id_at(lines: bytes, offset: int) -> EntryId:
+    """Return the id of the line that contains the byte at `offset`."""
+    start = lines.rfind(b"\n", 0, offset) + 1 + len(ENTRY_BEGINNING)
+    return EntryId(int(lines[start : lines.index(b",", start)]))
+
+
+def _by_author(batches: list[bytes], trailers: list[bytes], author: str) -> bytes:
+    """Return the lines that `author` appended, given the lines and the trailer of each batch."""
     name = encode_message(author)
-    if name not in payload:
-        return b""
     only_author, found = b',"by":%b,' % name, list[bytes]()
-    for lines, trailer in zip(batches, TRAILER_LINE.findall(payload), strict=False):
-        if only_author in trailer:
+    for lines, trailer in zip(batches, trailers, strict=False):
+        if trailer.find(only_author) != -1:  # On short bytes, `in` takes twice as long as `find`.
             found.append(lines)
-        elif lines and name in trailer:  # One batch can hold the appends of several authors.
+        elif lines and trailer.find(name) != -1:  # A batch can hold appends of several authors.
             each, runs = lines.splitlines(keepends=True), origin_in(trailer).authors
-            offsets = [max(0, since - ids_in(each[0])[0]) for since, _ in runs] + [len(each)]
+            offsets = [max(0, since - _id_at(lines, 0)) for since, _ in runs] + [len(each)]
             for at, (_, run_author) in enumerate(runs):
                 if run_author == author:
                     found += each[offsets[at] : offsets[at + 1]]
@@ -111,25 +147,49 @@ def _by_author(payload: bytes, batches: list[bytes], author: str) -> bytes:
 def _containing(lines: bytes, text: str) -> bytes:
     """Return the lines whose message contains `text`.
 
-    Messages are stored as canonical JSON, so each match contains the encoded text. The reverse is
-    not true: the bytes can also be part of an escape sequence, or of the line's id and field names.
+    Messages are stored as canonical JSON, so each match contains the encoded text.
     """
     encoded = encode_message(text)[1:-1]
-    if encoded not in lines:
-        return b""
-    found = [line for line in lines.split(b"\n") if encoded in line]
-    if b"\\" in lines or _ENVELOPE_BYTES.issuperset(encoded):
-        found = [line for line in found if text in _message_of(line)]
-    return b"\n".join([*found, b""])
+    found = _lines_with(encoded, lines, searched=lines)
+    if _may_be_false_match(encoded, found):
+        matches = [text in entry.message for entry in _decode_entries(found)]
+        return b"".join(compress(BytesIO(found), matches))
+    return found
 
 
 def _containing_in_any_case(lines: bytes, text: str) -> bytes:
     folded = text.casefold()
-    if encode_message(folded)[1:-1].decode() not in lines.decode().casefold():
-        return b""
-    found = [line for line in lines.splitlines() if folded in _message_of(line).casefold()]
-    return b"\n".join([*found, b""])
+    encoded = encode_message(folded)[1:-1]
+    non_ascii = "" if lines.isascii() else lines.translate(None, _ASCII).decode()
+    if non_ascii == non_ascii.casefold():  # Then `lower` folds the lines, and is ten times faster.
+        lowered = lines.lower()
+        found = _lines_with(encoded, lines, searched=lowered)
+        if not found or not _may_be_false_match(encoded, lowered):
+            return found
+        lines = found
+    matches = [folded in entry.message.casefold() for entry in _decode_entries(lines)]
+    return b"".join(compress(BytesIO(lines), matches))
 
 
-def _message_of(line: bytes) -> str:
-    return _decode_text(line[line.index(b':"') + 1 : -1])
+def _lines_with(encoded: bytes, lines: bytes, *, searched: bytes) -> bytes:
+    """Return the lines for which `searched`, which has the same offsets, contains `encoded`."""
+    found, stop = list[bytes](), 0
+    while len(found) < FEW_MATCHES:
+        if (at := searched.find(encoded, stop)) == -1:
+            return b"".join(found)
+        start, stop = lines.rfind(b"\n", 0, at) + 1, lines.index(b"\n", at) + 1
+        found.append(lines[start:stop])
+    offsets = [*map(bytes.find, BytesIO(searched[stop:]), repeat(encoded))]
+    if -1 not in offsets:
+        return b"".join([*found, lines[stop:]])
+    return b"".join([*found, *compress(BytesIO(lines[stop:]), [at != -1 for at in offsets])])
+
+
+def _may_be_false_match(encoded: bytes, lines: bytes) -> bool:
+    """Return whether `encoded` can occur outside a message, or start inside an escape sequence."""
+    return (
+        _PART_OF_ENVELOPE.fullmatch(encoded) is not None
+        or encoded in b"message"
+        or (encoded[0] in b"\\bfnrtu" and b"\\" + encoded in lines)
+        or (encoded[0] in b"0123456789abcdef" and b"\\u00" in lines)
+    )
