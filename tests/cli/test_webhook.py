@@ -2,7 +2,9 @@
 
 import json
 import threading
+import time
 from base64 import b64encode
+from contextlib import closing, suppress
 from dataclasses import dataclass
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
@@ -18,7 +20,7 @@ from tests.support.waiting import DEADLINE_S
 pytestmark = pytest.mark.processes
 
 NEW, OLD, OTHER = (f"whsec_{b64encode(bytes([n]) * 32).decode()}" for n in range(3))
-HANG = 0
+HANG, SLOW_HEADERS, SLOW_BODY = 0, 1, 2
 
 
 @dataclass
@@ -45,10 +47,24 @@ class Receiver(BaseHTTPRequestHandler):
             server.is_over.wait(DEADLINE_S)
             self.close_connection = True
             return
+        if status in (SLOW_HEADERS, SLOW_BODY):
+            self.close_connection = True
+            with suppress(ConnectionError):
+                self.trickle(b"HTTP/1.1 200 OK\r\n" + (b"\r\n" if status == SLOW_BODY else b"X: "))
+            return
         self.send_response(status)
         self.send_header("Location", "/elsewhere")
         self.send_header("Content-Length", "0")
         self.end_headers()
+
+    def trickle(self, beginning):
+        """Send one byte at a time, and complete the response only after `DEADLINE_S`."""
+        self.wfile.write(beginning)
+        for _ in range(int(DEADLINE_S / 0.02)):
+            if self.server.is_over.wait(0.02):
+                return
+            self.wfile.write(b"x")
+        self.wfile.write(b"\r\n\r\n")
 
     def log_message(self, *arguments):
         pass
@@ -121,22 +137,34 @@ def test_tries_marks_an_entry_as_failed_with_the_status(client, receiver):
     assert "400" in consumer.failed[failed]
 
 
-def test_receiver_that_hangs_or_is_down_fails_the_attempt(receiver, monkeypatch):
+def test_receiver_that_hangs_sends_headers_slowly_or_is_down_fails_the_attempt(
+    receiver, monkeypatch
+):
     monkeypatch.setattr(webhook, "TIMEOUT_S", 0.2)
-    receiver.statuses = [HANG]
-    for url in (receiver.url, f"http://127.0.0.1:{free_ports(1)[0]}"):
+    receiver.statuses = [HANG, SLOW_HEADERS]
+    down = f"http://127.0.0.1:{free_ports(1)[0]}"
+    for url in (receiver.url, receiver.url, down):
         sender = webhook.WebhookSender(url, [], "1f3a9c2b")
-        with pytest.raises(webhook.DeliveryError):
+        with closing(sender), pytest.raises(webhook.DeliveryError):
             sender.send(Entry(1, "one"))
-        sender.close()
+
+
+def test_success_status_counts_although_the_body_outlasts_the_deadline(receiver, monkeypatch):
+    monkeypatch.setattr(webhook, "TIMEOUT_S", 1.5)
+    receiver.statuses = [SLOW_BODY]
+    with closing(webhook.WebhookSender(receiver.url, [], "1f3a9c2b")) as sender:
+        started = time.monotonic()
+        sender.send(Entry(1, "one"))
+    assert time.monotonic() - started < DEADLINE_S
 
 
 @pytest.mark.parametrize(
     ("options", "secret"),
     [
-        ([], ""),
-        (["--post", "URL", "--", "true"], ""),
-        (["--post", "localhost/hunter2"], ""),
+        ([], NEW),
+        (["--post", "URL", "--", "true"], NEW),
+        (["--post", "localhost/hunter2"], NEW),
+        (["--post", "URL"], ""),
         (["--post", "URL"], "whsec_hunter2!"),
         (["--post", "URL"], "hunter2A"),
         (["--post", "URL"], f"{NEW} whsec_"),

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import hmac
 import json
+import threading
 import time
 from base64 import b64decode, b64encode
 from collections.abc import Sequence
@@ -22,12 +24,19 @@ class DeliveryError(Exception):
     """The receiver did not respond with a 2xx in time. The text never contains the URL."""
 
 
-def parse_secrets(text: str) -> list[bytes]:
-    """Return the signing keys in a list of `whsec_` secrets that spaces separate.
+def parse_secrets(text: str | None) -> list[bytes]:
+    """Return the signing keys in a list of `whsec_` secrets that spaces separate; None has none.
 
     Raises:
-        ValueError: a secret is malformed. The text does not quote it.
+        ValueError: the list is empty, or a secret is malformed. The text does not quote it.
     """
+    if text is None:
+        return []
+    if not text.strip():  # For example, the command that should have fetched the secret failed.
+        raise ValueError(
+            f"{SECRET_VARIABLE} is empty; set it to a whsec_ secret, or unset it to send "
+            "unsigned requests"
+        )
     keys = []
     for number, secret in enumerate(text.split(), 1):
         key = b""
@@ -51,6 +60,13 @@ def check_url(url: str) -> None:
     raise ValueError("--post needs an http:// or https:// URL, such as https://example.com/hook")
 
 
+def _cause(error: BaseException) -> str:
+    """Describe the innermost error, because the outer ones are often empty or vague."""
+    while inner := error.__cause__ or error.__context__:
+        error = inner
+    return str(error) or type(error).__name__
+
+
 class WebhookSender:
     """Posts entries over connections that stay open. Worker threads may share one sender.
 
@@ -64,35 +80,51 @@ class WebhookSender:
         self._keys = keys
         self._short_log_id = short_log_id
         # The SSL context honours SSL_CERT_FILE, and the client ignores proxy variables.
-        self._http = httpx2.Client(
-            timeout=TIMEOUT_S,
+        self._http = httpx2.AsyncClient(
+            timeout=None,
             verify=httpx2.create_ssl_context(),
             trust_env=False,
             limits=httpx2.Limits(max_connections=None, max_keepalive_connections=None),
         )
+        # The timeouts of httpx apply to each read. Only an async request can have a total deadline.
+        self._loop = asyncio.new_event_loop()
+        self._thread = threading.Thread(target=self._loop.run_forever, daemon=True)
+        self._thread.start()
 
     def send(self, entry: replog.Entry) -> None:
         """Make one attempt. Raises: DeliveryError: the consumer should retry the entry."""
         payload = {"id": entry.id, "topic": entry.topic, "message": entry.message}
         body = json.dumps(payload, ensure_ascii=False, separators=(",", ":")).encode()
-        headers = self._headers(entry.id, body)
-        deadline = time.monotonic() + TIMEOUT_S
-        try:
-            request = self._http.stream("POST", self._url, content=body, headers=headers)
-            # The status decides. The body is only read so that the connection can be reused.
-            with request as response, suppress(httpx2.HTTPError):
-                for _ in response.iter_raw():
-                    if time.monotonic() > deadline:
-                        break
-        except httpx2.TimeoutException as error:
-            raise DeliveryError(f"the receiver did not respond in {TIMEOUT_S:g} s") from error
-        except httpx2.HTTPError as error:
-            raise DeliveryError(f"the request to the receiver failed: {error}") from error
-        if not response.is_success:
-            raise DeliveryError(f"the receiver responded with status {response.status_code}")
+        post = self._post(body, self._headers(entry.id, body))
+        status = asyncio.run_coroutine_threadsafe(post, self._loop).result()
+        if status is None:
+            raise DeliveryError(f"the receiver did not respond in {TIMEOUT_S:g} s")
+        if not httpx2.codes.is_success(status):
+            raise DeliveryError(f"the receiver responded with status {status}")
 
     def close(self) -> None:
-        self._http.close()
+        asyncio.run_coroutine_threadsafe(self._http.aclose(), self._loop).result()
+        self._loop.call_soon_threadsafe(self._loop.stop)
+        self._thread.join()
+        self._loop.close()
+
+    async def _post(self, body: bytes, headers: dict[str, str]) -> int | None:
+        """Return the status of the response, or None if it did not arrive in time."""
+        request, status = self._http.stream("POST", self._url, content=body, headers=headers), None
+        try:
+            async with asyncio.timeout(TIMEOUT_S), request as response:
+                status = response.status_code
+                # The status decides. The body is only read so that the connection can be reused.
+                async for _ in response.aiter_raw():
+                    pass
+        except TimeoutError:
+            pass
+        except httpx2.HTTPError as error:
+            if status is None:
+                raise DeliveryError(
+                    f"the request to the receiver failed: {_cause(error)}"
+                ) from error
+        return status
 
     def _headers(self, entry_id: int, body: bytes) -> dict[str, str]:
         webhook_id, timestamp = f"{entry_id}-{self._short_log_id}", str(int(time.time()))
