@@ -6,7 +6,7 @@ import pytest
 
 from replog.core.errors import DamagedLogError
 from replog.core.types import GENESIS, EntryId
-from replog.storage import idempotency_keys
+from replog.storage import idempotency_keys, scan
 from replog.storage.format import encode_message
 from replog.storage.lookup import OpenSegment
 from tests.simulator.disk import SimFilesystem
@@ -132,3 +132,19 @@ def test_separate_retries_within_a_large_batch_parse_it_once(monkeypatch):
     log.cut(GENESIS)
     keyed(log, *[("x" * 100, f"other {number}") for number in range(1, 2001)])
     assert retry(1) == ((0,), False), "the keys of a truncated batch must not be found"
+
+
+def test_opening_a_log_parses_no_keys_of_sealed_segments(monkeypatch):
+    disk, log = new_log()
+    for batch in range(3):
+        keyed(log, *[("text", f"key {batch} {number}") for number in range(100)])
+    keyed(log, ("text", None))
+    log.close()
+    parsed, parse = [], scan.parse_trailer
+    monkeypatch.setattr(scan, "parse_trailer", lambda line: parsed.append(line) or parse(line))
+
+    log = open_log(disk)
+
+    assert [b'"seal"' in line for line in parsed] == [True, True, True, False]
+    assert not any(b'"keys"' in line for line in parsed)
+    assert len(log.keys.between(EntryId(1), log.head.last_id)) == 300

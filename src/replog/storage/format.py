@@ -159,6 +159,8 @@ _LOG_ID = re.compile(r"[0-9A-Za-z._:-]{1,64}")
 _TRAILER_FIXED = frozenset(("first", "last", "epoch", "commit", "time", "prev", "hash"))
 _HEADER_FIXED = frozenset(("format", "log_id", "first", "prev"))
 
+_TRAILER_GROUP_KEYS_AND_TOPICS: Final = 6
+
 TRAILER_GROUPS_HASH: Final = 9
 """Number of the group in `PLAIN_TRAILER` that captures the batch's own hash."""
 
@@ -425,6 +427,13 @@ def parse_trailer(line: bytes) -> Trailer:
         *_musts(extra, rest),
         _topics(extra),
     )
+
+
+def without_keys_and_topics(line: bytes) -> bytes:
+    """Shorten a usual trailer line for a caller that needs only its fixed fields and its seal."""
+    plain = PLAIN_TRAILER.fullmatch(line)
+    start, stop = (-1, -1) if plain is None else plain.span(_TRAILER_GROUP_KEYS_AND_TOPICS)
+    return line if start == -1 else line[: start - 1] + line[stop:]
 
 
 def plain_keys_and_topics(

@@ -33,6 +33,7 @@ from replog.storage.format import (
     Trailer,
     parse_header,
     parse_trailer,
+    without_keys_and_topics,
 )
 from replog.storage.segments import STRETCH_BYTES, Segment, read_stretch
 
@@ -155,6 +156,9 @@ def _read_beginning(file: File) -> tuple[bytes, int]:
 def read_last_trailer(file: File, size: int) -> Trailer | None:
     """Return the trailer that ends at byte offset `size`, or None if there is none.
 
+    Only its fixed fields and its seal may be used. Parsing thousands of keys for each segment would
+    slow down every start and every backup.
+
     Raises:
         LineError: the trailer is invalid.
         OSError: the file cannot be read.
@@ -164,7 +168,7 @@ def read_last_trailer(file: File, size: int) -> Trailer | None:
         tail = file.read_at(max(0, size - wanted), min(size, wanted))
         start = tail.rfind(b"\n" + TRAILER_BEGINNING) + 1
         if start:
-            return parse_trailer(tail[start:])
+            return parse_trailer(without_keys_and_topics(tail[start:]))
         if wanted >= min(size, BATCH_BYTES_MAX):
             return None
         wanted *= 4
