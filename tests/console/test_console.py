@@ -21,9 +21,12 @@ from axe_playwright_python.sync_playwright import Axe
 from msgspec import structs
 from playwright.sync_api import Browser, Page, Route, sync_playwright
 
+from replog import Client
 from replog.http.routes.cluster import ClusterView, NodeView, ShownEntry
 from replog.node.status import Happening
+from replog.testing import free_ports
 from replog.tokens import Right, add_token
+from tests.deploy.test_proxies import NGINX_ALONE
 from tests.support import stories
 from tests.support.cluster import (
     MASTER,
@@ -31,11 +34,13 @@ from tests.support.cluster import (
     S2,
     Node,
     ProcessCluster,
+    answers,
     call,
     clean_environment,
     replog,
     wait_live,
 )
+from tests.support.launching import ROOT
 from tests.support.patched import patch
 from tests.support.tools import needs
 from tests.support.waiting import wait_until
@@ -819,3 +824,48 @@ def test_search_finds_an_old_match_and_can_be_stopped(tmp_path: Path, browser: B
         page.click("text=Stop")
         console.says("#bar", "^No matches in the last .*; scroll down")
         console.close()
+
+
+@needs("nginx")
+def test_event_source_of_the_guide_resumes_after_a_restart_of_the_node(tmp_path, browser):
+    token = add_token(str(tmp_path / "tokens"), "site", "read,append")
+    guide = (ROOT / "docs/guides/reading.md").read_text()
+    locations, script = re.findall(r"^```(?:nginx|js)\n(.*?)^```$", guide, re.DOTALL | re.MULTILINE)
+    options = ["--tokens", str(tmp_path / "tokens")]
+    with (
+        ProcessCluster(tmp_path, secondaries=0, master_options=options) as cluster,
+        Client(cluster.start_all().urls, token=token) as client,
+        browser.new_page() as page,
+    ):
+        [port] = free_ports(1)
+        locations = locations.replace("http://127.0.0.1:8000", cluster.url(MASTER))
+        site = f"""server {{
+            listen 127.0.0.1:{port};
+            location = / {{ default_type text/html; return 200 "<link rel=icon href=data:,>"; }}
+            {locations.replace("TOKEN", token)}
+        }}"""
+        (tmp_path / "nginx.conf").write_text(NGINX_ALONE.format(site=site))
+        printed, responses = [], []
+        page.on("console", lambda line: line.type == "log" and printed.append(line.text))
+        page.on("response", lambda response: responses.append(response.url))
+
+        def wait(condition, what):
+            # Playwright calls event handlers only within a call of its own.
+            wait_until(lambda: page.evaluate("true") and condition(), what)
+
+        with subprocess.Popen(["nginx", "-p", tmp_path, "-c", "nginx.conf"]) as nginx:
+            try:
+                client.append("before", topic="audit")
+                wait(lambda: answers(f"http://127.0.0.1:{port}/"), "nginx listens")
+                page.goto(f"http://127.0.0.1:{port}/")
+                page.add_script_tag(content=script)
+                wait(lambda: printed, "the first entry is printed")
+                responses.clear()
+                cluster.kill(MASTER)
+                wait(lambda: responses, "the browser reconnects while the node is down")
+                cluster.start(MASTER)
+                client.append_many(["other", "after"], topics=["other", "audit"])
+                wait(lambda: len(printed) > 1, "the next entry is printed")
+            finally:
+                nginx.terminate()
+    assert printed == ["before", "after"]
