@@ -9,6 +9,7 @@ import re
 import subprocess
 import sys
 import urllib.request
+from base64 import b64encode
 from contextlib import contextmanager, suppress
 from urllib.error import HTTPError
 
@@ -119,6 +120,19 @@ def test_alertmanager_notification_is_split_into_alerts(urls, tmp_path):
         wait_until(accepts_alerts, "Alertmanager listens", explain=output)
         stored = shipped(urls, "alerts", 2, output)
     assert sorted(alert["labels"]["alertname"] for alert in stored) == ["a", "b"]
+
+
+def test_documented_request_of_fluent_bit_is_stored(urls):
+    """Debian has no Fluent Bit, so this sends what its manual describes for these settings."""
+    output = dict(line.split() for line in settings("ini", urls).splitlines()[1:])
+    assert (output["name"], output["format"]) == ("http", "json_lines")
+    records = [{"date": 1700000000.123456, "log": text} for text in ("one", "two")]
+    body = "".join(f"{json.dumps(record)}\n" for record in records).encode()
+    credentials = b64encode(f"{output['http_user']}:{output['http_passwd']}".encode()).decode()
+    headers = {"Authorization": f"Basic {credentials}", "Content-Type": "application/x-ndjson"}
+    post = urllib.request.Request(urls[0] + output["uri"], body, headers)
+    OPENER.open(post, timeout=DEADLINE_S).close()
+    assert shipped(urls, "containers", 2) == records
 
 
 def test_limited_token_ingests_only_into_its_topics(urls):

@@ -14,7 +14,7 @@ import pytest
 from replog import Client, NotAllowedError
 from replog.storage.batches import BEGINNING, BatchWalker
 from replog.tokens import add_token
-from tests.support.cluster import MASTER, S1, S2, ProcessCluster
+from tests.support.cluster import MASTER, S1, S2, ProcessCluster, replog
 from tests.support.waiting import DEADLINE_S, wait_until
 
 ROLES = {
@@ -142,6 +142,9 @@ def test_a_search_combines_with_topics_metadata_and_paging(audited: Audited) -> 
     assert len(audited.read(f"?contains=%22hit&min_id={last}")) == 8
     assert len(audited.read("?contains=%22HIT&case=ignore")) == 8
     assert audited.read("?contains=%22HIT") == []
+    filters = ["--by", "web", "--contains", '"hit" 3', "--url", audited.cluster.urls[0]]
+    printed = replog("get", *filters, settings={"REPLOG_TOKEN": audited.tokens["orders"]})
+    assert printed.stdout.count("hit") == 1, printed
     many = [{"message": f"dense {n}", "topic": f"d-{n % 2}-{n}"} for n in range(60)]
     last = audited.append(0, "web", many)
     odd = audited.read(f"?contains=dense&topic=d-1-*&min_id={last}")
