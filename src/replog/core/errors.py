@@ -1,4 +1,4 @@
-"""The exception hierarchy for failures of the environment.
+"""The exceptions for failures outside the program, such as disk, network or settings errors.
 
 Programming errors are assertions, and expected outcomes are values (see CONTRIBUTING.md). The HTTP
 layer and the CLI each translate these exceptions once.
@@ -13,7 +13,7 @@ if TYPE_CHECKING:  # `replog --help` needs no msgspec
 
 
 class ReplogError(Exception):
-    """A failure of the environment. The message is one sentence for the user."""
+    """The base class for disk, network and settings errors. Its message is shown to the user."""
 
 
 class ConfigurationError(ReplogError):

@@ -1,4 +1,7 @@
-"""A timeout-based failure detector for the peer on a link (R11)."""
+"""A timeout-based failure detector for the peer on a link.
+
+See rule R11 in docs/internals/protocol.md.
+"""
 
 from __future__ import annotations
 
@@ -9,9 +12,9 @@ from replog.core.types import Tick, ticks
 
 HEARTBEAT_INTERVAL = ticks(0.5)
 SUSPECTED_AFTER = ticks(2.0)
-"""Four missed heartbeats, so that a pause of one second is not reported."""
+"""A peer is suspected after four missed heartbeats, so a one-second pause is not reported."""
 UNHEALTHY_AFTER = ticks(5.0)
-"""Ten missed heartbeats. The link is then closed, even if TCP considers it open."""
+"""A peer is unhealthy after ten missed heartbeats, and its connection is then closed."""
 
 
 class Health(StrEnum):
@@ -22,11 +25,11 @@ class Health(StrEnum):
 
 @dataclass(slots=True)
 class FailureDetector:
-    """The health of one peer over time.
+    """Tracks whether one peer is healthy, suspected or unhealthy, from when it was last heard.
 
     Attributes:
-        silent_since: when the peer was last heard from, or when tracking began.
-        ever_heard: whether the peer has been heard from at all.
+        last_contact_at: when data last arrived from the peer, or when tracking began.
+        has_had_contact: whether any data has arrived from the peer.
     """
 
     last_contact_at: Tick
@@ -34,7 +37,7 @@ class FailureDetector:
     has_had_contact: bool = False
 
     def record_contact(self, now: Tick) -> bool:
-        """Record that the peer was heard from. Return whether its health changed."""
+        """Record that data arrived from the peer. Return whether its health changed."""
         self.last_contact_at = now
         self.has_had_contact = True
         return self.state is not Health.HEALTHY and self._set_state(Health.HEALTHY)
@@ -44,11 +47,12 @@ class FailureDetector:
         return self.state is Health.HEALTHY and self._set_state(Health.SUSPECTED)
 
     def tick(self, now: Tick) -> bool:
-        """Apply the timeouts. Return whether the health changed."""
+        """Downgrade the peer's health if a timeout has passed. Return whether it changed."""
         silence = now - self.last_contact_at
         if silence >= UNHEALTHY_AFTER:
             return self._set_state(Health.UNHEALTHY)
-        return silence >= SUSPECTED_AFTER and self.record_link_loss()  # same effect as a lost link
+        # A silent peer becomes suspected, like one whose link closed.
+        return silence >= SUSPECTED_AFTER and self.record_link_loss()
 
     def _set_state(self, state: Health) -> bool:
         before, self.state = self.state, state

@@ -1,6 +1,8 @@
-"""The follower: stores and acknowledges the leader's batches, and shows committed entries.
+"""The follower role: stores and acknowledges the leader's batches, and serves committed ones.
 
 `Handshake` handles a link until streaming starts, and `FollowerReads` handles waiting reads.
+
+See rules R2, R3, R4, R5, R7, R8, R9, R11, R12 and R13 in docs/internals/protocol.md.
 """
 
 from __future__ import annotations
@@ -86,11 +88,11 @@ _get_committed_id: Callable[[Batches], EntryId] = attrgetter("committed_id")
 
 
 class Follower:
-    """The state and decisions of a node while it is not the leader.
+    """Handles a node's events while it is not the leader.
 
     Args:
         state: the node's state, which `Raft` owns.
-        delay: injected latency of each batch (R12).
+        delay: the artificial delay before each batch is stored, for demonstrations.
     """
 
     def __init__(self, state: RaftState, *, delay: Tick) -> None:
@@ -103,7 +105,7 @@ class Follower:
         self._next_heartbeat = state.now
 
     def start(self) -> list[Effect]:
-        """Return the startup effects: show the stored commit index and log known damage."""
+        """Return the startup effects: expose the committed entries and log any known corruption."""
         out: list[Effect] = [MakeVisible(self.visible_id)]
         out += [
             LogMessage(LogLevel.ERROR, describe_damage(damage))
@@ -115,7 +117,7 @@ class Follower:
 
     @property
     def has_leader(self) -> bool:
-        """Whether a leader is connected and was heard from recently (R11)."""
+        """Whether a leader is connected and was heard from recently."""
         return self.reads.has_leader
 
     @property
@@ -150,7 +152,7 @@ class Follower:
             case BytesReceived():
                 if (
                     event.link == self.state.leader_link
-                ):  # on other links only complete messages count
+                ):  # only the leader's traffic affects its health
                     self.health.record_contact(self.state.now)
             case Written() | MembersChanged():
                 pass  # Nothing is acknowledged before it is durable.
@@ -171,7 +173,7 @@ class Follower:
             case InvalidFrameReceived():
                 self._handle_invalid_frame(event, out)
             case StoreDelayed():
-                self.is_disk_full = True  # the node has already logged it
+                self.is_disk_full = True  # the caller has already logged the disk error
             case EpochStored():
                 self.is_disk_full = False
                 self._handshake.handle_epoch_stored(event.epoch, out)
@@ -211,15 +213,16 @@ class Follower:
                 self.delay = event.delay
                 state.receive_buffer.shorten_delay(now=state.now, delay=event.delay)
                 if state.leader_link is not None:
-                    # The leader must resize its send window for the new delay (R4).
+                    # The leader must resize its send window for the new delay.
                     out.append(Send(state.leader_link, self._make_heartbeat()))
             case StopRequested() | PersistFailed():
-                state.is_stopping = True  # `_advance` then responds to waiting reads
+                # This makes `_advance_visible_id` release the waiting reads.
+                state.is_stopping = True
             case _:
                 raise AssertionError(f"no event for a secondary: {event}")
 
     def _is_from_leader(self, link: LinkId, epoch: Epoch) -> bool:
-        """Return whether a message is from the current leader's link and epoch (R2)."""
+        """Return whether a message is from the current leader's link and epoch."""
         return link == self.state.leader_link and epoch == self.state.epoch
 
     def _update_leader_commit(self, link: LinkId, update: CommitUpdate | Heartbeat) -> bool:
@@ -230,16 +233,17 @@ class Follower:
         return True
 
     def _apply_accepted_loss(self, committed_id: EntryId) -> None:
-        """Lower the commit index to that of a serving leader whose entries are all here (R8).
+        """Lower the commit index to the leader's, once this node has all that the leader committed.
 
-        It can only be higher if committed entries were lost and an operator accepted the loss.
+        The local index is higher only if committed entries were lost and an operator accepted the
+        loss.
         """
         state = self.state
         if state.intact_id >= committed_id:
             state.lower_commit_index(max(committed_id, state.leader_commit))
 
     def _handle_invalid_frame(self, event: InvalidFrameReceived, out: list[Effect]) -> None:
-        """Close the link and tell the sender why, because its own copy may be corrupt (R5)."""
+        """Reject corrupt bytes and tell the sender, whose own copy on disk may be the cause."""
         if self._handshake.is_open(event.link):
             out.append(Send(event.link, Refusal(RefusalKind.BAD_BYTES, event.reason)))
             self._handshake.close_link(event.link, event.reason, out)
@@ -253,7 +257,7 @@ class Follower:
                 link, is_probe_or_fetch=isinstance(message, Probe | Fetch)
             )
         else:
-            return  # The link has already closed (R2).
+            return  # The link has already closed.
         match message:
             case Batches() | FetchEnd() if (
                 state.repair.is_fetching
@@ -265,7 +269,8 @@ class Follower:
             case CommitUpdate():
                 self._update_leader_commit(link, message)
             case Heartbeat() if link != state.leader_link:
-                out.append(Send(link, Heartbeat(state.epoch)))  # the dialler times out silent links
+                # The peer closes the link if it gets no reply.
+                out.append(Send(link, Heartbeat(state.epoch)))
             case Heartbeat():
                 is_matched = state.phase in {LinkPhase.STREAMING, LinkPhase.REPAIRING}
                 if message.first_id and is_matched and self._is_from_leader(link, message.epoch):
@@ -295,7 +300,7 @@ class Follower:
             case Fetch():
                 self._handle_fetch(link, message, out)
             case FetchEnd():
-                pass  # ends a fetch that was abandoned
+                pass  # this is the end of a fetch that was abandoned
             case Refusal():
                 if message.kind is RefusalKind.BAD_BYTES:
                     out.append(VerifySent(link))
@@ -306,7 +311,7 @@ class Follower:
     # --- batches ------------------------------------------------------------------------
 
     def _handle_batches(self, link: LinkId, batches: Batches, out: list[Effect]) -> None:
-        """Buffer the next batches, check others for duplicates, or close the link (R5)."""
+        """Buffer batches that continue the log, look up possible duplicates, or close the link."""
         state = self.state
         close = self._handshake.close_link
         if link != state.leader_link:
@@ -328,10 +333,11 @@ class Follower:
                 state.receive_buffer.add(batches, now=state.now, delay=self.delay)
             else:
                 out.append(FindHeads(link, (batches.head,)))
-        # Otherwise they belong to a stream that this node ended by sending a new report.
+        # In other phases the batches are dropped. They belong to a stream that ended when this node
+        # sent a new `LogReport`.
 
     def _handle_heads_found(self, event: HeadsFound, out: list[Effect]) -> None:
-        """Acknowledge out-of-order batches if they are duplicates, or else close the link (R5)."""
+        """Acknowledge out-of-order batches if they are duplicates, or else close the link."""
         state = self.state
         if event.link != state.leader_link or state.phase is not LinkPhase.STREAMING:
             return
@@ -345,9 +351,14 @@ class Follower:
             self._handshake.close_link(event.link, reason, out)
 
     def _handle_persisted(self, head: Head, out: list[Effect]) -> None:
-        """Acknowledge everything up to `head`, which is now durable (R5)."""
+        """Acknowledge the log up to `head`, which is now durable.
+
+        Safety: this is the only place that acknowledges new batches. If they were acknowledged when
+        written, a power failure could erase a copy that the leader had counted.
+        """
         state = self.state
-        # Raise the commit index now, so that these entries can never be truncated (R3).
+        # Safety: raise the commit index that these batches carry right away. Otherwise a leader
+        # with an outdated log could have committed entries truncated.
         leader_commit = max(
             map(_get_committed_id, state.receive_buffer.persisting), default=NO_ENTRY
         )
@@ -358,7 +369,8 @@ class Follower:
             self.is_disk_full = False
             out.append(LogMessage(LogLevel.WARNING, "the disk accepts writes again"))
         if state.phase is LinkPhase.STREAMING:
-            # The hash chain links these batches to the prefix that was matched on this link.
+            # These batches continue the hash chain of the matched prefix, so they match the
+            # leader's log too.
             assert state.leader_link is not None
             state.verified_id = head.last_id
             out.append(self._make_acknowledgement(state.leader_link))
@@ -371,7 +383,7 @@ class Follower:
         return Send(link, Acknowledgement(head, repair.damaged_from, repair.missing_through_id))
 
     def _handle_fetch(self, link: LinkId, fetch: Fetch, out: list[Effect]) -> None:
-        """Send durable batches to a node that lost them, or to a restore (R8, R9, R13)."""
+        """Send stored batches to a peer that is repairing, recovering or restoring its log."""
         intact_id = self.state.intact_id
         through = intact_id if fetch.through is None else EntryId(min(fetch.through, intact_id))
         epoch = self.state.epoch
@@ -379,7 +391,7 @@ class Follower:
 
     def _handle_damage_found(self, damage: Damage, out: list[Effect]) -> None:
         if self.state.repair.add_damage(damage, out):
-            # Hide the damaged entries, and stop reads from waiting for them (R13).
+            # Hide the damaged entries, and stop reads from waiting for them.
             self.reads.handle_damage_found(self.state.intact_id)
             out.append(MakeVisible(self.visible_id))
             self._handshake.restart_matching(out)
@@ -388,7 +400,7 @@ class Follower:
         state = self.state
         state.repair.handle_repaired(event.damage)
         if not state.repair.damage or event.head.last_id > state.durable_head.last_id:
-            state.durable_head = event.head  # with no damage left, this is the true end of the log
+            state.durable_head = event.head  # without corruption, this is the real end of the log
         out.append(
             LogMessage(
                 LogLevel.WARNING, f"the log was repaired from entry {event.damage.first_id} on"
@@ -400,7 +412,11 @@ class Follower:
     # --- visibility ---------------------------------------------------------------------
 
     def _advance_visible_id(self, out: list[Effect]) -> None:
-        """Show the entries that are committed, durable here and matched with the leader (R7)."""
+        """Make entries visible once they are committed, durable here and match the leader's log.
+
+        Safety: the commit index alone is not enough. This node may still hold a different,
+        uncommitted entry with the same id from an earlier leader.
+        """
         state = self.state
         applied_id = EntryId(
             min(state.leader_commit, state.durable_head.last_id, state.verified_id)
@@ -428,7 +444,7 @@ class Follower:
         self._handshake.tick(out)
         is_silent = self.health.tick(now) and self.health.state is Health.UNHEALTHY
         if is_silent and state.leader_link is not None:
-            # TCP may still consider the connection open, for example to a paused host (R11).
+            # TCP may still consider the connection open, for example to a paused host.
             self._handshake.close_link(
                 state.leader_link, "no sign of life from the master for 5 s", out
             )

@@ -1,4 +1,7 @@
-"""The follower's side of a new link: hello, welcome, log report and truncation (R2, R3, R8)."""
+"""The follower's side of a new connection: hello, welcome, log report and truncation.
+
+See rules R2, R3, R7, R8, R13 and R14 in docs/internals/protocol.md.
+"""
 
 from __future__ import annotations
 
@@ -45,13 +48,13 @@ from replog.core.types import (
 )
 
 HANDSHAKE_TIMEOUT = ticks(10.0)
-"""The idle timeout of a link on which no leader has sent `Welcome`."""
+"""How long an inbound connection may stay idle before a leader sends `Welcome` on it."""
 
 FETCH_IDLE_TIMEOUT = ticks(600.0)
-"""That timeout after a probe or fetch. A restore stores each response before it asks again."""
+"""The longer idle timeout after a probe or fetch, as a restore stores data between requests."""
 
 HANDSHAKES_MAX = 64
-"""The limit of links without a `Welcome`. The one closest to its timeout is closed first."""
+"""How many inbound connections may await a `Welcome`. The next to time out is evicted."""
 
 LOGGED_LINES_MAX = 100
 """How many log lines are remembered, so that they are not repeated at each redial."""
@@ -64,7 +67,7 @@ class Handshake:
         self._state = state
         self._health = health
         self._idle_deadlines: dict[LinkId, Tick] = {}
-        """The idle deadline of each link that has had no `Welcome`."""
+        """When each inbound connection that has not received `Welcome` is closed as idle."""
         self._is_epoch_stored = True
         self._is_truncating = False
         self._report_count = 0
@@ -72,13 +75,13 @@ class Handshake:
         self._logged_lines: set[str] = set()
 
     def is_open(self, link: LinkId) -> bool:
-        """Return whether the link is open. Messages from a closed link must be ignored (R2)."""
+        """Return whether the link is open. Messages from a closed link must be ignored."""
         return link == self._state.leader_link or link in self._idle_deadlines
 
     # --- links --------------------------------------------------------------------------
 
     def handle_link_opened(self, link: LinkId, delay: Tick, out: list[Effect]) -> None:
-        """Send `Hello`. The head is reported only once the leader's epoch is stored (R2, R8)."""
+        """Send `Hello` on a new inbound connection, and start its idle timeout."""
         state = self._state
         if len(self._idle_deadlines) >= HANDSHAKES_MAX:
             nearest = min(self._idle_deadlines, key=self._idle_deadlines.__getitem__)
@@ -121,7 +124,7 @@ class Handshake:
         self.handle_link_closed(link, reason, out)
 
     def handle_link_closed(self, link: LinkId, reason: str, out: list[Effect]) -> None:
-        """Forget a link, and drop its batches that are not already being persisted (R2)."""
+        """Forget a closed link. If it was the leader's, drop the batches not yet being written."""
         state = self._state
         self._idle_deadlines.pop(link, None)
         if link != state.leader_link:
@@ -133,7 +136,7 @@ class Handshake:
         self._log_once(LogMessage(LogLevel.WARNING, text, LogEvent.LINK_LOST), out)
 
     def _log_once(self, message: LogMessage, out: list[Effect]) -> None:
-        """Log a message only once until streaming starts, because redials would repeat it."""
+        """Log a message unless it was already logged, because each reconnect would repeat it."""
         if len(self._logged_lines) >= LOGGED_LINES_MAX:
             self._logged_lines.clear()
         if message.text not in self._logged_lines:
@@ -141,14 +144,14 @@ class Handshake:
             out.append(message)
 
     def log_refusal(self, refusal: Refusal, out: list[Effect]) -> None:
-        """Log the leader's refusal, which may be repeated on every redial."""
+        """Log that the leader refused this node, once per distinct reason."""
         text = f"the master refused this node: {refusal.detail}"
         self._log_once(LogMessage(LogLevel.ERROR, text), out)
 
     # --- welcome and report -------------------------------------------------------------
 
     def handle_welcome(self, link: LinkId, welcome: Welcome, out: list[Effect]) -> None:
-        """Accept and persist a leader's epoch, or refuse that leader (R8)."""
+        """Accept the sender as the leader and persist its epoch, or refuse it."""
         state = self._state
         refusal = self._check_welcome(welcome)
         if refusal is not None:
@@ -158,7 +161,8 @@ class Handshake:
             self.close_link(link, refusal.detail, out)
             return
         if state.leader_link is not None and state.leader_link != link:
-            # Close the old link before reporting, or its late batches could move the head (R2).
+            # Safety: close the old link first. A late batch on it could extend the log after this
+            # node has reported its head to the new leader.
             self.close_link(state.leader_link, "replaced by a new connection", out)
         self._idle_deadlines.pop(link, None)
         if state.leader_link != link:
@@ -209,7 +213,8 @@ class Handshake:
         if state.log_id is not None and welcome.log_id != state.log_id:
             detail = f"this node holds log {state.log_id}, not {welcome.log_id}"
             return Refusal(RefusalKind.OTHER_LOG, detail)
-        # A node that has only heard of an epoch has not accepted a leader for it.
+        # With a fixed master, an epoch belongs to the first leader that this node accepted in it.
+        # After an election, the winner may differ from the candidate that it voted for.
         has_accepted_leader = bool(state.epoch_owner) and not state.uses_elections
         has_other_owner = has_accepted_leader and state.epoch_owner != epoch_owner(
             welcome.node_id, welcome.incarnation
@@ -229,7 +234,7 @@ class Handshake:
             self.maybe_send_report(out)
 
     def restart_matching(self, out: list[Effect]) -> None:
-        """Restart log matching on the leader's current link (R3)."""
+        """Restart log matching on the leader's current link."""
         if self._state.leader_link is None:
             return
         self._reset_matching(LinkPhase.PREPARING_REPORT)
@@ -243,7 +248,11 @@ class Handshake:
         state.receive_buffer.restart(state.durable_head)
 
     def maybe_send_report(self, out: list[Effect]) -> None:
-        """Send `LogReport` once the epoch is durable and no write can change the head (R2, R8)."""
+        """Send `LogReport` to the leader once the epoch is durable and no disk write is pending.
+
+        Safety: a node that reported first and then crashed would forget the epoch. It could accept
+        more batches from the old leader, which the new leader does not know about.
+        """
         state = self._state
         if state.phase is not LinkPhase.PREPARING_REPORT or not self._is_epoch_stored:
             return
@@ -264,12 +273,13 @@ class Handshake:
     # --- outcomes of log matching -------------------------------------------------------
 
     def handle_stream_start(self, link: LinkId, after: Head, out: list[Effect]) -> None:
-        """Handle `StreamStart`: the log matches the leader's, so stream or repair (R7, R13)."""
+        """Handle `StreamStart`: accept batches from the leader, or first repair any corruption."""
         state = self._state
         if link != state.leader_link:
             return
         if state.phase in {LinkPhase.STREAMING, LinkPhase.REPAIRING}:
-            # The leader used a stale report, and may wait for a repair that is already done.
+            # The leader acted on an outdated `LogReport` and may be waiting for a repair that has
+            # already finished. Reconnecting starts the handshake again.
             self.close_link(link, "the master started the replication stream twice", out)
             return
         if state.phase is not LinkPhase.PROBING:
@@ -289,17 +299,20 @@ class Handshake:
         if not state.repair.damage:
             state.phase = LinkPhase.STREAMING
         elif state.repair.damage[0].last_id is None:
-            # No intact batch follows the damage, so the leader's stream can replace it. The tail
-            # is quarantined even if the leader's log is shorter (R13).
+            # No intact batch follows the damage, so the leader's stream can replace it. The tail is
+            # quarantined even if the leader's log is shorter.
             self._truncate(after, out)
         else:
             state.phase = LinkPhase.REPAIRING
             state.repair.fetch_now(link, state.now, out)
 
     def handle_truncate(self, link: LinkId, request: Truncate, out: list[Effect]) -> None:
-        """Truncate as the leader requests, or refuse if that would remove committed entries (R3).
+        """Truncate as the leader requests, or refuse if that would remove committed entries.
 
         Committed entries may be removed only if the leader has trimmed all of them.
+
+        Safety: a leader that was restored from an old backup would otherwise erase the remaining
+        copies of acknowledged entries.
         """
         state, to = self._state, request.to
         if link != state.leader_link or state.phase is not LinkPhase.PROBING:
@@ -310,7 +323,7 @@ class Handshake:
             return
         stored_commit_id = min(
             state.commit_index, state.durable_head.last_id
-        )  # the tail may be lost
+        )  # the commit index is higher if the tail was lost
         if to.last_id < stored_commit_id and request.first_id <= stored_commit_id:
             detail = (
                 f"cannot truncate to {to}: entry {stored_commit_id} is known to be committed, and "
@@ -320,7 +333,8 @@ class Handshake:
             out.append(Send(link, Refusal(RefusalKind.DIVERGED, detail)))
             self.close_link(link, detail, out)
             return
-        # An elected leader has every committed entry, unless an operator forced a take-over.
+        # An elected leader has every committed entry, so the removed tail is uncommitted. That does
+        # not hold if an operator forced a take-over.
         is_uncommitted = (
             state.uses_elections and state.epoch - state.durable_head.epoch < TAKE_OVER_EPOCH_STEP
         )
@@ -330,7 +344,7 @@ class Handshake:
     def maybe_truncate_past_leader(
         self, link: LinkId, heartbeat: Heartbeat, out: list[Effect]
     ) -> None:
-        """Truncate at a damaged range that extends past the end of a serving leader's log (R3)."""
+        """Truncate the log at a corrupt range that the leader's log is too short to repair."""
         state = self._state
         damage = state.repair.damage_past_leader_log(link, heartbeat.committed_id)
         if link == state.leader_link and heartbeat.epoch == state.epoch and damage is not None:
@@ -338,7 +352,7 @@ class Handshake:
             self._truncate_or_refuse(damage, EntryId(damage.last_id + 1), out)
 
     def handle_divergent_repair(self, damage: Damage, out: list[Effect]) -> None:
-        """Handle a repair whose batches do not chain to the batches after the damage (R3).
+        """Handle a repair whose batches do not fit the hash chain after the corrupt range.
 
         The leader then has a different entry at the end of the damaged range.
         """
@@ -366,7 +380,7 @@ class Handshake:
         self.close_link(state.leader_link, detail, out)
 
     def truncate_damaged_tail(self, out: list[Effect]) -> None:
-        """Truncate damage that no intact batch follows, without waiting for a leader."""
+        """Truncate a corrupt range at the very end of the log, without waiting for a leader."""
         damage = self._state.repair.damage
         if damage and damage[0].last_id is None and not self._is_truncating:
             self._truncate(damage[0].before, out)
@@ -380,12 +394,12 @@ class Handshake:
         out.append(TruncateLog(to, is_trimmed, is_uncommitted))
 
     def handle_truncate_refused(self, out: list[Effect]) -> None:
-        """Report again, because damage before the truncation point must be repaired first."""
+        """Send a new `LogReport` after a truncation failed because of newly found corruption."""
         self._is_truncating = False
         self.maybe_send_report(out)
 
     def handle_truncated(self, head: Head, out: list[Effect]) -> None:
-        """Adopt `head` as the end of the truncated log, and report again (R3, R14)."""
+        """Record that the log was truncated to `head`, and send the leader a new `LogReport`."""
         state = self._state
         self._is_truncating = False
         is_shorter = state.durable_head != head

@@ -29,7 +29,7 @@ class Member(msgspec.Struct, frozen=True, gc=False, rename={"has_vote": "vote"})
 class Members(
     msgspec.Struct, frozen=True, gc=False, omit_defaults=True, rename={"first_id": "first"}
 ):
-    """The voters and learners of a log, and the log start.
+    """A membership record in the log: the voters, the learners and the log's first entry id.
 
     Attributes:
         number: counts the memberships of a log from 1. Number 0 has no nodes; a fixed master uses

@@ -1,4 +1,7 @@
-"""Decides when a read may proceed: follower reads, `min_id`, `max_lag` and read index (R7)."""
+"""Decides when a read may proceed: follower reads, `min_id`, `max_lag` and the read index.
+
+See rules R3, R7, R11 and R13 in docs/internals/protocol.md.
+"""
 
 from __future__ import annotations
 
@@ -25,8 +28,8 @@ class FollowerReads:
     """Tracks a follower's waiting reads and its replication lag.
 
     Attributes:
-        caught_up_at: the last tick at which this node showed all that its leader had committed;
-            None if it has not caught up since it started.
+        caught_up_at: the last tick at which all entries that the leader had committed were visible
+            here; None if that has not happened since this node started.
     """
 
     def __init__(self, state: RaftState, health: FailureDetector) -> None:
@@ -44,7 +47,7 @@ class FollowerReads:
 
     @property
     def has_leader(self) -> bool:
-        """Whether reads can expect commit updates from a leader (R11).
+        """Whether reads can expect commit updates from a leader.
 
         A live leader that is stuck in the handshake, waiting for an operator or for this node's
         disk, sends none. A stopping node no longer waits for any.
@@ -60,7 +63,7 @@ class FollowerReads:
         return None if self.caught_up_at is None else Tick(self._state.now - self.caught_up_at)
 
     def handle_read(self, event: ReadRequested, out: list[Effect]) -> None:
-        """Serve a read, or queue it until all possibly acknowledged entries are visible (R7)."""
+        """Serve a read, or queue it until all possibly acknowledged entries are visible."""
         state = self._state
         has_requirements = event.min_id or event.is_linearizable or event.max_lag is not None
         if not has_requirements:
@@ -91,7 +94,7 @@ class FollowerReads:
         return max_lag is not None and (self.lag is None or self.lag > max_lag)
 
     def _serve_or_requeue(self, read: FreshRead, out: list[Effect]) -> None:
-        """Serve a read whose target is visible, unless it now needs a newer target."""
+        """Serve a read whose awaited entry is visible, or requeue it if it needs a newer one."""
         if read.was_leaderless and self.has_leader:
             read.was_leaderless, read.target_id = False, max(read.target_id, self._state.intact_id)
             if read.target_id > self._state.visible_id:
@@ -117,8 +120,8 @@ class FollowerReads:
     def _request_read_index(self, out: list[Effect]) -> int:
         """Request a read index, and return the number of the request to wait for.
 
-        One request is in flight at a time. It proves nothing about a read that arrived after it was
-        sent, so such a read waits for the next one.
+        Safety: a read never uses the request in flight. The leader may have responded to it before
+        committing an entry that this read must see, so the read waits for the next request.
         """
         if self._request_sent_at is not None:
             return self._request_number + 1
@@ -143,10 +146,10 @@ class FollowerReads:
             self._request_read_index(out)
 
     def record_leader_commit(self, committed_id: EntryId, *, as_of: Tick) -> None:
-        """Record that the leader's commit index was at most `committed_id` at local tick `at`.
+        """Record that the leader's commit index was at most `committed_id` at local tick `as_of`.
 
-        `at` is when this node sent the message that the leader responded to. Using the arrival time
-        instead would make a follower on a slow link look fresher than it is.
+        `as_of` is when this node sent the message that the leader responded to. Using the arrival
+        time instead would make a follower on a slow link look fresher than it is.
         """
         if self._commit_sample is None:
             self._commit_sample = (committed_id, as_of)
@@ -193,7 +196,7 @@ class FollowerReads:
                     self._respond(request, out, is_fresh_enough=False)
 
     def _serve_plain_reads(self, out: list[Effect]) -> None:
-        """Serve the reads that see all that was committed when they arrived.
+        """Serve the reads for which everything committed before their arrival is now visible.
 
         A commit update waits for the leader's sync. If that takes longer than `READ_INDEX_AFTER`,
         the follower requests a read index instead.
@@ -221,14 +224,15 @@ class FollowerReads:
             self._respond(request, out, is_fresh_enough=False)
 
     def lower_targets(self, intact_id: EntryId) -> None:
-        """Stop reads from waiting for entries after `good_id`, which are gone (R3, R13)."""
-        if intact_id < self._state.applied_id:  # the whole log was trimmed, so it is not caught up
+        """Stop reads from waiting for entries after `intact_id`, which are lost or corrupt."""
+        if intact_id < self._state.applied_id:
+            # Visible entries were removed, so this node is behind again.
             self.caught_up_at = None
         self._plain_reads.lower_targets(intact_id)
         self._fresh_reads.lower_targets(intact_id)
 
     def handle_damage_found(self, intact_id: EntryId) -> None:
-        """Handle damage that hides entries: this node is no longer caught up (R13)."""
+        """Record that this node is no longer caught up, because corruption hides some entries."""
         self.lower_targets(intact_id)
         self.caught_up_at = None
 
@@ -250,7 +254,7 @@ class FollowerReads:
 
 
 class WaitingReads:
-    """Plain reads that wait for a commit update, in order of arrival and so of target id."""
+    """The queue of ordinary follower reads that wait for an entry to be known as committed."""
 
     def __init__(self) -> None:
         self.targets: OrderedDict[RequestId, EntryId] = OrderedDict()
@@ -268,7 +272,7 @@ class WaitingReads:
         self._arrival_ticks[request] = arrived
 
     def pop_visible(self, visible_id: EntryId) -> Iterator[RequestId]:
-        """Remove and yield the reads whose target is at most `shown`."""
+        """Remove and yield the reads that wait for an id at or below `visible_id`."""
         while self.targets:
             request = next(iter(self.targets))
             if self.targets[request] > visible_id:
@@ -293,7 +297,7 @@ class WaitingReads:
             yield request
 
     def lower_targets(self, durable: EntryId) -> None:
-        """Lower each target to `durable`, the end of the truncated log (R3)."""
+        """Make every read wait at most for `durable`, the end of the truncated log."""
         for request, target in self.targets.items():
             self.targets[request] = min(target, durable)
 
@@ -308,13 +312,16 @@ class FreshRead:
     """A read with a freshness requirement: `min_id`, `max_lag` or linearizability.
 
     Attributes:
-        asked: the id that the client requires: its `min_id`, or the read index if that is higher.
-        needed: the id that must be visible before the read proceeds: `asked`, and any entry that
-            may have been acknowledged when the read arrived.
-        barrier: the number of the read index request or leader check that it awaits, if any.
+        required_id: the id that the client requires: its `min_id`, or the read index if that is
+            higher.
+        target_id: the id that must be visible before the read proceeds: `required_id`, and any
+            entry that may have been acknowledged when the read arrived.
+        read_index_round: the number of the read index request or leader check that it awaits, if
+            any.
         deadline: when the read fails; None for no limit.
         max_lag: the highest lag allowed when the read is served; None for no limit.
-        is_alone: there was no leader at some point since it arrived, so `needed` may be too low.
+        was_leaderless: there was no leader at some point since it arrived, so `target_id` may be
+            too low.
     """
 
     request: RequestId
@@ -327,7 +334,7 @@ class FreshRead:
 
 
 class FreshReads:
-    """Waiting `FreshRead`s, indexed so that an event touches only those that are due."""
+    """The waiting reads with a freshness requirement, indexed by id, deadline and round."""
 
     def __init__(self) -> None:
         self.waiting: dict[RequestId, FreshRead] = {}
@@ -345,11 +352,11 @@ class FreshReads:
             self._by_round.setdefault(read.read_index_round, []).append(read.request)
 
     def has_waiters_for_round(self, round_number: int) -> bool:
-        """Return whether a read waits for the response to request number `barrier`."""
+        """Return whether any read waits for the read index of this round."""
         return round_number in self._by_round
 
     def apply_read_index(self, round_number: int, committed_id: EntryId) -> None:
-        """Set the target of the reads that waited for `barrier` to the read index."""
+        """Make the reads that waited for this round wait for its read index, `committed_id`."""
         for request in self._by_round.pop(round_number, ()):
             read = self.waiting.get(request)
             if read is not None:
@@ -358,7 +365,7 @@ class FreshReads:
                 heapq.heappush(self._by_target_id, (read.target_id, request))
 
     def pop_visible(self, visible_id: EntryId) -> list[FreshRead]:
-        """Remove and return the reads whose target is at most `shown`."""
+        """Remove and return the reads that wait for an id at or below `visible_id`."""
         reads = []
         while self._by_target_id and self._by_target_id[0][0] <= visible_id:
             read = self.waiting.pop(heapq.heappop(self._by_target_id)[1], None)
@@ -376,7 +383,7 @@ class FreshReads:
                 yield request
 
     def lower_targets(self, intact_id: EntryId) -> None:
-        """Lower each target to `good_id`, but not below the id that the client requires."""
+        """Make each read wait at most for `intact_id`, unless its client requires a later id."""
         for read in self.waiting.values():
             read.target_id, read.was_leaderless = (
                 max(read.required_id, min(read.target_id, intact_id)),

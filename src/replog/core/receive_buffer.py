@@ -1,4 +1,7 @@
-"""Batches that a follower has received but not yet made durable (R5, R12)."""
+"""Batches that a follower has received but not yet made durable.
+
+See rules R2, R5 and R12 in docs/internals/protocol.md.
+"""
 
 from __future__ import annotations
 
@@ -10,22 +13,23 @@ from replog.core.messages import Batches
 from replog.core.types import GENESIS, Head, Tick, ticks
 
 PERSIST_BYTES_MAX = 4 * 1024 * 1024
-"""The most bytes that one fdatasync covers, unless a single message is larger."""
+"""The most bytes that a follower writes per fdatasync, unless a single message is larger."""
 DISK_FULL_RETRY_AFTER = ticks(1.0)
 """How long to wait before writing the same batches to a full disk again."""
 
 
 @dataclass(slots=True)
 class ReceiveBuffer:
-    """The queue of batches between the link and the disk.
+    """Queues the batches that a follower has received until they are written to disk.
 
     Attributes:
-        expected: the end of the last batch received. The next batch must follow it.
-        held: batches under an injected delay, each with its release tick (R12).
-        ready: batches that may be stored. Invariant: `storing`, `ready` and `held`, in this order,
-            form a gapless chain that ends at `expected`.
-        storing: the batches being persisted; empty while the disk is idle.
-        is_own: the disk is still persisting a batch from this node's time as leader.
+        last_received_head: the end of the last batch received. The next batch must follow it.
+        delayed: batches under an injected delay, each with its release tick.
+        ready: batches that may be stored. Invariant: `persisting`, `ready` and `delayed`, in this
+            order, form a gapless chain that ends at `last_received_head`.
+        persisting: the batches being persisted; empty while the disk is idle.
+        is_leader_write_pending: the disk is still persisting a batch from this node's time as
+            leader.
     """
 
     last_received_head: Head = GENESIS
@@ -40,14 +44,14 @@ class ReceiveBuffer:
         return self.is_leader_write_pending or bool(self.persisting)
 
     def restart(self, head: Head) -> None:
-        """Start a stream at `head`, and drop the batches that are not being persisted (R2)."""
+        """Expect the next batch after `head`, and drop the queued batches not yet being written."""
         self.delayed.clear()
         self.ready.clear()
         self.retry_at = None
         self.last_received_head = head
 
     def add(self, batches: Batches, *, now: Tick, delay: Tick) -> None:
-        """Buffer batches that follow `expected`. A delay affects only latency (R12)."""
+        """Queue batches that directly follow the last ones received, to be stored after `delay`."""
         assert batches.after == self.last_received_head, (batches.after, self.last_received_head)
         self.last_received_head = batches.head
         if delay or self.delayed:
@@ -57,7 +61,7 @@ class ReceiveBuffer:
             self.ready.append(batches)
 
     def shorten_delay(self, *, now: Tick, delay: Tick) -> None:
-        """Apply a reduced delay to the batches that are already held (R12)."""
+        """Release the delayed batches sooner, because an operator reduced the injected delay."""
         latest = Tick(now + delay + 1)
         self.delayed = deque((min(due, latest), batches) for due, batches in self.delayed)
 
@@ -67,7 +71,7 @@ class ReceiveBuffer:
             self.ready.append(self.delayed.popleft()[1])
 
     def maybe_persist(self, now: Tick, out: list[Effect]) -> None:
-        """Persist up to `STORE_BYTES` of ready batches with a single fdatasync (R5)."""
+        """Persist up to `PERSIST_BYTES_MAX` of ready batches with a single fdatasync."""
         if not self.ready or self.is_persisting:
             return
         if self.retry_at is not None and now < self.retry_at:
@@ -87,9 +91,9 @@ class ReceiveBuffer:
         self.is_leader_write_pending = False
 
     def handle_persist_refused(self, now: Tick, *, is_same_stream: bool) -> None:
-        """Requeue the batches that the disk rejected, to retry after `RETRY_AFTER`.
+        """Requeue the batches that the disk rejected, to retry after `REPAIR_RETRY_AFTER`.
 
-        They are dropped instead if their stream has ended (R2).
+        They are dropped instead if their stream has ended.
         """
         if is_same_stream:
             self.ready.extendleft(reversed(self.persisting))

@@ -1,6 +1,8 @@
-"""Fetches damaged or missing ranges of the log from connected nodes (R13).
+"""Fetches damaged or missing ranges of the log from connected nodes.
 
 Any node may supply a range, because storage accepts only bytes that fit the hash chain.
+
+See rule R13 in docs/internals/protocol.md.
 """
 
 from __future__ import annotations
@@ -19,7 +21,7 @@ REPAIR_RETRY_AFTER = ticks(5.0)
 """How long to wait after every connected node has failed to supply a range."""
 
 NEXT_FETCH_AFTER = ticks(0.2)
-"""The pause before trying the next node or segment, which leaves time for other work."""
+"""The pause between two repair fetches, which leaves time for other work."""
 
 
 @dataclass(slots=True)
@@ -31,10 +33,10 @@ class LogRepair:
 
     Attributes:
         damage: the damaged ranges, in order of ids.
-        missing: the range missing before the log start, if any.
-        link: the link of the last fetch.
-        is_asking: that fetch has had no `FetchEnd` yet.
-        arrived: the batches received for the range, in order.
+        missing_range: the range missing before the log start, if any.
+        fetch_link: the link of the last fetch.
+        is_fetching: that fetch has not received its `FetchEnd` yet.
+        fetched_batches: the batches received for the range, in order.
         is_storing: a `Repair` effect is outstanding.
         is_open_ended: the peer has no batch that ends where the range does, so the fetch has no
             upper bound. The response shows whether the logs diverge there.
@@ -96,7 +98,7 @@ class LogRepair:
     # --- fetching -----------------------------------------------------------------------
 
     def fetch_now(self, link: LinkId, now: Tick, out: list[Effect]) -> None:
-        """Fetch from a newly connected node without waiting for the retry delay."""
+        """Start a fetch from a newly connected node without waiting for the retry delay."""
         self._retry_at = now
         self.tick((link,), now, out)
 
@@ -107,7 +109,8 @@ class LogRepair:
         self.is_fetching &= self.fetch_link in links
         target = self.damage[0] if self.damage else self.missing_range
         if target is None or target.last_id is None:
-            # A damaged tail has no later hash to verify against. The leader's stream replaces it.
+            # A corrupt tail is not fetched, because no later hash could verify the replacement. It
+            # is truncated and replicated again instead.
             return
         if self.is_fetching or not links or now < self._retry_at:
             return
@@ -161,7 +164,7 @@ class LogRepair:
         return end.is_found and not self.is_open_ended and not self._is_restoring_log_start
 
     def _back_off(self, now: Tick, reason: str, out: list[Effect]) -> None:
-        """Schedule the next attempt, and log a new reason for failure once all nodes were tried."""
+        """Schedule a retry of a failed fetch, and log the reason once all nodes have failed."""
         self.is_fetching = self.is_storing = False
         self._retry_at = Tick(
             now + (NEXT_FETCH_AFTER if self._untried_links else REPAIR_RETRY_AFTER)
@@ -171,7 +174,7 @@ class LogRepair:
             out.append(LogMessage(LogLevel.ERROR, reason))
 
     def damage_past_leader_log(self, link: LinkId, committed_id: EntryId) -> Damage | None:
-        """Return the first damaged range if it extends past the log of the leader on `link`.
+        """Return the first corrupt range if it extends past the end of the leader's log.
 
         `committed_id` is the end of that serving leader's log. The leader could not supply the
         range, so the entries after the range were never committed.
@@ -185,7 +188,7 @@ class LogRepair:
     # --- the disk -----------------------------------------------------------------------
 
     def handle_log_start_event(self, event: RepairEvent, now: Tick, out: list[Effect]) -> bool:
-        """Handle a disk event about the log start. Return False if it is about a damaged range."""
+        """Handle an event about missing old segments. Return False if it concerns corruption."""
         if isinstance(event, LogStartChanged):
             self._handle_log_start(event, out)
             return True
@@ -211,7 +214,7 @@ class LogRepair:
 
 
 def merge_damage(known: Sequence[Damage], new_damage: Damage) -> list[Damage] | None:
-    """Return the damaged ranges with `found` added, in order; None if it was already known.
+    """Return the corrupt ranges with `new_damage` added, in order; None if it is not new.
 
     A range replaces those that it contains, because repairing only one part could not complete the
     hash chain.
@@ -230,7 +233,7 @@ def _is_contained_in(inner: Damage, outer: Damage) -> bool:
 
 
 def describe_damage(damage: Damage) -> str:
-    """Return one line with the location and cause of a damaged range (R13)."""
+    """Return one line with the location and cause of a damaged range."""
     last = "the end" if damage.last_id is None else f"entry {damage.last_id}"
     where = f"entry {damage.first_id} to {last}"
     if not damage.has_entries:

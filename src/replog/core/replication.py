@@ -1,4 +1,7 @@
-"""The leader's side of each link: handshake, log matching, streaming and health (R2-R6, R11)."""
+"""The leader's side of replication: handshake, log matching, streaming and heartbeats.
+
+See rules R1, R2, R3, R4, R5, R6, R7, R8, R10, R11 and R13 in docs/internals/protocol.md.
+"""
 
 from __future__ import annotations
 
@@ -62,12 +65,12 @@ class Replicator:
     """Replicates one leader's log to all of its followers.
 
     Attributes:
-        listed: the node ids in the membership; None if there is none. Other peers receive the log
-            but do not count for write concerns.
+        member_ids: the node ids in the membership; None if there is none. Other peers receive the
+            log but do not count for write concerns.
     """
 
     def __init__(self, state: RaftState, urls: Iterable[str], *, has_failover: bool) -> None:
-        """Create a peer for each URL. `elects` says that failover is, or will be, enabled."""
+        """Create a peer for each URL. `has_failover` is True if failover is or will be enabled."""
         self._state, self._has_failover = state, has_failover
         self.epoch = Epoch(0)
         self.peers = [new_peer(index, url, state.now) for index, url in enumerate(urls)]
@@ -77,7 +80,7 @@ class Replicator:
         self._follower_urls: tuple[str, ...] = ()
 
     def apply_membership(self, members: Members | None) -> None:
-        """Count the nodes of `members` from now on, and send their URLs in each `Welcome`."""
+        """Count only these members for write concerns, and list their URLs in each `Welcome`."""
         nodes = () if members is None else members.nodes
         self.member_ids = None if members is None else frozenset(node.node_id for node in nodes)
         self._follower_urls = tuple(
@@ -85,13 +88,13 @@ class Replicator:
         )
 
     def add_peer(self, url: str) -> None:
-        """Add a peer with the next free index."""
+        """Start replicating to the node at `url`, which gets the next free peer index."""
         self.peers.append(new_peer(len(self.peers), url, self._state.now))
 
     # --- opening and closing ------------------------------------------------------------
 
     def peer_on_link(self, link: LinkId) -> Peer | None:
-        """Return the peer on an open link, or None if the link has closed (R2)."""
+        """Return the peer on an open link, or None if the link has closed."""
         return self._peers_by_link.get(link)
 
     def handle_link_opened(self, link: LinkId, index: PeerIndex, out: list[Effect]) -> None:
@@ -122,7 +125,7 @@ class Replicator:
     def refuse_link(
         self, peer: Peer, refusal: Refusal, out: list[Effect], *, refusal_state: LinkState
     ) -> None:
-        """Close a link, log the reason and send it to the peer. The peer is dialled again (R1)."""
+        """Close a link, log the reason and send it to the peer. The peer is dialled again."""
         assert peer.link is not None
         link = peer.link
         if peer.last_error != refusal.detail:
@@ -144,7 +147,7 @@ class Replicator:
     # --- handshake ----------------------------------------------------------------------
 
     def accept_hello(self, peer: Peer, hello: Hello, out: list[Effect]) -> bool:
-        """Validate a `Hello`. Return False if the link was refused (R2, R3)."""
+        """Validate a `Hello`. Return False if the link was refused."""
         state = self._state
         if hello.format != FORMAT_VERSION:
             detail = (
@@ -178,7 +181,11 @@ class Replicator:
         return True
 
     def send_welcome(self, peer: Peer, accepted_loss: Position | None, out: list[Effect]) -> None:
-        """Send the epoch to a follower. The epoch must already be durable here (R8)."""
+        """Send `Welcome` with this leader's epoch, which must already be durable.
+
+        Safety: a leader that crashed before storing its epoch could open the same epoch again and
+        write different batches in it.
+        """
         state = self._state
         assert peer.link is not None
         assert state.log_id is not None
@@ -193,7 +200,7 @@ class Replicator:
     # --- log matching -------------------------------------------------------------------
 
     def handle_log_report(self, peer: Peer, report: LogReport, out: list[Effect]) -> None:
-        """Start log matching by looking up the follower's head in this log (R3)."""
+        """Start log matching by looking up the follower's head in this log."""
         assert peer.link is not None
         if peer.report is not None and report.number < peer.report.number:
             return
@@ -210,7 +217,7 @@ class Replicator:
             out.append(FindHeads(peer.link, (report.head,)))
 
     def handle_heads_found(self, peer: Peer, event: HeadsFound, out: list[Effect]) -> None:
-        """Continue log matching with the result of a lookup in this log (R3)."""
+        """Continue log matching with the result of a lookup in this log."""
         report = peer.report
         if peer.state is not LinkState.PROBING or report is None:
             return
@@ -249,7 +256,14 @@ class Replicator:
     def _resolve_mismatch(
         self, peer: Peer, common_head: Head, report: LogReport, out: list[Effect]
     ) -> None:
-        """Stream, adopt, truncate or refuse, given the last batch that both logs share (R3, R8)."""
+        """Decide what to do with a follower whose log has batches that this log lacks.
+
+        `common_head` is the last batch that both logs share. The leader may later adopt the extra
+        batches, tell the follower to truncate them, or refuse the follower.
+
+        Safety: it never truncates entries that the follower knows to be committed. If this leader
+        was restored from an old backup, the follower may hold their only copy.
+        """
         assert peer.link is not None
         state = self._state
         peer.match_search = None
@@ -257,14 +271,16 @@ class Replicator:
             self._start_stream(peer, common_head, out)
             return
         if state.can_adopt_batches and (state.is_persisting or common_head == state.durable_head):
-            # The follower extends this log, or is matched again after the write in flight.
+            # The follower's log extends this one, so its batches may be adopted. If a write is in
+            # flight, the logs are compared again after it.
             peer.state = LinkState.AHEAD
             return
         if state.can_adopt_batches and peer.search_start_head != state.durable_head:
             self.handle_log_report(peer, report, out)
             return
         if state.damage and common_head.last_id >= state.intact_id:
-            # Nothing from the damage on can be compared, and this follower may repair it (R13).
+            # The logs cannot be compared past the corrupt range, and this follower may have the
+            # batches that repair it.
             peer.state = LinkState.AHEAD
             return
         if state.retention.must_resync_follower(common_head, report):
@@ -309,10 +325,10 @@ class Replicator:
         ]
 
     def rematch_followers_ahead(self, out: list[Effect]) -> None:
-        """Repeat log matching for the followers that are ahead of this log.
+        """Repeat log matching for the followers whose logs are longer than the leader's.
 
         Call this when the log has grown by adoption or repair, or when the epoch's first batch is
-        formed. After that batch, a follower's extra entries can only be truncated (R3, R8).
+        formed. After that batch, a follower's extra entries can only be truncated.
         """
         for peer in self.peers:
             if peer.state is LinkState.AHEAD and peer.report is not None:
@@ -321,10 +337,10 @@ class Replicator:
     def _start_stream(self, peer: Peer, after: Head, out: list[Effect]) -> None:
         assert peer.link is not None
         assert peer.report is not None
-        peer.has_matched |= not peer.report.damage  # more entries may follow the damage
+        peer.has_matched |= not peer.report.damage  # a corrupt range may hide further entries
         committed_id = self._state.committed_id
         peer.start_stream(after, committed_id=committed_id, now=self._state.now)
-        # A follower must repair its damage before it can store new batches (R13).
+        # A follower must repair its damage before it can store new batches.
         peer.state = LinkState.REPAIRING if peer.report.damage else LinkState.STREAMING
         if not peer.last_error:
             out.append(LogMessage(LogLevel.INFO, f"{peer.url} rejoined from entry {after.last_id}"))
@@ -332,7 +348,8 @@ class Replicator:
             Send(peer.link, StreamStart(after)),
             Send(peer.link, CommitUpdate(self.epoch, committed_id)),
         ]
-        # Send the log start now, or the follower would treat trimmed entries as missing.
+        # Send the log start in a heartbeat now. Otherwise the follower would treat trimmed entries
+        # as missing.
         if self._state.retention.first_id:
             out.append(Send(peer.link, self._make_heartbeat(peer, is_authoritative=False)))
         self.maybe_send_batches(peer, out)
@@ -361,10 +378,10 @@ class Replicator:
             peer.record_sent_frame(written.head, written.size, committed_id=committed_id)
 
     def maybe_send_batches(self, peer: Peer, out: list[Effect]) -> bool:
-        """Send written batches that fit the send window. Return False if none were sent (R4)."""
+        """Send the next batches if the send window has space. Return whether any were sent."""
         state = self._state
         if (
-            peer.sent_head is state.written_head  # the common case
+            peer.sent_head is state.written_head  # the follower is usually caught up
             or peer.state is not LinkState.STREAMING
             or state.is_sending_paused
             or peer.is_sending
@@ -391,15 +408,19 @@ class Replicator:
         if peer is None or not peer.is_sending or (event.after or peer.sent_head) != peer.sent_head:
             return
         if not event.size:
-            peer.is_sending = False  # the range is damaged; sending resumes after repair (R13)
+            peer.is_sending = False  # the range is damaged; sending resumes after repair
             return
         peer.record_sent_frame(event.head, event.size, committed_id=event.committed_id)
         if not self.maybe_send_batches(peer, out):
-            # The batch may have become durable here while its frame was read from disk.
+            # The commit index may have advanced while the frame was being read from disk.
             self._send_commit_update(peer, out)
 
     def handle_acknowledgement(self, peer: Peer, ack: Acknowledgement, out: list[Effect]) -> bool:
-        """Advance the match index if the acknowledged hash matches. Return whether it did (R6)."""
+        """Advance the match index if the acknowledged hash is one that was sent. Return success.
+
+        Safety: an id alone proves nothing. A follower may hold a different entry with that id from
+        an earlier leader, and counting it would commit an entry that it does not have.
+        """
         if peer.state not in {LinkState.STREAMING, LinkState.REPAIRING}:
             return False
         peer.damaged_from = ack.damaged_from
@@ -417,7 +438,7 @@ class Replicator:
         return True
 
     def broadcast_commit(self, out: list[Effect], *, batch_follows: bool) -> None:
-        """Send the commit index to each follower that can make more entries visible with it (R7).
+        """Send the commit index to each follower that has been sent newly committed entries.
 
         If `batch_follows`, caught-up followers get it with that batch instead.
         """
@@ -444,9 +465,10 @@ class Replicator:
             self._log_health(peer, out)
 
     def tick(self, now: Tick, out: list[Effect], *, is_authoritative: bool) -> None:
-        """Send heartbeats and close the links that have timed out (R11).
+        """Send heartbeats and close the links that have timed out.
 
-        Only an authoritative leader echoes a follower's tick, from which the follower measures lag.
+        A follower measures its lag from the tick that a heartbeat echoes. The tick is echoed only
+        if `is_authoritative`, because a deposed leader would make stale data look fresh.
         """
         is_heartbeat_due = now >= self._next_heartbeat
         if is_heartbeat_due:
@@ -485,7 +507,7 @@ class Replicator:
     # --- write concern and quorum counts ------------------------------------------------
 
     def durable_ids(self) -> list[EntryId]:
-        """Return the durable ids that count for a write concern, the leader's first (R10)."""
+        """Return the last durable id of each member with a matched log, the leader's first."""
         follower_ids = [
             peer.intact_match_id for peer in self._member_peers if peer.match_head is not None
         ]
@@ -499,13 +521,13 @@ class Replicator:
 
     @property
     def missing_through_id(self) -> EntryId:
-        """The highest id that any counted node is missing before its log start."""
+        """The highest id that any member lacks because its oldest segments are missing."""
         repair = self._state.repair
         local_id = repair.missing_through_id if repair.missing_range else NO_ENTRY
         return max((local_id, *map(_get_missing_through_id, self._member_peers)))
 
     def count_nodes_missing(self, last_id: EntryId) -> int:
-        """Return how many counted nodes lack `last_id` because it is before their log start."""
+        """Return how many members lack `last_id` because their oldest segments are missing."""
         is_missing_here = self._state.repair.missing_through_id >= last_id
         lacking = (
             peer.missing_through_id >= last_id and peer.intact_match_id > 0
@@ -522,5 +544,5 @@ class Replicator:
         )
 
     def count_active_nodes(self) -> int:
-        """Return the number of active nodes, including the leader (R11)."""
+        """Return the number of active nodes, including the leader."""
         return 1 + sum(peer.is_active for peer in self.peers)

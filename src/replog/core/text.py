@@ -8,7 +8,7 @@ BYTE_ORDER_MARK = b"\xef\xbb\xbf"
 """The prefix that Windows programs write before UTF-8 text. It is not part of the text."""
 
 _UTF_16_LATIN_TEXT = re.compile(rb"\0(?:[^\0]\0){3}|(?<=\r)\0\n\0|\0\r\0(?=\n)")
-"""Matches four Latin characters or a CRLF in UTF-16, starting at a zero byte."""
+"""Matches four Latin characters or a CRLF encoded as UTF-16, starting at a zero byte."""
 
 
 def detect_wide_encoding(data: bytes) -> str | None:

@@ -1,4 +1,7 @@
-"""Write concern: how many nodes must store an entry before the append succeeds."""
+"""Write concern: how many nodes must store an entry before the append succeeds.
+
+See rule R10 in docs/internals/protocol.md.
+"""
 
 from __future__ import annotations
 
@@ -9,11 +12,11 @@ if TYPE_CHECKING:  # `replog --help` needs no msgspec
     from replog.core.types import EntryId
 
 WriteConcern = int | Literal["majority", "all"]
-"""The client's `w`: a number of nodes, "majority" or "all" (R10)."""
+"""How many nodes must store an append (the `w` parameter): a number, "majority" or "all"."""
 
 
 def copies_needed(concern: WriteConcern, *, nodes: int, voters: int | None = None) -> int | None:
-    """Return how many nodes `concern` requires, or None if it can never be met (R10).
+    """Return how many nodes `concern` requires, or None if it can never be met.
 
     `nodes` includes the leader and the followers that are down. With failover, "majority" refers to
     the number of `voters`.
@@ -26,7 +29,7 @@ def copies_needed(concern: WriteConcern, *, nodes: int, voters: int | None = Non
 
 
 def majority(nodes: int) -> int:
-    """Return the smallest size at which any two subsets of `nodes` nodes overlap."""
+    """Return the size of a majority quorum in a group of `nodes` nodes."""
     return nodes // 2 + 1
 
 

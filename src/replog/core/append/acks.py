@@ -1,4 +1,7 @@
-"""Completes appends when their write concern is met or their timeout passes (R10)."""
+"""Completes appends when their write concern is met or their timeout passes.
+
+See rules R8 and R10 in docs/internals/protocol.md.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +27,7 @@ from replog.core.write_concern import acknowledged_id
 
 
 class AckTracker:
-    """Tracks the requests that wait for entries, already durable here, to be replicated."""
+    """Tracks the appends that are durable on the leader and wait for their write concern."""
 
     def __init__(self, state: RaftState, replicas: Replicator, leader: LeaderView) -> None:
         self._state = state
@@ -49,13 +52,14 @@ class AckTracker:
             self.expire_timed_out(out)
 
     def complete_acknowledged(self, out: list[Effect]) -> None:
-        """Complete every append whose write concern is now met (R10)."""
+        """Complete every append whose write concern is now met."""
         if not self._waiters.waiting:
             return
         durable_ids = self._replicas.durable_ids()
-        # Success always requires the entry to be committed and intact on the leader.
+        # Whatever the write concern, an entry must be committed and intact on the leader.
         committed_id = min(durable_ids[0], self._state.committed_id)
-        nodes = self._leader.node_count  # may have shrunk since an append asked for all nodes
+        # The cluster may have shrunk since an append with w=all arrived.
+        nodes = self._leader.node_count
         min_durable_id = min(durable_ids)
         still_waiting: list[Append] = []
         missing_id: EntryId | None = None  # computed lazily, because most calls complete nothing
@@ -71,7 +75,7 @@ class AckTracker:
                 missing_id = self._replicas.missing_through_id
             if last_id <= missing_id:
                 acks -= self._replicas.count_nodes_missing(last_id)
-                # some nodes have yet to refetch this old entry
+                # Nodes whose oldest segments are missing do not count until they refetch them.
                 if acks < min(append.required_copies, nodes):
                     still_waiting.append(append)
                     continue
@@ -83,7 +87,8 @@ class AckTracker:
     def expire_timed_out(self, out: list[Effect]) -> None:
         """Respond with `Pending` to the appends whose timeout has passed."""
         state = self._state
-        # With other voters a commit may never come, so written entries can time out too.
+        # With other voters, a commit may never come. An append can then time out as soon as it is
+        # written, even if it is not durable yet.
         durable = state.durable_head.last_id if state.commits_alone else state.written_head.last_id
         committed = state.committed_id
         for append in self._waiters.pop_expired(state.now, durable=durable, committed=committed):
@@ -96,7 +101,7 @@ class AckTracker:
         *,
         reason_if_not_durable: InDoubtReason = InDoubtReason.DISK_FAILED,
     ) -> None:
-        """Respond with `Pending`. `undurable` is the doubt to report if it is not durable here."""
+        """Respond that the append has not met its write concern, and whether it is in doubt."""
         holders = self._replicas.urls_with_entry(append.last_id)
         in_doubt_reason = InDoubtReason.DEPOSED if self._leader.deposed_refusal() else None
         if not self._state.commits_alone and append.last_id > self._state.committed_id:
@@ -115,7 +120,7 @@ class AckTracker:
         )
 
     def release_if_deposed(self, out: list[Effect]) -> None:
-        """Stop all waiting if the followers now belong to another leader or log (R8)."""
+        """Respond with `Pending` to all waiting appends if another leader has replaced this one."""
         if self._waiters.waiting and self._leader.deposed_refusal():
             self.respond_pending_to_all(out)
 

@@ -1,4 +1,7 @@
-"""Group commit: forms batches from queued appends and checks their conditions (R7)."""
+"""Group commit: forms batches from queued appends and checks their conditions.
+
+See rule R7 in docs/internals/protocol.md.
+"""
 
 from __future__ import annotations
 
@@ -17,11 +20,11 @@ from replog.core.topics import NO_TOPICS, TopicLastIdCache, Topics, add_topics
 from replog.core.types import NO_ENTRY, Authors, EntryId
 
 BATCH_BYTES_TARGET = 1024 * 1024
-"""Group commit closes a batch here, unless one request alone is larger."""
+"""The size at which group commit closes a batch, unless one request alone is larger."""
 ENTRY_OVERHEAD_BYTES = 32
-"""An upper bound for the `{"id":…,"message":…}` around a message."""
+"""An upper bound for the bytes of JSON that wrap each stored message."""
 KEY_OVERHEAD_BYTES = 24
-"""An upper bound for the `"id":"…",` around a key or topic in the trailer."""
+"""An upper bound for the bytes of JSON that wrap each key or topic in a batch trailer."""
 
 
 def encoded_size(
@@ -45,9 +48,9 @@ class Batcher:
     Attributes:
         queue: appends that have no ids and are not stored, in order of arrival. They are keyed by
             request, so that removing one is O(1).
-        running: the appends of the batch being persisted, with their ids.
+        in_flight: the appends of the batch being persisted, with their ids.
         keys, topics, authors: the metadata of that batch.
-        ends: the cached last id of each topic.
+        topic_last_ids: the cached last id of each topic.
     """
 
     queue: OrderedDict[RequestId, Append] = field(default_factory=OrderedDict)
@@ -60,7 +63,7 @@ class Batcher:
     def meets_conditions(
         self, append: Append, last_id: EntryId, batch_topics: Topics = NO_TOPICS
     ) -> bool:
-        """Return whether a log that ends at `last_id` is known to meet an append's conditions."""
+        """Return whether the append's preconditions are known to hold for a log up to `last_id`."""
         if append.event.expect is None:
             return True
         if not append.topic_conditions:
@@ -70,10 +73,10 @@ class Batcher:
     def failed_topic_conditions(
         self, append: Append, last_id: EntryId, batch_topics: Topics = NO_TOPICS
     ) -> dict[str, EntryId] | None:
-        """Return the last id of each topic whose condition fails; None if an end is not known.
+        """Return the last id of each topic whose precondition fails; None if one is not cached.
 
         Args:
-            joined: the topics of the batch being formed, whose entries follow all known ones.
+            batch_topics: the topics of the batch being formed, whose entries follow all known ones.
         """
         failed = {}
         for topic, expected_id in append.topic_conditions.items():
@@ -87,10 +90,10 @@ class Batcher:
         return failed
 
     def take_failed_conditions(self, last_id: EntryId, first_id: EntryId) -> Iterator[Append]:
-        """Remove and yield leading appends whose conditions fail or cannot be checked.
+        """Pop appends from the front of the queue while their preconditions fail or are unknown.
 
-        No batch may be running, so that `last_id` is the durable end of the log. A condition on an
-        entry before `first_id`, the log start, cannot be checked.
+        No batch may be in flight, so that `last_id` is the durable end of the log. A condition on
+        an entry before `first_id`, the log start, cannot be checked.
         """
         assert not self.in_flight, "the log's end is not known"
         while self.queue:
@@ -104,9 +107,9 @@ class Batcher:
     def form_batch(self, first_id: EntryId, log_start_id: EntryId = NO_ENTRY) -> tuple[bytes, ...]:
         """Assign ids to the oldest queued appends, and return the messages of the batch.
 
-        The queue must not be empty, and no batch may be running. The batch ends before an append
+        The queue must not be empty, and no batch may be in flight. The batch ends before an append
         whose condition fails, because that failure is certain only once the earlier appends are
-        durable. It also ends before one that expects an entry before `start_id`, the log start.
+        durable. It also ends before one that expects an entry before `log_start_id`, the log start.
         """
         assert self.queue, "no append to make a batch of"
         assert not self.in_flight, "one batch at a time"
@@ -144,12 +147,12 @@ class Batcher:
         return tuple(messages)
 
     def take_in_flight(self) -> list[Append]:
-        """Remove and return the appends of the running batch, once its outcome is known."""
+        """Remove and return the appends of the batch in flight, once its outcome is known."""
         appends, self.in_flight = self.in_flight, {}
         return [*appends.values()]
 
     def take_appends_with_keys(self) -> list[Append]:
-        """Remove and return the queued appends with keys."""
+        """Remove and return the queued appends that have idempotency keys."""
         keyed = [append for append in self.queue.values() if append.event.keys]
         for append in keyed:
             del self.queue[append.event.request]

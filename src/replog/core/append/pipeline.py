@@ -1,4 +1,7 @@
-"""An append from request to response: validation, deduplication, conditions and batching."""
+"""The leader's append pipeline: validation, deduplication, preconditions and batching.
+
+See rules R7, R8, R10, R11 and R13 in docs/internals/protocol.md.
+"""
 
 from __future__ import annotations
 
@@ -47,24 +50,24 @@ from replog.core.types import EntryId, Tick, earliest_deadline, ticks
 from replog.core.write_concern import WriteConcern, copies_needed
 
 TIMEOUT_GRACE_PERIOD = ticks(0.7)
-"""The grace period after its timeout for an append that is not durable here yet.
+"""How long past its timeout an append may wait for the leader's own disk.
 
 It is shorter than the time that a forwarding node waits for the response.
 """
 SHUTDOWN_DISK_WAIT = ticks(0.15)
-"""How long a stopping leader waits for its disk before it responds for the running batch.
+"""How long a leader that is shutting down waits for its disk to finish the batch in flight.
 
 The HTTP server closes the clients' connections after 0.3 s.
 """
 TIMEOUT_CHECK_INTERVAL = ticks(0.1)
-"""How often the appends are checked against `LATE_AFTER`."""
+"""How often the appends that are not durable yet are checked for timeouts."""
 
 _REASONS_ALLOWING_KEY_LOOKUP = frozenset({RefusalReason.NO_QUORUM, RefusalReason.DISK_FULL})
 """Refusal reasons under which the leader can still look up idempotency keys in its log."""
 
 
 def _refusal_before_lookup(refusal: Refused | None, keys: tuple[str | None, ...]) -> Refused | None:
-    """Return the refusal to give without looking up the append's keys, if any.
+    """Return the refusal for an append, or None if its idempotency keys should be looked up.
 
     A leader that is only unable to write still recognises retries of stored appends.
     """
@@ -76,9 +79,9 @@ class AppendLookup(Enum):
     """A lookup in the log that an append must wait for before it can join a batch."""
 
     KEY_WINDOW = auto()
-    """Loading the key window. The append's own keys are not marked as in flight yet."""
+    """The append waits for the recent idempotency keys to be loaded from the log."""
     DUPLICATE_CHECK = auto()
-    """Checking whether this append is already stored."""
+    """The append waits for a check of whether an earlier attempt has already stored it."""
     TOPIC_LAST_ID = auto()
 
 
@@ -86,7 +89,7 @@ class AppendPipeline:
     """Handles one leader's appends from arrival to response.
 
     Attributes:
-        answers: the appends that wait for their write concern.
+        acks: the appends that wait for their write concern.
     """
 
     def __init__(
@@ -112,12 +115,12 @@ class AppendPipeline:
         }
         """The appends that wait for each kind of lookup. They do not block other appends."""
         self._deferred_refusals: list[tuple[EntryId, AnswerAppend]] = []
-        """Refusals that are held back until the entry that they name is committed."""
+        """Refusals that cite an uncommitted entry. Each is sent once its entry is committed."""
 
     # --- arrival ------------------------------------------------------------------------
 
     def handle_appends(self, appends: Iterable[AppendRequested], out: list[Effect]) -> None:
-        """Queue appends that arrived together, or refuse them without storing (R10, R11)."""
+        """Queue appends for the next batch, or refuse them without storing anything."""
         refusal, now, queue = self._leader.append_refusal(), self._state.now, self._batcher.queue
         for event in appends:
             copies = self.required_copies(event.concern)
@@ -133,13 +136,13 @@ class AppendPipeline:
             )
             if event.keys:
                 self._deduplicate_and_enqueue(append, out)
-            elif event.expect is None:  # the common case
+            elif event.expect is None:  # most appends have no key and no precondition
                 queue[event.request] = append
             else:
                 self._enqueue(append, out)
 
     def _enqueue(self, append: Append, out: list[Effect]) -> None:
-        """Queue an append for a batch, after looking up the ends of the topics that it expects."""
+        """Queue an append for a batch, after looking up the topics that its preconditions name."""
         last_ids = self._batcher.topic_last_ids
         unknown = [topic for topic in append.topic_conditions if last_ids.get(topic) is None]
         if not unknown:
@@ -156,7 +159,7 @@ class AppendPipeline:
     def handle_topic_found(self, event: TopicFound, out: list[Effect]) -> None:
         """Queue or refuse the appends that waited for this topic's last id."""
         if event.generation != self._key_window.generation:
-            return  # The result predates an adoption.
+            return  # The log has changed since this lookup began.
         self._batcher.topic_last_ids.finish_lookup(event.topic, event.last_id)
         waiters = self._lookups[AppendLookup.TOPIC_LAST_ID]
         for append in [
@@ -231,7 +234,7 @@ class AppendPipeline:
     # --- idempotency keys ---------------------------------------------------------------
 
     def _deduplicate_and_enqueue(self, append: Append, out: list[Effect]) -> None:
-        """Queue an append with keys, unless one of them is in flight or may be stored."""
+        """Queue an append with idempotency keys, unless it may be a duplicate of another one."""
         window, event = self._key_window, append.event
         if not window.is_loaded:
             self._lookups[AppendLookup.KEY_WINDOW][event.request] = append
@@ -254,7 +257,7 @@ class AppendPipeline:
         out.append(ConfirmKeys(event.request, *fields))
 
     def _load_keys_or_refuse(self, out: list[Effect]) -> None:
-        """Load the key window, or refuse its waiters if that would have to wait for a repair."""
+        """Load the recent idempotency keys, or refuse the waiting appends if that is impossible."""
         refused = self._leader.append_refusal()
         is_readable = refused is None or refused.reason in _REASONS_ALLOWING_KEY_LOOKUP
         if refused is not None and is_readable and not self._leader.is_serving:
@@ -287,9 +290,10 @@ class AppendPipeline:
     def handle_keys_loaded(self, event: KeysLoaded, out: list[Effect]) -> None:
         """Fill the key window and resume the appends that waited for it."""
         if event.generation != self._key_window.generation:
-            return  # The result predates an adoption.
+            return  # The log has changed since this lookup began.
         if event.keys is None:
-            self._key_window.is_loading = False  # retried unless the log is still damaged (R13)
+            # The load is retried unless the log is still corrupt.
+            self._key_window.is_loading = False
             if event.problem:
                 self._refuse_key_window_waiters(key_lookup_refusal(event.problem), out)
             return
@@ -298,9 +302,9 @@ class AppendPipeline:
             self._retry_deduplication(append, out)
 
     def handle_keys_confirmed(self, event: KeysConfirmed, out: list[Effect]) -> None:
-        """Replay, refuse or queue an append, depending on what is stored under its keys."""
+        """Return the original ids for a duplicate, refuse a reused key, or queue a new append."""
         if event.generation != self._key_window.generation:
-            return  # The result predates an adoption.
+            return  # The log has changed since this lookup began.
         append = self._lookups[AppendLookup.DUPLICATE_CHECK].pop(event.request, None)
         if append is None:
             return  # The client disconnected.
@@ -309,7 +313,7 @@ class AppendPipeline:
             refused = self._leader.append_refusal() or key_lookup_refusal(event.problem)
             out.append(AnswerAppend(event.request, refused))
         elif not any(stored_ids):
-            self._enqueue(append, out)  # It was a hash collision.
+            self._enqueue(append, out)  # The key is new; only its hash matched.
             return
         elif event.has_same_messages:
             index, stored_id = next(
@@ -355,7 +359,11 @@ class AppendPipeline:
     def _refuse_once_committed(
         self, entry_id: EntryId, request: RequestId, refused: Refused, out: list[Effect]
     ) -> None:
-        """Refuse an append because of an entry, but only once that entry is committed."""
+        """Refuse an append that conflicts with an entry, as soon as that entry is committed.
+
+        Safety: a failover may remove an uncommitted entry. The client would then have been refused
+        because of an entry that never existed.
+        """
         self._deferred_refusals.append((entry_id, AnswerAppend(request, refused)))
         self.send_deferred_refusals(out)
 
@@ -376,11 +384,11 @@ class AppendPipeline:
 
     @property
     def has_work(self) -> bool:
-        """Whether `persist_next` has work now. During a write, ticks handle the queue."""
+        """Whether `persist_next` needs to be called: the disk is idle, or keys must be loaded."""
         return not self._state.is_persisting or bool(self._lookups[AppendLookup.KEY_WINDOW])
 
     def persist_next(self, out: list[Effect]) -> None:
-        """Form and persist a batch from the queue, unless one is already being persisted (R7)."""
+        """Form and persist a batch from the queue, unless one is already being persisted."""
         state, batcher = self._state, self._batcher
         if self._lookups[AppendLookup.KEY_WINDOW]:
             self._load_keys_or_refuse(out)
@@ -420,13 +428,13 @@ class AppendPipeline:
 
     @property
     def _log_start_id(self) -> EntryId:
-        """The first entry that the log still has."""
+        """The id of the oldest entry that is neither trimmed nor missing."""
         return EntryId(
             max(self._state.retention.first_id, self._state.repair.missing_through_id + 1)
         )
 
     def _refuse_failed_conditions(self, out: list[Effect]) -> None:
-        """Refuse the oldest appends while the log does not meet their conditions."""
+        """Refuse the appends at the front of the queue whose preconditions fail."""
         last_id, log_start_id = self._state.durable_head.last_id, self._log_start_id
         for append in self._batcher.take_failed_conditions(last_id, log_start_id):
             request = append.event.request
@@ -443,17 +451,18 @@ class AppendPipeline:
             self._release_keys(append, out)
 
     def expire_unstored_appends(self, out: list[Effect]) -> None:
-        """Respond to the appends that are `LATE_AFTER` past their timeout and not durable (R10).
+        """Respond to the appends that are still not durable a grace period after their timeout.
 
-        An append without ids is refused, and one in the running batch is in doubt. The grace period
-        lets a normal sync finish, so this only affects a hung disk or a leader that is not serving.
+        An append without ids is refused, and one in the batch in flight is in doubt. The grace
+        period lets a normal sync finish, so this only affects a hung disk or a leader that is not
+        serving.
         """
         now = self._state.now
         if now < self._next_timeout_check:
             return
         self._next_timeout_check = Tick(now + TIMEOUT_CHECK_INTERVAL)
         is_serving, cutoff = self._leader.is_serving, Tick(now - TIMEOUT_GRACE_PERIOD)
-        waiting = (  # duplicates first, or they would replace the append that they wait for
+        waiting = (  # duplicates go first, or abandoning the original would queue them
             *self._key_window.waiters(),
             *(append for waiters in self._lookups.values() for append in waiters.values()),
             *self._batcher.queue.values(),
@@ -489,7 +498,7 @@ class AppendPipeline:
         return any(meets_conditions(append, last_id) for append in self._batcher.queue.values())
 
     def invalidate_caches(self, out: list[Effect]) -> None:
-        """Reset the key and topic caches after an adoption, and recheck waiting appends (R8)."""
+        """Clear the key and topic caches after the log changed, and recheck the waiting appends."""
         self._key_window.reset()
         self._batcher.topic_last_ids.clear()
         self._batcher.queue.update(self._take_lookups(AppendLookup.TOPIC_LAST_ID))
@@ -508,7 +517,7 @@ class AppendPipeline:
         batcher, window = self._batcher, self._key_window
         in_flight: list[Append] = batcher.take_in_flight()
         if not in_flight:
-            return  # an empty batch
+            return  # the batch was empty
         keyed: list[Append] = []
         if batcher.topics:
             batcher.topic_last_ids.record_batch(batcher.topics)
@@ -525,7 +534,7 @@ class AppendPipeline:
             self._resolve_duplicates(append, out)
 
     def refuse_batch_in_flight(self, refused: Refused, out: list[Effect]) -> None:
-        """Refuse the appends of the running batch, which is certainly not stored."""
+        """Refuse the appends of the batch in flight, after the disk rejected it."""
         in_flight = self._batcher.take_in_flight()
         out += [
             AnswerAppend(waiter.event.request, refused)
@@ -538,7 +547,7 @@ class AppendPipeline:
     def report_batch_in_doubt(
         self, out: list[Effect], reason: InDoubtReason = InDoubtReason.DISK_FAILED
     ) -> None:
-        """Report the running batch's appends as in doubt, with their ids.
+        """Tell the clients of the batch in flight that their appends may or may not be stored.
 
         Waiting retries of those appends get the same response, because they may be stored too.
         """
@@ -559,7 +568,7 @@ class AppendPipeline:
     def stop(self, out: list[Effect]) -> None:
         """Respond to all waiting appends: `Pending` if they are stored, otherwise `Refused`.
 
-        The running batch, and retries that wait for its keys, get `STOP_DISK_WAIT` to finish.
+        The batch in flight, and retries that wait for its keys, get `SHUTDOWN_DISK_WAIT` to finish.
         """
         self._shutdown_deadline = Tick(self._state.now + SHUTDOWN_DISK_WAIT)
         self.persist_next(out)

@@ -1,4 +1,7 @@
-"""Builds the refusals of appends and of waits for acknowledgements."""
+"""Builds the error responses for appends and for requests that wait for acknowledgements.
+
+See rule R8 in docs/internals/protocol.md.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +25,8 @@ def precondition_refusal(
     """Return the refusal of an append whose condition failed in a log that ends at `last_id`.
 
     Args:
-        unmet: the last id of each topic whose condition failed; empty for a condition on the log.
+        failed_topics: the last id of each topic whose condition failed; empty for a condition on
+            the log.
     """
     expect, log_ends = append.event.expect, f"the log ends at {last_id}"
     causes = [
@@ -54,7 +58,7 @@ def unknown_id_refusal(
 ) -> Refused:
     """Return the refusal for an id that is not in the log, or not known to be.
 
-    Damage may hide the entry, and a leader that is not serving yet may still adopt it (R8).
+    Damage may hide the entry, and a leader that is not serving yet may still adopt it.
     """
     if damage and id > last_id:
         hidden = f"until that is repaired, it is unknown whether entry {id} exists"
@@ -88,10 +92,10 @@ def timeout_refusal(*, is_serving: bool, has_keys: bool) -> Refused:
 
 
 def not_serving_refusal(refused: Refused) -> Refused:
-    """Return the refusal for an append with a key while the leader is not serving yet.
+    """Return the refusal for an append with an idempotency key while the leader is starting.
 
-    The leader may still adopt an entry with that key from a follower (R8), so it must not claim
-    that the append is not stored.
+    The leader may still adopt an entry with that key from a follower, so it must not claim that the
+    append is not stored.
     """
     detail = (
         f"{refused.detail}; until then it is not known whether the key is stored, and nothing "

@@ -1,4 +1,7 @@
-"""The leader's record of one append request."""
+"""The leader's record of one append request.
+
+See rule R10 in docs/internals/protocol.md.
+"""
 
 from __future__ import annotations
 
@@ -12,15 +15,16 @@ from replog.core.types import NO_ENTRY, EntryId, Tick
 
 
 class Append(msgspec.Struct, gc=False):
-    """An append, or a wait for acknowledgements, from its arrival to its response.
+    """The state of one client request that appends entries or waits for their replication.
 
     Attributes:
-        asked: the client's request.
-        copies: how many nodes, including the leader, must hold `last_id` durably (R10).
+        event: the client's request.
+        required_copies: how many nodes, including the leader, must hold `last_id` durably.
         deadline: when the client gets the outcome known so far; None for no limit.
         first_id, last_id: the ids of its entries; 0 while it is certainly not stored.
         is_replayed: an earlier append with the same idempotency keys stored the entries.
-        is_gone: the client disconnected, or got its response before the disk finished.
+        is_abandoned: no response is owed, because the client disconnected or has already been told
+            that the outcome is in doubt.
     """
 
     event: AppendRequested
@@ -33,14 +37,14 @@ class Append(msgspec.Struct, gc=False):
 
     @property
     def topic_conditions(self) -> TopicConditions:
-        """The conditions on topics; empty if the append expects nothing, or an end of the log."""
+        """The append's preconditions by topic; empty if no precondition names a topic."""
         expect, topics = self.event.expect, self.event.topics
         if not isinstance(expect, int):
             return expect or {}
         return {topics[0]: expect} if topics and topics[0] is not None else {}
 
     def find_trimmed_topic(self, log_start_id: EntryId) -> str | None:
-        """Return a topic whose expected entry is before `start_id`, where the log now starts.
+        """Return a topic whose precondition names an entry that has been trimmed, if any.
 
         The condition cannot be checked then: later entries of the topic may be trimmed too.
         """
@@ -57,10 +61,10 @@ class Append(msgspec.Struct, gc=False):
         )
 
     def is_expired(self, cutoff: Tick) -> bool:
-        """Return whether the deadline is at or before `by`."""
+        """Return whether the append's deadline is at or before `cutoff`."""
         return self.deadline is not None and self.deadline <= cutoff
 
     def mark_replayed(self, first_id: EntryId, last_id: EntryId) -> Append:
-        """Mark this append as a replay of already stored entries, and return it."""
+        """Mark this append as a duplicate of the stored entries with these ids, and return it."""
         self.first_id, self.last_id, self.is_replayed = first_id, last_id, True
         return self
