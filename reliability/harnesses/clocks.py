@@ -36,7 +36,7 @@ IMPLAUSIBLE_S = HOUR_S / 2
 """A duration that no case reaches, so a larger measurement must come from a wall clock."""
 STALL_S = 1.0
 """If this process stalls for this long, the nodes may have too, so health is not checked."""
-STATE_CHANGE = re.compile(r"(?:is|may be) unreachable|is down:|no sign of life|ended: ")
+STATE_CHANGE = re.compile(r"(?:is|may be) unreachable|was lost:|has sent nothing|was closed: ")
 TRAILER_TIME = re.compile(rb'^\{"batch":\{.*?"time":"([^"]+)"', re.MULTILINE)
 
 

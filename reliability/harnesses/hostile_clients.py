@@ -41,7 +41,8 @@ POLL_INTERVAL_S: Final = 0.5
 """The polling interval, which is long because listing 10,000 descriptors is costly."""
 
 DISTURBANCE_MESSAGES: Final = (
-    "link to",
+    "the connection to",
+    "replication to",
     "cannot reach",
     "is unhealthy",
     "Traceback",

@@ -71,8 +71,8 @@ def test_a_write_concern_that_no_number_of_nodes_can_meet_stores_nothing(w: int)
 @pytest.mark.parametrize(
     ("secondaries", "said"),
     [
-        (2, 'w is 4, but there are 3 nodes: give 1 to 3, "majority" or "all".'),
-        (0, 'w is 4, but there is 1 node: give 1, "majority" or "all".'),
+        (2, 'w is 4, but the cluster has 3 nodes: use 1 to 3, "majority" or "all".'),
+        (0, 'w is 4, but the cluster has 1 node: use 1, "majority" or "all".'),
     ],
 )
 def test_refusal_lists_the_valid_write_concerns(secondaries: int, said: str) -> None:
@@ -366,7 +366,7 @@ def test_sender_verifies_its_bytes_after_a_bad_bytes_refusal() -> None:
     effects = world.master.step(ev.Received(link, Refusal(RefusalKind.BAD_BYTES, "rot")))
     assert do.VerifySent(link) in effects
     assert is_closed(effects)
-    assert any("refused what it was sent: rot" in text for text in said(effects))
+    assert any("rejected the batches that it was sent: rot" in text for text in said(effects))
 
 
 @pytest.mark.parametrize("message", [CommitUpdate(Epoch(1), EntryId(0))])
@@ -447,7 +447,7 @@ def test_leader_that_dials_itself_reports_it_and_keeps_leading() -> None:
     effects = world.master.step(
         ev.Received(link_of(world), world.master.refusal_for_other_leader())
     )
-    assert any("is this master itself under another name" in text for text in said(effects))
+    assert any("is another address of this master" in text for text in said(effects))
     assert not world.master.reign.superseded_reason
 
 

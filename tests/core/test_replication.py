@@ -112,7 +112,7 @@ def test_silent_new_link_times_out_even_if_the_follower_was_already_unhealthy() 
     world.master.step(ev.Ticked(Tick(world.master.state.now + 499)))
     assert peer.link == LinkId(7), "it has as long as any link"
     effects = world.master.step(ev.Ticked(Tick(world.master.state.now + 1)))
-    assert do.CloseLink(LinkId(7), "no sign of life for 5 s") in effects
+    assert do.CloseLink(LinkId(7), "the secondary has sent nothing for 5 s") in effects
     assert peer.link is None
 
 

@@ -93,7 +93,7 @@ def test_master_verifies_and_repairs_a_batch_that_a_secondary_rejects(tmp_path, 
             s2 = await nodes.secondary("s2")
             await all_equal(master, s1, s2)
             await appended(master, "four")
-            assert "refused what it was sent" in caplog.text
+            assert "rejected the batches that it was sent" in caplog.text
             assert "damage in segment" in caplog.text
 
     with caplog.at_level(logging.INFO):

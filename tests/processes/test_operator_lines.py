@@ -56,24 +56,24 @@ def test_link_and_health_changes_are_logged_on_both_sides(tmp_path: Path) -> Non
         wait_told(cluster, MASTER, "warning", f"{away} is reachable again")
         wait_told(cluster, S2, "info", f"following master {url} in epoch 1")
         cluster.kill(S2)
-        wait_told(cluster, MASTER, "warning", f"link to {away} is down: ")
+        wait_told(cluster, MASTER, "warning", f"the connection to {away} was lost: ")
         wait_told(cluster, MASTER, "warning", f"{away} may be unreachable")
         stories.append(cluster, "three", w=2)
         cluster.start(S2)
         wait_told(cluster, MASTER, "info", f"{away} rejoined from entry 2")
         wait_told(cluster, MASTER, "warning", f"{away} is reachable again", times=2)
         cluster.kill(MASTER)
-        wait_told(cluster, S1, "warning", f"link to master {url} ended: ")
+        wait_told(cluster, S1, "warning", f"the connection to master {url} was closed: ")
         cluster.start(MASTER)
         wait_told(cluster, S1, "info", f"following master {url} in epoch 2")
-        wait_told(cluster, MASTER, "info", "epoch 2 opened")
-        wait_told(cluster, MASTER, "info", "serving; the last entry is 3")
+        wait_told(cluster, MASTER, "info", "this master started epoch 2")
+        wait_told(cluster, MASTER, "info", "this master is ready to serve; the last entry is 3")
 
 
 REFUSED = (
     (MASTER, "", '{"message":', 400, "not JSON"),
     (MASTER, "?q=1", '{"message":"x"}', 400, '"q" is unknown'),
-    (MASTER, "?w=9", '{"message":"x"}', 400, "there are 3 nodes"),
+    (MASTER, "?w=9", '{"message":"x"}', 400, "the cluster has 3 nodes"),
     (MASTER, "", '{"message":"123456"}', 413, "limit"),
     (MASTER, "", '[{"message":"1"},{"message":"2","key":2}]', 400, '"key" is a number'),
     (S1, "", '{"message":"x"}', 405, "This node is a secondary"),

@@ -99,7 +99,7 @@ def test_paused_terminal_full_disk_and_other_encoding_do_not_block_the_node(
     url = f"http://127.0.0.1:{port}"
     serve = f"serve --role master --port {port} --data-dir {tmp_path}/d --log-level debug"
     with closing(Terminal(f"{REPLOG} {serve} >&-", tmp_path)) as terminal:
-        terminal.read_until(lambda shown: "serving; " in shown)
+        terminal.read_until(lambda shown: "ready to serve; " in shown)
         terminal.type(PAUSE)  # each following step writes to the terminal
         assert call("POST", f"{url}/logs", body='{"message":"ö😀"}').status_code == 200
         status, said = on_a_full_disk(tmp_path, "get", "--url", url)

@@ -306,7 +306,9 @@ class Follower:
                     out.append(VerifySent(link))
                 self._handshake.log_refusal(message, out)
             case _:
-                self._handshake.close_link(link, f"unexpected {type(message).__name__}", out)
+                self._handshake.close_link(
+                    link, f"received an unexpected {type(message).__name__} message", out
+                )
 
     # --- batches ------------------------------------------------------------------------
 
@@ -446,7 +448,7 @@ class Follower:
         if is_silent and state.leader_link is not None:
             # TCP may still consider the connection open, for example to a paused host.
             self._handshake.close_link(
-                state.leader_link, "no sign of life from the master for 5 s", out
+                state.leader_link, "the master has sent nothing for 5 s", out
             )
         leader_links = self._leader_links(LinkPhase.REPAIRING, LinkPhase.STREAMING)
         state.repair.tick((*state.repair_links, *leader_links), now, out)

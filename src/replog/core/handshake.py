@@ -86,7 +86,12 @@ class Handshake:
         if len(self._idle_deadlines) >= HANDSHAKES_MAX:
             nearest = min(self._idle_deadlines, key=self._idle_deadlines.__getitem__)
             self.close_link(
-                nearest, f"{HANDSHAKES_MAX} connections are still in their handshake", out
+                nearest,
+                (
+                    f"closed to make room: {HANDSHAKES_MAX} connections have not finished their "
+                    "handshake"
+                ),
+                out,
             )
         self._idle_deadlines[link] = Tick(state.now + HANDSHAKE_TIMEOUT)
         hello = Hello(
@@ -132,7 +137,7 @@ class Handshake:
         state.leader_link = None
         self._reset_matching(LinkPhase.DISCONNECTED)
         self._health.record_link_loss()
-        text = f"link to master {state.leader_url} ended: {reason}"
+        text = f"the connection to master {state.leader_url} was closed: {reason}"
         self._log_once(LogMessage(LogLevel.WARNING, text, LogEvent.LINK_LOST), out)
 
     def _log_once(self, message: LogMessage, out: list[Effect]) -> None:
@@ -155,7 +160,7 @@ class Handshake:
         state = self._state
         refusal = self._check_welcome(welcome)
         if refusal is not None:
-            text = f"refused master {welcome.url}: {refusal.detail}"
+            text = f"this node refused to follow master {welcome.url}: {refusal.detail}"
             self._log_once(LogMessage(LogLevel.WARNING, text, LogEvent.LINK_REFUSED), out)
             out.append(Send(link, refusal))
             self.close_link(link, refusal.detail, out)
@@ -198,7 +203,7 @@ class Handshake:
         """
         state = self._state
         if state.leader_link is not None:
-            self.close_link(state.leader_link, f"epoch {epoch} begins", out)
+            self.close_link(state.leader_link, f"epoch {epoch} has started", out)
         state.set_epoch(epoch, owner)
         self._is_epoch_stored = False
         out.append(StoreEpoch(epoch, owner))
@@ -211,7 +216,10 @@ class Handshake:
                 "this node uses the master's own data directory, or a copy of it",
             )
         if state.log_id is not None and welcome.log_id != state.log_id:
-            detail = f"this node holds log {state.log_id}, not {welcome.log_id}"
+            detail = (
+                f"this node holds log {state.log_id}, but the master holds a different log, "
+                f"{welcome.log_id}"
+            )
             return Refusal(RefusalKind.OTHER_LOG, detail)
         # With a fixed master, an epoch belongs to the first leader that this node accepted in it.
         # After an election, the winner may differ from the candidate that it voted for.
@@ -319,16 +327,19 @@ class Handshake:
             return
         if to.last_id > state.durable_head.last_id or to == state.durable_head:
             # The request is for an earlier report, and the truncation has already happened.
-            self.close_link(link, f"there is nothing to truncate after {to}", out)
+            self.close_link(
+                link,
+                f"the master asked to truncate the log after entry {to}, but nothing follows it",
+                out,
+            )
             return
         stored_commit_id = min(
             state.commit_index, state.durable_head.last_id
         )  # the commit index is higher if the tail was lost
         if to.last_id < stored_commit_id and request.first_id <= stored_commit_id:
             detail = (
-                f"cannot truncate to {to}: entry {stored_commit_id} is known to be committed, and "
-                "the "
-                f"head is {state.durable_head}"
+                f"cannot truncate the log to entry {to}: entry {stored_commit_id} is known to "
+                f"be committed, and this node's log ends at entry {state.durable_head}"
             )
             out.append(Send(link, Refusal(RefusalKind.DIVERGED, detail)))
             self.close_link(link, detail, out)
@@ -411,7 +422,9 @@ class Handshake:
         state.receive_buffer.restart(head)
         state.repair.forget_damage_after(head)
         if is_shorter:
-            text = f"moved the entries after {head} to the quarantine"
+            text = (
+                f"truncated the log and moved the entries after {head} to the quarantine directory"
+            )
             fields = {"last_id": head.last_id}
             out.append(LogMessage(LogLevel.WARNING, text, LogEvent.LOG_TRUNCATED, fields))
         self.maybe_send_report(out)

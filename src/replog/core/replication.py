@@ -109,7 +109,7 @@ class Replicator:
         if peer is None:
             return
         if peer.state in WELCOMED_STATES:
-            text = f"link to {peer.url} is down: {reason}"
+            text = f"the connection to {peer.url} was lost: {reason}"
             out.append(LogMessage(LogLevel.WARNING, text, LogEvent.LINK_LOST))
         peer.end_link()
         if peer.health.record_link_loss():
@@ -129,7 +129,7 @@ class Replicator:
         assert peer.link is not None
         link = peer.link
         if peer.last_error != refusal.detail:
-            text = f"link to {peer.url} refused: {refusal.detail}"
+            text = f"replication to {peer.url} was refused: {refusal.detail}"
             out.append(LogMessage(LogLevel.ERROR, text, LogEvent.LINK_REFUSED))
         peer.last_error = refusal.detail
         peer.refusal_state = refusal_state
@@ -151,8 +151,8 @@ class Replicator:
         state = self._state
         if hello.format != FORMAT_VERSION:
             detail = (
-                f"{peer.url} writes format {hello.format}, but this node writes format "
-                f"{FORMAT_VERSION}"
+                f"{peer.url} uses data format {hello.format}, but this node uses format "
+                f"{FORMAT_VERSION}; run the same release on both"
             )
             self.refuse_link(
                 peer, Refusal(RefusalKind.FORMAT, detail), out, refusal_state=LinkState.REFUSED
@@ -287,8 +287,8 @@ class Replicator:
             first_id = state.retention.logged_first_id
             peer.state = LinkState.TRUNCATING
             text = (
-                f"{peer.url} ends before entry {first_id}, where this log begins: it receives "
-                "the log again"
+                f"the log of {peer.url} ends before entry {first_id}, the oldest that this "
+                "master keeps, so that node discards its log and replicates it again"
             )
             out += [
                 LogMessage(LogLevel.WARNING, text),
@@ -297,9 +297,11 @@ class Replicator:
             return
         if common_head == GENESIS and state.repair.missing_range is not None:
             detail = (
-                f"{peer.url} ends with entry {report.head.last_id} and shares nothing with this "
-                f"log, of which entries 1 to {state.repair.missing_through_id} are missing: "
-                "put them back, or move that node's directory away, and it receives the log again"
+                f"the log of {peer.url} ends with entry {report.head.last_id} and cannot be "
+                "compared with the master's, because entries 1 to "
+                f"{state.repair.missing_through_id} are missing on the master. Restore those "
+                "segment files, or move that node's data directory away so that it replicates "
+                "the log again"
             )
             refusal = Refusal(RefusalKind.DIVERGED, detail)
             self.refuse_link(peer, refusal, out, refusal_state=LinkState.DIVERGED)
@@ -318,8 +320,10 @@ class Replicator:
         out += [
             LogMessage(
                 LogLevel.WARNING,
-                f"{peer.url} holds unacknowledged entries after {common_head.last_id} that are not "
-                "in this log: it moves them to its quarantine",
+                (
+                    f"{peer.url} holds unacknowledged entries after {common_head.last_id} that are "
+                    "not in the master's log, so it will move them to its quarantine directory"
+                ),
             ),
             Send(peer.link, Truncate(common_head)),
         ]
@@ -428,7 +432,9 @@ class Replicator:
         try:
             peer.acknowledge(ack.head, now=self._state.now)
         except ChainMismatchError as mismatch:
-            detail = f"{peer.url} diverged: the secondary {mismatch}; the master's head is "
+            detail = (
+                f"{peer.url} diverged: the secondary {mismatch}; the master's log ends at entry "
+            )
             detail += str(self._state.written_head)
             self.refuse_link(
                 peer, Refusal(RefusalKind.DIVERGED, detail), out, refusal_state=LinkState.DIVERGED
@@ -477,7 +483,7 @@ class Replicator:
             if not peer.is_awaiting_welcome and peer.health.tick(now):
                 self._log_health(peer, out)
             if peer.has_timed_out(now):
-                self.close_link(peer, "no sign of life for 5 s", out)
+                self.close_link(peer, "the secondary has sent nothing for 5 s", out)
             has_sent_hello = peer.state in WELCOMED_STATES or peer.is_awaiting_welcome
             if is_heartbeat_due and has_sent_hello and peer.link is not None:
                 out.append(

@@ -207,9 +207,9 @@ class AppendPipeline:
         copies = self.required_copies(event.concern)
         if copies is None:
             nodes = self._leader.node_count
-            limit = "there is 1 node: give 1"
+            limit = "the cluster has 1 node: use 1"
             if nodes > 1:
-                limit = f"there are {nodes} nodes: give 1 to {nodes}"
+                limit = f"the cluster has {nodes} nodes: use 1 to {nodes}"
             detail = f'w is {event.concern}, but {limit}, "majority" or "all".'
             refused = Refused(RefusalReason.BAD_WRITE_CONCERN, detail)
         if refused is not None:

@@ -16,7 +16,7 @@ from replog.core.messages import Damage
 from replog.core.repair import describe_damage
 from replog.core.types import EntryId
 
-_STILL_STARTING = "the master is still comparing its log with the secondaries'"
+_STILL_STARTING = "the master is still comparing its log with those of the secondaries"
 
 
 def precondition_refusal(
@@ -31,10 +31,10 @@ def precondition_refusal(
     expect, log_ends = append.event.expect, f"the log ends at {last_id}"
     causes = [
         f"the append must follow entry {append.topic_conditions[topic]}"
-        + (f", and the topic {topic} ends at {end}" if end > append.topic_conditions[topic]
-           else f" of the topic {topic}, and {log_ends}")
+        + (f", but the topic {topic} ends at {end}" if end > append.topic_conditions[topic]
+           else f" of the topic {topic}, but {log_ends}")
         for topic, end in failed_topics.items()
-    ] or [f"the append must follow entry {expect}, and {log_ends}"]  # fmt: skip
+    ] or [f"the append must follow entry {expect}, but {log_ends}"]  # fmt: skip
     return Refused(
         RefusalReason.PRECONDITION_FAILED,
         f"{'; '.join(causes)}; nothing was stored",
@@ -46,9 +46,9 @@ def precondition_refusal(
 def trimmed_refusal(append: Append, topic: str, first_id: EntryId) -> Refused:
     """Return the refusal of an append that expects an entry of `topic` that was trimmed."""
     detail = (
-        f"the append must follow entry {append.topic_conditions[topic]} of the topic {topic}, "
-        f"and the log begins with entry {first_id}: later entries may have been trimmed. "
-        "Nothing was stored; read the topic again"
+        f"the append must follow entry {append.topic_conditions[topic]} of the topic "
+        f"{topic}, but the log begins with entry {first_id}: later entries may have "
+        "been trimmed. Nothing was stored; read the topic again"
     )
     return Refused(RefusalReason.TRIMMED, detail, first_id=first_id)
 
@@ -75,9 +75,12 @@ def unknown_id_refusal(
 def key_lookup_refusal(problem: str) -> Refused:
     """Return the refusal for an append whose idempotency key cannot be looked up."""
     if problem:
-        return Refused(RefusalReason.DISK_FULL, f"the log's keys cannot be read: {problem}")
+        return Refused(
+            RefusalReason.DISK_FULL, f"the idempotency keys cannot be read from the log: {problem}"
+        )
     return Refused(
-        RefusalReason.DAMAGED, "the log is damaged, so the key cannot be looked up; try again"
+        RefusalReason.DAMAGED,
+        "the log is damaged, so the idempotency key cannot be looked up; try again",
     )
 
 
@@ -87,7 +90,7 @@ def timeout_refusal(*, is_serving: bool, has_keys: bool) -> Refused:
     if not is_serving:
         cause = _STILL_STARTING
     earlier = ", though an earlier attempt with its key may have been" if has_keys else ""
-    detail = f"the timeout passed first: {cause}; nothing was stored{earlier}: send it again"
+    detail = f"the append timed out because {cause}; nothing was stored{earlier}: send it again"
     return Refused(RefusalReason.NOT_READY, detail)
 
 
@@ -98,8 +101,8 @@ def not_serving_refusal(refused: Refused) -> Refused:
     append is not stored.
     """
     detail = (
-        f"{refused.detail}; until then it is not known whether the key is stored, and nothing "
-        f"was stored now: send it again under the same key"
+        f"{refused.detail}; this attempt stored nothing, but the master cannot tell yet "
+        "whether an earlier one did. Retry with the same idempotency key"
     )
     return Refused(RefusalReason.NOT_READY, detail)
 
@@ -109,7 +112,7 @@ def key_reused_refusal(entry_id: EntryId, append: Append) -> Refused:
     has_several = len(append.event.messages) > 1
     what = "these entries together" if has_several else "this message"
     detail = (
-        f"entry {entry_id} already has this idempotency key, but its append differs from "
-        f"{what}; nothing was stored. Send a new request under a new key"
+        f"entry {entry_id} already has this idempotency key, but its content differs "
+        f"from {what}; nothing was stored. Send a new request under a new key"
     )
     return Refused(RefusalReason.KEY_REUSED, detail, id=entry_id)
