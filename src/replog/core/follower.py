@@ -219,7 +219,7 @@ class Follower:
                 # This makes `_advance_visible_id` release the waiting reads.
                 state.is_stopping = True
             case _:
-                raise AssertionError(f"no event for a secondary: {event}")
+                raise AssertionError(f"a follower cannot handle {event}")
 
     def _is_from_leader(self, link: LinkId, epoch: Epoch) -> bool:
         """Return whether a message is from the current leader's link and epoch."""

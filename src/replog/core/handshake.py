@@ -111,7 +111,7 @@ class Handshake:
 
     def extend_idle_deadline(self, link: LinkId, *, is_probe_or_fetch: bool) -> None:
         """Extend the idle deadline of an open link that is not the leader's."""
-        assert link in self._idle_deadlines, f"link {link} is gone, or a master's"
+        assert link in self._idle_deadlines, f"link {link} is closed or is the leader's"
         timeout = FETCH_IDLE_TIMEOUT if is_probe_or_fetch else HANDSHAKE_TIMEOUT
         self._idle_deadlines[link] = max(
             self._idle_deadlines[link], Tick(self._state.now + timeout)
@@ -359,7 +359,7 @@ class Handshake:
         state = self._state
         damage = state.repair.damage_past_leader_log(link, heartbeat.committed_id)
         if link == state.leader_link and heartbeat.epoch == state.epoch and damage is not None:
-            assert damage.last_id is not None, "intact batches follow the range"
+            assert damage.last_id is not None, f"no intact batch follows {damage}"
             self._truncate_or_refuse(damage, EntryId(damage.last_id + 1), out)
 
     def handle_divergent_repair(self, damage: Damage, out: list[Effect]) -> None:
@@ -367,7 +367,7 @@ class Handshake:
 
         The leader then has a different entry at the end of the damaged range.
         """
-        assert damage.last_id is not None, "intact batches follow the range"
+        assert damage.last_id is not None, f"no intact batch follows {damage}"
         self._truncate_or_refuse(damage, damage.last_id, out)
 
     def _truncate_or_refuse(self, damage: Damage, differs_from: EntryId, out: list[Effect]) -> None:

@@ -95,7 +95,7 @@ class Batcher:
         No batch may be in flight, so that `last_id` is the durable end of the log. A condition on
         an entry before `first_id`, the log start, cannot be checked.
         """
-        assert not self.in_flight, "the log's end is not known"
+        assert not self.in_flight, f"a batch after entry {last_id} is still in flight"
         while self.queue:
             oldest = next(iter(self.queue.values()))
             if oldest.find_trimmed_topic(first_id) is None and self.meets_conditions(
@@ -111,8 +111,8 @@ class Batcher:
         whose condition fails, because that failure is certain only once the earlier appends are
         durable. It also ends before one that expects an entry before `log_start_id`, the log start.
         """
-        assert self.queue, "no append to make a batch of"
-        assert not self.in_flight, "one batch at a time"
+        assert self.queue, f"no append is queued for a batch at entry {first_id}"
+        assert not self.in_flight, f"{len(self.in_flight)} appends are still in flight"
         messages: list[bytes] = []
         keys: list[tuple[EntryId, str]] = []
         topics: dict[str, tuple[EntryId, ...] | list[EntryId]] = {}

@@ -282,7 +282,7 @@ class AppendPipeline:
         window, is_needed = self._key_window, bool(self._lookups[AppendLookup.KEY_WINDOW])
         if not is_needed or window.is_loading or not self._leader.is_serving:
             return
-        assert not self._state.damage, "who needs the keys is refused while damage hides some"
+        assert not self._state.damage, f"keys cannot be loaded from {self._state.damage}"
         last_id = self._state.durable_head.last_id
         window.is_loading = True
         out.append(LoadKeys(window.first_id(last_id), last_id, window.generation))
@@ -574,7 +574,7 @@ class AppendPipeline:
         self.persist_next(out)
         self.acks.respond_pending_to_all(out)
         refused = self._leader.append_refusal()
-        assert refused is not None, "only a stopping master is stopped"
+        assert refused is not None, f"the leader of epoch {self._leader.epoch} has not ended"
         out += [AnswerAppend(response.request, refused) for _, response in self._deferred_refusals]
         self._deferred_refusals.clear()
         self._refuse_key_window_waiters(refused, out)
