@@ -600,7 +600,7 @@ def test_damage_is_logged_once_and_repaired_in_place_or_as_the_new_tail() -> Non
 
 
 def test_follower_raises_on_a_leader_event() -> None:
-    with pytest.raises(AssertionError, match="no event for a secondary"):
+    with pytest.raises(AssertionError, match="a follower cannot handle"):
         Desk().step(ev.DialFailed(ev.PeerIndex(0), "refused"))
 
 

@@ -46,7 +46,7 @@ def test_refusal_says_why_a_key_cannot_be_looked_up() -> None:
     assert key_lookup_refusal("").reason is RefusalReason.DAMAGED
     late = not_serving_refusal(Refused(RefusalReason.DAMAGED, "damage was found"))
     assert late.reason is RefusalReason.NOT_READY
-    assert late.detail.startswith("damage was found; until then")
+    assert late.detail.startswith("damage was found; this attempt stored nothing")
 
 
 def test_no_fetch_starts_while_a_repair_is_being_stored_or_without_damage() -> None:
