@@ -28,18 +28,18 @@ def parse(text):
     ],
 )
 def test_a_role_gives_rights_and_every_token_may_monitor(roles, rights):
-    assert parse(f"orders {roles} {SECRET}").holder_of(SECRET).rights.keys() == rights
+    assert parse(f"orders {roles} {SECRET}").identify(SECRET).rights.keys() == rights
 
 
 def test_read_and_append_rights_can_be_limited_to_topic_prefixes():
-    holder = parse(f"shop append:order-,append:cart-,read {SECRET}").holder_of(SECRET)
+    holder = parse(f"shop append:order-,append:cart-,read {SECRET}").identify(SECRET)
     assert holder.name == "shop"
     assert holder.rights.keys() == {"read", "append", "monitor"}
-    asked = {
-        topic: holder.may(Right.APPEND, topic) for topic in ("order-1", "cart-", "other", None)
+    allowed = {
+        topic: holder.allows(Right.APPEND, topic) for topic in ("order-1", "cart-", "other", None)
     }
-    assert asked == {"order-1": True, "cart-": True, "other": False, None: False}
-    assert holder.may(Right.READ, None)
+    assert allowed == {"order-1": True, "cart-": True, "other": False, None: False}
+    assert holder.allows(Right.READ, None)
 
 
 def test_parser_accepts_bom_crlf_comments_and_hashed_tokens():
@@ -50,14 +50,14 @@ def test_parser_accepts_bom_crlf_comments_and_hashed_tokens():
     )
     tokens = parse(text)
     assert tokens.node_token == "first-node-token"
-    assert tokens.holder_of(SECRET).rights.keys() == {"read", "monitor"}
-    assert tokens.holder_of("second-node-token").rights.keys() == ALL
+    assert tokens.identify(SECRET).rights.keys() == {"read", "monitor"}
+    assert tokens.identify("second-node-token").rights.keys() == ALL
     assert (
-        tokens.holder_of("unknown").rights.keys()
-        == tokens.holder_of(None).rights.keys()
+        tokens.identify("unknown").rights.keys()
+        == tokens.identify(None).rights.keys()
         == frozenset()
     )
-    assert parse(f"open\n{text[1:]}").holder_of(None).rights.keys() == ALL
+    assert parse(f"open\n{text[1:]}").identify(None).rights.keys() == ALL
 
 
 @pytest.mark.parametrize(
@@ -90,13 +90,13 @@ def test_reload_applies_new_tokens_and_ignores_an_invalid_file(tmp_path, caplog)
     new = add_token(str(path), "n1", "node")
     assert file.reload()
     assert file.tokens.node_token == new
-    assert file.tokens.holder_of(old).rights.keys() == {"append", "monitor"}
+    assert file.tokens.identify(old).rights.keys() == {"append", "monitor"}
     path.write_text(path.read_text() + "reports\n")
     for _ in range(2):
         assert not file.reload()
     path.unlink()
     assert not file.reload()
-    assert file.tokens.holder_of(new).rights.keys() == ALL
+    assert file.tokens.identify(new).rights.keys() == ALL
     faults = [record.message for record in caplog.records if record.levelname == "ERROR"]
     assert [fault.partition(": ")[0] for fault in faults] == [f"{path}, line 3", str(path)]
 
@@ -106,5 +106,5 @@ def test_add_token_handles_a_file_without_a_final_newline(tmp_path):
     path.write_text(f"orders append {SECRET}")
     token = add_token(str(path), "reports", "read")
     tokens = TokensFile(str(path)).tokens
-    assert tokens.holder_of(SECRET).rights.keys()
-    assert tokens.holder_of(token).rights.keys()
+    assert tokens.identify(SECRET).rights.keys()
+    assert tokens.identify(token).rights.keys()

@@ -64,7 +64,7 @@ class TokenIdentity:
     name: str | None
     rights: Rights
 
-    def may(self, right: Right, topic: str | None) -> bool:
+    def allows(self, right: Right, topic: str | None) -> bool:
         """Return whether the role covers `topic`. None is all entries, or one without a topic."""
         return (topic or "").startswith(self.rights.get(right, ()))
 
@@ -83,23 +83,23 @@ class Tokens:
     """The content of the file.
 
     Attributes:
-        holders: the name and roles of each token, by its hash.
+        identities: the name and roles of each token, by its hash.
         node_token: the first token with the role `node`, which this node sends to other nodes.
         is_open: every request is permitted, with or without a token.
     """
 
-    holders: Mapping[bytes, TokenIdentity]
+    identities: Mapping[bytes, TokenIdentity]
     node_token: str | None = None
     is_open: bool = False
 
-    def holder_of(self, token: str | None) -> TokenIdentity:
+    def identify(self, token: str | None) -> TokenIdentity:
         """Return the name and roles of `token`. An unknown token has no roles."""
-        holder = (
+        identity = (
             _UNKNOWN_IDENTITY
             if token is None
-            else self.holders.get(_hash_token(token), _UNKNOWN_IDENTITY)
+            else self.identities.get(_hash_token(token), _UNKNOWN_IDENTITY)
         )
-        return TokenIdentity(holder.name, UNRESTRICTED.rights) if self.is_open else holder
+        return TokenIdentity(identity.name, UNRESTRICTED.rights) if self.is_open else identity
 
 
 def _hash_token(token: str) -> bytes:
@@ -118,7 +118,7 @@ def parse_tokens(data: bytes, *, path: str) -> Tokens:
         raise ConfigurationError(
             f"{path}: is not valid UTF-8; save it with that encoding"
         ) from error
-    holders: dict[bytes, TokenIdentity] = {}
+    identities: dict[bytes, TokenIdentity] = {}
     node_token, is_open = None, False
     for number, line in enumerate(text.splitlines(), 1):
         words = line.split()
@@ -137,18 +137,18 @@ def parse_tokens(data: bytes, *, path: str) -> Tokens:
             if _is_hashed(secret)
             else _hash_token(secret)
         )
-        existing = holders.get(digest, TokenIdentity(words[0], {}))
+        existing = identities.get(digest, TokenIdentity(words[0], {}))
         merged = {
             right: (*existing.rights.get(right, ()), *rights.get(right, ())) for right in ALL_RIGHTS
         }
-        holders[digest] = TokenIdentity(
+        identities[digest] = TokenIdentity(
             existing.name, {role: prefixes for role, prefixes in merged.items() if prefixes}
         )
-    if not holders and not is_open:
+    if not identities and not is_open:
         raise ConfigurationError(
             f"{path}: contains no token; add one with: replog token {path} NAME ROLES"
         )
-    return Tokens(holders, node_token, is_open)
+    return Tokens(identities, node_token, is_open)
 
 
 def _is_hashed(secret: str) -> bool:

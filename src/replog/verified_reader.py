@@ -60,7 +60,7 @@ class VerifiedEntry(msgspec.Struct, frozen=True, gc=False):
     topic: str | None = None
 
 
-class DoesNotVerifyError(Exception):
+class ChainVerificationError(Exception):
     """A node's bytes do not continue what was read before: it is damaged or has another log."""
 
 
@@ -233,11 +233,11 @@ class VerifiedReader:
                 body, after, log_id=self.log_id, starts_segment=position.end.offset == 0
             ).to_the_end()
         except FormatError as error:
-            raise DoesNotVerifyError(f"{url}: {error}") from error
+            raise ChainVerificationError(f"{url}: {error}") from error
         # A node serves whole batches, so only the end of the requested range can cut one.
         if run.bad is not None and (self.is_caught_up or not run.bad.is_unfinished):
             self._nodes.record_read_failure(url)
-            raise DoesNotVerifyError(
+            raise ChainVerificationError(
                 f"the data from {url} after entry {run.stop.head.last_id} fails verification: "
                 f"{run.bad.reason}"
             )

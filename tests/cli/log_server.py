@@ -15,7 +15,7 @@ from tests.support.small_server import SmallServer
 
 
 @dataclass
-class ShownLog:
+class FakeLog:
     """A log whose batches can differ even when their messages are equal.
 
     Attributes:
@@ -30,7 +30,7 @@ class ShownLog:
     consumers: Sequence[dict[str, object]] = ()
     is_unreadable: bool = False
     url: str = ""
-    tags_asked: int = 0
+    etag_requests: int = 0
 
     @property
     def messages(self):
@@ -46,7 +46,7 @@ class ShownLog:
                 break
         return chain.hexdigest()
 
-    def own_health(self):
+    def default_health(self):
         last = len(self.messages)
         return {
             "role": self.role, "status": "ok", "log_id": self.log_id, "last_id": last,
@@ -60,7 +60,7 @@ def log_server(log):
         protocol_version = "HTTP/1.1"
 
         def do_HEAD(self):
-            log.tags_asked += 1
+            log.etag_requests += 1
             id_ = int(self.path.rpartition("/")[2])
             self.send_response(503 if log.is_unreadable else 200)
             if log.is_unreadable:
@@ -72,7 +72,7 @@ def log_server(log):
         def do_GET(self):
             parts = urlsplit(self.path)
             if parts.path == "/health":
-                body = json.dumps(log.own_health())
+                body = json.dumps(log.default_health())
             elif parts.path == "/members":
                 body = json.dumps({"nodes": log.members})
             elif parts.path == "/consumers":

@@ -16,7 +16,7 @@ from tests.support.waiting import DEADLINE_S
 
 
 @dataclass(frozen=True)
-class Answer:
+class ScriptedResponse:
     """The response to one request.
 
     Attributes:
@@ -42,30 +42,30 @@ class ScriptedNode:
     """A node that replies from a script.
 
     Attributes:
-        answers: The responses, in request order.
-        asked: The method and path (without a batch key) and the body of each request.
+        responses: The responses, in request order.
+        requests: The method and path (without a batch key) and the body of each request.
         keys: The batch key of each request, or None.
         cluster, consumers: The responses to `GET /cluster` and `GET /consumers`, or 404 if
             unset. These requests are not recorded.
         health: Responses to `GET /health` that are used before any others.
-        own_health: The response to any other `GET /health`, which is not recorded. If it is
-            unset, the request takes the next of `answers`.
+        default_health: The response to any other `GET /health`, which is not recorded. If it is
+            unset, the request takes the next of `responses`.
     """
 
     url: str
-    answers: list[Answer] = field(default_factory=list)
-    health: list[Answer] = field(default_factory=list)
-    own_health: bytes = b""
+    responses: list[ScriptedResponse] = field(default_factory=list)
+    health: list[ScriptedResponse] = field(default_factory=list)
+    default_health: bytes = b""
     cluster: bytes = b""
     consumers: bytes = b""
-    asked: list[tuple[str, bytes]] = field(default_factory=list)
+    requests: list[tuple[str, bytes]] = field(default_factory=list)
     keys: list[str | None] = field(default_factory=list)
     connections: int = 0
     _released: threading.Event = field(default_factory=threading.Event)
 
-    def tells_members(self):
+    def is_member_list_next(self):
         """Return whether the next scripted response is a member list."""
-        return bool(self.answers) and b'"nodes"' in self.answers[0].body
+        return bool(self.responses) and b'"nodes"' in self.responses[0].body
 
     def run(self, *arguments, stdin=None):
         """Run a command that asks this node."""
@@ -78,17 +78,17 @@ class ScriptedNode:
     def wait_for_release(self):
         assert self._released.wait(DEADLINE_S)
 
-    def stored(self, *ids, acks="3/3"):
-        self.own_health = self.own_health or b'{"role":"master","status":"ok"}'
+    def script_appended(self, *ids, acks="3/3"):
+        self.default_health = self.default_health or b'{"role":"master","status":"ok"}'
         for id_ in ids:
             entry = {"id": id_, "message": "m"}
             body = json.dumps({"status": "success", "log": entry}, separators=(",", ":"))
-            self.answers.append(Answer(body.encode(), acks=acks))
+            self.responses.append(ScriptedResponse(body.encode(), acks=acks))
 
-    def stored_batch(self, first, last, acks="3/3"):
-        self.own_health = self.own_health or b'{"role":"master","status":"ok"}'
+    def script_batch_appended(self, first, last, acks="3/3"):
+        self.default_health = self.default_health or b'{"role":"master","status":"ok"}'
         body = {"status": "success", "first": first, "last": last, "count": last - first + 1}
-        self.answers.append(Answer(json.dumps(body).encode(), acks=acks))
+        self.responses.append(ScriptedResponse(json.dumps(body).encode(), acks=acks))
 
 
 def _without_key(path):
@@ -109,45 +109,51 @@ def scripted_node():
             super().setup()
             node.connections += 1
 
-        def _answer(self):
+        def _respond(self):
             body = self.rfile.read(int(self.headers.get("Content-Length", "0")))
             path, key = _without_key(self.path)
-            is_untold = path == "/members" and not node.tells_members()
-            if is_untold or (path.startswith(("/cluster", "/consumers")) and self.command == "GET"):
-                self._tell(node.consumers if path == "/consumers" else node.cluster)
+            is_unscripted = path == "/members" and not node.is_member_list_next()
+            if is_unscripted or (
+                path.startswith(("/cluster", "/consumers")) and self.command == "GET"
+            ):
+                self._send_body(node.consumers if path == "/consumers" else node.cluster)
                 return
-            if path.endswith("/health") and node.own_health and not node.health:
-                self._tell(node.own_health)
+            if path.endswith("/health") and node.default_health and not node.health:
+                self._send_body(node.default_health)
                 return
-            node.asked.append((f"{self.command} {path}", body))
+            node.requests.append((f"{self.command} {path}", body))
             node.keys.append(key)
-            is_aside = self.path == "/health" and bool(node.health)
-            answer = node.health.pop(0) if is_aside else node.answers.pop(0)
-            if answer.waits:
+            is_scripted_health = self.path == "/health" and bool(node.health)
+            response = node.health.pop(0) if is_scripted_health else node.responses.pop(0)
+            if response.waits:
                 node.wait_for_release()
-            size = len(answer.body) if answer.size is None else answer.size
-            self.send_response(answer.status)
-            if answer.status >= 400:
+            size = len(response.body) if response.size is None else response.size
+            self.send_response(response.status)
+            if response.status >= 400:
                 self.send_header("Content-Type", "application/problem+json")
             self.send_header("Content-Length", str(size))
-            told = {"Log-Acks": answer.acks, "Log-Committed": answer.committed, "Link": answer.link}
-            for name, value in told.items():
+            headers = {
+                "Log-Acks": response.acks,
+                "Log-Committed": response.committed,
+                "Link": response.link,
+            }
+            for name, value in headers.items():
                 if value is not None:
                     self.send_header(name, str(value))
             self.end_headers()
-            self.wfile.write(answer.body)
-            if answer.hangs:
+            self.wfile.write(response.body)
+            if response.hangs:
                 node.wait_for_release()
-            self.close_connection |= size != len(answer.body)
+            self.close_connection |= size != len(response.body)
 
-        def _tell(self, body):
+        def _send_body(self, body):
             """Send the response, or act like an older node if there is none."""
             self.send_response(200 if body else 404)
             self.send_header("Content-Length", str(len(body)))
             self.end_headers()
             self.wfile.write(body)
 
-        do_GET = do_POST = do_HEAD = do_DELETE = do_PUT = _answer  # noqa: N815 - names of http.server
+        do_GET = do_POST = do_HEAD = do_DELETE = do_PUT = _respond  # noqa: N815 - names of http.server
 
         def log_message(self, format, *arguments):
             pass
@@ -163,7 +169,7 @@ def scripted_node():
             thread.join()
 
 
-def gone_node():
+def unreachable_node():
     """Return an unreachable node. Its port stays bound so that no other server takes it."""
     port = socket.socket()
     port.bind(("127.0.0.1", 0))  # and does not listen: connections are refused

@@ -8,7 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from tests.cli import runner
-from tests.cli.scripted_node import Answer
+from tests.cli.scripted_node import ScriptedResponse
 from tests.support.cluster import clean_environment
 from tests.support.launching import launch
 from tests.support.waiting import DEADLINE_S, wait_until
@@ -36,7 +36,7 @@ def on_a_terminal(node, *arguments, given=Path(os.devnull), **variables):
 
 
 def test_append_prints_a_check_mark_the_id_the_acks_and_the_duration(node):
-    node.stored(1042, 1043, acks="2/3")
+    node.script_appended(1042, 1043, acks="2/3")
     shown = on_a_terminal(node, "append", "x", NO_COLOR="1")
     assert shown.startswith("✓ 1042   on 2 of 3 nodes   ")
     assert shown.endswith("s\n")
@@ -45,7 +45,7 @@ def test_append_prints_a_check_mark_the_id_the_acks_and_the_duration(node):
 
 
 def test_lines_of_stdin_end_in_a_summary(node, tmp_path):
-    node.stored_batch(5, 7)
+    node.script_batch_appended(5, 7)
     (tmp_path / "lines").write_text("a\nb\nc\n")
     shown = on_a_terminal(node, "append", "-", given=tmp_path / "lines", NO_COLOR="1")
     assert shown.rpartition("\x1b[K")[2].startswith("✓ 5…7   3 lines   ")
@@ -53,7 +53,7 @@ def test_lines_of_stdin_end_in_a_summary(node, tmp_path):
 
 def test_status_table_aligns_numbers_to_the_right(node):
     health = {"role": "master", "status": "ok", "epoch": 3, "last_id": 1043, "committed_id": 1043}
-    node.answers = [Answer(json.dumps(health).encode())]
+    node.responses = [ScriptedResponse(json.dumps(health).encode())]
     head, row = on_a_terminal(node, "status", NO_COLOR="1").splitlines()
     assert head.split() == [
         "NODE",
@@ -101,8 +101,8 @@ class Piped:
 
 def test_closed_output_pipe_is_not_an_error(node, tmp_path):
     entries = "".join(f'{{"id":{id_},"message":"m"}}\n' for id_ in range(1, 20_000))
-    node.own_health = b'{"role":"master","status":"ok"}'
-    node.answers = [Answer(entries.encode(), committed=19_999)]
+    node.default_health = b'{"role":"master","status":"ok"}'
+    node.responses = [ScriptedResponse(entries.encode(), committed=19_999)]
     command = Piped(tmp_path, node, "get")
     assert command.stdout.readline() == b"1\tm\n"
     command.stdout.close()
@@ -110,22 +110,23 @@ def test_closed_output_pipe_is_not_an_error(node, tmp_path):
 
 
 def test_idle_tail_exits_when_its_output_pipe_closes(node, tmp_path):
-    node.health = [Answer(b'{"role":"master","status":"ok","log_id":"one"}')] * 100
-    signs_of_life = [Answer(b"\n", waits=True)] * 100
-    node.answers = [Answer(b'{"id":1,"message":"m"}\n'), *signs_of_life]
+    node.health = [ScriptedResponse(b'{"role":"master","status":"ok","log_id":"one"}')] * 100
+    heartbeats = [ScriptedResponse(b"\n", waits=True)] * 100
+    node.responses = [ScriptedResponse(b'{"id":1,"message":"m"}\n'), *heartbeats]
     command = Piped(tmp_path, node, "tail", "--from", "1")
     assert command.stdout.readline() == b"1\tm\n"
     wait_until(
-        lambda: sum("/stream" in asked for asked, _ in node.asked) == 2, "it waits for entry 2"
+        lambda: sum("/stream" in request for request, _ in node.requests) == 2,
+        "it waits for entry 2",
     )
     command.stdout.close()
     node.release()
-    code, said = command.end()
-    assert (code, said.count("reconnecting"), said.count("\n")) == (0, 1, 1)
+    code, stderr = command.end()
+    assert (code, stderr.count("reconnecting"), stderr.count("\n")) == (0, 1, 1)
 
 
 def test_ctrl_c_reports_the_last_stored_line_and_exits_130(node, tmp_path):
-    node.stored_batch(5, 6)
+    node.script_batch_appended(5, 6)
     command = Piped(tmp_path, node, "append", "-")
     command.stdin.write(b"a\nb\n")
     assert [command.stdout.readline() for _ in range(2)] == [b"5\n", b"6\n"]
@@ -135,25 +136,25 @@ def test_ctrl_c_reports_the_last_stored_line_and_exits_130(node, tmp_path):
 
 def test_ctrl_c_while_an_append_waits_leaves_no_traceback(node, tmp_path):
     # The scripted node promises more bytes than it has, and so never finishes its answer.
-    node.own_health = b'{"role":"master","status":"ok"}'
-    node.answers = [Answer(b"{", size=10, hangs=True)]
+    node.default_health = b'{"role":"master","status":"ok"}'
+    node.responses = [ScriptedResponse(b"{", size=10, hangs=True)]
     command = Piped(tmp_path, node, "append", "x")
-    wait_until(lambda: bool(node.asked), "the append is on its way")
+    wait_until(lambda: bool(node.requests), "the append is on its way")
     command.process.send_signal(signal.SIGINT)
-    code, said = command.end()
+    code, stderr = command.end()
     node.release()
-    assert (code, "Traceback" in said) == (130, False)
+    assert (code, "Traceback" in stderr) == (130, False)
 
 
 def test_append_stores_all_lines_after_its_output_pipe_closes(node, tmp_path):
     """As in `seq 3000 | replog append - | head -1`."""
     for first in (1, 1001, 2001):
-        node.stored_batch(first, first + 999)
-    node.answers[1] = replace(node.answers[1], waits=True)
+        node.script_batch_appended(first, first + 999)
+    node.responses[1] = replace(node.responses[1], waits=True)
     command = Piped(tmp_path, node, "append", "-")
     command.stdin.write(b"line\n" * 3000)
     assert command.stdout.readline() == b"1\n"
     command.stdin.close()
     command.stdout.close()
     node.release()
-    assert (command.end(), len(node.asked)) == ((0, ""), 3)
+    assert (command.end(), len(node.requests)) == ((0, ""), 3)

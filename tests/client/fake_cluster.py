@@ -1,6 +1,6 @@
 """An in-memory cluster with fault injection, used as the transport of a client.
 
-Faults take precedence over normal responses. `break_off` performs the request and loses the
+Faults take precedence over normal responses. `lose_response` performs the request and loses the
 response, `refuse` refuses the connection, and `respond_with` substitutes a response.
 """
 
@@ -23,19 +23,19 @@ Fault = Callable[["FakeCluster", httpx2.Request], httpx2.Response]
 class Stream(httpx2.SyncByteStream, httpx2.AsyncByteStream):
     """A chunked body for both kinds of client. A None chunk breaks the connection."""
 
-    def __init__(self, pieces, ended):
-        self._pieces = pieces
+    def __init__(self, chunks, ended):
+        self._pieces = chunks
         self._ended = ended
 
     def __iter__(self):
-        for piece in self._pieces:
-            if piece is None:
+        for chunk in self._pieces:
+            if chunk is None:
                 raise httpx2.ReadError("broken off")
-            yield piece
+            yield chunk
 
     async def __aiter__(self):
-        for piece in iter(self):
-            yield piece
+        for chunk in iter(self):
+            yield chunk
 
     def close(self):
         self._ended()
@@ -45,17 +45,17 @@ class Stream(httpx2.SyncByteStream, httpx2.AsyncByteStream):
 
 
 def problem(name, **members):
-    made = ProblemDetails(PROBLEMS[name], f"detail of {name}", members)
-    body = made.body()
-    headers = [(key.decode(), value.decode()) for key, value in made.all_headers(body)]
-    return httpx2.Response(made.status, headers=headers, content=body)
+    error = ProblemDetails(PROBLEMS[name], f"detail of {name}", members)
+    body = error.body()
+    headers = [(key.decode(), value.decode()) for key, value in error.all_headers(body)]
+    return httpx2.Response(error.status, headers=headers, content=body)
 
 
 def refuse(cluster, request):
     raise httpx2.ConnectError("refused")
 
 
-def break_off(cluster, request):
+def lose_response(cluster, request):
     cluster.perform(request)
     raise httpx2.ReadError("broken off")
 
@@ -72,12 +72,12 @@ def respond_with(response):
     return lambda cluster, request: httpx2.Response(status, headers=headers, content=content)
 
 
-def stream(*pieces):
+def stream(*chunks):
     """Respond with a stream of these chunks."""
 
     def respond(cluster, request):
         cluster.open_streams += 1
-        return httpx2.Response(200, stream=Stream(list(pieces), cluster.stream_ended))
+        return httpx2.Response(200, stream=Stream(list(chunks), cluster.stream_ended))
 
     return respond
 
@@ -101,7 +101,7 @@ class FakeCluster:
     master: str = URLS[0]
     urls: tuple[str, ...] = URLS
     """The member URLs that each node reports."""
-    is_elected: bool = False
+    forwards_appends: bool = False
     """Every node accepts appends, as if it forwarded them to the master."""
     messages: list[str] = field(default_factory=list)
     topics: dict[int, str] = field(default_factory=dict)
@@ -120,7 +120,7 @@ class FakeCluster:
     def fail(self, url, *faults):
         self.faults.setdefault(url, deque()).extend(faults)
 
-    def asked(self):
+    def request_lines(self):
         """Return method, node and path of every request so far."""
         return [f"{r.method} {_url(r)[7:]}{r.url.raw_path.decode()}" for r in self.requests]
 
@@ -141,16 +141,16 @@ class FakeCluster:
     def perform(self, request):
         url, path = _url(request), request.url.path
         if request.method == "POST":
-            if url == self.master or self.is_elected:
+            if url == self.master or self.forwards_appends:
                 return self._append(request)
-            return self._not_here(405)
+            return self._not_the_master(405)
         if path.endswith("/acks"):
-            return self._acks(request) if url == self.master else self._not_here(421)
+            return self._acks(request) if url == self.master else self._not_the_master(421)
         if path == "/health":
             return self._health(url)
         return self._read(url, request)
 
-    def _not_here(self, status):
+    def _not_the_master(self, status):
         name = {405: "not-the-master", 421: "ask-the-master"}[status]
         return problem(name, master=self.master)
 
@@ -221,9 +221,9 @@ class FakeCluster:
             return problem("trimmed", first=first_id)
         if name == "stream":
             first = int(query["from"])
-            pieces = [b"\n"]
-            pieces += [self._line(id_, topic) for id_ in self._ids(first, committed, topic)]
-            return stream(*pieces)(self, request)
+            chunks = [b"\n"]
+            chunks += [self._line(id_, topic) for id_ in self._ids(first, committed, topic)]
+            return stream(*chunks)(self, request)
         if name.isdigit():
             if int(name) > committed:
                 return problem("unknown-id", committed=committed)
@@ -234,8 +234,8 @@ class FakeCluster:
         if len(ids) > limit > 0:
             headers["link"] = f'<logs?from={ids[limit]}>; rel="next"'
         page = b"".join([self._line(id_, topic) for id_ in ids[:limit]])
-        pieces = [page[at : at + 4096] for at in range(0, len(page), 4096)]
-        return httpx2.Response(200, headers=headers, stream=Stream([*pieces], lambda: None))
+        chunks = [page[at : at + 4096] for at in range(0, len(page), 4096)]
+        return httpx2.Response(200, headers=headers, stream=Stream([*chunks], lambda: None))
 
     def _ids(self, first, last, topic):
         """Return the ids of a topic's entries; "*" is all entries, like None."""

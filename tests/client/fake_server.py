@@ -33,8 +33,8 @@ def served(cluster, *, certificate=None):
             body = self.rfile.read(int(self.headers.get("content-length", "0")))
             headers = [*self.headers.items(), (PORT, str(self.client_address[1]))]
             url = URLS[0] + self.path
-            asked = httpx2.Request(self.command, url, headers=headers, content=body)
-            response = cluster(asked)
+            request = httpx2.Request(self.command, url, headers=headers, content=body)
+            response = cluster(request)
             content = response.read()
             self.send_response(response.status_code)
             for name, value in response.headers.items():

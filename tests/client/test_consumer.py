@@ -21,11 +21,11 @@ def quiet(monkeypatch):
 @pytest.fixture
 def world():
     """A cluster in which nothing fails by itself."""
-    made = ConsumerWorld(1)
-    made.loses = False
-    made.run_until(lambda: made.master is not None and made.master.core.leader.is_serving)
-    yield made
-    for process in made.alive:
+    world = ConsumerWorld(1)
+    world.loses = False
+    world.run_until(lambda: world.master is not None and world.master.core.leader.is_serving)
+    yield world
+    for process in world.alive:
         process.kill()
 
 
@@ -145,11 +145,11 @@ def test_slow_handler_commits_each_entry_and_fast_handler_once_a_second(
     fill(world, 400)
     world.run_process(Handler(world, takes_s=takes_s))
     world.run_until(lambda: world.place is not None and world.place.handled_id > 0)
-    places = set()
+    offsets = set()
     for _ in range(60):
         world.run(0.05)
-        places.add(world.place.handled_id)
-    assert least <= len(places) <= most
+        offsets.add(world.place.handled_id)
+    assert least <= len(offsets) <= most
 
 
 def test_workers_keep_each_topic_in_order(world):
@@ -160,8 +160,8 @@ def test_workers_keep_each_topic_in_order(world):
     world.run_until(lambda: is_over(process))
     assert sorted(handler.ids) == list(range(1, 31))
     for topic in "ab":
-        its = [one for one in handler.ids if world.topics[one] == topic]
-        assert its == sorted(its)
+        topic_ids = [one for one in handler.ids if world.topics[one] == topic]
+        assert topic_ids == sorted(topic_ids)
     took_s = (world.now - started) * TICK_S
     assert 20 * 0.2 <= took_s < 30 * 0.2, "two topics at the same time, each one by one"
 

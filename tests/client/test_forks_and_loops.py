@@ -68,7 +68,7 @@ print(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]), is_right())
 
 
 @pytest.mark.parametrize("call", ["read", "follow"])
-def test_an_iteration_goes_on_in_both_processes_after_a_fork(call):
+def test_iteration_continues_in_both_processes_after_a_fork(call):
     cluster = FakeCluster(messages=100 * [3000 * "x"])
     with served(cluster) as url:
         assert run(FORKED_IN_A_READ, url, call) == "1 True\n"

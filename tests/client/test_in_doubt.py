@@ -21,20 +21,20 @@ from replog.client import (
     UnreachableError,
 )
 from replog.client.connections import SOCKET_OPTIONS
-from tests.client.both import knowing
-from tests.client.fake_cluster import URLS, FakeCluster, break_off, problem, respond_with
+from tests.client.both_clients import with_known_cluster
+from tests.client.fake_cluster import URLS, FakeCluster, lose_response, problem, respond_with
 
 A = URLS[0]
 
 
-def page_of_a_proxy(cluster, request):
+def proxy_page(cluster, request):
     """Perform the request, then replace the response with a proxy's page."""
     cluster.perform(request)
     return httpx2.Response(200, text="<html>")
 
 
 @pytest.mark.parametrize(
-    "then",
+    "second_response",
     [
         respond_with(httpx2.Response(404, text="a proxy")),
         respond_with(httpx2.Response(302, text="a proxy")),
@@ -43,30 +43,30 @@ def page_of_a_proxy(cluster, request):
         respond_with(problem("bad-write-concern")),
     ],
 )
-def test_append_stays_in_doubt_when_the_retry_is_refused(desk, then):
-    desk.cluster.urls = (A,)
-    desk.cluster.fail(A, break_off, then)
-    with desk.client(A) as client:
+def test_append_stays_in_doubt_when_the_retry_is_refused(harness, second_response):
+    harness.cluster.urls = (A,)
+    harness.cluster.fail(A, lose_response, second_response)
+    with harness.client(A) as client:
         with pytest.raises(InDoubtError) as caught:
             client.append("m1")
         assert caught.value.key is not None
         again = client.append("m1", key=caught.value.key)
         assert (again.id, again.is_replayed) == (1, True)
-        desk.cluster.fail(A, break_off, then)
+        harness.cluster.fail(A, lose_response, second_response)
         with pytest.raises(InDoubtError) as caught:
             client.append_many(["m2", "m3"])
         assert client.append_many(["m2", "m3"], key=caught.value.key).is_replayed
-    assert desk.cluster.messages == ["m1", "m2", "m3"]
+    assert harness.cluster.messages == ["m1", "m2", "m3"]
 
 
-def test_success_response_from_a_non_node_leaves_the_append_in_doubt(desk):
-    desk.cluster.fail(A, page_of_a_proxy)
-    with desk.client(A) as client:
+def test_success_response_from_a_non_node_leaves_the_append_in_doubt(harness):
+    harness.cluster.fail(A, proxy_page)
+    with harness.client(A) as client:
         with pytest.raises(InDoubtError, match="sent an unexpected response") as caught:
             client.append("m1")
         assert isinstance(caught.value.__cause__, NotANodeError)
         assert client.append("m1", key=caught.value.key).is_replayed
-    assert desk.cluster.messages == ["m1"]
+    assert harness.cluster.messages == ["m1"]
 
 
 @pytest.mark.parametrize(
@@ -76,22 +76,24 @@ def test_success_response_from_a_non_node_leaves_the_append_in_doubt(desk):
         (problem("idempotency-key-reused", id=7), KeyReusedError),
     ],
 )
-def test_refusal_after_a_key_lookup_resolves_the_doubt(desk, refusal, kind):
-    desk.cluster.fail(A, respond_with(httpx2.Response(502, text="a proxy")), respond_with(refusal))
-    with desk.client(A) as client, pytest.raises(kind):
+def test_refusal_after_a_key_lookup_resolves_the_doubt(harness, refusal, kind):
+    harness.cluster.fail(
+        A, respond_with(httpx2.Response(502, text="a proxy")), respond_with(refusal)
+    )
+    with harness.client(A) as client, pytest.raises(kind):
         client.append("m1", expect=5)
 
 
-def test_read_fails_over_after_an_internal_error(desk):
-    desk.cluster.messages = ["m1"]
-    desk.cluster.always[A] = respond_with(problem("internal-error"))
-    with desk.client(A, URLS[1]) as client:
+def test_read_fails_over_after_an_internal_error(harness):
+    harness.cluster.messages = ["m1"]
+    harness.cluster.always[A] = respond_with(problem("internal-error"))
+    with harness.client(A, URLS[1]) as client:
         assert client.get(1).message == "m1"
 
 
-def test_acks_response_from_a_non_node_raises_not_a_node(desk):
-    desk.cluster.fail(A, break_off, respond_with(httpx2.Response(200, text="a proxy")))
-    with desk.client(A) as client, pytest.raises(NotANodeError):
+def test_acks_response_from_a_non_node_raises_not_a_node(harness):
+    harness.cluster.fail(A, lose_response, respond_with(httpx2.Response(200, text="a proxy")))
+    with harness.client(A) as client, pytest.raises(NotANodeError):
         client.acks(1)
 
 
@@ -100,9 +102,9 @@ def test_an_append_in_doubt_keeps_its_key_when_its_client_is_closed():
 
     def lose_and_close(request):
         client.close()  # as another thread would
-        return break_off(cluster, request)
+        return lose_response(cluster, request)
 
-    client = knowing(Client(A, transport=httpx2.MockTransport(lose_and_close)))
+    client = with_known_cluster(Client(A, transport=httpx2.MockTransport(lose_and_close)))
     with pytest.raises(InDoubtError) as caught:
         client.append("m1")
     assert caught.value.key in cluster.id_of_key
@@ -115,7 +117,7 @@ def test_async_append_in_doubt_keeps_its_key_when_the_client_closes():
 
     async def lose_and_close(request):
         await client.close()
-        return break_off(cluster, request)
+        return lose_response(cluster, request)
 
     async def scenario():
         with pytest.raises(InDoubtError) as caught:
@@ -124,17 +126,17 @@ def test_async_append_in_doubt_keeps_its_key_when_the_client_closes():
         with pytest.raises(ClosedError):
             await client.append("m2")
 
-    client = knowing(AsyncClient(A, transport=httpx2.MockTransport(lose_and_close)))
+    client = with_known_cluster(AsyncClient(A, transport=httpx2.MockTransport(lose_and_close)))
     asyncio.run(scenario())
 
 
 @pytest.mark.parametrize("named", ["http://a:99999", "http://[::1", "ftp://a", "a", "http://a?x"])
-def test_client_ignores_an_invalid_master_url(desk, named):
-    desk.cluster.always[A] = respond_with(problem("not-the-master", master=named))
-    desk.cluster.master = URLS[1]
-    with desk.client(A, URLS[1]) as client:
+def test_client_ignores_an_invalid_master_url(harness, named):
+    harness.cluster.always[A] = respond_with(problem("not-the-master", master=named))
+    harness.cluster.master = URLS[1]
+    with harness.client(A, URLS[1]) as client:
         assert client.append("m1").id == 1
-    with desk.client(A, retry_for=0) as client, pytest.raises(NotTheMasterError):
+    with harness.client(A, retry_for=0) as client, pytest.raises(NotTheMasterError):
         client.append("m2")
 
 
@@ -157,11 +159,14 @@ def unresolved():
 
 
 def test_unreachable_error_explains_a_refused_connection(make_client):
-    said = "connection refused: nothing listens there"
+    message = "connection refused: nothing listens there"
     with socket.socket() as bound:
         bound.bind(("127.0.0.1", 0))  # and does not listen
         url = f"http://127.0.0.1:{bound.getsockname()[1]}"
-        with make_client(url, retry_for=0) as client, pytest.raises(UnreachableError, match=said):
+        with (
+            make_client(url, retry_for=0) as client,
+            pytest.raises(UnreachableError, match=message),
+        ):
             client.append("m1")
 
 
@@ -169,18 +174,18 @@ def test_unreachable_error_explains_a_refused_connection(make_client):
 def test_unreachable_error_explains_a_connection_closed_by_a_starting_container(
     make_client, is_reset
 ):
-    def take_and_break_off():
+    def accept_and_close():
         with suppress(OSError):  # the end of the test
             while True:
-                taken, _ = listening.accept()
-                with taken:
-                    taken.recv(65_536)
+                connection, _ = listening.accept()
+                with connection:
+                    connection.recv(65_536)
                     if is_reset:
-                        no_farewell = struct.pack("ii", 1, 0)
-                        taken.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, no_farewell)
+                        reset_on_close = struct.pack("ii", 1, 0)
+                        connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, reset_on_close)
 
     with socket.create_server(("127.0.0.1", 0)) as listening:
-        threading.Thread(target=take_and_break_off, daemon=True).start()
+        threading.Thread(target=accept_and_close, daemon=True).start()
         url = f"http://127.0.0.1:{listening.getsockname()[1]}"
         with (
             make_client(url, retry_for=0) as client,
@@ -191,7 +196,7 @@ def test_unreachable_error_explains_a_connection_closed_by_a_starting_container(
 
 
 @pytest.mark.parametrize(
-    ("error", "said"),
+    ("error", "message"),
     [
         (unresolved(), "the name does not resolve: Name or service not known"),
         (httpx2.ConnectTimeout("timed out"), "the connection attempt timed out"),
@@ -199,13 +204,13 @@ def test_unreachable_error_explains_a_connection_closed_by_a_starting_container(
         (httpx2.ReadError("odd"), "ReadError odd"),
     ],
 )
-def test_unreachable_error_names_the_transport_failure(make_client, error, said):
+def test_unreachable_error_names_the_transport_failure(make_client, error, message):
     def die(request):
         raise error
 
     transport = httpx2.MockTransport(die)
     client = make_client(A, transport=transport, retry_for=0)
-    with client, pytest.raises(UnreachableError, match=said):
+    with client, pytest.raises(UnreachableError, match=message):
         client.get(1)
 
 

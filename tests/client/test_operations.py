@@ -24,16 +24,16 @@ from replog.client.wire import (
 )
 from tests.client.fake_cluster import FakeCluster
 from tests.client.fake_server import served
-from tests.client.table import (
+from tests.client.stepper import (
     A,
     B,
-    More,
+    NextChunk,
     Open,
     Pause,
+    Stepper,
     Stream,
-    Table,
-    end,
     fields,
+    finish,
     health,
     sent,
     step,
@@ -43,7 +43,7 @@ NOT_MET = b'{"id":7,"required":2,"met":false,"acks":[]}'
 STORED = NodeResponse(
     A, 200, {"log-acks": "3/3"}, b'{"status":"success","log":{"id":1,"message":"x"}}'
 )
-SILENT = TransportFailure(A, "the request timed out", may_have_arrived=True)
+TIMED_OUT = TransportFailure(A, "the request timed out", may_have_arrived=True)
 BEHIND = NodeResponse(
     A,
     504,
@@ -53,39 +53,39 @@ BEHIND = NodeResponse(
 
 
 def test_append_fails_over_when_its_node_hangs():
-    table = Table(A, B)
-    flow = table.calls.append("x")
+    stepper = Stepper(A, B)
+    operation = stepper.calls.append("x")
     health = Request("GET", "/health")
-    assert step(flow) == NodeRequest(A, health, STATUS_TIMEOUT_S)
-    assert step(flow, SILENT) == NodeRequest(B, health, STATUS_TIMEOUT_S)
-    append = sent(step(flow, NodeResponse(B, 200, {}, b"{}")))
+    assert step(operation) == NodeRequest(A, health, STATUS_TIMEOUT_S)
+    assert step(operation, TIMED_OUT) == NodeRequest(B, health, STATUS_TIMEOUT_S)
+    append = sent(step(operation, NodeResponse(B, 200, {}, b"{}")))
     assert (append.url, append.request.path) == (B, "/logs")
-    assert end(flow, STORED).id == 1
-    assert sent(step(table.calls.append("y"))).request.path == "/logs"  # the master is known now
+    assert finish(operation, STORED).id == 1
+    assert sent(step(stepper.calls.append("y"))).request.path == "/logs"  # the master is known now
 
 
 def test_retries_use_the_same_key_and_the_remaining_timeout():
-    table = Table()
-    flow = table.calls.append("x", timeout=10, expect=4)
-    first = sent(step(flow))
-    table.now = 9.5
-    assert isinstance(step(flow, TransportFailure(A, "broken", may_have_arrived=True)), Pause)
-    assert sent(step(flow)).request.path == "/health"
-    second = sent(step(flow, health(1)))
-    table.now = 9.9375
-    assert step(flow, TransportFailure(A, "broken", may_have_arrived=True)) == Pause(0.0625)
-    table.now = 10.5
-    step(flow)
-    third = sent(step(flow, health(1)))
+    stepper = Stepper()
+    operation = stepper.calls.append("x", timeout=10, expect=4)
+    first = sent(step(operation))
+    stepper.now = 9.5
+    assert isinstance(step(operation, TransportFailure(A, "broken", may_have_arrived=True)), Pause)
+    assert sent(step(operation)).request.path == "/health"
+    second = sent(step(operation, health(1)))
+    stepper.now = 9.9375
+    assert step(operation, TransportFailure(A, "broken", may_have_arrived=True)) == Pause(0.0625)
+    stepper.now = 10.5
+    step(operation)
+    third = sent(step(operation, health(1)))
     assert [fields(call)["timeout"] for call in (first, second, third)] == [1, 0.5, 0]
     assert {fields(call)["key"] for call in (first, second, third)} == {"key-1"}
     assert {fields(call)["expect"] for call in (first, second, third)} == {4}
     assert second.read_timeout_s == 0.5 + RESPONSE_GRACE_S  # though it is the only node
     with pytest.raises(InDoubtError):  # the time of the call is up
-        step(flow, TransportFailure(A, "broken", may_have_arrived=True))
+        step(operation, TransportFailure(A, "broken", may_have_arrived=True))
 
 
-UNDECIDED = NodeResponse(
+AWAITING_MAJORITY = NodeResponse(
     A,
     500,
     {"content-type": "application/problem+json"},
@@ -96,61 +96,61 @@ UNDECIDED = NodeResponse(
 @pytest.mark.parametrize("timeout", [None, 10])
 def test_waiting_for_a_majority_does_not_count_as_a_retry(timeout):
     """Each request waits one second. A client without retries still waits for the full time."""
-    table = Table(retry_for_s=0)
-    flow = table.calls.append("x", timeout=timeout)
-    wanted = step(flow)
+    stepper = Stepper(retry_for_s=0)
+    operation = stepper.calls.append("x", timeout=timeout)
+    effect = step(operation)
     for second in range(1, 9):
-        assert sent(wanted).request.path == "/logs"
-        table.now = second
-        assert isinstance(step(flow, UNDECIDED), Pause)
-        assert sent(step(flow)).request.path == "/health"
-        wanted = step(flow, health(1))
-    assert table.retries == []
-    assert end(flow, STORED).id == 1
+        assert sent(effect).request.path == "/logs"
+        stepper.now = second
+        assert isinstance(step(operation, AWAITING_MAJORITY), Pause)
+        assert sent(step(operation)).request.path == "/health"
+        effect = step(operation, health(1))
+    assert stepper.retries == []
+    assert finish(operation, STORED).id == 1
 
 
 @pytest.mark.parametrize("timeout", [None, 10])
-def test_an_append_that_no_majority_takes_stays_in_doubt(timeout):
-    table = Table(retry_for_s=0)
+def test_append_stays_in_doubt_when_no_majority_stores_it(timeout):
+    stepper = Stepper(retry_for_s=0)
     with pytest.raises(InDoubtError, match="no majority"):
-        wait_in_vain(table, table.calls.append("x", timeout=timeout))
-    assert table.now < (60 if timeout is None else 14)
+        run_without_majority(stepper, stepper.calls.append("x", timeout=timeout))
+    assert stepper.now < (60 if timeout is None else 14)
 
 
-def wait_in_vain(table, flow):
+def run_without_majority(stepper, operation):
     """Run an append for 100 s while no majority accepts it."""
-    wanted = step(flow)
-    while table.now < 100:
-        table.now += 1
-        is_append = isinstance(wanted, NodeRequest) and wanted.request.path == "/logs"
-        wanted = step(flow, UNDECIDED if is_append else health(1))
+    effect = step(operation)
+    while stepper.now < 100:
+        stepper.now += 1
+        is_append = isinstance(effect, NodeRequest) and effect.request.path == "/logs"
+        effect = step(operation, AWAITING_MAJORITY if is_append else health(1))
 
 
-def let_hang(table, flow):
+def run_without_responses(stepper, operation):
     """Perform a flow to its end, while no node answers."""
-    wanted = step(flow)
+    effect = step(operation)
     while True:
-        if isinstance(wanted, Pause):
-            table.now += wanted.seconds
-            wanted = step(flow)
+        if isinstance(effect, Pause):
+            stepper.now += effect.seconds
+            effect = step(operation)
         else:
-            table.now += sent(wanted).read_timeout_s or 0.0
-            wanted = step(flow, SILENT)
+            stepper.now += sent(effect).read_timeout_s or 0.0
+            effect = step(operation, TIMED_OUT)
 
 
 @pytest.mark.parametrize("count", [1, 3, 5])
 def test_timeout_overruns_by_about_ten_seconds_at_most_when_all_nodes_hang(count):
-    table = Table(*(f"http://{number}" for number in range(count)))
-    calls = table.calls
-    for flow in (
+    stepper = Stepper(*(f"http://{number}" for number in range(count)))
+    calls = stepper.calls
+    for operation in (
         calls.append("x", timeout=1),
         calls.get(7, timeout=1),
         calls.wait_for(7, timeout=1),
     ):
-        table.now = 0.0
+        stepper.now = 0.0
         with pytest.raises(ClientError):
-            let_hang(table, flow)
-        assert table.now < 12
+            run_without_responses(stepper, operation)
+        assert stepper.now < 12
 
 
 def test_timeout_applies_to_connect_read_and_write():
@@ -176,70 +176,70 @@ def test_a_large_body_arrives_whole(make_client):
 
 
 def test_append_with_retry_for_outlasts_its_timeout_and_reports_retries():
-    table = Table(retry_for_s=0.0)
-    flow = table.calls.append("x", timeout=1, retry_for=30)
-    step(flow)
-    table.now = 11.0
-    assert isinstance(step(flow, SILENT), Pause)
-    assert [str(error) for error in table.retries] == ["http://a: the request timed out"]
-    step(flow)
-    again = sent(step(flow, health(1)))
+    stepper = Stepper(retry_for_s=0.0)
+    operation = stepper.calls.append("x", timeout=1, retry_for=30)
+    step(operation)
+    stepper.now = 11.0
+    assert isinstance(step(operation, TIMED_OUT), Pause)
+    assert [str(error) for error in stepper.retries] == ["http://a: the request timed out"]
+    step(operation)
+    again = sent(step(operation, health(1)))
     assert fields(again)["timeout"] == 0
-    table.now = 42.0
+    stepper.now = 42.0
     with pytest.raises(InDoubtError):
-        step(flow, SILENT)
+        step(operation, TIMED_OUT)
 
 
 def test_retry_for_does_not_apply_to_a_node_that_was_never_reached():
-    table = Table(retry_for_s=0.0)
-    table.calls.nodes.last_appended_id = None
-    flow = table.calls.append("x", retry_for=30)
-    step(flow)
+    stepper = Stepper(retry_for_s=0.0)
+    stepper.calls.nodes.last_appended_id = None
+    operation = stepper.calls.append("x", retry_for=30)
+    step(operation)
     with pytest.raises(UnreachableError):
-        step(flow, TransportFailure(A, "refused", may_have_arrived=False))
+        step(operation, TransportFailure(A, "refused", may_have_arrived=False))
 
 
 def test_wait_for_polls_until_its_timeout_expires():
-    table = Table()
-    flow = table.calls.wait_for(7, w=2, timeout=40)
-    assert sent(step(flow)).request.path == "/logs/7/acks?w=2&wait=30.0"
-    table.now = 30.0
+    stepper = Stepper()
+    operation = stepper.calls.wait_for(7, w=2, timeout=40)
+    assert sent(step(operation)).request.path == "/logs/7/acks?w=2&wait=30.0"
+    stepper.now = 30.0
     assert (
-        sent(step(flow, NodeResponse(A, 200, {}, NOT_MET))).request.path
+        sent(step(operation, NodeResponse(A, 200, {}, NOT_MET))).request.path
         == "/logs/7/acks?w=2&wait=10.0"
     )
-    table.now = 40.0
-    assert not end(flow, NodeResponse(A, 200, {}, NOT_MET)).is_met
+    stepper.now = 40.0
+    assert not finish(operation, NodeResponse(A, 200, {}, NOT_MET)).is_met
 
 
 def test_failure_does_not_extend_the_timeout_of_wait_for():
-    table = Table()
-    flow = table.calls.wait_for(7, timeout=2)
-    assert sent(step(flow)).request.path == "/logs/7/acks?wait=2.0"
-    table.now = 1.5
-    step(flow, TransportFailure(A, "broken", may_have_arrived=True))
-    again = sent(step(flow))
+    stepper = Stepper()
+    operation = stepper.calls.wait_for(7, timeout=2)
+    assert sent(step(operation)).request.path == "/logs/7/acks?wait=2.0"
+    stepper.now = 1.5
+    step(operation, TransportFailure(A, "broken", may_have_arrived=True))
+    again = sent(step(operation))
     assert again.request.path == "/logs/7/acks?wait=0.5"
     assert again.read_timeout_s == 0.5 + RESPONSE_GRACE_S
-    table.now = 1.75
-    last = sent(step(flow, NodeResponse(A, 200, {}, NOT_MET)))  # the node responds early
+    stepper.now = 1.75
+    last = sent(step(operation, NodeResponse(A, 200, {}, NOT_MET)))  # the node responds early
     assert last.request.path == "/logs/7/acks?wait=0.25"
-    table.now = 2.5
+    stepper.now = 2.5
     with pytest.raises(UnreachableError):  # the timeout is not extended
-        step(flow, TransportFailure(A, "broken", may_have_arrived=True))
+        step(operation, TransportFailure(A, "broken", may_have_arrived=True))
 
 
 def test_fresh_read_sends_the_remaining_timeout():
-    table = Table()
-    flow = table.calls.get(7, min_id=7, timeout=5, max_lag=0.25, level="master")
+    stepper = Stepper()
+    operation = stepper.calls.get(7, min_id=7, timeout=5, max_lag=0.25, level="master")
     query = "min_id=7&max_lag_ms=250&level=master&timeout="
-    assert sent(step(flow)).request.path == f"/logs/7?{query}5.0"
-    table.now = 3.0
-    assert isinstance(step(flow, BEHIND), Pause)
-    assert sent(step(flow)).request.path == f"/logs/7?{query}2.0"
-    table.now = 5.0
+    assert sent(step(operation)).request.path == f"/logs/7?{query}5.0"
+    stepper.now = 3.0
+    assert isinstance(step(operation, BEHIND), Pause)
+    assert sent(step(operation)).request.path == f"/logs/7?{query}2.0"
+    stepper.now = 5.0
     with pytest.raises(NotFreshError):
-        step(flow, BEHIND)
+        step(operation, BEHIND)
 
 
 @pytest.mark.parametrize(
@@ -251,66 +251,70 @@ def test_fresh_read_sends_the_remaining_timeout():
     ],
 )
 def test_every_freshness_option_sends_the_timeout(max_lag, level, query):
-    flow = Table().calls.get(7, min_id=0, max_lag=max_lag, level=level, timeout=0.5)
-    assert sent(step(flow)).request.path == ("/logs/7" if query is None else f"/logs/7?{query}")
+    operation = Stepper().calls.get(7, min_id=0, max_lag=max_lag, level=level, timeout=0.5)
+    assert sent(step(operation)).request.path == (
+        "/logs/7" if query is None else f"/logs/7?{query}"
+    )
 
 
-def asked_of(call):
+def url_and_timeout(call):
     return call.url, call.request.path.rpartition("timeout=")[2]
 
 
 def test_read_tries_the_next_node_after_a_silent_one_and_then_prefers_it():
-    table = Table(A, B)
-    flow = table.calls.get(7, min_id=7, timeout=2)
-    assert sent(step(flow)).url == A
-    table.now = 10.25
-    assert asked_of(sent(step(flow, TransportFailure(A, "no answer", may_have_arrived=True)))) == (
+    stepper = Stepper(A, B)
+    operation = stepper.calls.get(7, min_id=7, timeout=2)
+    assert sent(step(operation)).url == A
+    stepper.now = 10.25
+    assert url_and_timeout(
+        sent(step(operation, TransportFailure(A, "no answer", may_have_arrived=True)))
+    ) == (
         B,
         "0.25",
     )
-    again = table.calls.get(7, min_id=7, timeout=2)
+    again = stepper.calls.get(7, min_id=7, timeout=2)
     assert sent(step(again)).url == B
 
 
 def test_fresh_read_shares_its_timeout_between_nodes():
-    table = Table(A, B)
-    flow = table.calls.get(7, min_id=7, timeout=2)
-    asked = [sent(step(flow))]
+    stepper = Stepper(A, B)
+    operation = stepper.calls.get(7, min_id=7, timeout=2)
+    requests = [sent(step(operation))]
     for now, node in [(0.25, B), (0.5, A), (1.0, B), (1.5, A), (2.0, B)]:
-        table.now = now
-        wanted = step(flow, BEHIND)
-        asked.append(sent(step(flow) if isinstance(wanted, Pause) else wanted))
-        assert asked[-1].url == node
-    assert list(map(asked_of, asked)) == [
+        stepper.now = now
+        effect = step(operation, BEHIND)
+        requests.append(sent(step(operation) if isinstance(effect, Pause) else effect))
+        assert requests[-1].url == node
+    assert list(map(url_and_timeout, requests)) == [
         (A, "0.25"), (B, "0.25"), (A, "0.5"), (B, "0.5"), (A, "0.5"), (B, "0.0"),
     ]  # fmt: skip
-    assert asked[0].read_timeout_s == 2 + RESPONSE_GRACE_S
+    assert requests[0].read_timeout_s == 2 + RESPONSE_GRACE_S
     with pytest.raises(NotFreshError):
-        step(flow, BEHIND)
+        step(operation, BEHIND)
 
 
 def test_long_retry_after_from_one_node_does_not_delay_the_others():
-    flow = Table(A, B).calls.get(7)
-    step(flow)
-    step(flow, TransportFailure(A, "refused", may_have_arrived=False))
-    assert step(flow, NodeResponse(B, 503, {"retry-after": "25"}, b"")) == Pause(2.0)
+    operation = Stepper(A, B).calls.get(7)
+    step(operation)
+    step(operation, TransportFailure(A, "refused", may_have_arrived=False))
+    assert step(operation, NodeResponse(B, 503, {"retry-after": "25"}, b"")) == Pause(2.0)
 
 
-@pytest.mark.parametrize(("retry_for_s", "asked_first"), [(0.0, "10.0"), (0.1, "0.25")])
-def test_waiting_for_freshness_does_not_use_up_the_retry_budget(retry_for_s, asked_first):
-    table = Table(A, B, retry_for_s=retry_for_s)
-    flow = table.calls.get(7, min_id=7)
-    wanted = step(flow)
-    assert asked_of(sent(wanted))[1] == asked_first
+@pytest.mark.parametrize(("retry_for_s", "first_wait"), [(0.0, "10.0"), (0.1, "0.25")])
+def test_waiting_for_freshness_does_not_use_up_the_retry_budget(retry_for_s, first_wait):
+    stepper = Stepper(A, B, retry_for_s=retry_for_s)
+    operation = stepper.calls.get(7, min_id=7)
+    effect = step(operation)
+    assert url_and_timeout(sent(effect))[1] == first_wait
     while True:
-        table.now += float(asked_of(sent(wanted))[1])
-        if table.now >= 10.0:
+        stepper.now += float(url_and_timeout(sent(effect))[1])
+        if stepper.now >= 10.0:
             break
-        wanted = step(flow, BEHIND)
-        if isinstance(wanted, Pause):
-            wanted = step(flow)
+        effect = step(operation, BEHIND)
+        if isinstance(effect, Pause):
+            effect = step(operation)
     with pytest.raises(NotFreshError):
-        deque(iter(lambda: step(flow, BEHIND), None))
+        deque(iter(lambda: step(operation, BEHIND), None))
 
 
 def test_stream_parser_is_independent_of_chunk_boundaries():
@@ -333,16 +337,16 @@ HEALTH = NodeResponse(A, 200, {}, b'{"role":"master","status":"ok","log_id":"one
 REFUSED = TransportFailure(A, "refused", may_have_arrived=False)
 
 
-class Following:
+class Subscriber:
     """A subscriber that is driven step by step."""
 
-    def __init__(self, table, *, retry_for=None):
-        self.table = table
-        self.entries = table.calls.follow(1, retry_for=retry_for)
+    def __init__(self, stepper, *, retry_for=None):
+        self.table = stepper
+        self.entries = stepper.calls.follow(1, retry_for=retry_for)
         self.stream = Stream()
-        self._go_on()
+        self._advance()
 
-    def _go_on(self):
+    def _advance(self):
         self._next = self.entries.__anext__()
         self.wanted = self._next.send(None)
 
@@ -354,14 +358,14 @@ class Following:
         """Feed `line` to the stream and return the number of entries that it yields."""
         with pytest.raises(StopIteration) as ended:
             self._next.send(line)
-        self._go_on()
+        self._advance()
         return len(ended.value.value)
 
     def open(self):
         assert isinstance(self.wanted, NodeRequest)
         assert isinstance(self.send(HEALTH), Open)
         self.stream = Stream()
-        assert isinstance(self.send(self.stream), More)
+        assert isinstance(self.send(self.stream), NextChunk)
 
     def break_off(self):
         """End the stream and return the backoff, which has then elapsed."""
@@ -382,7 +386,7 @@ class Following:
 
 
 def test_follow_retries_forever_once_it_has_reached_a_node():
-    following = Following(Table(retry_for_s=1.0))
+    following = Subscriber(Stepper(retry_for_s=1.0))
     following.open()
     following.break_off()
     for _ in range(20):
@@ -391,7 +395,7 @@ def test_follow_retries_forever_once_it_has_reached_a_node():
 
 
 def test_follow_gives_up_after_retry_for_without_a_node():
-    following = Following(Table(retry_for_s=1.0), retry_for=60.0)
+    following = Subscriber(Stepper(retry_for_s=1.0), retry_for=60.0)
     following.open()
     following.table.now += 1000  # heartbeats alone: it is alive
     following.break_off()
@@ -403,12 +407,12 @@ def test_follow_gives_up_after_retry_for_without_a_node():
 
 
 def test_follow_resets_its_backoff_after_receiving_entries():
-    following = Following(Table())
+    following = Subscriber(Stepper())
     pauses = [following.fail() for _ in range(4)]
     following.open()
     pauses.append(following.break_off())
     following.open()
     assert following.take(b'{"id":1,"message":""}\n') == 1
-    assert isinstance(following.wanted, More)
+    assert isinstance(following.wanted, NextChunk)
     pauses.append(following.break_off())
     assert pauses == [0.05, 0.1, 0.2, 0.4, 0.8, 0.05]

@@ -5,7 +5,7 @@ import pytest
 
 from replog.client import Entry, OtherLogError, UnreachableError
 from replog.client.pagination import IDLE_HEARTBEATS_MAX
-from tests.client.both import follow
+from tests.client.both_clients import follow
 from tests.client.fake_cluster import (
     URLS,
     entries,
@@ -18,22 +18,22 @@ from tests.client.fake_cluster import (
 )
 
 A, B, C = URLS
-BEATS = IDLE_HEARTBEATS_MAX * [b"\n"]
+IDLE_HEARTBEATS = IDLE_HEARTBEATS_MAX * [b"\n"]
 
 
-def streams(desk):
-    return [asked for asked in desk.cluster.asked() if "stream" in asked]
+def streams(harness):
+    return [request for request in harness.cluster.request_lines() if "stream" in request]
 
 
-def test_follow_fails_over_and_yields_each_entry_once(desk):
-    desk.cluster.fail(A, stream(b"\n", line(1), line(2)[:7], None))
-    desk.cluster.fail(B, stream(line(2), line(3)), respond_with(problem("stopping")))
-    desk.cluster.fail(C, stream(line(3), line(4), line(5)))  # repeats entry 3
-    desk.cluster.messages = messages(7)
-    with desk.client() as client:
+def test_follow_fails_over_and_yields_each_entry_once(harness):
+    harness.cluster.fail(A, stream(b"\n", line(1), line(2)[:7], None))
+    harness.cluster.fail(B, stream(line(2), line(3)), respond_with(problem("stopping")))
+    harness.cluster.fail(C, stream(line(3), line(4), line(5)))  # repeats entry 3
+    harness.cluster.messages = messages(7)
+    with harness.client() as client:
         assert follow(client, 7, 1) == entries(1, 2, 3, 4, 5, 6, 7)
-    assert desk.cluster.open_streams == 0
-    streams = [asked for asked in desk.cluster.asked() if "stream" in asked]
+    assert harness.cluster.open_streams == 0
+    streams = [request for request in harness.cluster.request_lines() if "stream" in request]
     assert streams[:4] == [
         "GET a/logs/stream?from=1",
         "GET b/logs/stream?from=2",
@@ -42,40 +42,40 @@ def test_follow_fails_over_and_yields_each_entry_once(desk):
     ]
 
 
-def test_follow_refuses_to_continue_in_another_log(desk):
-    desk.cluster.log_ids = {A: None, C: "two"}
-    desk.cluster.fail(A, stream(b"\n"))
-    desk.cluster.fail(B, stream(line(1)))
-    with desk.client() as client:
+def test_follow_refuses_to_continue_in_another_log(harness):
+    harness.cluster.log_ids = {A: None, C: "two"}
+    harness.cluster.fail(A, stream(b"\n"))
+    harness.cluster.fail(B, stream(line(1)))
+    with harness.client() as client:
         following = client.follow(1)
         assert next(following) == Entry(1, "m1")
         with pytest.raises(OtherLogError):
             next(following)
-    assert desk.cluster.asked()[-1] == "GET c/health"
+    assert harness.cluster.request_lines()[-1] == "GET c/health"
 
 
-def test_follow_discards_a_stream_with_a_gap(desk):
-    desk.cluster.fail(A, stream(line(1) + line(3)))
-    desk.cluster.fail(B, stream(line(1), line(2), line(3)))
-    with desk.client() as client:
+def test_follow_discards_a_stream_with_a_gap(harness):
+    harness.cluster.fail(A, stream(line(1) + line(3)))
+    harness.cluster.fail(B, stream(line(1), line(2), line(3)))
+    with harness.client() as client:
         assert follow(client, 3, 1) == entries(1, 2, 3)
 
 
-def test_follow_keeps_its_start_position_across_failovers(desk):
-    desk.cluster.messages = ["m1", "m2"]
-    desk.cluster.fail(B, respond_with(problem("stopping")))
-    with desk.client() as client:
+def test_follow_keeps_its_start_position_across_failovers(harness):
+    harness.cluster.messages = ["m1", "m2"]
+    harness.cluster.fail(B, respond_with(problem("stopping")))
+    with harness.client() as client:
         following = client.follow()
-        desk.cluster.fail(
+        harness.cluster.fail(
             A,
             lambda cluster, request: cluster.perform(request),  # where it ends: 2
             stream(b"\n", None),
         )
-        desk.cluster.fail(C, stream(line(3)))
+        harness.cluster.fail(C, stream(line(3)))
         assert next(following) == Entry(3, "m3")
         following.close()
-    assert desk.cluster.asked()[0] == "GET a/logs?limit=0&level=master&timeout=0.25"
-    assert {asked for asked in desk.cluster.asked() if "stream" in asked} == {
+    assert harness.cluster.request_lines()[0] == "GET a/logs?limit=0&level=master&timeout=0.25"
+    assert {request for request in harness.cluster.request_lines() if "stream" in request} == {
         "GET a/logs/stream?from=3",
         "GET b/logs/stream?from=3",
         "GET c/logs/stream?from=3",
@@ -86,27 +86,27 @@ def perform(cluster, request):
     return cluster.perform(request)
 
 
-def test_follow_from_now_starts_after_the_last_entry_of_the_master(desk):
-    desk.cluster.messages = messages(5)
-    desk.cluster.behind[A] = 3
-    desk.cluster.statuses[A] = "no-master"
-    desk.cluster.fail(B, perform, stream(line(6)))
-    with desk.client(A, B) as client:
+def test_follow_from_now_starts_after_the_last_entry_of_the_master(harness):
+    harness.cluster.messages = messages(5)
+    harness.cluster.behind[A] = 3
+    harness.cluster.statuses[A] = "no-master"
+    harness.cluster.fail(B, perform, stream(line(6)))
+    with harness.client(A, B) as client:
         assert follow(client, 1) == [Entry(6, "m6")]
 
 
-def test_follow_from_now_uses_the_end_of_a_node_without_a_master(desk, monkeypatch):
+def test_follow_from_now_uses_the_end_of_a_node_without_a_master(harness, monkeypatch):
     monkeypatch.setattr("replog.client.pagination.MASTER_CONFIRM_TIMEOUT_S", 0.0)
-    desk.cluster.messages = messages(2)
-    desk.cluster.statuses[A] = "no-master"
-    desk.cluster.fail(A, perform, perform, stream(line(3)))
-    with desk.client(A) as client:
+    harness.cluster.messages = messages(2)
+    harness.cluster.statuses[A] = "no-master"
+    harness.cluster.fail(A, perform, perform, stream(line(3)))
+    with harness.client(A) as client:
         assert follow(client, 1) == [Entry(3, "m3")]
 
 
-def test_follow_gives_up_when_no_node_was_ever_reached(desk):
-    desk.cluster.always = dict.fromkeys(URLS, refuse)
-    with desk.client(retry_for=0.1) as client, pytest.raises(UnreachableError):
+def test_follow_gives_up_when_no_node_was_ever_reached(harness):
+    harness.cluster.always = dict.fromkeys(URLS, refuse)
+    with harness.client(retry_for=0.1) as client, pytest.raises(UnreachableError):
         next(client.follow(1))
 
 
@@ -116,46 +116,46 @@ def test_follow_gives_up_when_no_node_was_ever_reached(desk):
 @pytest.mark.parametrize(
     "status", ["no-master", "superseded", "log-found-elsewhere", "disk-full", "disk-hangs"]
 )
-def test_follow_prefers_a_node_that_receives_new_entries(desk, status):
-    desk.cluster.messages = messages(3)
-    desk.cluster.statuses[A] = status
-    with desk.client() as client:
+def test_follow_prefers_a_node_that_receives_new_entries(harness, status):
+    harness.cluster.messages = messages(3)
+    harness.cluster.statuses[A] = status
+    with harness.client() as client:
         assert follow(client, 3, 1) == entries(1, 2, 3)
-    assert streams(desk) == ["GET b/logs/stream?from=1"]
+    assert streams(harness) == ["GET b/logs/stream?from=1"]
 
 
-def test_follow_reads_existing_entries_when_no_node_has_a_master(desk):
-    desk.cluster.messages = messages(3)
-    desk.cluster.statuses = {A: "no-master", B: "superseded"}
-    desk.cluster.always[C] = refuse
-    with desk.client() as client:
+def test_follow_reads_existing_entries_when_no_node_has_a_master(harness):
+    harness.cluster.messages = messages(3)
+    harness.cluster.statuses = {A: "no-master", B: "superseded"}
+    harness.cluster.always[C] = refuse
+    with harness.client() as client:
         assert follow(client, 3, 1) == entries(1, 2, 3)
-    assert streams(desk) == ["GET a/logs/stream?from=1"]
+    assert streams(harness) == ["GET a/logs/stream?from=1"]
 
 
-def test_follow_leaves_a_node_that_lost_its_master(desk):
+def test_follow_leaves_a_node_that_lost_its_master(harness):
     def loses_its_master(cluster, request):
         cluster.statuses[A] = "no-master"
-        return stream(line(1), *BEATS, line(2))(cluster, request)
+        return stream(line(1), *IDLE_HEARTBEATS, line(2))(cluster, request)
 
-    desk.cluster.messages = messages(3)
-    desk.cluster.fail(A, loses_its_master)
-    with desk.client() as client:
+    harness.cluster.messages = messages(3)
+    harness.cluster.fail(A, loses_its_master)
+    with harness.client() as client:
         assert follow(client, 3, 1) == entries(1, 2, 3)
-    assert streams(desk) == ["GET a/logs/stream?from=1", "GET b/logs/stream?from=2"]
-    assert desk.cluster.open_streams == 0
+    assert streams(harness) == ["GET a/logs/stream?from=1", "GET b/logs/stream?from=2"]
+    assert harness.cluster.open_streams == 0
 
 
 @pytest.mark.parametrize("status", ["ok", "disk-full", "damaged"])
-def test_follow_leaves_an_idle_stream_for_a_node_with_more_entries(desk, status):
-    def stands_still(cluster, request):
+def test_follow_leaves_an_idle_stream_for_a_node_with_more_entries(harness, status):
+    def stalls(cluster, request):
         cluster.messages, cluster.behind[A], cluster.statuses[A] = messages(3), 2, status
-        return stream(line(1), *BEATS, None)(cluster, request)
+        return stream(line(1), *IDLE_HEARTBEATS, None)(cluster, request)
 
-    desk.cluster.fail(A, stands_still, stream(*BEATS, None))
-    with desk.client(A, B) as client:
+    harness.cluster.fail(A, stalls, stream(*IDLE_HEARTBEATS, None))
+    with harness.client(A, B) as client:
         assert follow(client, 3, 1) == entries(1, 2, 3)
-    assert streams(desk) == ["GET a/logs/stream?from=1", "GET b/logs/stream?from=2"]
+    assert streams(harness) == ["GET a/logs/stream?from=1", "GET b/logs/stream?from=2"]
 
 
 @pytest.mark.parametrize(
@@ -166,57 +166,57 @@ def test_follow_leaves_an_idle_stream_for_a_node_with_more_entries(desk, status)
         ({A: "no-master"}, {B: None, C: "two"}),
     ],
 )
-def test_follow_keeps_an_idle_stream_when_no_node_has_more_entries(desk, statuses, log_ids):
-    def is_silent(cluster, request):
+def test_follow_keeps_an_idle_stream_when_no_node_has_more_entries(harness, statuses, log_ids):
+    def stays_idle(cluster, request):
         cluster.statuses, cluster.log_ids = statuses, log_ids
-        return stream(*BEATS, *BEATS, line(1))(cluster, request)
+        return stream(*IDLE_HEARTBEATS, *IDLE_HEARTBEATS, line(1))(cluster, request)
 
-    desk.cluster.fail(A, is_silent)
-    with desk.client() as client:
+    harness.cluster.fail(A, stays_idle)
+    with harness.client() as client:
         assert follow(client, 1, 1) == [Entry(1, "m1")]
-    assert streams(desk) == ["GET a/logs/stream?from=1"]
+    assert streams(harness) == ["GET a/logs/stream?from=1"]
 
 
-def test_follow_keeps_an_idle_stream_when_other_urls_are_not_nodes(desk):
+def test_follow_keeps_an_idle_stream_when_other_urls_are_not_nodes(harness):
     def loses_its_master(cluster, request):
         cluster.statuses[A] = "no-master"
         cluster.always[B] = respond_with(httpx2.Response(404, text="a web server"))
         cluster.always[C] = respond_with(httpx2.Response(200, text="a web server"))
-        return stream(*BEATS, line(1))(cluster, request)
+        return stream(*IDLE_HEARTBEATS, line(1))(cluster, request)
 
-    desk.cluster.fail(A, loses_its_master)
-    with desk.client() as client:
+    harness.cluster.fail(A, loses_its_master)
+    with harness.client() as client:
         assert follow(client, 1, 1) == [Entry(1, "m1")]
 
 
-def test_entries_between_heartbeats_reset_the_idle_count(desk):
-    desk.cluster.fail(A, stream(*BEATS[1:], line(1), *BEATS[1:], line(2)))
-    with desk.client() as client:
+def test_entries_between_heartbeats_reset_the_idle_count(harness):
+    harness.cluster.fail(A, stream(*IDLE_HEARTBEATS[1:], line(1), *IDLE_HEARTBEATS[1:], line(2)))
+    with harness.client() as client:
         assert follow(client, 2, 1) == entries(1, 2)
-    assert desk.cluster.asked() == ["GET a/health", "GET a/logs/stream?from=1"]
+    assert harness.cluster.request_lines() == ["GET a/health", "GET a/logs/stream?from=1"]
 
 
 # --- nodes without a log ------------------------------------------------------------------------
 
 
-def test_no_stream_is_opened_at_a_node_without_a_log(desk):
-    desk.cluster.log_ids = {A: None, B: "two", C: "two"}
-    desk.cluster.messages = messages(2)
-    desk.cluster.fail(A, stream(line(1)))  # from a different log than the others have
-    with desk.client() as client:
+def test_no_stream_is_opened_at_a_node_without_a_log(harness):
+    harness.cluster.log_ids = {A: None, B: "two", C: "two"}
+    harness.cluster.messages = messages(2)
+    harness.cluster.fail(A, stream(line(1)))  # from a different log than the others have
+    with harness.client() as client:
         assert follow(client, 2, 1) == entries(1, 2)
-    assert streams(desk) == ["GET b/logs/stream?from=1"]
+    assert streams(harness) == ["GET b/logs/stream?from=1"]
 
 
-def test_follow_waits_for_a_node_that_has_no_log_yet(desk):
+def test_follow_waits_for_a_node_that_has_no_log_yet(harness):
     def health(cluster, request):
-        if cluster.asked().count("GET a/health") == 4:
+        if cluster.request_lines().count("GET a/health") == 4:
             cluster.messages = messages(1)
             cluster.log_ids.clear()
         return cluster.perform(request)
 
-    desk.cluster.log_ids[A] = None
-    desk.cluster.always[A] = health
+    harness.cluster.log_ids[A] = None
+    harness.cluster.always[A] = health
     # a reachable node does not use up the retry budget
-    with desk.client(A, retry_for=0.01) as client:
+    with harness.client(A, retry_for=0.01) as client:
         assert follow(client, 1, 1) == [Entry(1, "m1")]

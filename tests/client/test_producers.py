@@ -15,7 +15,7 @@ from replog.client import (
     NotSentError,
     Producer,
 )
-from tests.client.fake_cluster import URLS, FakeCluster, break_off, problem, respond_with
+from tests.client.fake_cluster import URLS, FakeCluster, lose_response, problem, respond_with
 from tests.support.waiting import DEADLINE_S, wait_until
 
 TEXTS = [f"m{number}" for number in range(1, 26)]
@@ -62,7 +62,7 @@ def test_partial_batch_is_sent_after_the_linger_time(cluster):
         assert producer.append("m2").result(DEADLINE_S).id == 2
 
 
-def test_a_batch_fits_through_a_proxy_that_takes_a_mebibyte(cluster):
+def test_default_batch_fits_a_proxy_limit_of_one_mebibyte(cluster):
     with blocking(cluster) as client, Producer(client, linger=60) as producer:
         for _ in range(3000):
             producer.append('"' * 400)  # each becomes two bytes
@@ -81,7 +81,7 @@ def test_a_flush_waits_for_everything_before_it(cluster):
 
 
 def test_lost_responses_cause_no_duplicates(cluster):
-    cluster.fail(URLS[0], break_off, break_off)
+    cluster.fail(URLS[0], lose_response, lose_response)
     with blocking(cluster) as client:
         with Producer(client, batch_entries=10, linger=60) as producer:
             tickets = [producer.append(text) for text in TEXTS]

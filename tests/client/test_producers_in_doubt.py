@@ -16,8 +16,8 @@ from replog.client import (
     Producer,
     producers,
 )
-from tests.client.both import knowing
-from tests.client.fake_cluster import URLS, FakeCluster, break_off, refuse
+from tests.client.both_clients import with_known_cluster
+from tests.client.fake_cluster import URLS, FakeCluster, lose_response, refuse
 from tests.client.fake_server import served
 from tests.client.program import run
 from tests.support.waiting import DEADLINE_S
@@ -44,7 +44,9 @@ class SlowCluster:
 def test_a_close_that_is_cancelled_loses_nothing_and_can_be_called_again():
     async def scenario():
         slow = SlowCluster()
-        async with knowing(AsyncClient(A, transport=httpx2.MockTransport(slow))) as client:
+        async with with_known_cluster(
+            AsyncClient(A, transport=httpx2.MockTransport(slow))
+        ) as client:
             producer = AsyncProducer(client, batch_entries=2, linger=60)
             tickets = [await producer.append(text) for text in TEXTS]
             with pytest.raises(TimeoutError):
@@ -58,18 +60,18 @@ def test_a_close_that_is_cancelled_loses_nothing_and_can_be_called_again():
 
 
 @pytest.fixture
-def _hurry(monkeypatch):
+def _short_final_flush(monkeypatch):
     monkeypatch.setattr(producers, "FINAL_FLUSH_TIMEOUT_S", 0.05)
 
 
-@pytest.mark.usefixtures("_hurry")
+@pytest.mark.usefixtures("_short_final_flush")
 def test_producer_reports_the_messages_and_key_to_retry_when_its_loop_ends():
     slow = []
     made = []
 
     async def scenario():
         slow.append(SlowCluster())
-        client = knowing(AsyncClient(A, transport=httpx2.MockTransport(slow[0])))
+        client = with_known_cluster(AsyncClient(A, transport=httpx2.MockTransport(slow[0])))
         producer = AsyncProducer(client, batch_entries=3, linger=60)
         made.append(producer)
         for text in [*TEXTS, "behind"]:
@@ -80,16 +82,18 @@ def test_producer_reports_the_messages_and_key_to_retry_when_its_loop_ends():
     failure = made[0]._queue.failure
     assert isinstance(failure, InDoubtError)
     assert failure.messages == tuple(TEXTS)
-    with knowing(Client(A, transport=httpx2.MockTransport(slow[0].cluster))) as client:
+    with with_known_cluster(Client(A, transport=httpx2.MockTransport(slow[0].cluster))) as client:
         assert client.append_many(failure.messages, key=failure.key).is_replayed
     assert slow[0].cluster.messages == TEXTS
 
 
-@pytest.mark.usefixtures("_hurry")
+@pytest.mark.usefixtures("_short_final_flush")
 def test_cancelled_producer_fails_its_pending_tickets(capsys):
     async def scenario():
         slow = SlowCluster()
-        async with knowing(AsyncClient(A, transport=httpx2.MockTransport(slow))) as client:
+        async with with_known_cluster(
+            AsyncClient(A, transport=httpx2.MockTransport(slow))
+        ) as client:
             producer = AsyncProducer(client, batch_entries=2, linger=60)
             tickets = [await producer.append(text) for text in TEXTS]
             await slow.has_arrived.wait()
@@ -108,10 +112,12 @@ def test_cancelled_producer_fails_its_pending_tickets(capsys):
     assert "not known to be stored: 3 (no answer within" in capsys.readouterr().err
 
 
-def test_a_producer_that_is_cancelled_twice_ends_at_once():
+def test_producer_stops_immediately_when_cancelled_twice():
     async def scenario():
         slow = SlowCluster()
-        async with knowing(AsyncClient(A, transport=httpx2.MockTransport(slow))) as client:
+        async with with_known_cluster(
+            AsyncClient(A, transport=httpx2.MockTransport(slow))
+        ) as client:
             producer = AsyncProducer(client, batch_entries=1, linger=60)
             ticket = await producer.append("m1")
             await slow.has_arrived.wait()
@@ -132,7 +138,7 @@ def test_cancelled_append_queues_nothing():
     async def scenario():
         cluster = FakeCluster()
         async with (
-            knowing(AsyncClient(A, transport=httpx2.MockTransport(cluster))) as client,
+            with_known_cluster(AsyncClient(A, transport=httpx2.MockTransport(cluster))) as client,
             AsyncProducer(client, batch_entries=2) as producer,
         ):
             for text in ("m1", "m2", "m3", "m4"):
@@ -150,9 +156,11 @@ def test_cancelled_append_queues_nothing():
 
 def test_batch_in_doubt_can_be_replayed_with_its_key():
     cluster = FakeCluster()
-    cluster.fail(A, break_off)
+    cluster.fail(A, lose_response)
     cluster.always[A] = refuse
-    with knowing(Client(A, retry_for=0.1, transport=httpx2.MockTransport(cluster))) as client:
+    with with_known_cluster(
+        Client(A, retry_for=0.1, transport=httpx2.MockTransport(cluster))
+    ) as client:
         producer = Producer(client, batch_entries=3, linger=60)
         tickets = [producer.append(text) for text in TEXTS]
         with pytest.raises(InDoubtError) as caught:
@@ -171,13 +179,13 @@ def test_sender_crash_fails_waiters_and_reports_the_key(
 ):
     cluster = FakeCluster()
 
-    def defect(request):
+    def crash(request):
         cluster(request)
         raise ZeroDivisionError
 
     raised = []
     monkeypatch.setattr(threading, "excepthook", lambda hook: raised.append(hook.exc_type))
-    with knowing(Client(A, transport=httpx2.MockTransport(defect))) as client:
+    with with_known_cluster(Client(A, transport=httpx2.MockTransport(crash))) as client:
         producer = Producer(client, linger=0)
         ticket = producer.append("m1")
         with pytest.raises(InDoubtError):
@@ -190,11 +198,11 @@ def test_sender_crash_fails_waiters_and_reports_the_key(
     assert caught.value.messages == ("m1",)
 
 
-NOBODY = "http://127.0.0.1:1"
+UNREACHABLE_URL = "http://127.0.0.1:1"
 IN_ORDER = ["m1", "m2", "m3"]
 
 
-ENDS_IN_EVERY_WAY = """
+EXITS_WITHOUT_CLOSING = """
 import multiprocessing, os, sys, threading
 from replog import Client, Producer
 client = Client(sys.argv[1])
@@ -221,7 +229,7 @@ sys.exit()
 def test_producers_flush_at_program_exit():
     cluster = FakeCluster()
     with served(cluster) as url:
-        assert run(ENDS_IN_EVERY_WAY, url) == ""
+        assert run(EXITS_WITHOUT_CLOSING, url) == ""
     assert cluster.messages == [
         "of a process",
         "of a child",
@@ -230,7 +238,7 @@ def test_producers_flush_at_program_exit():
     ]
 
 
-LOSES = """
+LOSES_APPENDS = """
 import asyncio, sys
 from replog import AsyncClient, AsyncProducer, Client, Producer
 from replog.client import producers
@@ -247,10 +255,10 @@ loop.close()
 
 
 def test_program_exit_reports_the_number_of_unsent_messages():
-    said = run(LOSES, NOBODY)
-    assert said.count("replog: a producer was not closed") == 2
-    assert "not known to be stored: 5 (" in said
-    assert "not known to be stored: 1 (" in said
+    output = run(LOSES_APPENDS, UNREACHABLE_URL)
+    assert output.count("replog: a producer was not closed") == 2
+    assert "not known to be stored: 5 (" in output
+    assert "not known to be stored: 1 (" in output
 
 
 def test_ctrl_c_interrupts_the_final_flush_and_reports_unsent_messages(monkeypatch, capsys):

@@ -38,11 +38,11 @@ class Clock:
     def jitter(self):
         return self._jitter
 
-    def patience(self, retry_for_s):
+    def budget(self, retry_for_s):
         return RetryBudget(self, retry_for_s=retry_for_s)
 
 
-def answered(name, **members):
+def problem_response(name, **members):
     made = ProblemDetails(PROBLEMS[name], "detail", members)
     body = made.body()
     headers = {key.decode(): value.decode() for key, value in made.all_headers(body)}
@@ -51,7 +51,7 @@ def answered(name, **members):
 
 @pytest.mark.parametrize("name", sorted(PROBLEMS.keys() - {"other-log"}))
 def test_every_problem_type_is_classified_by_its_retry_metadata(name):
-    outcome = classify_response(answered(name))
+    outcome = classify_response(problem_response(name))
     assert not isinstance(outcome, NodeResponse)
     assert isinstance(outcome.error, ProblemError)
     assert outcome.error.problem.name == name
@@ -66,7 +66,7 @@ def test_every_problem_type_is_classified_by_its_retry_metadata(name):
 
 
 def test_other_log_problem_maps_to_other_log_error():
-    outcome = classify_response(answered("other-log", log="1f3a9c2b"))
+    outcome = classify_response(problem_response("other-log", log="1f3a9c2b"))
     assert isinstance(outcome, TryOtherNode)
     assert isinstance(outcome.error, OtherLogError)
     assert str(outcome.error) == f"{URL}: detail"
@@ -157,7 +157,7 @@ def test_a_body_that_is_too_large_for_a_proxy_is_not_sent_again():
 
 
 def test_pauses_double_up_to_two_seconds():
-    budget = Clock().patience(None)
+    budget = Clock().budget(None)
     pauses = [budget.next_backoff_s() for _ in range(8)]
     assert pauses == [0.05, 0.1, 0.2, 0.4, 0.8, 1.6, 2.0, 2.0]
     budget.reset()
@@ -165,14 +165,14 @@ def test_pauses_double_up_to_two_seconds():
 
 
 def test_jitter_halves_a_pause_at_most_and_respects_retry_after():
-    budget = Clock(jitter=1.0).patience(None)
+    budget = Clock(jitter=1.0).budget(None)
     assert budget.next_backoff_s() == 0.025
     assert budget.next_backoff_s(at_least_s=5.0) == 5.0
 
 
 def test_retry_budget_starts_at_the_first_failure_and_allows_a_final_attempt():
     clock = Clock()
-    budget = clock.patience(10.0)
+    budget = clock.budget(10.0)
     clock.now += 1000  # a slow response is not a failure
     assert budget.next_backoff_s() == 0.05
     clock.now += 9.5
@@ -194,8 +194,8 @@ def test_call_timeout_takes_precedence_over_the_retry_budget():
 
 def test_most_informative_error_is_chosen_among_failures():
     silence = classify_response(TransportFailure(URL, "x", may_have_arrived=False))
-    damaged = classify_response(answered("damaged"))
-    secondary = classify_response(answered("not-the-master", master=None))
+    damaged = classify_response(problem_response("damaged"))
+    secondary = classify_response(problem_response("not-the-master", master=None))
     assert isinstance(silence, RetryLater)
     assert isinstance(damaged, RetryLater)
     assert isinstance(secondary, TryOtherNode)

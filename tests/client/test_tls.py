@@ -23,13 +23,13 @@ def cluster():
 
 
 @pytest.fixture
-def stranger(cluster):
+def untrusted_url(cluster):
     """The URL of a node with an untrusted certificate."""
     with served(cluster, certificate=CERTIFICATE) as url:
         yield url
 
 
-def node_that_names(master):
+def redirecting_node(master):
     """Return a secondary that redirects appends to the given master."""
     return FakeCluster(always={URLS[0]: respond_with(problem("not-the-master", master=master))})
 
@@ -39,9 +39,9 @@ def authorized(cluster):
     return {request.headers.get("authorization") for request in cluster.requests}
 
 
-def test_untrusted_server_receives_no_append(stranger, cluster, make_client):
-    with served(node_that_names(stranger)) as node:
-        for url in (stranger, stranger.replace("https", "HTTPS"), node):
+def test_untrusted_server_receives_no_append(untrusted_url, cluster, make_client):
+    with served(redirecting_node(untrusted_url)) as node:
+        for url in (untrusted_url, untrusted_url.replace("https", "HTTPS"), node):
             with (
                 make_client(url, retry_for=0) as client,
                 pytest.raises(UnreachableError, match="is not trusted"),
@@ -52,13 +52,13 @@ def test_untrusted_server_receives_no_append(stranger, cluster, make_client):
 
 @needs("openssl")
 @pytest.mark.parametrize(
-    ("name", "days", "told"),
+    ("name", "days", "message"),
     [
         ("IP:127.0.0.1", -1, "certificate has expired: renew the node"),
         ("DNS:another.example", 30, "not valid for '127.0.0.1'.: use a host name"),
     ],
 )
-def test_certificate_error_gives_the_cause_and_the_fix(cluster, tmp_path, name, days, told):
+def test_certificate_error_gives_the_cause_and_the_fix(cluster, tmp_path, name, days, message):
     authority = Authority(tmp_path)
     authority.certify(name, days=days)
     both = tmp_path / "both.pem"
@@ -66,12 +66,12 @@ def test_certificate_error_gives_the_cause_and_the_fix(cluster, tmp_path, name, 
     with (
         served(cluster, certificate=both) as url,
         Client(url, retry_for=0, ca=authority.file) as client,
-        pytest.raises(UnreachableError, match=told),
+        pytest.raises(UnreachableError, match=message),
     ):
         client.append("x")
 
 
-def test_a_plain_server_at_an_https_url_is_explained(cluster, make_client):
+def test_error_explains_an_https_url_for_a_plain_http_server(cluster, make_client):
     with (
         served(cluster) as url,
         make_client(url.replace("http", "https"), retry_for=0) as client,
@@ -82,21 +82,21 @@ def test_a_plain_server_at_an_https_url_is_explained(cluster, make_client):
 
 @pytest.mark.parametrize("named_by", ["SSL_CERT_FILE", "SSL_CERT_DIR", "ca=file", "ca=directory"])
 def test_client_trusts_a_ca_from_the_environment_or_an_argument(
-    stranger, make_client, monkeypatch, tmp_path, named_by
+    untrusted_url, make_client, monkeypatch, tmp_path, named_by
 ):
     (tmp_path / CERTIFICATE_HASH).symlink_to(CERTIFICATE)
     ca = {"ca=file": str(CERTIFICATE), "ca=directory": str(tmp_path)}.get(named_by)
     monkeypatch.delenv("SSL_CERT_FILE", raising=False)  # it would take precedence
     if ca is None:
         monkeypatch.setenv(named_by, str(tmp_path if named_by == "SSL_CERT_DIR" else CERTIFICATE))
-    with make_client(stranger.replace("https", "HTTPS"), retry_for=0, ca=ca) as client:
+    with make_client(untrusted_url.replace("https", "HTTPS"), retry_for=0, ca=ca) as client:
         assert [client.append(text).id for text in "xy"] == [1, 2]
 
 
-def test_certificates_are_loaded_only_for_https(stranger, cluster, make_client, monkeypatch):
+def test_certificates_are_loaded_only_for_https(untrusted_url, cluster, make_client, monkeypatch):
     monkeypatch.setenv("SSL_CERT_FILE", "/no/such.pem")
     with (
-        make_client(stranger) as client,
+        make_client(untrusted_url) as client,
         pytest.raises(UnreachableError, match=r"/no/such\.pem: No such file"),
     ):
         client.append("x")
@@ -106,7 +106,7 @@ def test_certificates_are_loaded_only_for_https(stranger, cluster, make_client, 
 
 def test_a_token_for_https_is_never_sent_without_encryption(cluster, make_client):
     with served(cluster) as plain:
-        secure = node_that_names(plain)
+        secure = redirecting_node(plain)
         with (
             served(secure, certificate=CERTIFICATE) as url,
             make_client(url, token="secret", ca=str(CERTIFICATE)) as client,

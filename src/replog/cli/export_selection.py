@@ -64,7 +64,7 @@ class ExportSelection:
                 f"entries 1 to {available_ids.start - 1} {cause}, and may belong to the period"
             )
         unsigned = range(max(period.start, self._signed_id + 1), period.stop)
-        with closing(self._read(unsigned)) as leaves:
+        with closing(self._read_leaves(unsigned)) as leaves:
             if (first := next(leaves, None)) is not None:
                 of_topic = "" if self._topic is None else " of the topic"
                 omissions.append(
@@ -93,7 +93,7 @@ class ExportSelection:
         start = max(self._period.start - margin, self._available_ids.start)
         stop = min(self._period.stop + margin, self._available_ids.stop, self._signed_id + 1)
         next_id = start
-        for leaf in self._read(range(start, stop)):
+        for leaf in self._read_leaves(range(start, stop)):
             if self._topic is None and leaf.id != next_id:
                 break
             next_id = leaf.id + 1
@@ -103,10 +103,10 @@ class ExportSelection:
                 f"{self._node.url} did not return entry {next_id}: try again", ExitCode.ENVIRONMENT
             )
 
-    def _read(self, ids: range) -> Generator[Leaf, None, None]:
+    def _read_leaves(self, ids: range) -> Generator[Leaf, None, None]:
         if not ids:
             return
-        with closing(iterate_blocking(self._stream(ids))) as chunks:
+        with closing(iterate_blocking(self._stream_lines(ids))) as chunks:
             for lines in chunks:
                 for line in lines:
                     leaf = Leaf(int(line[len(b'{"id":') : line.index(b",")]), line)
@@ -114,7 +114,7 @@ class ExportSelection:
                         return
                     yield leaf
 
-    async def _stream(self, ids: range) -> AsyncGenerator[list[bytes], None]:
+    async def _stream_lines(self, ids: range) -> AsyncGenerator[list[bytes], None]:
         """Yield the lines of one response as they arrive, so that it is never in memory whole."""
         node = self._node
         request = page_request(

@@ -376,7 +376,7 @@ class MasterResponse(Generic[T]):
     """The master's successful response and its decoded result."""
 
     result: T
-    answer: NodeResponse
+    response: NodeResponse
 
 
 @dataclass(slots=True)
@@ -526,7 +526,7 @@ class Retrier:
                 outcome = await self._attempt_at_master(make_call(url), decode, uncertainty)
                 match outcome:
                     case MasterResponse():
-                        master = outcome.answer.headers.get("log-master")  # Set if forwarded.
+                        master = outcome.response.headers.get("log-master")  # Set if forwarded.
                         self.nodes.record_master(master if master in self.nodes.urls else url)
                         if uncertainty.is_append:
                             await self._discover_members(url)

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from tests.cli.scripted_node import Answer
+from tests.cli.scripted_node import ScriptedResponse
 
 A = {
     "url": "http://a", "node_id": "1", "since": "2026-11-22T08:00:00.000Z",
@@ -13,12 +13,14 @@ A = {
 B = {"url": "http://b", "node_id": None, "since": None, "last_id": None, "head": None}
 
 
-def receipt(*nodes, is_met):
-    return Answer(json.dumps({"id": 7, "required": 3, "met": is_met, "acks": list(nodes)}).encode())
+def acks_response(*nodes, is_met):
+    return ScriptedResponse(
+        json.dumps({"id": 7, "required": 3, "met": is_met, "acks": list(nodes)}).encode()
+    )
 
 
 def test_acks_prints_a_row_for_each_node_that_has_the_entry(node):
-    node.answers = [receipt(A, B, is_met=True)]
+    node.responses = [acks_response(A, B, is_met=True)]
     result = node.run("acks", "7")
     assert (result.exit_code, result.stderr) == (0, "")
     assert [line.split("\t") for line in result.stdout.splitlines()] == [
@@ -26,14 +28,16 @@ def test_acks_prints_a_row_for_each_node_that_has_the_entry(node):
         ["http://a", "2026-11-22T08:00:00.000Z", "9", "abababababab"],
         ["http://b", "-", "-", "-"],
     ]
-    assert node.asked == [("GET /logs/7/acks", b"")]
+    assert node.requests == [("GET /logs/7/acks", b"")]
 
 
 def test_acks_exits_4_and_shows_how_to_wait_when_nodes_lack_the_entry(node):
-    node.answers = [receipt(A, is_met=False)]
+    node.responses = [acks_response(A, is_met=False)]
     rows = [{"url": "http://b", "health": "UNHEALTHY", "link": "down", "last_id": 5, "lag": 2}]
     node.health = [
-        Answer(json.dumps({"role": "master", "status": "ok", "secondaries": rows}).encode())
+        ScriptedResponse(
+            json.dumps({"role": "master", "status": "ok", "secondaries": rows}).encode()
+        )
     ]
     result = node.run("acks", "7", "-o", "raw")
     assert result.exit_code == 4
@@ -46,29 +50,31 @@ def test_acks_exits_4_and_shows_how_to_wait_when_nodes_lack_the_entry(node):
     )
 
 
-def test_a_concern_is_waited_for_until_it_is_met(node):
-    node.answers = [receipt(A, is_met=False), receipt(A, B, is_met=True)]
+def test_acks_waits_until_the_write_concern_is_met(node):
+    node.responses = [acks_response(A, is_met=False), acks_response(A, B, is_met=True)]
     assert node.run("acks", "7", "-w", "majority").exit_code == 0
-    assert [asked for asked, _ in node.asked] == ["GET /logs/7/acks?w=majority&wait=30.0"] * 2
+    assert [request for request, _ in node.requests] == [
+        "GET /logs/7/acks?w=majority&wait=30.0"
+    ] * 2
 
 
 def test_acks_stops_waiting_at_the_wait_limit(node):
-    node.answers = [receipt(A, is_met=False)]
-    node.health = [Answer(b"{}")]
+    node.responses = [acks_response(A, is_met=False)]
+    node.health = [ScriptedResponse(b"{}")]
     result = node.run("acks", "7", "-w", "2", "--wait", "0")
     assert (result.exit_code, result.stderr) == (4, "… 7 is on 1 of 3 nodes required\n")
-    assert node.asked[0] == ("GET /logs/7/acks?w=2&wait=0.0", b"")
+    assert node.requests[0] == ("GET /logs/7/acks?w=2&wait=0.0", b"")
 
 
 def test_acks_json_prints_the_response_of_the_node(node):
-    answer = receipt(A, B, is_met=True)
-    node.answers = [answer]
-    assert json.loads(node.run("acks", "7", "--json").stdout) == json.loads(answer.body)
+    response = acks_response(A, B, is_met=True)
+    node.responses = [response]
+    assert json.loads(node.run("acks", "7", "--json").stdout) == json.loads(response.body)
 
 
-def test_no_such_entry_is_exit_code_3(node):
+def test_acks_exits_3_for_an_unknown_entry(node):
     problem = {"type": "/problems/unknown-id", "title": "No such entry", "detail": "Up to 6."}
-    node.answers = [Answer(json.dumps(problem).encode(), status=404)]
+    node.responses = [ScriptedResponse(json.dumps(problem).encode(), status=404)]
     result = node.run("acks", "7")
     assert (result.exit_code, result.stdout) == (3, "")
     assert result.stderr == "replog: No such entry: Up to 6. (HTTP 404)\n"
@@ -77,4 +83,4 @@ def test_no_such_entry_is_exit_code_3(node):
 @pytest.mark.parametrize("arguments", [["0"], ["x"], ["7", "-w", "most"], ["7", "--wait", "-1"]])
 def test_invalid_arguments_are_a_usage_error_and_send_no_request(node, arguments):
     assert node.run("acks", *arguments).exit_code == 2
-    assert node.asked == []
+    assert node.requests == []

@@ -4,10 +4,10 @@ import json
 
 import pytest
 
-from replog.cli import node_client as asked
+from replog.cli import node_client
 from replog.cli.commands import append as append_command
 from tests.cli.runner import invoke
-from tests.cli.scripted_node import Answer, gone_node
+from tests.cli.scripted_node import ScriptedResponse, unreachable_node
 
 PENDING = b'{"status":"pending","log":{"id":7,"message":"m"},"required":3,"acks":["http://a"]}'
 HEALTH = json.dumps(
@@ -27,47 +27,47 @@ PROBLEM = json.dumps(
 
 @pytest.fixture
 def node(node):
-    node.own_health = HEALTH
+    node.default_health = HEALTH
     return node
 
 
-def sent(node):
+def sent_body(node):
     """Return the body of the first append, without its generated key."""
-    value = json.loads(node.asked[0][1])
+    value = json.loads(node.requests[0][1])
     assert value.pop("key")
     return value
 
 
-def test_an_entry_is_sent_as_it_was_typed_and_its_id_printed(node):
-    node.stored(1042)
+def test_append_sends_the_text_unchanged_and_prints_its_id(node):
+    node.script_appended(1042)
     result = node.run("append", 'order "17" ✓')
     assert (result.exit_code, result.stdout, result.stderr) == (0, "1042\n", "")
-    assert [asked for asked, _ in node.asked] == ["POST /logs"]
-    assert sent(node)["message"] == 'order "17" ✓'
+    assert [request for request, _ in node.requests] == ["POST /logs"]
+    assert sent_body(node)["message"] == 'order "17" ✓'
 
 
-@pytest.mark.parametrize(("text", "wanted"), [("2", 2), ("majority", "majority"), ("all", "all")])
-def test_append_sends_the_write_concern(node, text, wanted):
-    node.stored(1)
+@pytest.mark.parametrize(("text", "expected"), [("2", 2), ("majority", "majority"), ("all", "all")])
+def test_append_sends_the_write_concern(node, text, expected):
+    node.script_appended(1)
     assert node.run("append", "x", "-w", text, "--timeout", "1e20").exit_code == 0
-    assert json.loads(node.asked[0][1]).items() >= {"w": wanted}.items()
+    assert json.loads(node.requests[0][1]).items() >= {"w": expected}.items()
 
 
 @pytest.mark.parametrize("text", ["0", "most", "-1", "2.0", ""])
 def test_invalid_write_concern_is_a_usage_error_and_sends_nothing(node, text):
     result = node.run("append", "x", f"-w{text}")
     assert result.exit_code == 2
-    assert node.asked == []
+    assert node.requests == []
 
 
-def test_json_prints_the_answer_of_the_node(node):
-    node.stored(1)
+def test_append_json_prints_the_response_of_the_node(node):
+    node.script_appended(1)
     stdout = node.run("append", "x", "--json").stdout
     assert stdout == '{"status":"success","log":{"id":1,"message":"x"}}\n'
 
 
 def test_pending_append_names_the_lagging_nodes(node):
-    node.answers = [Answer(PENDING, status=202)]
+    node.responses = [ScriptedResponse(PENDING, status=202)]
     result = node.run("append", "x", "-w", "all", "--timeout", "0")
     assert (result.exit_code, result.stdout) == (4, "7\n")
     assert result.stderr == (
@@ -78,8 +78,8 @@ def test_pending_append_names_the_lagging_nodes(node):
 
 
 def test_pending_append_is_reported_when_health_is_unavailable(node):
-    node.answers = [Answer(PENDING, status=202)]
-    node.health = [Answer(HEALTH), *[Answer(b"{}", status=503)] * 2]
+    node.responses = [ScriptedResponse(PENDING, status=202)]
+    node.health = [ScriptedResponse(HEALTH), *[ScriptedResponse(b"{}", status=503)] * 2]
     result = node.run("append", "x", "--timeout", "0")
     assert result.exit_code == 4
     assert result.stderr == (
@@ -92,14 +92,14 @@ def test_pending_append_is_reported_when_health_is_unavailable(node):
     ("status", "code"), [(400, 2), (404, 3), (405, 2), (412, 6), (413, 2), (503, 1), (507, 1)]
 )
 def test_refusal_prints_the_message_of_the_node(node, status, code):
-    node.answers = [Answer(PROBLEM, status=status)]
+    node.responses = [ScriptedResponse(PROBLEM, status=status)]
     result = node.run("append", "x")
     assert (result.exit_code, result.stdout) == (code, "")
     assert result.stderr == f"replog: No quorum: Bring nodes back. (HTTP {status})\n"
 
 
 def test_broken_connection_reports_an_unknown_outcome(node):
-    node.answers = [Answer(b"{", size=100)]
+    node.responses = [ScriptedResponse(b"{", size=100)]
     result = node.run("append", "x")
     assert result.exit_code == 5
     assert "was lost" in result.stderr
@@ -110,36 +110,36 @@ def test_broken_connection_reports_an_unknown_outcome(node):
     )
 
 
-LOOK = (
+CHECK_ADVICE = (
     "the entry may or may not be stored; check before you append it again:\n"
     "  replog get --last 10 --url "
 )
 
 
 @pytest.mark.parametrize(
-    ("answer", "said"),
+    ("response", "message"),
     [
-        (Answer(PROBLEM, status=500), "No quorum: Bring nodes back. (HTTP 500)"),
+        (ScriptedResponse(PROBLEM, status=500), "No quorum: Bring nodes back. (HTTP 500)"),
         (
-            Answer(b"<html>", status=502),
+            ScriptedResponse(b"<html>", status=502),
             (
                 "answered 502, which is not a replog response: "
                 "the proxy cannot reach the node: is the node running?"
             ),
         ),
-        (Answer(b"<html>"), ": is this a node?"),
-        (Answer(b"{}"), ": is this a node?"),
+        (ScriptedResponse(b"<html>"), ": is this a node?"),
+        (ScriptedResponse(b"{}"), ": is this a node?"),
     ],
 )
-def test_ambiguous_response_is_quoted_and_reported_as_an_unknown_outcome(node, answer, said):
-    node.answers = [answer]
+def test_ambiguous_response_is_quoted_and_reported_as_an_unknown_outcome(node, response, message):
+    node.responses = [response]
     result = node.run("append", "x")
     assert (result.exit_code, result.stdout) == (1, "")
-    assert result.stderr.endswith(f"{said}; {LOOK}{node.url}\n")
+    assert result.stderr.endswith(f"{message}; {CHECK_ADVICE}{node.url}\n")
 
 
 def test_append_exits_5_when_no_node_responds():
-    node = gone_node()
+    node = unreachable_node()
     result = node.run("append", "x")
     assert result.exit_code == 5
     refused = "(connection refused: nothing listens there)"
@@ -148,29 +148,29 @@ def test_append_exits_5_when_no_node_responds():
 
 
 def test_error_names_a_reachable_secondary_when_the_master_is_down(node, monkeypatch):
-    gone = gone_node()
-    monkeypatch.setattr(asked, "local_secondary_urls", lambda _: [gone.url, node.url])
-    health = {"role": "secondary", "status": "ok", "master": {"url": gone.url}}
-    node.own_health = json.dumps(health).encode()
-    result = gone.run("append", "x")
+    down = unreachable_node()
+    monkeypatch.setattr(node_client, "local_secondary_urls", lambda _: [down.url, node.url])
+    health = {"role": "secondary", "status": "ok", "master": {"url": down.url}}
+    node.default_health = json.dumps(health).encode()
+    result = down.run("append", "x")
     assert result.exit_code == 5
-    told = f", but another node does at {node.url}: `replog doctor --url {node.url}` says what"
-    assert told in result.stderr
-    assert node.asked == []
+    expected = f", but another node does at {node.url}: `replog doctor --url {node.url}` says what"
+    assert expected in result.stderr
+    assert node.requests == []
 
 
 @pytest.mark.parametrize(("text", "stdin"), [("x", None), ("-", "x\n")])
 def test_append_fails_over_to_another_node_in_a_failover_cluster(node, monkeypatch, text, stdin):
-    gone = gone_node()
-    monkeypatch.setattr(asked, "local_secondary_urls", lambda _: [node.url])
+    down = unreachable_node()
+    monkeypatch.setattr(node_client, "local_secondary_urls", lambda _: [node.url])
     voting = {"voters": 3, "reachable": 2, "required": 2}
-    health = {"role": "secondary", "status": "ok", "members": [gone.url], "voting": voting}
-    node.own_health = json.dumps(health).encode()
-    node.stored_batch(8, 8) if text == "-" else node.stored(8)
-    result = gone.run("append", text, stdin=stdin)
+    health = {"role": "secondary", "status": "ok", "members": [down.url], "voting": voting}
+    node.default_health = json.dumps(health).encode()
+    node.script_batch_appended(8, 8) if text == "-" else node.script_appended(8)
+    result = down.run("append", text, stdin=stdin)
     assert (result.exit_code, result.stdout) == (0, "8\n"), result.stderr
-    assert result.stderr == f"{gone.url} is unreachable: continuing with {node.url}\n"
-    assert len(node.asked) == 1
+    assert result.stderr == f"{down.url} is unreachable: continuing with {node.url}\n"
+    assert len(node.requests) == 1
 
 
 @pytest.mark.parametrize(
@@ -201,33 +201,33 @@ def test_unprintable_url_characters_are_escaped_in_the_usage_error(url, shown):
 
 
 def test_url_may_have_a_path_prefix(node):
-    node.stored(1)
+    node.script_appended(1)
     assert invoke("append", "x", "--url", f"{node.url}/log/").exit_code == 0
-    assert node.asked[0][0] == "POST /log/logs"
+    assert node.requests[0][0] == "POST /log/logs"
 
 
 def test_append_sends_the_key_and_the_expected_id(node):
-    node.stored(8)
+    node.script_appended(8)
     assert node.run("append", "x", "--key", "käse", "--expect", "0").exit_code == 0
-    told = {"message": "x", "key": "käse", "expect": 0}
-    assert json.loads(node.asked[0][1]).items() >= told.items()
+    expected = {"message": "x", "key": "käse", "expect": 0}
+    assert json.loads(node.requests[0][1]).items() >= expected.items()
 
 
 def test_keyed_append_is_retried_after_a_lost_response(node):
     """It is retried regardless of the timeout, because a restart often takes longer."""
-    node.answers = [Answer(b"{", size=100)]
-    node.stored(8)
+    node.responses = [ScriptedResponse(b"{", size=100)]
+    node.script_appended(8)
     result = node.run("append", "x", "--key", "k", "--timeout", "0")
     assert (result.exit_code, result.stdout) == (0, "8\n")
     assert result.stderr.endswith(
         "; retrying with the same key, so the entry is stored only once\n"
     )
-    assert node.asked[0] == node.asked[1]
+    assert node.requests[0] == node.requests[1]
 
 
 def test_keyed_append_in_doubt_suggests_retrying_with_the_key(node, monkeypatch):
     monkeypatch.setattr(append_command, "RETRY_FOR_S", 0.0)
-    node.answers = [Answer(b"{", size=100)]
+    node.responses = [ScriptedResponse(b"{", size=100)]
     result = node.run("append", "x", "--key", "k")
     assert (result.exit_code, result.stdout) == (5, "")
     assert result.stderr.endswith(
@@ -237,13 +237,13 @@ def test_keyed_append_in_doubt_suggests_retrying_with_the_key(node, monkeypatch)
 
 def test_persistent_internal_error_is_printed_after_the_retries(node, monkeypatch):
     monkeypatch.setattr(append_command, "RETRY_FOR_S", 0.01)
-    node.answers = [Answer(PROBLEM, status=500)] * 100
+    node.responses = [ScriptedResponse(PROBLEM, status=500)] * 100
     result = node.run("append", "x", "--key", "k")
-    assert len(node.asked) > 1
+    assert len(node.requests) > 1
     assert (result.exit_code, result.stdout) == (1, "")
-    again, said = result.stderr.splitlines()
+    again, message = result.stderr.splitlines()
     assert again.endswith("; retrying with the same key, so the entry is stored only once")
-    assert said == (
+    assert message == (
         "replog: No quorum: Bring nodes back. (HTTP 500); the entry may or may not be stored; "
         f'append it again with --key "k" --url {node.url}: it is stored only once'
     )
@@ -252,7 +252,7 @@ def test_persistent_internal_error_is_printed_after_the_retries(node, monkeypatc
 @pytest.mark.parametrize("key", ["", "x" * 256, "ä" * 128])
 def test_key_of_invalid_length_is_a_usage_error(node, key):
     result = node.run("append", "x", "--key", key)
-    assert (result.exit_code, node.asked) == (2, [])
+    assert (result.exit_code, node.requests) == (2, [])
     assert "expected 1 to 255" in result.stderr
 
 
@@ -260,8 +260,8 @@ def test_append_prints_the_advice_of_a_deposed_master(node):
     """The deposed master may show an entry that the cluster's log does not have."""
     detail = "This node is not the log's master any more. At its master, look at GET /logs/7"
     body = {"type": "/problems/outcome-unknown", "title": "Unknown", "detail": detail, "id": 7}
-    problem = Answer(json.dumps(body).encode(), status=500)
-    node.answers.append(problem)
+    problem = ScriptedResponse(json.dumps(body).encode(), status=500)
+    node.responses.append(problem)
     result = node.run("append", "x")
     assert result.exit_code != 0
     assert "At its master, look" in result.stderr

@@ -14,29 +14,29 @@ def check(*arguments, given=b""):
     return invoke("check", *arguments, stdin=given)
 
 
-def good():
-    made = Made()
-    made.append("a", "b", id=1)
-    made.read("ab")
-    made.disks("ab", "ab", "ab")
-    return made
+def valid_history():
+    history = Made()
+    history.append("a", "b", id=1)
+    history.read("ab")
+    history.disks("ab", "ab", "ab")
+    return history
 
 
-def bad(entries=2):
-    made = Made()
-    for place in range(1, entries + 1):
-        made.append(f"{place}", id=place)
-    made.disks("", "", "")
-    return made
+def history_with_lost_entries(entries=2):
+    history = Made()
+    for entry_id in range(1, entries + 1):
+        history.append(f"{entry_id}", id=entry_id)
+    history.disks("", "", "")
+    return history
 
 
-def write(path, made):
-    path.write_bytes(b"".join(line + b"\n" for line in made.data()))
+def write(path, history):
+    path.write_bytes(b"".join(line + b"\n" for line in history.data()))
     return path
 
 
 def test_valid_history_prints_one_line(tmp_path):
-    path = write(tmp_path / "run.jsonl", good())
+    path = write(tmp_path / "run.jsonl", valid_history())
     result = check(path)
     assert (result.exit_code, result.stderr) == (0, "")
     assert result.stdout == f"{path}\t1 append\t1 read\t3 disks\t2 entries\tok\n"
@@ -44,19 +44,22 @@ def test_valid_history_prints_one_line(tmp_path):
 
 
 def test_violation_exits_7_and_names_the_line(tmp_path):
-    paths = write(tmp_path / "good.jsonl", good()), write(tmp_path / "bad.jsonl", bad())
+    paths = (
+        write(tmp_path / "good.jsonl", valid_history()),
+        write(tmp_path / "bad.jsonl", history_with_lost_entries()),
+    )
     result = check(*paths)
     assert result.exit_code == 7
     assert [line.rpartition("\t")[2] for line in result.stdout.splitlines()] == [
         "ok",
         "FAILED: 2 lost",
     ]
-    said = "'1' was acknowledged with \"ok\" as id 1, but the log ends at 0"
-    assert result.stderr.splitlines()[0] == f"    {paths[1]}: lost: line 2: {said}"
+    finding = "'1' was acknowledged with \"ok\" as id 1, but the log ends at 0"
+    assert result.stderr.splitlines()[0] == f"    {paths[1]}: lost: line 2: {finding}"
 
 
 def test_text_output_truncates_a_long_list_of_findings(tmp_path):
-    path = write(tmp_path / "run.jsonl", bad(FINDINGS_PER_KIND_MAX + 5))
+    path = write(tmp_path / "run.jsonl", history_with_lost_entries(FINDINGS_PER_KIND_MAX + 5))
     shown = check(path).stderr.splitlines()
     assert len(shown) == FINDINGS_PER_KIND_MAX + 1
     assert shown[-1] == f"    {path}: lost: and 5 more"
@@ -64,7 +67,10 @@ def test_text_output_truncates_a_long_list_of_findings(tmp_path):
 
 
 def test_json_is_an_object_for_each_history(tmp_path):
-    paths = write(tmp_path / "good.jsonl", good()), write(tmp_path / "bad.jsonl", bad(1))
+    paths = (
+        write(tmp_path / "good.jsonl", valid_history()),
+        write(tmp_path / "bad.jsonl", history_with_lost_entries(1)),
+    )
     result = check(*paths, "--json")
     assert result.exit_code == 7
     first, second = map(json.loads, result.stdout.splitlines())
@@ -79,7 +85,7 @@ def test_json_is_an_object_for_each_history(tmp_path):
 
 
 def test_standard_input_is_read():
-    result = check("-", given=b"\n".join(good().data()))
+    result = check("-", given=b"\n".join(valid_history().data()))
     assert (result.exit_code, result.stdout.partition("\t")[0]) == (0, "-")
 
 

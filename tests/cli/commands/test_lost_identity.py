@@ -38,14 +38,14 @@ def set_state(data, *, log_id):
     store_node_state(PosixFilesystem(), str(data / "node.json"), state)
 
 
-def test_secondary_is_told_that_it_can_refill_from_the_master(data):
+def test_advice_for_a_secondary_is_to_copy_the_log_from_the_master(data):
     assert last_line(data, "--role", "secondary") == (
         f"replog: {data} holds segments of a log, but its node.json has no log id: it was lost, or "
         f"a restore did not finish. {REFILLS}"
     )
 
 
-def test_master_is_told_to_restore_from_its_secondaries(data):
+def test_advice_for_a_master_is_to_restore_from_its_secondaries(data):
     line = last_line(data, "--role", "master", "--secondary", "http://b:1")
     assert line.endswith(
         "Move the directory away, restore the log from the secondaries with "
@@ -55,11 +55,11 @@ def test_master_is_told_to_restore_from_its_secondaries(data):
     )
 
 
-def test_standalone_master_is_told_to_use_a_backup(data):
+def test_advice_for_a_standalone_master_is_to_use_a_backup(data):
     assert last_line(data, "--role", "master").endswith(f". {BACKUP}")
 
 
-def test_a_damaged_identity_is_told_apart_from_a_lost_one(data):
+def test_error_distinguishes_a_damaged_identity_from_a_lost_one(data):
     (data / "node.json").write_text("{")
     line = last_line(data, "--role", "master")
     assert line.endswith(f"but its node.json is damaged. {BACKUP}")

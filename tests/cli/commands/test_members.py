@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from tests.cli.scripted_node import Answer, gone_node, scripted_node
+from tests.cli.scripted_node import ScriptedResponse, scripted_node, unreachable_node
 
 NEW = "http://127.0.0.1:1"
 
@@ -15,16 +15,16 @@ def row(url, *, vote=True, master=False, lag=0):
 
 
 def nodes(*rows, number=7):
-    return Answer(json.dumps({"number": number, "nodes": rows}).encode())
+    return ScriptedResponse(json.dumps({"number": number, "nodes": rows}).encode())
 
 
-def asked(node):
-    return [one for one, _ in node.asked]
+def request_lines(node):
+    return [one for one, _ in node.requests]
 
 
 def test_members_prints_a_row_per_node(node):
     copy = row("http://b", vote=False, lag=12)
-    node.answers = [nodes(row("http://a", master=True), copy, row("http://c", lag=None))]
+    node.responses = [nodes(row("http://a", master=True), copy, row("http://c", lag=None))]
     result = node.run("members")
     assert [line.split("\t") for line in result.stdout.splitlines()] == [
         ["NODE", "ROLE", "VOTE", "HEALTH", "LAG"],
@@ -36,19 +36,19 @@ def test_members_prints_a_row_per_node(node):
 
 
 def test_members_suggests_failover_for_a_fixed_master(node):
-    node.answers = [nodes(row("http://a", master=True), number=None)]
+    node.responses = [nodes(row("http://a", master=True), number=None)]
     assert "--failover on" in node.run("members").stderr
 
 
 def test_add_waits_until_the_new_node_is_a_voter(node):
     first = row(node.url, master=True)
     copy, voter = row(NEW, vote=False, lag=5), row(NEW)
-    node.answers = [nodes(first), *[nodes(first, copy)] * 3, nodes(first, voter)]
+    node.responses = [nodes(first), *[nodes(first, copy)] * 3, nodes(first, voter)]
     result = node.run("members", "add", NEW + "/", "--json")
     assert (result.exit_code, json.loads(result.stdout)["nodes"]) == (0, [first, voter])
     assert f"{NEW} is now a voter" in result.stderr
-    assert asked(node) == ["GET /members", "POST /members", *["GET /members"] * 3]
-    assert json.loads(node.asked[1][1]) == {"node": NEW}
+    assert request_lines(node) == ["GET /members", "POST /members", *["GET /members"] * 3]
+    assert json.loads(node.requests[1][1]) == {"node": NEW}
 
 
 def test_add_is_resent_to_a_new_master_that_lacks_the_node(node):
@@ -56,9 +56,9 @@ def test_add_is_resent_to_a_new_master_that_lacks_the_node(node):
     with scripted_node() as other:
         old = [row(node.url, master=True), row(other.url)]
         new = [row(node.url), row(other.url, master=True)]
-        node.answers = [nodes(*old), nodes(*old), nodes(*new), nodes(*new), nodes(*new, row(NEW))]
+        node.responses = [nodes(*old), nodes(*old), nodes(*new), nodes(*new), nodes(*new, row(NEW))]
         assert node.run("members", "add", NEW).exit_code == 0
-    assert asked(node) == ["GET /members", "POST /members"] * 2 + ["GET /members"]
+    assert request_lines(node) == ["GET /members", "POST /members"] * 2 + ["GET /members"]
 
 
 def test_a_removal_is_reported_only_once_it_is_committed(node, monkeypatch):
@@ -69,35 +69,35 @@ def test_a_removal_is_reported_only_once_it_is_committed(node, monkeypatch):
     monkeypatch.setattr(
         "replog.cli.commands.members._MembershipClient.fetch", lambda _: next(views)
     )
-    node.answers = [nodes(first)]
+    node.responses = [nodes(first)]
     result = node.run("members", "remove", NEW, "--json")
     assert json.loads(result.stdout)["committed"] is True
 
 
 def test_repeated_add_resumes_waiting_without_a_new_request(node):
     first = row(node.url, master=True)
-    node.answers = [nodes(first, row(NEW, vote=False)), nodes(first, row(NEW))]
+    node.responses = [nodes(first, row(NEW, vote=False)), nodes(first, row(NEW))]
     assert node.run("members", "add", NEW).exit_code == 0
-    assert asked(node) == ["GET /members"] * 2
+    assert request_lines(node) == ["GET /members"] * 2
 
 
 def test_remove_works_through_the_node_being_removed(node):
     """The removed node has a stale membership and no master, so another node is asked."""
     with scripted_node() as other:
         both = nodes(row(node.url, master=True), row(other.url))
-        node.answers = [both, both, nodes(row(node.url), row(other.url))]
-        other.answers = [nodes(row(other.url, master=True))]
+        node.responses = [both, both, nodes(row(node.url), row(other.url))]
+        other.responses = [nodes(row(other.url, master=True))]
         result = node.run("members", "remove", node.url)
         assert result.exit_code == 0, result.stderr
         assert result.stdout.splitlines()[1].split("\t")[0] == other.url
-    assert asked(node)[1].startswith("DELETE /members?node=http%3A")
+    assert request_lines(node)[1].startswith("DELETE /members?node=http%3A")
 
 
 @pytest.mark.parametrize(("status", "code"), [(404, 3), (409, 1), (503, 1)])
 def test_refusal_exits_with_its_reason(node, status, code):
     problem = {"type": "/problems/x", "title": "No", "status": status, "detail": "because"}
-    refusal = Answer(json.dumps({**problem, "retryable": False}).encode(), status)
-    node.answers = [nodes(row(node.url, master=True)), refusal]
+    refusal = ScriptedResponse(json.dumps({**problem, "retryable": False}).encode(), status)
+    node.responses = [nodes(row(node.url, master=True)), refusal]
     result = node.run("members", "lead", NEW)
     assert (result.exit_code, result.stderr) == (code, f"replog: No: because (HTTP {status})\n")
 
@@ -105,4 +105,4 @@ def test_refusal_exits_with_its_reason(node, status, code):
 def test_usage_errors_exit_2_and_an_unreachable_node_exits_5(node):
     assert node.run("members", "add").exit_code == 2
     assert node.run("members", "promote", NEW).exit_code == 2
-    assert gone_node().run("members", "lead", NEW).exit_code == 5
+    assert unreachable_node().run("members", "lead", NEW).exit_code == 5

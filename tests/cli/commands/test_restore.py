@@ -80,7 +80,7 @@ def batches_in(directory):
     return found
 
 
-def told(batch):
+def contents(batch):
     span, lines = batch
     return span.first_id, span.last_id, span.epoch, span.time, dict(span.keys), lines
 
@@ -93,22 +93,22 @@ def test_restore_to_an_id_creates_a_new_log_of_complete_batches(backup, tmp_path
     assert done.exit_code == 0, done.output
     old, new = batches_in(backup), batches_in(data)
     point = 20 if to_id is None else to_id
-    assert list(map(told, new)) == [told(one) for one in old if one[0].last_id <= point]
+    assert list(map(contents, new)) == [contents(one) for one in old if one[0].last_id <= point]
     last_id = new[-1][0].last_id
     assert done.stdout == f"{last_id}\n"
     left_out = f"entries {last_id + 1} to {point} are left out" if last_id < point else ""
-    *told_before, place = done.stderr.splitlines()
-    assert [line.partition(":")[0] for line in told_before] == [left_out] * bool(left_out)
+    *notes, cursor_line = done.stderr.splitlines()
+    assert [line.partition(":")[0] for line in notes] == [left_out] * bool(left_out)
     assert {one[0].hash for one in old}.isdisjoint(one[0].hash for one in new)
     assert run("verify", data).exit_code == 0
 
     state = load_state(PosixFilesystem(), str(data))
     assert state is not None
     assert state.log_id != OLD
-    assert place.endswith(f"the cursor {last_id + 1}-{state.log_id[:8]}")
+    assert cursor_line.endswith(f"the cursor {last_id + 1}-{state.log_id[:8]}")
     header = (data / "segments" / "00000000000000000001.ndjson").read_text().partition("\n")[0]
-    told_header = json.loads(header)["segment"]
-    assert (told_header["log_id"], told_header["restored_from"]) == (state.log_id, OLD)
+    segment_header = json.loads(header)["segment"]
+    assert (segment_header["log_id"], segment_header["restored_from"]) == (state.log_id, OLD)
 
 
 @pytest.mark.parametrize(
@@ -135,7 +135,7 @@ def test_backup_without_its_oldest_segment_restores_from_its_first_entry(backup,
     assert (done.exit_code, done.stdout) == (0, "20\n"), done.output
     assert f"entries 1 to {first_id - 1} are not in" in done.stderr
     old, new = batches_in(backup), batches_in(tmp_path / "data")
-    assert list(map(told, new)) == list(map(told, old))
+    assert list(map(contents, new)) == list(map(contents, old))
     assert run("verify", tmp_path / "data").exit_code == 0
     state = load_state(PosixFilesystem(), str(tmp_path / "data"))
     assert state is not None
@@ -157,11 +157,13 @@ def flip(path):
     return len(data)
 
 
-@pytest.mark.parametrize("harm", [lose, flip])
+@pytest.mark.parametrize("corrupt", [lose, flip])
 @pytest.mark.parametrize("at", [1, -1])
-def test_restore_names_a_damaged_segment_and_offers_the_intact_prefix(backup, tmp_path, harm, at):
+def test_restore_names_a_damaged_segment_and_offers_the_intact_prefix(
+    backup, tmp_path, corrupt, at
+):
     path = sorted((backup / "segments").iterdir())[at]
-    harm(path)
+    corrupt(path)
     checked = run("verify", backup)
     assert checked.exit_code == 7
     assert path.name in checked.output
@@ -178,7 +180,7 @@ def test_restore_names_a_damaged_segment_and_offers_the_intact_prefix(backup, tm
 
 
 @pytest.mark.parametrize(
-    ("given", "code", "said"),
+    ("given", "code", "message"),
     [
         (["--to-id", "21"], 3, "holds entries 1 to 20, which do not include entry 21"),
         (["--to-time", "2026-11-26"], 1, "has no entries at or before the restore point"),
@@ -188,10 +190,10 @@ def test_restore_names_a_damaged_segment_and_offers_the_intact_prefix(backup, tm
         (["--force"], 2, "--from URL"),
     ],
 )
-def test_refused_restore_leaves_the_directory_usable(backup, tmp_path, given, code, said):
+def test_refused_restore_leaves_the_directory_usable(backup, tmp_path, given, code, message):
     refused = run("restore", "--from", backup, *given, tmp_path / "data")
     assert refused.exit_code == code
-    assert said in refused.stderr
+    assert message in refused.stderr
     assert run("restore", "--from", backup, tmp_path / "data").exit_code == 0
     again = run("restore", "--from", backup, tmp_path / "data")
     assert again.exit_code == 1

@@ -21,7 +21,7 @@ SEGMENT = "00000000000000000001.ndjson"
 BATCHES = [[b'"a"', b'"b"'], [b'"c"'], [b'"d"', b'"e"', b'"f"']]
 
 
-def make(
+def make_data_dir(
     directory,
     batches=BATCHES,
     *,
@@ -45,7 +45,7 @@ def make(
 
 @pytest.fixture
 def master(tmp_path):
-    return make(tmp_path / "master")
+    return make_data_dir(tmp_path / "master")
 
 
 def segment(directory, name=SEGMENT):
@@ -57,7 +57,7 @@ def verify(*arguments):
 
 
 def test_intact_log_verifies(tmp_path):
-    result = verify(make(tmp_path / "master"))
+    result = verify(make_data_dir(tmp_path / "master"))
     assert result.exit_code == 0
     line = r"master\t1 segment\t6 entries\thead 6 [0-9a-f]{12}…\tok\n"
     assert re.fullmatch(line, result.stdout), result.stdout
@@ -66,10 +66,10 @@ def test_intact_log_verifies(tmp_path):
 
 def test_copies_are_reported_as_identical_or_as_prefixes_of_the_longest(tmp_path):
     directories = [
-        make(tmp_path / "s1", BATCHES[:2]),
-        make(tmp_path / "master"),
-        make(tmp_path / "s2"),
-        make(tmp_path / "new", []),
+        make_data_dir(tmp_path / "s1", BATCHES[:2]),
+        make_data_dir(tmp_path / "master"),
+        make_data_dir(tmp_path / "s2"),
+        make_data_dir(tmp_path / "new", []),
     ]
     result = verify(*directories)
     assert result.exit_code == 0
@@ -82,7 +82,7 @@ def test_copies_are_reported_as_identical_or_as_prefixes_of_the_longest(tmp_path
 
 
 def test_log_with_a_trailing_empty_batch_is_the_longest(tmp_path):
-    short, further = make(tmp_path / "short"), make(tmp_path / "further")
+    short, further = make_data_dir(tmp_path / "short"), make_data_dir(tmp_path / "further")
     log = Log.open(PosixFilesystem(), str(further), log_id=LogId("0" * 32))
     log.append((), epoch=Epoch(1), committed_id=EntryId(6), time_ms=0, members=Members(1, ()))
     log.sync()
@@ -95,7 +95,9 @@ def test_log_with_a_trailing_empty_batch_is_the_longest(tmp_path):
 
 
 def test_verify_reads_every_segment(tmp_path):
-    master = make(tmp_path / "master", [[b'"%d"' % n] for n in range(50)], segment_bytes_max=1000)
+    master = make_data_dir(
+        tmp_path / "master", [[b'"%d"' % n] for n in range(50)], segment_bytes_max=1000
+    )
     names = sorted(path.name for path in (master / "segments").iterdir())
     assert len(names) > 5
     assert f"\t{len(names)} segments\t50 entries\t" in verify(master).stdout
@@ -136,7 +138,7 @@ def test_damage_is_exit_code_7_and_names_segment_ids_and_byte(tmp_path, master):
     data = segment(master).read_bytes()
     second, third = starts_of_batches(data)[1:]
     flip(segment(master), second + 20)
-    result = verify(master, make(tmp_path / "good"))
+    result = verify(master, make_data_dir(tmp_path / "good"))
     assert result.exit_code == 7
     assert "\tDAMAGED, a prefix of good\n" in result.stdout
     assert result.stderr.startswith(
@@ -146,7 +148,9 @@ def test_damage_is_exit_code_7_and_names_segment_ids_and_byte(tmp_path, master):
 
 
 def test_damaged_empty_batch_is_named_by_the_next_id(tmp_path):
-    log = Log.open(PosixFilesystem(), str(make(tmp_path / "master")), log_id=LogId("0" * 32))
+    log = Log.open(
+        PosixFilesystem(), str(make_data_dir(tmp_path / "master")), log_id=LogId("0" * 32)
+    )
     for epoch, messages in ((2, ()), (2, (b'"g"',))):
         log.append(messages, epoch=Epoch(epoch), committed_id=EntryId(0), time_ms=0)
     log.sync()
@@ -204,21 +208,21 @@ def test_directory_with_only_marks_is_damage(master):
 @pytest.mark.parametrize("marks", [None, b"", bytes(16384)])
 def test_log_without_marks_does_not_pass(tmp_path, left, marks):
     """Without marks the expected end is unknown. A node warns about this but opens the log."""
-    node = make(tmp_path / "node", left)
+    node = make_data_dir(tmp_path / "node", left)
     (node / "marks").unlink()
     if marks is not None:
         (node / "marks").write_bytes(marks)
     result = verify(node, "--json")
-    told = json.loads(result.stdout)
-    assert (result.exit_code, told["ok"], told["damage"]) == (1, False, [])
-    assert told["end_known"] is False
+    report = json.loads(result.stdout)
+    assert (result.exit_code, report["ok"], report["damage"]) == (1, False, [])
+    assert report["end_known"] is False
     result = verify(node)
     assert result.stdout.endswith("\tUNSURE\n")
     log = Log.open(PosixFilesystem(), str(node), log_id=LogId("0" * 32))
     log.close()
-    [said] = log.notices
+    [notice] = log.notices
     words = "marks was lost or cannot be read: how far the log was durable is not known"
-    assert words in said
+    assert words in notice
     assert words in result.stderr
     assert verify(node).exit_code == 0, "the node has noted how far it goes"
 
@@ -236,8 +240,8 @@ def test_incomplete_final_batch_is_not_damage(master):
 @pytest.mark.parametrize("role", ["secondary", "master"])
 def test_corrupt_batch_after_the_durable_mark_is_damage(tmp_path, role):
     """It may have been acknowledged."""
-    node = make(tmp_path / "node", BATCHES[:2], role=role)
-    longer = segment(make(tmp_path / "longer")).read_bytes()
+    node = make_data_dir(tmp_path / "node", BATCHES[:2], role=role)
+    longer = segment(make_data_dir(tmp_path / "longer")).read_bytes()
     start = starts_of_batches(longer)[2]
     segment(node).write_bytes(longer[: start + 20] + b"x" + longer[start + 21 :])
     result = verify(node)
@@ -246,8 +250,8 @@ def test_corrupt_batch_after_the_durable_mark_is_damage(tmp_path, role):
 
 
 def test_diverged_copies_are_reported_with_id_and_byte_offset(tmp_path):
-    one = make(tmp_path / "one")
-    other = make(tmp_path / "other", [*BATCHES[:2], [b'"d"', b'"E"', b'"f"']])
+    one = make_data_dir(tmp_path / "one")
+    other = make_data_dir(tmp_path / "other", [*BATCHES[:2], [b'"d"', b'"E"', b'"f"']])
     result = verify(one, other)
     assert result.exit_code == 7
     offset = segment(one).read_bytes().index(b'"e"') + 1
@@ -255,12 +259,14 @@ def test_diverged_copies_are_reported_with_id_and_byte_offset(tmp_path):
 
 
 def test_copy_of_another_log_fails(tmp_path):
-    result = verify(make(tmp_path / "one"), make(tmp_path / "b", BATCHES[:1], log_id="f" * 32))
+    result = verify(
+        make_data_dir(tmp_path / "one"), make_data_dir(tmp_path / "b", BATCHES[:1], log_id="f" * 32)
+    )
     assert result.exit_code == 7
     assert "FAILED, another log than one\n" in result.stdout
 
 
-def test_a_copy_of_segments_alone_can_be_checked(tmp_path, master):
+def test_copy_of_only_the_segments_can_be_verified(tmp_path, master):
     shutil.copytree(master / "segments", tmp_path / "backup" / "segments")
     result = verify(master, tmp_path / "backup")
     assert result.exit_code == 0
@@ -278,12 +284,12 @@ def test_path_that_is_not_a_data_directory_exits_1(tmp_path, name):
 
 
 def test_json_output_is_one_array(tmp_path):
-    result = verify(make(tmp_path / "a"), make(tmp_path / "b"), "-o", "json")
+    result = verify(make_data_dir(tmp_path / "a"), make_data_dir(tmp_path / "b"), "-o", "json")
     assert [one["ok"] for one in json.loads(result.stdout)] == [True, True]
 
 
 def test_json_flag_prints_one_object_per_directory(tmp_path):
-    good, bad = make(tmp_path / "good"), make(tmp_path / "bad")
+    good, bad = make_data_dir(tmp_path / "good"), make_data_dir(tmp_path / "bad")
     flip(segment(bad), 5)
     result = verify(good, bad, "--json")
     assert result.exit_code == 7
@@ -308,7 +314,9 @@ def test_verify_modifies_no_files(master):
 
 def test_comparison_finds_the_offset_of_a_changed_byte(tmp_path):
     """The comparison is bytewise and does not rely on the hash chains."""
-    one, other = (verify_directory(str(make(tmp_path / name))) for name in ("one", "other"))
+    one, other = (
+        verify_directory(str(make_data_dir(tmp_path / name))) for name in ("one", "other")
+    )
     assert find_difference(one, other) is None
     data = segment(tmp_path / "other").read_bytes()
     for offset in range(0, len(data), 7):
@@ -320,7 +328,7 @@ def test_comparison_finds_the_offset_of_a_changed_byte(tmp_path):
 
 
 def test_parent_of_data_directories_gets_a_suggestion(tmp_path):
-    make(tmp_path / "data" / "master")
+    make_data_dir(tmp_path / "data" / "master")
     with pytest.raises(StorageError, match=r"did you mean .*data/\* \?"):
         verify_directory(str(tmp_path / "data"))
     with pytest.raises(StorageError) as raised:
@@ -330,8 +338,8 @@ def test_parent_of_data_directories_gets_a_suggestion(tmp_path):
 
 def test_log_without_its_oldest_segments_verifies_from_its_first_entry(tmp_path):
     batches = [[b'"%d"' % n] for n in range(50)]
-    whole = make(tmp_path / "whole", batches, segment_bytes_max=3000)
-    later = make(tmp_path / "later", batches, segment_bytes_max=3000)
+    whole = make_data_dir(tmp_path / "whole", batches, segment_bytes_max=3000)
+    later = make_data_dir(tmp_path / "later", batches, segment_bytes_max=3000)
     segments = sorted((later / "segments").iterdir())
     segments[0].unlink()
     first_id = int(segments[1].stem)
@@ -346,7 +354,7 @@ def test_log_without_its_oldest_segments_verifies_from_its_first_entry(tmp_path)
 
 
 def test_a_mismatch_takes_precedence_over_a_directory_that_cannot_be_checked(tmp_path, master):
-    unsure = make(tmp_path / "unsure")
+    unsure = make_data_dir(tmp_path / "unsure")
     (unsure / "marks").unlink()
     assert verify(master, unsure).exit_code == 1
     flip(segment(master), 300)
@@ -355,7 +363,9 @@ def test_a_mismatch_takes_precedence_over_a_directory_that_cannot_be_checked(tmp
 
 def test_a_recorded_head_fails_if_changed_or_lost_and_is_unsure_if_trimmed(tmp_path):
     batches = [[b'"%d"' % n] for n in range(50)]
-    short, whole = (make(tmp_path / f"{n}", batches[:n], segment_bytes_max=3000) for n in (1, 50))
+    short, whole = (
+        make_data_dir(tmp_path / f"{n}", batches[:n], segment_bytes_max=3000) for n in (1, 50)
+    )
     first, last = (
         "{last_id}:{hash}".format(**json.loads(verify(each, "--json").stdout)["head"])
         for each in (short, whole)
@@ -373,7 +383,7 @@ def test_a_recorded_head_fails_if_changed_or_lost_and_is_unsure_if_trimmed(tmp_p
 
 
 def test_a_backup_with_corrupt_marks_is_unsure_and_restores_with_a_warning(tmp_path):
-    backup = make(tmp_path / "backup")
+    backup = make_data_dir(tmp_path / "backup")
     (backup / "node.json").unlink()
     (backup / "marks").write_bytes(b"")
     result = verify(backup)
@@ -386,7 +396,7 @@ def test_a_backup_with_corrupt_marks_is_unsure_and_restores_with_a_warning(tmp_p
 @pytest.mark.parametrize("segment_bytes_max", [300, 1_000_000])
 @pytest.mark.parametrize("corrupt", [lambda path: flip(path, 5), lambda path: path.write_text("")])
 def test_a_corrupt_first_header_in_a_backup_is_damage(tmp_path, segment_bytes_max, corrupt):
-    backup = make(tmp_path / "backup", segment_bytes_max=segment_bytes_max)
+    backup = make_data_dir(tmp_path / "backup", segment_bytes_max=segment_bytes_max)
     (backup / "node.json").unlink()
     corrupt(segment(backup))
     for result in (verify(backup), invoke("restore", "--from", backup, tmp_path / "restored")):

@@ -40,7 +40,7 @@ from replog.storage.node_state import NodeState, store_node_state
 from replog.testing import free_ports
 from replog.transport.link import CLOSE_WITHIN_S
 from tests.cli.runner import invoke
-from tests.cli.scripted_node import Answer, gone_node, scripted_node
+from tests.cli.scripted_node import ScriptedResponse, scripted_node, unreachable_node
 from tests.support.waiting import DEADLINE_S
 
 
@@ -60,12 +60,12 @@ def test_the_master_comes_last_and_knows_every_secondary():
     )
 
 
-def test_a_delay_goes_to_its_secondary_alone():
+def test_delay_applies_only_to_the_named_secondary():
     assert ["--delay" in node.arguments for node in plan()] == [False, True, False]
     assert plan()[1].arguments[-2:] == ("--delay", "1.5")
 
 
-def test_a_cluster_can_be_a_master_alone():
+def test_cluster_without_secondaries_has_only_a_master():
     assert [node.name for node in plan(secondaries=0)] == ["master"]
 
 
@@ -101,20 +101,21 @@ def test_port_in_use_prints_one_error_and_starts_nothing(tmp_path):
     assert list(tmp_path.iterdir()) == []
 
 
-ALL_RUN = (
+ALREADY_RUNNING = (
     "the cluster in {0} is already running: stop it with Ctrl-C in its terminal, or start a "
     "second one: replog up --failover new --port PORT --data-dir DIR"
 )
-ONE_RUNS = """the cluster in {0} is partly running (running: secondary-1; stopped: master). \
+PARTLY_RUNNING = """the cluster in {0} is partly running (running: secondary-1; stopped: master). \
 Start the stopped nodes with:
     replog serve --role master --port {1} --data-dir {0}/master --secondary http://127.0.0.1:{2}
   or stop the running ones, to start all of them here: kill $(lsof -t {0}/secondary-1/lock)"""
 
 
 @pytest.mark.parametrize(
-    ("held", "said"), [(["master", "secondary-1"], ALL_RUN), (["secondary-1"], ONE_RUNS)]
+    ("held", "message"),
+    [(["master", "secondary-1"], ALREADY_RUNNING), (["secondary-1"], PARTLY_RUNNING)],
 )
-def test_up_starts_nothing_beside_running_nodes_and_names_the_missing_ones(tmp_path, held, said):
+def test_up_refuses_a_running_cluster_and_names_the_stopped_nodes(tmp_path, held, message):
     for name in ("master", "secondary-1"):
         (tmp_path / name).mkdir()
         (tmp_path / name / "lock").touch()
@@ -125,7 +126,7 @@ def test_up_starts_nothing_beside_running_nodes_and_names_the_missing_ones(tmp_p
     for lock in locks:
         lock.close()
     assert (result.exit_code, result.stdout) == (1, "")
-    assert result.stderr == f"replog: {said.format(tmp_path, port, port + 1)}\n"
+    assert result.stderr == f"replog: {message.format(tmp_path, port, port + 1)}\n"
 
 
 def test_commands_for_missing_nodes_use_the_stored_member_ports(tmp_path):
@@ -198,10 +199,10 @@ def test_command_run_through_a_symlink_prints_the_invoked_path(tmp_path):
 
 
 def test_ports_are_bound_all_or_none():
-    with socket.socket() as trial:
-        trial.bind(("127.0.0.1", 0))
-        trial.listen()
-        free, taken = free_ports(1)[0], trial.getsockname()[1]
+    with socket.socket() as occupied:
+        occupied.bind(("127.0.0.1", 0))
+        occupied.listen()
+        free, taken = free_ports(1)[0], occupied.getsockname()[1]
         first, second = PlannedNode("a", free, "", ()), PlannedNode("b", taken, "", ())
         with pytest.raises(CommandError):
             bind_node_ports([first, second], "")
@@ -233,31 +234,34 @@ def ready(node):
 
 
 @pytest.mark.parametrize(
-    ("answer", "reasons"),
+    ("response", "reasons"),
     [
-        (Answer(b'{"status":"ready"}'), ""),
-        (Answer(json.dumps({"reasons": ["no log", "x"]}).encode(), status=503), "no log, x"),
-        (Answer(json.dumps({"detail": "Wait."}).encode(), status=503), "Wait."),
-        (Answer(b"<html>", status=500), "is not ready"),
+        (ScriptedResponse(b'{"status":"ready"}'), ""),
+        (
+            ScriptedResponse(json.dumps({"reasons": ["no log", "x"]}).encode(), status=503),
+            "no log, x",
+        ),
+        (ScriptedResponse(json.dumps({"detail": "Wait."}).encode(), status=503), "Wait."),
+        (ScriptedResponse(b"<html>", status=500), "is not ready"),
     ],
 )
-def test_readiness_is_taken_from_the_response_of_the_node(answer, reasons):
+def test_readiness_is_taken_from_the_response_of_the_node(response, reasons):
     with scripted_node() as node:
-        node.answers = [answer]
+        node.responses = [response]
         assert ready(node) == reasons
 
 
 def test_unreachable_node_is_not_ready():
-    node = gone_node()
+    node = unreachable_node()
     assert ready(node) == "away"
 
 
 def test_slow_startup_prints_its_reason_once(monkeypatch, capfd):
     monkeypatch.setattr(supervisor, "SLOW_START_S", -1)
     with scripted_node() as node:
-        no_log = Answer(json.dumps({"reasons": ["no log"]}).encode(), status=503)
-        node.answers = [no_log, no_log, Answer(b'{"status":"ready"}')]
-        node.health = [Answer(b'{"role":"master"}')]
+        no_log = ScriptedResponse(json.dumps({"reasons": ["no log"]}).encode(), status=503)
+        node.responses = [no_log, no_log, ScriptedResponse(b'{"status":"ready"}')]
+        node.health = [ScriptedResponse(b'{"role":"master"}')]
         port = int(node.url.rpartition(":")[2])
         planned = PlannedNode("master", port, "data", ())
         cluster = supervisor.Supervisor([planned], data_dir="data", is_fresh=False)
@@ -280,16 +284,16 @@ def test_failing_node_is_restarted_a_few_times_and_then_left_stopped(monkeypatch
     cluster = supervisor.Supervisor([node], data_dir=str(tmp_path), is_fresh=False)
     monkeypatch.setattr(cluster, "_wait_before_restart", pause)
 
-    async def story():
+    async def scenario():
         cluster._listeners = bind_node_ports([node], "")
         cluster._is_ready = True
         await cluster._start(node)
         await cluster._supervise(node)
 
-    asyncio.run(story())
+    asyncio.run(scenario())
     assert paused == [60.0, 70.0]
-    said = capfd.readouterr().err
-    assert said.count("Start it again, in another terminal, with:\n    replog serve") == 1
+    message = capfd.readouterr().err
+    assert message.count("Start it again, in another terminal, with:\n    replog serve") == 1
 
 
 def test_death_of_the_master_explains_the_effect_on_appends(capfd):
@@ -302,14 +306,16 @@ def test_death_of_the_master_explains_the_effect_on_appends(capfd):
     )
 
 
-WILLING = "import time; print('ready', flush=True); time.sleep(600)"
-UNWILLING = f"import signal; signal.signal(signal.SIGTERM, signal.SIG_IGN); {WILLING}"
+STOPS_ON_SIGTERM = "import time; print('ready', flush=True); time.sleep(600)"
+IGNORES_SIGTERM = (
+    f"import signal; signal.signal(signal.SIGTERM, signal.SIG_IGN); {STOPS_ON_SIGTERM}"
+)
 
 
-def ends_of(*codes, within_s):
+def exit_statuses(*codes, within_s):
     """Start a process for each code, end them all, and return their exit statuses."""
 
-    async def story():
+    async def scenario():
         processes = {}
         for number, code in enumerate(codes):
             process = await asyncio.create_subprocess_exec(
@@ -321,30 +327,30 @@ def ends_of(*codes, within_s):
         await stop_processes(processes, within_s=within_s)
         return [process.returncode for process in processes.values()]
 
-    return asyncio.run(story())
+    return asyncio.run(scenario())
 
 
 def test_processes_are_stopped_with_sigterm(capfd):
-    assert ends_of(WILLING, WILLING, within_s=DEADLINE_S) == [-15, -15]
-    assert ends_of(within_s=DEADLINE_S) == []
+    assert exit_statuses(STOPS_ON_SIGTERM, STOPS_ON_SIGTERM, within_s=DEADLINE_S) == [-15, -15]
+    assert exit_statuses(within_s=DEADLINE_S) == []
     assert capfd.readouterr().err == ""
 
 
 def test_a_process_that_ends_between_two_signals_keeps_its_exit_status(monkeypatch):
-    def tell_and_wait(process, number):
+    def signal_and_wait(process, number):
         send_signal(process, number)
         if number is signal.SIGTERM:  # the process has exited but is not reaped yet
             with suppress(ChildProcessError):  # an asyncio thread may have reaped it
                 os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOWAIT)
 
-    monkeypatch.setattr(supervisor, "send_signal", tell_and_wait)
-    assert ends_of(WILLING, WILLING, within_s=DEADLINE_S) == [-15, -15]
+    monkeypatch.setattr(supervisor, "send_signal", signal_and_wait)
+    assert exit_statuses(STOPS_ON_SIGTERM, STOPS_ON_SIGTERM, within_s=DEADLINE_S) == [-15, -15]
 
 
 def test_processes_that_ignore_sigterm_are_killed_and_named(capfd):
-    assert ends_of(UNWILLING, UNWILLING, within_s=0.1) == [-9, -9]
-    said = [f"node {number} did not stop within 0.1 s: killed" for number in (0, 1)]
-    assert capfd.readouterr().err.splitlines() == said
+    assert exit_statuses(IGNORES_SIGTERM, IGNORES_SIGTERM, within_s=0.1) == [-9, -9]
+    message = [f"node {number} did not stop within 0.1 s: killed" for number in (0, 1)]
+    assert capfd.readouterr().err.splitlines() == message
 
 
 def test_supervisor_stop_timeout_exceeds_that_of_a_node():
@@ -394,7 +400,7 @@ def test_fresh_deletes_nothing_when_a_node_directory_is_a_symlink(tmp_path):
     assert remove_data(str(tmp_path / "data")) == 1
 
 
-def test_fresh_without_an_earlier_run_is_no_error(tmp_path):
+def test_fresh_succeeds_without_an_earlier_run(tmp_path):
     assert remove_data(str(tmp_path / "none")) == 0
 
 

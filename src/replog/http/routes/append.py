@@ -303,13 +303,13 @@ def _authorize_append(request: AppendRequest, author: TokenIdentity) -> AppendRe
     Raises:
         HttpError: forbidden.
     """
-    if not author.may(Right.APPEND, None):  # The token is limited to some topics.
+    if not author.allows(Right.APPEND, None):  # The token is limited to some topics.
         for topic in dict.fromkeys(request.topics or (None,)):
-            if not author.may(Right.APPEND, topic):
+            if not author.allows(Right.APPEND, topic):
                 raise forbidden_topic_error(author, topic)
         # A 412 reveals the last id of a topic, so a condition needs a right to that topic.
         for topic in request.expect if isinstance(request.expect, Mapping) else ():
-            if not (author.may(Right.APPEND, topic) or author.may(Right.READ, topic)):
+            if not (author.allows(Right.APPEND, topic) or author.allows(Right.READ, topic)):
                 raise missing_role_error(author, Right.READ)
     return replace(request, author=author.name)
 

@@ -214,7 +214,7 @@ def redact_view(holder: TokenIdentity, view: ClusterView) -> ClusterView:
     """Return `view` with the rights of `holder`, and without the entries that it may not read."""
 
     def readable(node: NodeView) -> NodeView:
-        entries = (entry for entry in node.entries or () if holder.may(Right.READ, entry.topic))
+        entries = (entry for entry in node.entries or () if holder.allows(Right.READ, entry.topic))
         return node if node.entries is None else replace(node, entries=tuple(entries))
 
     return replace(view, nodes=tuple(map(readable, view.nodes)), rights=tuple(holder.rights))

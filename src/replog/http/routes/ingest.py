@@ -203,7 +203,7 @@ class IngestRoute:
             raise HttpError(ProblemDetails(PROBLEMS["method-not-allowed"], detail, headers=allow))
         delivery = _parse_delivery(scope["raw_path"], scope["query_string"], dict(scope["headers"]))
         author = self._access.author(delivery.fields)
-        if not author.may(Right.APPEND, delivery.topic):
+        if not author.allows(Right.APPEND, delivery.topic):
             raise missing_role_error(author, Right.APPEND)
         batches = await self._read(receive, delivery)
         progress = _IngestProgress(delivery)

@@ -7,28 +7,28 @@ from itertools import islice
 from replog.client import AsyncClient
 
 
-def knowing(client):
+def with_known_cluster(client):
     """Preset what a client learns on its first append: the last id and the master."""
     client.calls.nodes.last_appended_id, client.calls.nodes.has_discovered = 0, True
     return client
 
 
-def follow(client, count, *place, **arguments):
+def follow(client, count, *start, **arguments):
     """Return the next `count` entries."""
-    with closing(client.follow(*place, **arguments)) as following:
+    with closing(client.follow(*start, **arguments)) as following:
         return list(islice(following, count))
 
 
 def _wait(method):
-    def call(face, /, *args, **kwargs):
-        return face.runner.run(method(face.client, *args, **kwargs))
+    def call(wrapper, /, *args, **kwargs):
+        return wrapper.runner.run(method(wrapper.client, *args, **kwargs))
 
     return call
 
 
 def _step(method):
-    def call(face, /, *args, **kwargs):
-        return _advance(face.runner, method(face.client, *args, **kwargs))
+    def call(wrapper, /, *args, **kwargs):
+        return _advance(wrapper.runner, method(wrapper.client, *args, **kwargs))
 
     return call
 
@@ -44,7 +44,7 @@ def _advance(runner, iteration):
         runner.run(iteration.aclose())
 
 
-class AnyClient:
+class SyncWrapper:
     """An `AsyncClient` that is called as a `Client`, each call on its own event loop."""
 
     def __init__(self, urls, **arguments):
