@@ -3,15 +3,18 @@
 from collections import Counter
 
 import pytest
+from msgspec.structs import replace
 
 from replog.core.append.request import Append
-from replog.core.effects import Refused, Stored
+from replog.core.effects import RefusalReason, Refused, Stored
 from replog.core.topics import TopicLastIdCache
+from tests.core.harness.raft_world import World
+from tests.core.test_raft_histories import hold
 from tests.simulator import actions
 from tests.simulator.history import run
 from tests.simulator.keyed_appends import draw_write_options
 from tests.simulator.payloads import unique_payloads
-from tests.simulator.violation import Violation
+from tests.simulator.violation import Violation, raise_violation
 
 TOPICS = ("order:1", "order:2", "stock", "price")
 SEEDS = range(8)
@@ -61,8 +64,7 @@ def first_condition(append):
     return dict(list(expect.items())[:1]) if isinstance(expect, dict) else {}
 
 
-@pytest.mark.usefixtures("sent")
-@pytest.mark.parametrize(
+with_each_bug = pytest.mark.parametrize(
     "bug",
     [
         (Append, "topic_conditions", property(first_condition)),
@@ -70,7 +72,92 @@ def first_condition(append):
     ],
     ids=["only the first condition is checked", "the ends of topics are never updated"],
 )
+
+
+@pytest.mark.usefixtures("sent")
+@with_each_bug
 def test_simulator_finds_a_planted_bug_in_conditions(bug, monkeypatch):
     monkeypatch.setattr(*bug)
     with pytest.raises((Violation, AssertionError), match="P6"):
         list(map(run, SEEDS))
+
+
+class FailoverWorld(World):
+    """Nodes that elect their master, where each conditional append names two topics."""
+
+    def __init__(self, *args, **kwargs):
+        super().__init__(*args, **kwargs)
+        self.conditions = {}
+
+    def topic_end(self, topic, last_id):
+        ids = (entry_id for entry_id, name in self.topics.items() if name == topic)
+        return max((entry_id for entry_id in ids if entry_id <= last_id), default=0)
+
+    def unmet_conditions(self, text, last_id):
+        """Return the end of each topic whose condition fails in the log up to `last_id`."""
+        expected = self.conditions[text]
+        ends = {topic: self.topic_end(topic, last_id) for topic in expected}
+        return {topic: end for topic, end in ends.items() if not end <= expected[topic] <= last_id}
+
+    def append(self, name, text, **options):
+        """Replace the append's condition. A retry keeps the conditions of its first attempt."""
+        if "expect" in options:
+            current = {
+                topic: self.topic_end(topic, len(self.truth)) + (self.random.random() < 0.1)
+                for topic in self.random.sample(("order", "stock"), 2)
+            }
+            options["expect"] = self.conditions.setdefault(text, current)
+        super().append(name, text, **options)
+
+    def check_stands(self, node, outcome, event):
+        """Hide the conditions from the base class, which knows only single ids."""
+        super().check_stands(node, outcome, replace(event, expect=None))
+
+    def check_end(self):
+        """Check every conditional entry and refusal against the final log."""
+        super().check_end()
+        for text in self.conditions:
+            entry_id = self.home_of.get(text)
+            if entry_id and (unmet := self.unmet_conditions(text, entry_id - 1)):
+                raise_violation(
+                    "P6", f"{text!r} is stored at {entry_id}, but topics end at {unmet}"
+                )
+            for refusal in self.refusals(text):
+                unmet = self.unmet_conditions(text, refusal.last_id)
+                if not unmet or refusal.topics != unmet:
+                    raise_violation("P6", f"{text!r} received {refusal} instead of topics {unmet}")
+
+    def refusals(self, text):
+        return [
+            outcome
+            for outcome in self.outcomes.get(text, ())
+            if isinstance(outcome, Refused) and outcome.reason is RefusalReason.PRECONDITION_FAILED
+        ]
+
+
+def run_with_failover():
+    """Run one history for each seed, and return the clusters."""
+    worlds = []
+
+    def create_world(*args, **kwargs):
+        worlds.append(FailoverWorld(*args, **kwargs))
+        return worlds[-1]
+
+    for seed in SEEDS:
+        hold(seed, create_world, has_topics=True)
+    return worlds
+
+
+def test_conditions_on_several_topics_hold_across_failovers():
+    worlds = run_with_failover()
+    appends = [(world, text) for world in worlds for text in world.conditions]
+    assert all(len(world.masters) > 1 for world in worlds)
+    assert any(text in world.home_of for world, text in appends)
+    assert {len(one.topics) for world, text in appends for one in world.refusals(text)} == {1, 2}
+
+
+@with_each_bug
+def test_failover_histories_find_a_planted_bug_in_conditions(bug, monkeypatch):
+    monkeypatch.setattr(*bug)
+    with pytest.raises(Violation, match="P6"):
+        run_with_failover()
