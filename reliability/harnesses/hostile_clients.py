@@ -44,7 +44,7 @@ DISTURBANCE_MESSAGES: Final = (
     "the connection to",
     "replication to",
     "cannot reach",
-    "is unhealthy",
+    "is unreachable",
     "Traceback",
     "internal error",
 )
@@ -195,7 +195,7 @@ class Baseline:
         """Count how often a node suspected another, which a busy machine can cause briefly."""
         nodes = self._cluster.nodes
         return sum(
-            self._cluster.node[node].said()[self._log_offsets[node] :].count("is suspected")
+            self._cluster.node[node].said()[self._log_offsets[node] :].count("may be unreachable")
             for node in nodes
         )
 
