@@ -59,14 +59,12 @@ class Attack:
         count: The number of connections in a timed case.
         small_count: The number of connections in a small case, or 0 if there is none.
         growth_bytes_max: The number of bytes by which a node's memory may grow.
-        ends: Whether the node closes the attacker's connections.
     """
 
     kind: str
     count: int
     small_count: int
     growth_bytes_max: int = 64 * MIB
-    ends: bool = True
 
 
 ATTACKS: Final = (
