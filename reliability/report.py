@@ -30,7 +30,7 @@ def update_document(text: str, journals: Mapping[Harness, Journal]) -> str:
         if len(journal.results) >= harness.cases:
             cases = f"{harness.cases * harness.per_case:,} {harness.unit}"
             line = f"{prefix} {cases} | {harness.cases - len(journal.passed_cases)} |"
-        lines.append(line or f"{prefix} not run yet | |")
+        lines.append(line or f"{prefix} no full run recorded | |")
     table = "\n".join(lines)
     return f"{before}{BEGIN}\n{table}\n{END}{after}"
 
