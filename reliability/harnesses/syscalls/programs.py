@@ -51,9 +51,9 @@ def discard_ack(kind: str, number: int) -> None:
 # --- building logs ----------------------------------------------------------------------------
 
 
-def messages_of(batch: int, *, of: str = "the log") -> list[str]:
+def messages_of(batch: int, *, author: str = "the log") -> list[str]:
     first = sum(SIZES[:batch]) + 1
-    return [f"entry {number} of {of}" for number in range(first, first + SIZES[batch])]
+    return [f"entry {number} of {author}" for number in range(first, first + SIZES[batch])]
 
 
 def open_data_directory(directory: Path, role: Role, *, node_id: NodeId = NODE_ID) -> DataDirectory:
@@ -67,11 +67,11 @@ def open_data_directory(directory: Path, role: Role, *, node_id: NodeId = NODE_I
     )
 
 
-def append(data: DataDirectory, batch: int, *, epoch: int = 1, of: str = "the log") -> Head:
+def append(data: DataDirectory, batch: int, *, epoch: int = 1, author: str = "the log") -> Head:
     """Append one batch without a sync. Every second batch has a key."""
     first = EntryId(data.log.head.last_id + 1)
     return data.log.append(
-        [encode_message(message) for message in messages_of(batch, of=of)],
+        [encode_message(message) for message in messages_of(batch, author=author)],
         epoch=Epoch(epoch),
         committed_id=NO_ENTRY,
         time_ms=TIME_MS + batch,
@@ -94,7 +94,7 @@ def make_log(
     batches: int,
     *,
     tail: int = 0,
-    of: str = "another master",
+    author: str = "another master",
     epoch: int = 1,
     node_id: NodeId = NODE_ID,
     owner: NodeId = NODE_ID,
@@ -108,7 +108,7 @@ def make_log(
         if batch < batches:
             append(data, batch)
         else:
-            append(data, batch, of=of, epoch=epoch)
+            append(data, batch, author=author, epoch=epoch)
         data.log.sync()
     data.close()
 

@@ -46,7 +46,7 @@ class Setup:
 
 
 def _make(
-    node: Node, batches: int, *, tail: int = 0, of: str = "another master", epoch: int = 1
+    node: Node, batches: int, *, tail: int = 0, author: str = "another master", epoch: int = 1
 ) -> None:
     role = Role.MASTER if node.name == MASTER else Role.SECONDARY
     node.data.mkdir()
@@ -55,7 +55,7 @@ def _make(
         role,
         batches,
         tail=tail,
-        of=of,
+        author=author,
         epoch=epoch,
         node_id=NODE_IDS[node.name],
         owner=NODE_IDS[MASTER],
@@ -63,7 +63,7 @@ def _make(
 
 
 def _history_of(
-    batches: int, *, of: str = "the log", begin: int = 0, is_acknowledged: bool = True
+    batches: int, *, author: str = "the log", begin: int = 0, is_acknowledged: bool = True
 ) -> list[AppendRecord]:
     """Return history records for the appends that created these initial batches."""
     return [
@@ -71,7 +71,7 @@ def _history_of(
             client=100,
             invoked=0.0,
             outcome="ok" if is_acknowledged else "unknown",
-            messages=messages_of(batch, of=of),
+            messages=messages_of(batch, author=author),
             w=1,
             returned=0.0 if is_acknowledged else None,
             first_id=sum(SIZES[:batch]) + 1 if is_acknowledged else None,
@@ -101,13 +101,15 @@ def _adopt(cluster: ProcessCluster) -> Sequence[AppendRecord]:
 
 def _divergent_tail(cluster: ProcessCluster) -> Sequence[AppendRecord]:
     """A secondary has four batches from an old epoch that conflict with the master's log."""
-    _make(cluster.node[MASTER], COMMON_BATCHES, tail=5, of="the master", epoch=2)
-    _make(cluster.node[S1], COMMON_BATCHES, tail=4, of="nobody")
+    _make(cluster.node[MASTER], COMMON_BATCHES, tail=5, author="the master", epoch=2)
+    _make(cluster.node[S1], COMMON_BATCHES, tail=4, author="nobody")
     _make(cluster.node[S2], COMMON_BATCHES)
     return [
         *_history_of(COMMON_BATCHES),
-        *_history_of(COMMON_BATCHES + 5, of="the master", begin=COMMON_BATCHES),
-        *_history_of(COMMON_BATCHES + 4, of="nobody", begin=COMMON_BATCHES, is_acknowledged=False),
+        *_history_of(COMMON_BATCHES + 5, author="the master", begin=COMMON_BATCHES),
+        *_history_of(
+            COMMON_BATCHES + 4, author="nobody", begin=COMMON_BATCHES, is_acknowledged=False
+        ),
     ]
 
 
