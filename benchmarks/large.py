@@ -87,7 +87,7 @@ def fill(
         topic_of, key_of: return the topic and the idempotency key for an entry id.
     """
     opened = open_directory(PosixFilesystem(), str(directory), role=Role.MASTER, take_over=False)
-    opened.store(log_id=_LOG_ID, epoch=_EPOCH, epoch_owner=opened.state.node_id)
+    opened.update_state(log_id=_LOG_ID, epoch=_EPOCH, epoch_owner=opened.state.node_id)
     log = opened.log
     log.set_log_id(_LOG_ID)
     encoded = encode_message(message)
@@ -123,7 +123,7 @@ def fill(
             log.append_batches([Batches(_EPOCH, after, head, after.last_id, bytes(unwritten))])
             unwritten.clear()
     log.sync()
-    log.note_commit(EntryId(entries))
+    log.store_commit_mark(EntryId(entries))
     opened.close()
 
 

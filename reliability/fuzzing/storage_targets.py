@@ -37,7 +37,7 @@ from replog.core.messages import (
 )
 from replog.core.types import GENESIS, EntryId, Epoch, Head, LogId, NodeId, Position
 from replog.history.parser import HistoryError, read_history
-from replog.storage.batches import BEGINNING, BadBatch, spans
+from replog.storage.batches import GENESIS_BOUNDARY, BadBatch, iter_batch_spans
 from replog.storage.files import segment_name
 from replog.storage.format import (
     PLAIN_TRAILER,
@@ -45,12 +45,18 @@ from replog.storage.format import (
     encode_message,
     header_line,
     parse_header,
+    parse_plain_keys_and_topics,
+    parse_topics,
     parse_trailer,
-    plain_keys_and_topics,
-    topics_in,
 )
-from replog.storage.node_state import MARKS_BYTES, Marks, NodeState, _encode, load_node_state
-from replog.storage.scan import SegmentFile, quick_check, scan
+from replog.storage.node_state import (
+    MARKS_BYTES,
+    MarksFile,
+    StoredNodeState,
+    _encode,
+    load_node_state,
+)
+from replog.storage.scan import SegmentFile, quick_check, scan_file
 from replog.transport.codec import Codec
 from tests.support import format1
 from tests.support.receiver import scan_run, verify_run
@@ -163,9 +169,9 @@ def _decode_batches(data: bytes) -> bool:
         run = verify_run(data, after=GENESIS, log_id=LOG, last_time=b"", strict=True)
     except (BadBatch, FormatError):
         return False
-    if lenient.bad is not None or lenient.stop != run.stop or run.stop.offset != len(data):
+    if lenient.fault is not None or lenient.stop != run.stop or run.stop.offset != len(data):
         raise WrongResult(f"the strict scan found {run}, but the lenient one found {lenient}")
-    if [span.stop for span in spans(data)] != [batch.stop for batch in run.batches]:
+    if [span.stop for span in iter_batch_spans(data)] != [batch.stop for batch in run.batches]:
         raise WrongResult(f"the batches of {run} differ from the spans in the data")
     next_id = 1
     for batch in run.batches:
@@ -195,9 +201,9 @@ def decode_segment(data: bytes) -> bool:
 def _decode_segment(data: bytes) -> bool:
     file = file_of(data)
     segment = SegmentFile(segment_name(EntryId(1)), EntryId(1), _HEADS[-1].last_id + 1, len(data))  # type: ignore[arg-type]  # ids
-    quick = quick_check(file, segment, BEGINNING, log_id=LOG)
+    quick = quick_check(file, segment, GENESIS_BOUNDARY, log_id=LOG)
     try:
-        scanned = scan(file, segment, BEGINNING, log_id=LOG)
+        scanned = scan_file(file, segment, GENESIS_BOUNDARY, log_id=LOG)
     except FormatError:
         return True
     edges = [edge for run in scanned.runs for edge in (run.start.offset, run.stop.offset)]
@@ -205,15 +211,15 @@ def _decode_segment(data: bytes) -> bool:
         raise WrongResult(f"runs overlap: {scanned.runs}")
     for run in scanned.runs:
         payload = data[run.start.offset : run.stop.offset]
-        ids = [(span.first_id, span.last_id) for span in spans(payload)]
+        ids = [(span.first_id, span.last_id) for span in iter_batch_spans(payload)]
         if not ids or any(before[1] + 1 != after[0] for before, after in pairwise(ids)):
             raise WrongResult(f"{run} holds {ids}")
     covered = sum(run.stop.offset - run.start.offset for run in scanned.runs)
-    if covered < len(data) and not scanned.bad:
+    if covered < len(data) and not scanned.faults:
         raise WrongResult(
             f"{len(data) - covered} bytes are reported as neither valid nor invalid: {scanned}"
         )
-    if quick is not None and scanned.runs and not scanned.bad:
+    if quick is not None and scanned.runs and not scanned.faults:
         last = scanned.runs[-1].stop
         if (quick.stop.offset, quick.stop.head) != (last.offset, last.head):
             raise WrongResult(
@@ -233,13 +239,13 @@ def decode_trailer(data: bytes) -> bool:
     if trailer is None or plain is None:
         return trailer is not None
     first, last, epoch, commit = (int(plain[group]) for group in range(1, 5))
-    keys_and_topics = plain_keys_and_topics(plain[6], first=first, last=last)
+    keys_and_topics = parse_plain_keys_and_topics(plain[6], first=first, last=last)
     fields = (trailer.first_id, trailer.last_id, trailer.epoch, trailer.committed_id)
     if fields != (first, last, epoch, commit):
         raise WrongResult(f"the fast parser read {trailer} as {plain.groups()}")
     if keys_and_topics is None:  # other fields are present, so a node uses the thorough parser
         return True
-    fast = keys_and_topics[0], topics_in(keys_and_topics[1], first, last)
+    fast = keys_and_topics[0], parse_topics(keys_and_topics[1], first, last)
     if fast != (trailer.keys, trailer.topics) or trailer.seal != (plain[7] is not None):
         raise WrongResult(f"the fast parser found the keys and topics {fast} in {trailer}")
     return True
@@ -261,7 +267,7 @@ def decode_header(data: bytes) -> bool:
 
 
 def decode_marks(data: bytes) -> bool:
-    marks = Marks.open(disk_of(data.ljust(MARKS_BYTES)), "marks")
+    marks = MarksFile.open(disk_of(data.ljust(MARKS_BYTES)), "marks")
     return marks.durable is not None
 
 
@@ -278,8 +284,8 @@ def decode_node_state(data: bytes) -> bool:
 
 def _node_states() -> tuple[bytes, ...]:
     states = (
-        NodeState(node_id=NodeId("n-1")),
-        NodeState(
+        StoredNodeState(node_id=NodeId("n-1")),
+        StoredNodeState(
             log_id=LogId("log-1"),
             node_id=NodeId("n-1"),
             role="master",

@@ -30,8 +30,14 @@ from replog.client.wire import (
 )
 from replog.core.errors import FormatError
 from replog.core.types import EntryId, Epoch, Head, LogId
-from replog.storage.backup import Listing
-from replog.storage.batches import BatchBoundary, BatchSpan, BatchWalker, Run, beginning_in
+from replog.storage.backup import SegmentListing
+from replog.storage.batches import (
+    BatchBoundary,
+    BatchSpan,
+    BatchWalker,
+    VerifiedRun,
+    start_boundary_of,
+)
 from replog.storage.format import BATCH_BYTES_MAX
 
 READ_BYTES = 4 * 1024 * 1024
@@ -98,11 +104,11 @@ class VerifiedReader:
         self.last_id = 0
         self.is_caught_up = False
 
-    async def listing(self) -> Listing:
+    async def listing(self) -> SegmentListing:
         """Return the segments of the current node."""
         response = await self._request(Request("GET", "/segments"))
         try:
-            listing = msgspec.json.decode(response.body, type=Listing)
+            listing = msgspec.json.decode(response.body, type=SegmentListing)
         except msgspec.DecodeError as error:
             raise replog.NotANodeError(f"{response.url} is not a replog node: {error}") from error
         self.last_id = max(self.last_id, listing.last_id)
@@ -143,7 +149,7 @@ class VerifiedReader:
             )  # it may know the other members
         return None
 
-    def seek(self, listing: Listing, next_id: int) -> None:
+    def seek(self, listing: SegmentListing, next_id: int) -> None:
         """Make the next `read` start at entry `next_id`, which must not be trimmed."""
         self.log_id, self._next_id = listing.log_id, next_id
         while self._positions and self._positions[-1].end.head.last_id >= next_id:
@@ -154,7 +160,7 @@ class VerifiedReader:
             before = Head(Epoch(0), EntryId(first - 1), b"")  # the file's header has the hash
             self._positions.append(_ReadPosition(first, BatchBoundary(0, before, b"")))
 
-    def rewind(self, listing: Listing, next_id: int) -> None:
+    def rewind(self, listing: SegmentListing, next_id: int) -> None:
         """Like `seek`, but forget what was read, because the log may be a different one."""
         self._positions.clear()
         self.seek(listing, next_id)
@@ -198,7 +204,7 @@ class VerifiedReader:
                 self._read_bytes = min(2 * self._read_bytes, BATCH_BYTES_MAX + READ_BYTES)
                 continue
             segment, end = position.segment, run.stop
-            if run.seals:
+            if run.seals_segment:
                 self.is_caught_up = False
                 segment, end = EntryId(end.head.last_id + 1), replace(end, offset=0)
             self._positions.append(_ReadPosition(segment, end))
@@ -224,22 +230,22 @@ class VerifiedReader:
         if not response.body:
             await self.find_current_node()
 
-    def _verify_batches(self, body: bytes, position: _ReadPosition, url: str) -> Run:
+    def _verify_batches(self, body: bytes, position: _ReadPosition, url: str) -> VerifiedRun:
         """Return the complete batches in `body`. Raises: DoesNotVerifyError."""
         is_first = position.end.offset == 0 and not position.end.time
-        after = beginning_in(body) if is_first else position.end
+        after = start_boundary_of(body) if is_first else position.end
         try:
             run = BatchWalker(
                 body, after, log_id=self.log_id, starts_segment=position.end.offset == 0
-            ).to_the_end()
+            ).verify_all()
         except FormatError as error:
             raise ChainVerificationError(f"{url}: {error}") from error
         # A node serves whole batches, so only the end of the requested range can cut one.
-        if run.bad is not None and (self.is_caught_up or not run.bad.is_unfinished):
+        if run.fault is not None and (self.is_caught_up or not run.fault.is_incomplete):
             self._nodes.record_read_failure(url)
             raise ChainVerificationError(
                 f"the data from {url} after entry {run.stop.head.last_id} fails verification: "
-                f"{run.bad.reason}"
+                f"{run.fault.reason}"
             )
         return run
 

@@ -120,12 +120,12 @@ async def test_started_append_completes_later_or_can_be_abandoned(start, tmp_pat
     async with start(tmp_path / start.__name__) as (node, stop):
         outcomes = []
         hello = (encode_message("hello"),)
-        node.begin_append(hello, concern=1, timeout_s=None, answered=outcomes.append)
+        node.begin_append(hello, concern=1, timeout_s=None, on_outcome=outcomes.append)
         assert outcomes == []
         while not outcomes:  # noqa: ASYNC110 - a callback has no event
             await asyncio.sleep(0)
         assert outcomes == [Stored(EntryId(1), EntryId(1), 1, 3)]
-        waiting = node.begin_append(hello, concern=3, timeout_s=None, answered=outcomes.append)
+        waiting = node.begin_append(hello, concern=3, timeout_s=None, on_outcome=outcomes.append)
         while (await node.read_point()).committed_id < 2:  # noqa: ASYNC110
             await asyncio.sleep(0)
         node.abandon(waiting)
@@ -149,18 +149,18 @@ async def test_a_page_and_its_hash_and_a_time_are_found(start, tmp_path):
     async with start(tmp_path / start.__name__) as (node, _stop):
         if isinstance(node, FakeNode):
             node.at_hand_entries = 1000
-        assert await node.first_since(0) == 1
+        assert await node.first_id_since(0) == 1
         for text in ("one", "two", "three"):
             await node.append((encode_message(text),), concern=1, timeout_s=None)
         await _until_committed(node)
         assert node.read_point_now() == await node.read_point()
-        page = node.page_at_hand(EntryId(2), EntryId(3))
+        page = node.try_read_page(EntryId(2), EntryId(3))
         assert page is not None
         assert page.lines == b'{"id":2,"message":"two"}\n{"id":3,"message":"three"}\n'
         assert page.hash == await node.hash_at(EntryId(3)) == node.head.hash
         assert page.hash != await node.hash_at(EntryId(2))
-        assert await node.first_since(0) == 1
-        assert await node.first_since(253_402_300_799_999) == 4
+        assert await node.first_id_since(0) == 1
+        assert await node.first_id_since(253_402_300_799_999) == 4
 
 
 @of_both

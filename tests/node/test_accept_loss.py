@@ -18,7 +18,7 @@ def opened(path, *, role=Role.MASTER, accept_loss=False):
 
 def write_three_batches(path):
     directory = opened(path)
-    directory.store(log_id=LogId("log"))
+    directory.update_state(log_id=LogId("log"))
     directory.log.set_log_id(LogId("log"))
     for message in (b'"one"', b'"two"', b'"three"'):
         directory.log.append((message,), epoch=Epoch(1), committed_id=EntryId(0), time_ms=1)
@@ -48,7 +48,7 @@ def test_accepted_loss_quarantines_damaged_bytes_and_appends_resume(tmp_path, ro
     directory = opened(tmp_path, accept_loss=True)
     assert not directory.log.damage
     assert directory.log.durable.last_id == last_good
-    assert directory.log.cuts, "it is said"
+    assert directory.log.truncations, "it is said"
     directory.log.append((b'"new"',), epoch=Epoch(2), committed_id=EntryId(0), time_ms=2)
     assert directory.log.sync().last_id == last_good + 1
     directory.close()
@@ -72,7 +72,7 @@ def test_secondary_ignores_accept_loss(tmp_path):
 def test_accept_loss_leaves_an_intact_log_unchanged(tmp_path):
     before = write_three_batches(tmp_path)
     directory = opened(tmp_path, accept_loss=True)
-    assert not directory.log.cuts
+    assert not directory.log.truncations
     directory.close()
     (segment,) = (tmp_path / "segments").iterdir()
     assert segment.read_bytes() == before
@@ -88,7 +88,7 @@ def damaged_then_mended(path, entry=b"three"):
     segment.write_bytes(whole.replace(entry, entry.upper()))
     directory = opened(path)
     assert directory.log.damage
-    directory.release()
+    directory.release_lock()
     segment.write_bytes(whole)
 
 
@@ -97,7 +97,7 @@ def test_unsettled_loss_persists_after_the_log_verifies_again(tmp_path):
     directory = opened(tmp_path)
     assert not directory.log.damage
     assert directory.state.is_loss_unsettled
-    directory.store(is_loss_unsettled=False)
+    directory.update_state(is_loss_unsettled=False)
     directory.close()
     directory = opened(tmp_path)
     assert not directory.state.is_loss_unsettled, "settled once every secondary was heard"
@@ -116,9 +116,9 @@ def test_unsettled_loss_is_cleared_by_following_another_master(tmp_path):
     damaged_then_mended(tmp_path)
     directory = opened(tmp_path)
     own = directory.state.node_id
-    directory.store(epoch=Epoch(2), epoch_owner=NodeId(f"{own}/again"))
+    directory.update_state(epoch=Epoch(2), epoch_owner=NodeId(f"{own}/again"))
     kept = directory.state
-    directory.store(epoch=Epoch(3), epoch_owner=NodeId("other/run"))
+    directory.update_state(epoch=Epoch(3), epoch_owner=NodeId("other/run"))
     assert (kept.is_loss_unsettled, directory.state.is_loss_unsettled) == (True, False)
     directory.close()
 
@@ -137,7 +137,7 @@ def test_accepted_loss_is_settled(tmp_path):
 def test_lost_marks_leave_the_end_of_the_log_unsettled(tmp_path, *, is_cut):
     damaged_then_mended(tmp_path)
     settled = opened(tmp_path)
-    settled.store(is_loss_unsettled=False)
+    settled.update_state(is_loss_unsettled=False)
     settled.close()
     (tmp_path / "marks").unlink()
     (segment,) = (tmp_path / "segments").iterdir()
@@ -155,7 +155,7 @@ def test_lost_marks_stay_unsettled_after_a_failed_start(tmp_path):
     """The failed start created new marks but had no space to record the loss."""
     damaged_then_mended(tmp_path)
     settled = opened(tmp_path)
-    settled.store(is_loss_unsettled=False)
+    settled.update_state(is_loss_unsettled=False)
     settled.close()
     (tmp_path / "marks").unlink()
     disk = FaultyFilesystem()
@@ -170,7 +170,7 @@ def test_lost_marks_stay_unsettled_after_a_failed_start(tmp_path):
 def test_a_new_directory_has_nothing_to_settle(tmp_path):
     directory = opened(tmp_path)
     assert not directory.state.is_loss_unsettled
-    directory.store(log_id=LogId("log"))
+    directory.update_state(log_id=LogId("log"))
     directory.close()
     directory = opened(tmp_path)
     assert not directory.state.is_loss_unsettled

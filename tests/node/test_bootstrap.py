@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from replog.core.types import EntryId
-from replog.node.bootstrap import shown_at_start
+from replog.node.bootstrap import initial_visible_id
 from tests.simulator.disk import SimFilesystem
 from tests.storage.logs import append_durably, open_log
 
@@ -18,5 +18,5 @@ def test_secondary_exposes_only_complete_batches_at_startup(noted, shown):
     log = open_log(SimFilesystem(Random(0)), segment_bytes_max=700)
     for texts in ("ab", "cde", "fgh"):
         append_durably(log, *texts)
-    log.note_commit(EntryId(noted))
-    assert shown_at_start(log) == shown
+    log.store_commit_mark(EntryId(noted))
+    assert initial_visible_id(log) == shown

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from replog.transport.connection import Connection
-from replog.transport.link import REST_S
+from replog.transport.link import THROTTLE_DELAY_S
 from tests.support.nodes import until
 from tests.support.waiting import DEADLINE_S
 
@@ -19,10 +19,10 @@ def rests_s(monkeypatch):
     noted = []
     send = Connection.send
 
-    async def noting(self, frame, *, rest_s=0.0):
+    async def noting(self, frame, *, fragment_delay_s=0.0):
         if len(frame) > len(LONG):
-            noted.append(rest_s)
-        await send(self, frame, rest_s=rest_s)
+            noted.append(fragment_delay_s)
+        await send(self, frame, fragment_delay_s=fragment_delay_s)
 
     monkeypatch.setattr(Connection, "send", noting)
     return noted
@@ -42,7 +42,7 @@ async def test_catch_up_is_throttled_only_while_appends_arrive(
     assert set(rests_s) <= {0.0}, "s1 keeps up"
     rests_s.clear()
     if is_busy:  # however slow the machine is
-        monkeypatch.setattr("replog.node.executor.APPENDS_COME_S", DEADLINE_S)
+        monkeypatch.setattr("replog.node.executor.APPENDS_ACTIVE_WINDOW_S", DEADLINE_S)
     else:  # nobody has appended since it started
         await nodes.stop("master")
         master = await nodes.master("s1", "s2")
@@ -54,7 +54,7 @@ async def test_catch_up_is_throttled_only_while_appends_arrive(
     if is_busy:
         while not is_level():
             await master.stored("short", w=2)
-        assert REST_S in rests_s
+        assert THROTTLE_DELAY_S in rests_s
     else:
         await until(is_level, "it is level")
         assert rests_s == [0.0] * len(rests_s) != []

@@ -145,7 +145,7 @@ async def test_damage_is_repaired_after_the_reader_that_found_it_disconnects(nod
     await appended(master, "one", "two", "three")
     node = nodes.running[who]
     rot(node, place_of(node, b'"two"') + 2)
-    node.node._disk_log.verify_again([EntryId(2)])
+    node.node._disk_log.reverify([EntryId(2)])
     assert node.node._disk_log.damage
     await all_equal(master, s1, s2)
 
@@ -159,10 +159,10 @@ async def test_head_lookup_in_a_damaged_range_reports_the_damage_first(nodes):
         heads.append(master.node.head)
     node = master.node
     told = []
-    node._performer._handle = told.append
+    node._executor._handle = told.append
     rot(master, place_of(master, b'"two"') + 2)
-    node._disk_log.verify_again([EntryId(2)])
-    node._performer.perform(FindHeads(LinkId(1), (heads[1],)))
+    node._disk_log.reverify([EntryId(2)])
+    node._executor.perform(FindHeads(LinkId(1), (heads[1],)))
     await until(lambda: len(told) > 1, "it is looked up")
     found, looked_up = told
     assert isinstance(found, DamageFound)

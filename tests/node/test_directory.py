@@ -83,7 +83,7 @@ def test_directory_keeps_the_secondary_role_until_take_over_completes(tmp_path):
         directory.store_epoch(StoreEpoch(Epoch(1001), directory.state.node_id, has_lost_tail=True))
         directory.close()
     directory = open_directory(disk, path, role=Role.MASTER, take_over=True)
-    directory.store_loss(StoreTailLoss(is_resolved=True))
+    directory.store_tail_loss(StoreTailLoss(is_resolved=True))
     assert not directory.is_taking_over
     directory.close()
     open_directory(disk, path, role=Role.MASTER, take_over=False).close()
@@ -96,7 +96,7 @@ def test_node_remembers_the_latest_membership_unless_it_was_uncommitted(
     """The log can lose the membership with its tail, or be truncated to an older one."""
     disk, path = PosixFilesystem(), str(tmp_path)
     directory = open_directory(disk, path, role=Role.SECONDARY, take_over=False)
-    directory.store(log_id=LogId("log"))
+    directory.update_state(log_id=LogId("log"))
     directory.log.set_log_id(LogId("log"))
     heads = []
     for number in (3, 4):
@@ -105,11 +105,11 @@ def test_node_remembers_the_latest_membership_unless_it_was_uncommitted(
             (), epoch=Epoch(1), committed_id=EntryId(0), time_ms=1, members=members
         )
         heads.append(directory.log.sync())
-        directory.note_list()
+        directory.store_membership_number()
     assert directory.state.list_number == 4
-    directory.log.cut(heads[0])
-    directory.store(is_loss_unsettled=lost_end)
-    directory.note_list()
+    directory.log.truncate(heads[0])
+    directory.update_state(is_loss_unsettled=lost_end)
+    directory.store_membership_number()
     directory.close()
     again = open_directory(disk, path, role=Role.SECONDARY, take_over=False)
     assert again.state.list_number == known
@@ -127,7 +127,7 @@ def test_epoch_whose_sync_failed_is_made_durable_by_the_next_start():
 
     disk.rename = rename
     with pytest.raises(SyncFailedError):
-        directory.store(epoch=Epoch(7), epoch_owner=NodeId("m"))
+        directory.update_state(epoch=Epoch(7), epoch_owner=NodeId("m"))
     disk.rename = store_file
     for _ in range(2):
         disk.end_process()
@@ -187,7 +187,7 @@ async def test_emptied_master_refuses_appends_until_it_is_restored(nodes):
     shutil.rmtree(master.directory)
     head = await restore(nodes.url("s1"), str(master.directory), force=True, progress=told.append)
     assert head.last_id == 1001
-    assert told[-1].last_id == told[-1].of_id == 1001
+    assert told[-1].last_id == told[-1].target_id == 1001
     again = await nodes.master("s1", "s2")
     s2 = await nodes.secondary("s2")
     assert (await again.stored("after")).first_id == 1002
@@ -200,12 +200,12 @@ def test_failover_directory_opens_in_either_role(tmp_path):
     path = str(tmp_path / "data")
     disk = PosixFilesystem()
     began = open_directory(disk, path, role=Role.MASTER, take_over=False, has_failover=True)
-    began.store(log_id=LogId("log"))
+    began.update_state(log_id=LogId("log"))
     began.close()
     followed = open_directory(disk, path, role=Role.SECONDARY, take_over=False)
     assert followed.state.has_failover
-    followed.store(is_loss_unsettled=True)
-    followed.store(epoch=Epoch(2), epoch_owner=NodeId("another/1"))
+    followed.update_state(is_loss_unsettled=True)
+    followed.update_state(epoch=Epoch(2), epoch_owner=NodeId("another/1"))
     assert followed.state.is_loss_unsettled, "it votes again when that one has given it all"
     followed.close()
     open_directory(disk, path, role=Role.MASTER, take_over=False).close()

@@ -30,20 +30,20 @@ from replog.core.membership import Members
 from replog.core.messages import Damage
 from replog.core.types import GENESIS, EntryId, Epoch, LogId, NodeId, Position
 from replog.node.directory import open_directory
-from replog.node.disk_worker import WRITTEN_AT_ONCE_BYTES, DiskWorker
+from replog.node.disk_worker import INLINE_WRITE_BYTES_MAX, DiskWorker
 from replog.node.status import Role
 from tests.support.faulty_disk import FaultyFilesystem
 from tests.support.nodes import until
 
-QUICK_SYNC_S = "replog.node.disk_worker.QUICK_SYNC_S"
-QUICK_FOR_S = "replog.node.disk_worker.QUICK_FOR_S"
+FAST_FSYNC_MAX_S = "replog.node.disk_worker.FAST_FSYNC_MAX_S"
+INLINE_WRITE_WINDOW_S = "replog.node.disk_worker.INLINE_WRITE_WINDOW_S"
 
 
 @pytest.fixture(autouse=True)
 def _this_disk_is_quick(monkeypatch):
     """Treat the disk as fast, however busy the machine is."""
-    monkeypatch.setattr(QUICK_SYNC_S, float("inf"))
-    monkeypatch.setattr(QUICK_FOR_S, float("inf"))
+    monkeypatch.setattr(FAST_FSYNC_MAX_S, float("inf"))
+    monkeypatch.setattr(INLINE_WRITE_WINDOW_S, float("inf"))
 
 
 class Bench:
@@ -52,7 +52,7 @@ class Bench:
     def __init__(self, path):
         self.disk = FaultyFilesystem()
         self.directory = open_directory(self.disk, str(path), role=Role.MASTER, take_over=False)
-        self.directory.store(log_id=LogId("log"), is_loss_unsettled=True)
+        self.directory.update_state(log_id=LogId("log"), is_loss_unsettled=True)
         log = self.directory.log
         log.set_log_id(LogId("log"))
         self.heads = []
@@ -65,21 +65,21 @@ class Bench:
     async def __aenter__(self):
         self.writer = DiskWorker(
             self.directory,
-            post=lambda *events: self.events.extend(events),
-            rejected=self.failures.append,
-            failed=self.failures.append,
-            synced=lambda seconds: None,
+            post_events=lambda *events: self.events.extend(events),
+            on_rejected=self.failures.append,
+            on_failure=self.failures.append,
+            on_fsync=lambda seconds: None,
         )
         return self
 
     async def __aexit__(self, kind, error, traceback):
         if error is None:
-            assert await self.writer.finish(lambda: None, within_s=5.0)
+            assert await self.writer.drain_and_close(lambda: None, timeout_s=5.0)
             assert not self.failures
 
     @property
     def is_idle(self):
-        return self.writer._done == self.writer._submitted
+        return self.writer._completed_count == self.writer._submitted_count
 
 
 @pytest.fixture
@@ -107,7 +107,7 @@ async def test_small_append_is_written_inline_when_the_queue_is_empty(bench):
 
 
 async def test_large_or_queued_append_is_written_by_the_thread(bench):
-    bench.writer.submit(persist(4, WRITTEN_AT_ONCE_BYTES))
+    bench.writer.submit(persist(4, INLINE_WRITE_BYTES_MAX))
     bench.writer.submit(persist(6))
     assert bench.events == []
     stored = [Written, Persisted, Written, Persisted]
@@ -117,13 +117,13 @@ async def test_large_or_queued_append_is_written_by_the_thread(bench):
 
 async def test_single_append_or_first_after_idle_is_written_by_the_thread(tmp_path, monkeypatch):
     """The disk may have started to hang, so the event loop must not be the first to use it."""
-    monkeypatch.setattr(QUICK_FOR_S, 0.0)
+    monkeypatch.setattr(INLINE_WRITE_WINDOW_S, 0.0)
     async with Bench(tmp_path) as bench:
         for job in (persist(4), Persist(EntryId(6), (b'"alone"',), Epoch(1), EntryId(5))):
             bench.events.clear()
             bench.writer.submit(job)
             assert bench.events == []
-            monkeypatch.setattr(QUICK_FOR_S, float("inf"))
+            monkeypatch.setattr(INLINE_WRITE_WINDOW_S, float("inf"))
             await until(lambda: kinds(bench.events) == [Written, Persisted], "it is stored")
 
 
@@ -136,10 +136,10 @@ async def test_batch_of_many_short_entries_is_written_by_the_thread(bench):
 
 
 async def test_event_loop_writes_nothing_while_syncs_are_slow(bench, monkeypatch):
-    monkeypatch.setattr(QUICK_SYNC_S, 0.0)
+    monkeypatch.setattr(FAST_FSYNC_MAX_S, 0.0)
     bench.writer.submit(persist(4))
     await until(lambda: kinds(bench.events) == [Written, Persisted], "a slow sync")
-    monkeypatch.setattr(QUICK_SYNC_S, float("inf"))
+    monkeypatch.setattr(FAST_FSYNC_MAX_S, float("inf"))
     bench.events.clear()
     bench.writer.submit(persist(5))
     assert bench.events == []
@@ -239,7 +239,7 @@ async def test_repair_fails_when_the_range_is_still_damaged(bench, tmp_path, mon
     log = bench.directory.log
     [path] = (tmp_path / "segments").iterdir()
     path.write_bytes(path.read_bytes().replace(b'"2"', b'"3"'))
-    log.verify_again([EntryId(2)])
+    log.reverify([EntryId(2)])
     [damage] = log.damage
     monkeypatch.setattr(log, "repair", lambda *_: log.head)
     bench.writer.submit(Repair(damage, ()))
@@ -261,7 +261,7 @@ async def test_stop_abandons_a_truncation_that_waits_for_space(bench):
     bench.disk.refuses = ("quarantine/",)
     bench.writer.submit(TruncateLog(GENESIS))
     await until(lambda: bench.disk.refused >= 1, "there is none")
-    assert await bench.writer.finish(lambda: None, within_s=0.5)
+    assert await bench.writer.drain_and_close(lambda: None, timeout_s=0.5)
     assert bench.directory.log.head == bench.heads[2]
 
 
@@ -299,7 +299,7 @@ async def test_membership_change_is_reported_before_its_job_completes(bench):
 
 async def test_truncated_membership_is_forgotten(bench):
     """It was never committed, so it must not keep the node from voting after a lost tail."""
-    bench.directory.store(is_loss_unsettled=False)
+    bench.directory.update_state(is_loss_unsettled=False)
     for number in (1, 2):
         members = Members(number, ())
         bench.writer.submit(Persist(EntryId(4), (), Epoch(1), EntryId(3), members=members))
@@ -316,7 +316,7 @@ def test_writer_thread_exits_quietly_when_the_disk_resumes_after_shutdown(tmp_pa
         bench.disk.hangs_at = "sync"
         bench.writer.submit(persist(4))
         await until(lambda: bench.disk.is_hanging, "the disk hangs")
-        assert not await bench.writer.finish(lambda: None, within_s=0.0)
+        assert not await bench.writer.drain_and_close(lambda: None, timeout_s=0.0)
         return bench
 
     bench = asyncio.run(story())

@@ -45,23 +45,23 @@ def test_trace_follows_an_entry_across_all_nodes_by_id(tmp_path, caplog):
 
 def test_trace_does_not_log_an_unreadable_entry_as_sent(caplog):
     caplog.set_level(logging.DEBUG, logger="replog.entry")
-    trail = EntryTrace(EntryId(5), shown=EntryId(5), link_name=str)
+    trail = EntryTrace(EntryId(5), visible_id=EntryId(5), link_name=str)
     head = Head(Epoch(1), EntryId(5), bytes(32))
-    trail.event(BatchesSent(LinkId(1), head, 0, EntryId(5), head))
+    trail.log_event(BatchesSent(LinkId(1), head, 0, EntryId(5), head))
     assert caplog.messages == []
-    trail.event(BatchesSent(LinkId(1), head, 80, EntryId(5), head))
+    trail.log_event(BatchesSent(LinkId(1), head, 80, EntryId(5), head))
     assert caplog.messages == ["entry 5: sent to 1"]
 
 
 def test_trace_frees_the_state_of_a_closed_link():
     """P10: links come and go for as long as a node lives."""
-    trail = EntryTrace(EntryId(0), shown=EntryId(0), link_name=str)
+    trail = EntryTrace(EntryId(0), visible_id=EntryId(0), link_name=str)
 
     def live(number):
         head, link = Head(Epoch(1), EntryId(1), bytes(32)), LinkId(number)
-        trail.event(BatchesSent(link, head, 80, EntryId(0), head))
-        trail.event(Received(link, Acknowledgement(head)))
-        trail.event(LinkClosed(link, ""))
+        trail.log_event(BatchesSent(link, head, 80, EntryId(0), head))
+        trail.log_event(Received(link, Acknowledgement(head)))
+        trail.log_event(LinkClosed(link, ""))
 
     live(0)
     tracemalloc.start()
@@ -110,10 +110,10 @@ async def test_event_raised_by_an_effect_waits_for_the_remaining_effects():
             stepper.handle(closed(2))
             done.append("performed")
 
-    stepper.begin(core, perform)
+    stepper.start(core, perform)
     stepper.handle(closed(1), closed(3))
     assert done == ["start", *map(str, [closed(1)]), "performed", str(closed(3)), str(closed(2))]
-    stepper.end()
+    stepper.stop()
     stepper.handle(closed(4))
     assert closed(4) not in core.fed
 
@@ -121,7 +121,7 @@ async def test_event_raised_by_an_effect_waits_for_the_remaining_effects():
 async def test_clock_advances_monotonically_before_every_event():
     core = EchoCore()
     stepper = new_stepper()
-    stepper.begin(core, lambda _: None)
+    stepper.start(core, lambda _: None)
     for number in range(20):
         before = core.now
         await asyncio.sleep(0.015)
@@ -130,18 +130,18 @@ async def test_clock_advances_monotonically_before_every_event():
     ticks = [event.now for event in core.fed if isinstance(event, Ticked)]
     assert len(ticks) >= 3
     assert core.times == sorted(core.times)
-    stepper.end()
+    stepper.stop()
 
 
 async def test_overdue_tick_precedes_the_next_event_after_a_pause():
     core = EchoCore()
     stepper = new_stepper()
-    stepper.begin(core, lambda _: None)
+    stepper.start(core, lambda _: None)
     time.sleep(0.3)  # noqa: ASYNC251 - as a process that is stopped for a while
     await asyncio.sleep(0)
     stepper.handle(closed(1))
     assert isinstance(core.fed[core.fed.index(closed(1)) - 1], Ticked)
-    stepper.end()
+    stepper.stop()
 
 
 async def test_internal_error_stops_the_node_and_blocks_further_events():
@@ -152,7 +152,7 @@ async def test_internal_error_stops_the_node_and_blocks_further_events():
     def perform(effect):
         assert effect != LogMessage(LogLevel.INFO, str(closed(1))), "the defect"
 
-    stepper.begin(core, perform)
+    stepper.start(core, perform)
     with pytest.raises(AssertionError, match="the defect"):
         stepper.handle(closed(1))
     assert len(failures) == 1
@@ -163,13 +163,16 @@ async def test_internal_error_stops_the_node_and_blocks_further_events():
 async def test_timer_ticks_without_other_events():
     core = EchoCore()
     stepper = new_stepper()
-    stepper.begin(core, lambda _: None)
+    stepper.start(core, lambda _: None)
     await until(lambda: len(core.fed) >= 3, "three ticks")
-    stepper.end()
+    stepper.stop()
 
 
 def new_stepper():
-    trail = EntryTrace(EntryId(0), shown=EntryId(0), link_name=str)
+    trail = EntryTrace(EntryId(0), visible_id=EntryId(0), link_name=str)
     return CoreDriver(
-        is_precise=lambda: False, on_tick=lambda _: None, failed=failures.append, trail=trail
+        needs_precise_timer=lambda: False,
+        on_tick=lambda _: None,
+        on_failure=failures.append,
+        trace=trail,
     )

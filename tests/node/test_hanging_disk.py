@@ -17,9 +17,9 @@ WRITE_OR_SYNC = pytest.mark.parametrize("call", ["write", "sync"])
 
 @pytest.fixture(autouse=True)
 def _soon(monkeypatch):
-    monkeypatch.setattr("replog.node.host_monitor.HANGS_AFTER_S", 0.2)
+    monkeypatch.setattr("replog.node.host_monitor.DISK_HANG_THRESHOLD_S", 0.2)
     monkeypatch.setattr("replog.core.append.pipeline.TIMEOUT_GRACE_PERIOD", ticks(0.2))
-    monkeypatch.setattr("replog.node.node.STOP_WITHIN_S", 0.2)
+    monkeypatch.setattr("replog.node.node.STOP_TIMEOUT_S", 0.2)
 
 
 async def says_so(node):
@@ -98,19 +98,19 @@ async def test_node_with_a_hung_disk_stops_and_answers_waiting_appends(nodes):
 
 def test_file_descriptor_exhaustion_and_recovery_are_each_logged_once(caplog):
     machine = HostMonitor(lambda: 0.0)
-    machine.look()
-    assert machine.trouble is None
+    machine.check()
+    assert machine.problem is None
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (0, hard))
     try:
-        machine.look()
-        machine.look()
+        machine.check()
+        machine.check()
     finally:
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
-    assert machine.trouble is not None
-    assert machine.trouble.status == "out-of-files"
-    machine.look()
-    assert machine.trouble is None
+    assert machine.problem is not None
+    assert machine.problem.status == "out-of-files"
+    machine.check()
+    assert machine.problem is None
     begins, ends = (record.getMessage() for record in caplog.records)
     assert "new connections are closed without a response" in begins
     assert ends.startswith("out-of-files: resolved")

@@ -9,14 +9,14 @@ from msgspec.structs import replace
 
 from replog.core.messages import Batches
 from replog.core.types import GENESIS, Epoch
-from replog.node.links import LONG_BYTES, TURN_BYTES, BatchVerifier
+from replog.node.links import LARGE_PAYLOAD_BYTES, VERIFY_SLICE_BYTES, BatchVerifier
 from replog.storage.batches import BadBatch
 from tests.support.small_log import LOG, Append, make
 
 P = ParamSpec("P")
 T = TypeVar("T")
 
-HALF = "x" * (TURN_BYTES // 2)
+HALF = "x" * (VERIFY_SLICE_BYTES // 2)
 
 
 class _Thread(ThreadPoolExecutor):
@@ -62,11 +62,13 @@ def test_verification_yields_between_the_batches_of_a_long_frame():
 
 
 def test_large_batch_is_verified_in_a_thread():
-    _, jobs = asyncio.run(_verify(_frame(HALF, "x" * LONG_BYTES, HALF)))
+    _, jobs = asyncio.run(_verify(_frame(HALF, "x" * LARGE_PAYLOAD_BYTES, HALF)))
     assert jobs == 1
 
 
-@pytest.mark.parametrize("long", ["", "x" * LONG_BYTES], ids=["on the loop", "in a thread"])
+@pytest.mark.parametrize(
+    "long", ["", "x" * LARGE_PAYLOAD_BYTES], ids=["on the loop", "in a thread"]
+)
 def test_a_bad_batch_at_the_end_of_a_long_frame_is_refused(long):
     good = _frame(*[HALF] * 10, long + "end")
     bad = replace(good, payload=good.payload.replace(b'end"', b'End"'))

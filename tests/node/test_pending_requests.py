@@ -8,8 +8,12 @@ import pytest
 from replog.core.effects import AnswerRead, Pending, RefusalReason, Refused, Stored
 from replog.core.events import AppendRequested, AppendsRequested, ReadRequested, RequestAbandoned
 from replog.core.types import EntryId
-from replog.node.pending_requests import GATHERED_ENTRIES_MAX, NodeFailedError, PendingRequests
-from replog.node.status import ANY, ReadPoint
+from replog.node.pending_requests import (
+    GROUPED_APPEND_ENTRIES_MAX,
+    NodeFailedError,
+    PendingRequests,
+)
+from replog.node.status import DEFAULT_CONSISTENCY, ReadPoint
 from tests.support.waiting import DEADLINE_S
 
 
@@ -19,7 +23,7 @@ class Core:
     def __init__(self, *, answers):
         self.answers = answers
         self.events = []
-        self.clients = PendingRequests(self.handle, measured=lambda seconds, appends: None)
+        self.clients = PendingRequests(self.handle, record_latency=lambda seconds, appends: None)
 
     def handle(self, *events):
         self.events += events
@@ -33,7 +37,7 @@ async def test_immediate_read_point_equals_the_awaited_one():
     core = Core(answers=True)
     point = core.clients.read_point_now()
     assert point == ReadPoint(EntryId(7), has_master=True)
-    assert point == await core.clients.read_point(ANY)
+    assert point == await core.clients.read_point(DEFAULT_CONSISTENCY)
     assert [type(event) for event in core.events] == [ReadRequested] * 2
 
 
@@ -48,11 +52,11 @@ async def test_immediate_read_is_abandoned_if_it_would_wait():
 
 async def test_a_node_that_failed_has_no_read_point():
     core = Core(answers=True)
-    core.clients.give_up("a defect")
+    core.clients.fail_all("a defect")
     assert core.clients.read_point_now() is None
     assert core.events == []
     with pytest.raises(NodeFailedError):
-        await core.clients.read_point(ANY)
+        await core.clients.read_point(DEFAULT_CONSISTENCY)
 
 
 # --- appends from arrival to outcome ----------------------------------------------------
@@ -97,7 +101,7 @@ def _run(story):
         asyncio.get_running_loop().time = lambda: next(looks) / 10_000
         heard = Heard()
         async with asyncio.timeout(DEADLINE_S):
-            await story(heard, PendingRequests(heard.handle, measured=heard.take_measure))
+            await story(heard, PendingRequests(heard.handle, record_latency=heard.take_measure))
 
     asyncio.run(run())
 
@@ -108,7 +112,7 @@ def _nobody(outcome):
 
 def _begin(clients, answered=_nobody, *, messages=(b'"x"',)):
     return clients.begin_append(
-        messages, keys=(), expect=None, concern=None, timeout_s=None, answered=answered
+        messages, keys=(), expect=None, concern=None, timeout_s=None, on_outcome=answered
     )
 
 
@@ -169,7 +173,7 @@ def test_single_client_is_submitted_without_a_batching_delay():
 def test_large_append_flushes_earlier_appends_immediately():
     async def story(heard, clients):
         first = _begin(clients)
-        second = _begin(clients, messages=(GATHERED_ENTRIES_MAX + 1) * (b'"x"',))
+        second = _begin(clients, messages=(GROUPED_APPEND_ENTRIES_MAX + 1) * (b'"x"',))
         assert heard.appends == [[first, second]]
         third = _begin(clients)
         await _handed_over(heard, 2)
@@ -209,7 +213,7 @@ def test_appends_answered_together_produce_one_measurement():
         requests = [_begin(clients) for _ in range(4)]
         await _handed_over(heard, 1)
         receipt = clients.begin_acks(
-            EntryId(1), concern=None, timeout_s=None, answered=lambda _: None
+            EntryId(1), concern=None, timeout_s=None, on_outcome=lambda _: None
         )
         refused = Refused(RefusalReason.DISK_FULL, "planted by the test")
         outcomes = (STORED, refused, Pending(EntryId(1), EntryId(1), 3, ()), STORED, STORED)
@@ -247,7 +251,7 @@ def test_internal_error_leaves_pending_outcomes_unknown_and_refuses_new_appends(
     async def story(heard, clients):
         told = []
         _begin(clients, told.append)
-        clients.give_up("planted by the test")
+        clients.fail_all("planted by the test")
         _begin(clients, told.append)
         while len(told) < 2:  # noqa: ASYNC110
             await asyncio.sleep(0)

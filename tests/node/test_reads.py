@@ -11,7 +11,7 @@ import pytest
 
 from replog.core.types import EntryId
 from replog.node import reads
-from replog.node.reads import EntrySource
+from replog.node.reads import AsyncLogReader
 from tests.simulator.disk import SimFilesystem
 from tests.storage.logs import append_durably, open_log
 
@@ -47,28 +47,28 @@ def threads():
 def entries(threads):
     log = open_log(SimFilesystem(Random(0)))
     append_durably(log, "one", "two")
-    return EntrySource(log, threads, stopping=asyncio.Event())
+    return AsyncLogReader(log, threads, stopping=asyncio.Event())
 
 
 def test_two_consecutive_slow_reads_move_later_reads_to_threads(entries, clock):
     clock.step = 0.02
-    assert entries.page_at_hand(FIRST, FIRST) is not None
-    assert entries.page_at_hand(FIRST, FIRST) is not None
-    assert entries.page_at_hand(FIRST, FIRST) is None
+    assert entries.try_read_page(FIRST, FIRST) is not None
+    assert entries.try_read_page(FIRST, FIRST) is not None
+    assert entries.try_read_page(FIRST, FIRST) is None
     clock.step = 0.0
-    assert entries.page_at_hand(FIRST, FIRST) is None
+    assert entries.try_read_page(FIRST, FIRST) is None
     clock.now += 1.1
-    assert entries.page_at_hand(FIRST, FIRST) is not None
+    assert entries.try_read_page(FIRST, FIRST) is not None
 
 
 def test_single_slow_read_keeps_reads_on_the_event_loop(entries, clock):
     for step in (0.02, 0.0, 0.02, 0.0, 0.02, 0.0):
         clock.step = step
-        assert entries.page_at_hand(FIRST, FIRST) is not None
+        assert entries.try_read_page(FIRST, FIRST) is not None
 
 
 def test_a_long_page_is_never_read_on_the_loop(entries):
-    assert entries.page_at_hand(FIRST, EntryId(1001)) is None
+    assert entries.try_read_page(FIRST, EntryId(1001)) is None
 
 
 def test_hash_at_reads_the_stored_hash_without_rehashing_the_batch(threads, monkeypatch):
@@ -76,5 +76,5 @@ def test_hash_at_reads_the_stored_hash_without_rehashing_the_batch(threads, monk
     log = open_log(SimFilesystem(Random(0)))
     append_durably(log, "one", "two")
     monkeypatch.setattr(log, "end_of_batch", None)
-    entries = EntrySource(log, threads, stopping=asyncio.Event())
+    entries = AsyncLogReader(log, threads, stopping=asyncio.Event())
     assert asyncio.run(entries.hash_at(FIRST)) == log.head.hash

@@ -6,15 +6,15 @@ import pytest
 from msgspec import structs
 
 from replog.core.types import EntryId, Epoch, Tick
-from replog.node.pending_requests import CLOCK_WAS_SET_MS, TickClock
+from replog.node.pending_requests import CLOCK_JUMP_THRESHOLD_MS, TickClock
 from replog.node.status import Role, SecondaryHealth, VotingHealth
 from replog.node.timeline import (
-    BEHIND_AFTER_S,
     EVENTS_MAX,
-    MARKS_MAX,
-    SECONDS_MAX,
-    Growth,
+    GROWTH_SAMPLES_MAX,
+    HISTORY_SECONDS_MAX,
+    LAG_THRESHOLD_S,
     LatencyHistogram,
+    LogGrowthHistory,
     Timeline,
 )
 from tests.http.fake_node import HEALTH, URLS
@@ -39,7 +39,7 @@ class Watched:
         health = replace(
             HEALTH, last_id=EntryId(self.last_id), secondaries=(self.copy,), status=status
         )
-        self.timeline.look(health)
+        self.timeline.sample(health)
 
     def told(self):
         return [(one.node, one.kind) for one in self.timeline.events_after(0)]
@@ -50,17 +50,17 @@ def test_lagging_secondary_is_reported_behind_until_it_catches_up():
     node.look()
     node.last_id = 12
     node.look()
-    node.look(BEHIND_AFTER_S / 2)
+    node.look(LAG_THRESHOLD_S / 2)
     assert node.told() == [(MASTER, "started"), (ONE, "link-up")]
-    node.look(BEHIND_AFTER_S)
-    assert node.timeline.lacked_ms(EntryId(0)) == 1500
+    node.look(LAG_THRESHOLD_S)
+    assert node.timeline.lag_ms(EntryId(0)) == 1500
     node.look(0.8, last_id=EntryId(7))
     assert node.told()[2:] == [(ONE, "behind")]
     node.look(last_id=EntryId(12))
     caught_up = node.timeline.events_after(0)[-1]
     assert (caught_up.kind, caught_up.entries) == ("caught-up", 12)
     assert caught_up.seconds == pytest.approx(2.35)
-    assert node.timeline.lacked_ms(EntryId(12)) == 0
+    assert node.timeline.lag_ms(EntryId(12)) == 0
 
 
 def test_each_state_change_produces_one_event():
@@ -88,7 +88,9 @@ def test_candidate_records_each_election_once():
 
     def look(epoch, role, *votes):
         voting = VotingHealth(3, 2, 2, None, votes or None)
-        timeline.look(replace(HEALTH, secondaries=(), epoch=Epoch(epoch), role=role, voting=voting))
+        timeline.sample(
+            replace(HEALTH, secondaries=(), epoch=Epoch(epoch), role=role, voting=voting)
+        )
 
     look(1, Role.SECONDARY)
     look(2, Role.SECONDARY, ONE)
@@ -121,10 +123,10 @@ def test_events_are_paged_by_sequence_number_when_the_clock_stands_still():
 def test_metrics_are_per_second_and_only_recent_seconds_are_kept():
     node = Watched()
     node.look()
-    node.timeline.answered(0.002, 3)
-    node.timeline.answered(0.04, 1)
-    node.timeline.synced(0.001)
-    node.timeline.copied(ONE, 0.003)
+    node.timeline.record_appends(0.002, 3)
+    node.timeline.record_appends(0.04, 1)
+    node.timeline.record_fsync(0.001)
+    node.timeline.record_replication(ONE, 0.003)
     node.look(1.0)
     [second] = node.timeline.seconds_after(0)
     assert (second.t, second.appends, second.batches) == (100, 4, 1)
@@ -133,10 +135,10 @@ def test_metrics_are_per_second_and_only_recent_seconds_are_kept():
     assert second.append_ms.p99 == pytest.approx(40, rel=0.11)
     assert second.copy_ms == {ONE: pytest.approx(3, rel=0.11)}
     node.last_id = 7
-    for _ in range(SECONDS_MAX + 5):
+    for _ in range(HISTORY_SECONDS_MAX + 5):
         node.look(1.0)
     seconds = node.timeline.seconds_after(0)
-    assert len(seconds) == SECONDS_MAX
+    assert len(seconds) == HISTORY_SECONDS_MAX
     assert structs.replace(seconds[-1], t=0) == structs.replace(seconds[-2], t=0)
     assert node.timeline.seconds_after(seconds[-1].t - 1) == seconds[-1:]
 
@@ -151,14 +153,14 @@ def test_each_second_counts_only_its_new_entries():
 
 
 def test_growth_history_covers_the_whole_run_in_bounded_memory():
-    growth = Growth()
+    growth = LogGrowthHistory()
     for number in range(100_000):
-        growth.note(EntryId(number * 3), float(number))
-    assert len(growth._ids) <= MARKS_MAX
+        growth.record(EntryId(number * 3), float(number))
+    assert len(growth._ids) <= GROWTH_SAMPLES_MAX
     for held in (0, 150_000, 290_000, 299_000, 299_990):
         expected = 99_999 - (held // 3 + 1)
-        assert growth.lacked_s(EntryId(held), 99_999.0) == pytest.approx(expected, rel=0.03, abs=2)
-    assert growth.lacked_s(EntryId(299_997), 99_999.0) == 0
+        assert growth.lag_s(EntryId(held), 99_999.0) == pytest.approx(expected, rel=0.03, abs=2)
+    assert growth.lag_s(EntryId(299_997), 99_999.0) == 0
 
 
 @pytest.mark.parametrize("seconds", [0.0, 0.000_02, 0.5, 3600.0, 1e9])
@@ -182,7 +184,7 @@ def times_told(looks):
     """Return the timestamp reported for `TICK` at each (tick, wall-clock time) pair."""
     wall = iter([wall_ms for _, wall_ms in looks])
     times = TickClock(lambda: next(wall))
-    return [times.of(TICK, now=Tick(now)) for now, _ in looks]
+    return [times.format_tick(TICK, now=Tick(now)) for now, _ in looks]
 
 
 def test_event_timestamp_is_stable_when_ticks_are_late():
@@ -191,7 +193,7 @@ def test_event_timestamp_is_stable_when_ticks_are_late():
     assert set(told) == {"1970-01-01T00:00:09.503Z"}
 
 
-@pytest.mark.parametrize("set_by_ms", [-3_600_000, CLOCK_WAS_SET_MS + 1, 3_600_000])
+@pytest.mark.parametrize("set_by_ms", [-3_600_000, CLOCK_JUMP_THRESHOLD_MS + 1, 3_600_000])
 def test_event_timestamps_follow_a_clock_adjustment(set_by_ms):
     noon_ms = 12 * 3_600_000
     before, after, again = times_told(

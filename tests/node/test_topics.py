@@ -9,7 +9,7 @@ from replog.core.effects import RefusalReason, Refused, Stored
 from replog.core.types import EntryId, ticks
 from replog.node import topics as module
 from replog.storage.format import encode_message
-from replog.storage.topic_index import NAME, Topic, TopicIndex, TopicsNotReadyError
+from replog.storage.topic_index import INDEX_FILE_NAME, Topic, TopicIndex, TopicsNotReadyError
 from tests.support.nodes import until
 from tests.support.waiting import DEADLINE_S
 
@@ -48,7 +48,7 @@ async def test_hung_index_does_not_block_requests_that_do_not_need_it(nodes, han
     assert isinstance(await append(master, "a", expect=0), Stored)
     goes_on = hang()
     try:
-        reads = [asyncio.ensure_future(master.node.topics.names("", after="", count=9))]
+        reads = [asyncio.ensure_future(master.node.topics.list_topics("", after="", count=9))]
         reads += [asyncio.ensure_future(append(master, "b", expect=0)) for _ in range(20)]
         late = await append(master, "c", expect=0, timeout_s=0.01)
         assert isinstance(late, Refused)
@@ -78,7 +78,7 @@ async def test_a_node_stops_though_its_index_hangs(nodes, hang):
 
 
 async def test_only_conditional_appends_are_refused_while_the_index_is_behind(nodes, monkeypatch):
-    monkeypatch.setattr(module, "WAITED_S", 0.01)
+    monkeypatch.setattr(module, "INDEX_WAIT_TIMEOUT_S", 0.01)
     master = await nodes.master()
     assert isinstance(await append(master, "a"), Stored)
     with monkeypatch.context() as patch:
@@ -87,7 +87,7 @@ async def test_only_conditional_appends_are_refused_while_the_index_is_behind(no
         assert isinstance(refused, Refused)
         assert refused.reason is RefusalReason.NOT_READY
         with pytest.raises(TopicsNotReadyError):
-            await master.node.topics.names("", after="", count=9)
+            await master.node.topics.list_topics("", after="", count=9)
         assert isinstance(await append(master, "a"), Stored)
     assert isinstance(await append(master, "a", expect=2), Stored)
 
@@ -99,9 +99,11 @@ async def test_idle_node_builds_its_topic_index_in_the_background(nodes):
     await append(master, "a")
     await nodes.stop("s")
     secondary = await nodes.secondary("s")  # the start finds that the log now has topics
-    await until((secondary.directory / NAME).exists, "it makes its index")
-    await until(lambda: secondary.node.feed.shown_id == 2, "it shows all")
-    assert await secondary.node.topics.names("", after="", count=9) == [Topic("a", 1, EntryId(2))]
+    await until((secondary.directory / INDEX_FILE_NAME).exists, "it makes its index")
+    await until(lambda: secondary.node.commit_watcher.visible_id == 2, "it shows all")
+    assert await secondary.node.topics.list_topics("", after="", count=9) == [
+        Topic("a", 1, EntryId(2))
+    ]
 
 
 async def test_query_is_complete_when_the_index_is_rebuilt_during_it(nodes, monkeypatch):
@@ -117,5 +119,5 @@ async def test_query_is_complete_when_the_index_is_rebuilt_during_it(nodes, monk
         return is_done
 
     monkeypatch.setattr(TopicIndex, "advance", spoiled)
-    told = await master.node.topics.names("", after="", count=9)
+    told = await master.node.topics.list_topics("", after="", count=9)
     assert told == [Topic("a", 3, EntryId(3))]

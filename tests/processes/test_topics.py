@@ -15,7 +15,7 @@ from random import Random
 import httpx2
 import pytest
 
-from replog.storage.topic_index import NAME
+from replog.storage.topic_index import INDEX_FILE_NAME
 from tests.support.cluster import MASTER, ProcessCluster, call, wait_live
 from tests.support.patched import patch
 from tests.support.waiting import wait_until
@@ -112,7 +112,7 @@ def test_one_of_competing_conditional_appends_wins_across_failovers(
                 if call("GET", f"{electing.url(node)}/health").json()["role"] == "master"
             ]
             electing.kill(fallen)
-            spoil(electing.node[fallen].data / NAME, number)
+            spoil(electing.node[fallen].data / INDEX_FILE_NAME, number)
             electing.start(fallen)
             wait_live(electing, fallen)
             electing.wait_voting()

@@ -12,7 +12,7 @@ import httpx2
 import pytest
 
 from replog import Client, NotAllowedError
-from replog.storage.batches import BEGINNING, BatchWalker
+from replog.storage.batches import GENESIS_BOUNDARY, BatchWalker
 from replog.tokens import add_token
 from tests.support.cluster import MASTER, S1, S2, ProcessCluster, replog
 from tests.support.waiting import DEADLINE_S, wait_until
@@ -206,7 +206,7 @@ def test_each_batch_has_a_different_salt(audited: Audited) -> None:
     audited.append(0, "orders", {"message": "y"})
     [path] = audited.cluster.node[MASTER].data.glob("segments/*")
     data = path.read_bytes()
-    assert BatchWalker(data, BEGINNING, log_id=None, strict=True).to_the_end().bad is None
+    assert BatchWalker(data, GENESIS_BOUNDARY, log_id=None, strict=True).verify_all().fault is None
     trailers = [json.loads(line)["batch"] for line in data.splitlines() if line[2:7] == b"batch"]
     salts = [trailer["salt"] for trailer in trailers if trailer["first"] <= trailer["last"]]
     assert len(set(salts)) == len(salts) > 1

@@ -172,7 +172,7 @@ def _has_converged(world: World) -> bool:
     """Whether all nodes have the same intact log and have made all of it visible."""
     heads = set()
     for node in world.nodes:
-        if node.directory is None or node.directory.log.damage or node.directory.log.missing:
+        if node.directory is None or node.directory.log.damage or node.directory.log.missing_range:
             return False
         heads.add(node.directory.log.durable)
         record = world.checker.nodes[node.name]

@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from replog.core.events import LinkId, PeerIndex
 from replog.core.messages import Batches, Heartbeat, Message
-from replog.transport.codec import PASSING_MESSAGES
+from replog.transport.codec import PRIORITY_MESSAGES
 from tests.simulator.clock import Clock, seconds
 
 CONNECT_TIMEOUT = seconds(1.5)
@@ -199,7 +199,7 @@ class Network:
 
     def _enqueue(self, target: Endpoint, message: Message | str) -> None:
         index = len(target.in_flight)
-        if isinstance(message, PASSING_MESSAGES) and self._random.random() < 0.5:
+        if isinstance(message, PRIORITY_MESSAGES) and self._random.random() < 0.5:
             while index and isinstance(target.in_flight[index - 1], Batches):
                 index -= 1
                 self.count("batches overtaken")

@@ -17,7 +17,7 @@ from replog.core.errors import DamagedLogError, ReplogError, TrimmedError
 from replog.core.messages import Batches, Damage, FetchEnd, ProbeResponse
 from replog.core.raft import Raft
 from replog.core.types import GENESIS, EntryId, Epoch, Head, Incarnation, LogId, NodeId, Tick
-from replog.node.bootstrap import shown_at_start
+from replog.node.bootstrap import initial_visible_id
 from replog.node.directory import DataDirectory, load_state, open_directory
 from replog.node.links import BatchVerifier
 from replog.node.status import Role
@@ -149,9 +149,9 @@ class StoredNode(Node):
             log_id=state.log_id,
             epoch=state.epoch,
             epoch_owner=state.epoch_owner,
-            head=log.last_good,
+            head=log.last_valid_head,
             committed_id=log.known_committed,
-            visible_id=shown_at_start(log),
+            visible_id=initial_visible_id(log),
             damage=log.damage,
             members=log.members,
             member_urls=state.members,
@@ -162,7 +162,7 @@ class StoredNode(Node):
         return Raft(config, stored, now=Tick(0), uniform=draw)
 
     def _verify(self, log: Log) -> None:
-        log.verify_again([EntryId(one) for one in range(1, log.head.last_id + 1)])
+        log.reverify([EntryId(one) for one in range(1, log.head.last_id + 1)])
 
     def end(self) -> None:
         super().end()
@@ -182,7 +182,7 @@ class StoredNode(Node):
     def _do(self, effect: effects.Effect) -> None:
         match effect:
             case effects.StoreCommitId(committed):
-                self.directory.log.note_commit(committed)
+                self.directory.log.store_commit_mark(committed)
             case effects.StoreTailLoss() | effects.StoreMembers() | effects.Repair():
                 self.jobs.append(effect)
             case effects.VerifySent():
@@ -203,9 +203,9 @@ class StoredNode(Node):
         """Return events for the damage that was found since the previous call (R13)."""
         results: list[events.Event] = []
         log = self.directory.log
-        if log.missing != self._reported_missing:
-            self._reported_missing = log.missing
-            results.append(events.LogStartChanged(log.missing))
+        if log.missing_range != self._reported_missing:
+            self._reported_missing = log.missing_range
+            results.append(events.LogStartChanged(log.missing_range))
         if log.damage is not self._reported_damage:
             self._reported_damage = log.damage
             results += [events.DamageFound(each) for each in log.damage]
@@ -217,8 +217,12 @@ class StoredNode(Node):
             case effects.FindHeads(link, heads):
                 return [events.HeadsFound(link, heads, log.contains_each(heads))]
             case effects.AnswerProbe(link, id_):
-                below, above = log.around(id_)
-                return [effects.Send(link, ProbeResponse(id_, below, above, log.level_with(below)))]
+                below, above = log.heads_around(id_)
+                return [
+                    effects.Send(
+                        link, ProbeResponse(id_, below, above, log.earlier_heads_at_same_id(below))
+                    )
+                ]
             case effects.LoadKeys(first, last, number):
                 return [events.KeysLoaded(log.keys.between(first, last), number)]
             case effects.ConfirmKeys(request, messages, keys, candidates, number, topics):
@@ -310,26 +314,26 @@ class StoredNode(Node):
             case effects.PersistBatches(batches):
                 log.append_batches(batches)
             case effects.TruncateLog(to):
-                log.cut(to)
+                log.truncate(to)
             case effects.StoreEpoch():
                 directory.store_epoch(job)
             case effects.StoreLogId(log_id):
-                directory.store(log_id=LogId(log_id))
+                directory.update_state(log_id=LogId(log_id))
                 log.set_log_id(LogId(log_id))
             case effects.StoreMembers(urls):
-                directory.store(members=urls)
+                directory.update_state(members=urls)
             case effects.StoreTailLoss():
-                directory.store_loss(job)
+                directory.store_tail_loss(job)
 
     def _finish(self, job: effects.Effect) -> list[events.Event]:
         log = self.directory.log
         match job:
             case effects.Persist() | effects.PersistBatches():
                 durable = log.sync()
-                self.directory.note_list()
+                self.directory.store_membership_number()
                 return [events.Persisted(durable)]
             case effects.TruncateLog():
-                self.directory.note_list()
+                self.directory.store_membership_number()
                 return [events.LogTruncated(log.head)]
             case effects.StoreEpoch(epoch):
                 return [events.EpochStored(epoch)]
@@ -344,14 +348,14 @@ class StoredNode(Node):
             log.repair(damage, payload)
         except BadBatch as error:
             reason, has_diverged = str(error), isinstance(error, ChainDiverged)
-        if log.lacks(damage):
+        if log.is_still_damaged(damage):
             return events.RepairFailed(damage, reason, has_diverged)
         return events.DamageRepaired(damage, log.head)
 
     def note_durable(self) -> None:
         """Update the durable mark, as a real node does about once a second."""
         if self.directory is not None and not self.is_half_done:
-            self.directory.log.note_durable()
+            self.directory.log.store_durable_mark()
             self.marked = self.directory.log.durable
 
     # --- faults -----------------------------------------------------------------------------

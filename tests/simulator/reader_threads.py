@@ -57,7 +57,7 @@ HANG_POLL_INTERVAL = seconds(0.1)
 def last_id_of_topic(log: Log, topic: str, last_id: EntryId) -> EntryId:
     """Return a topic's last id up to `last_id`, or 0, by scanning the batch trailers."""
     while last_id >= log.first_id:
-        batch = batch_of(log._contents, last_id)
+        batch = batch_of(log._segment_set, last_id)
         if topic in batch.topics:
             return batch.topics[topic][-1]
         last_id = EntryId(batch.first_id - 1)
@@ -102,9 +102,9 @@ class SimReader:
                         self._node.world.event_time(), partial(self._report_heads, effect, present)
                     )
                 case AnswerProbe():
-                    below, above = self._log.around(effect.id)
+                    below, above = self._log.heads_around(effect.id)
                     self.report_damage()
-                    equivalent_heads = self._log.level_with(below)
+                    equivalent_heads = self._log.earlier_heads_at_same_id(below)
                     self._node.send(
                         effect.link, ProbeResponse(effect.id, below, above, equivalent_heads)
                     )
@@ -121,7 +121,7 @@ class SimReader:
                     found = last_id_of_topic(self._log, topic, last_id)
                     self._node.deliver(TopicFound(topic, found, number))
                 case VerifySent():
-                    self._log.verify_again(list(map(EntryId, range(1, self._log.head.last_id + 1))))
+                    self._log.reverify(list(map(EntryId, range(1, self._log.head.last_id + 1))))
                     self.report_damage()
         except DamagedLogError as error:
             self.report_damage()
@@ -156,7 +156,7 @@ class SimReader:
 
     def report_damage(self) -> None:
         """Report newly found damage to the core (R13)."""
-        missing = self._log.missing
+        missing = self._log.missing_range
         if missing != self._reported_missing:
             self._reported_missing = missing
             self._node.deliver(LogStartChanged(missing))

@@ -48,7 +48,7 @@ from replog.core.events import (
 from replog.core.types import LogId
 from replog.node.directory import DataDirectory
 from replog.storage.batches import BadBatch, ChainDiverged
-from replog.storage.files import is_full
+from replog.storage.files import is_disk_full
 from replog.storage.format import LimitError
 from tests.simulator.clock import seconds
 
@@ -207,18 +207,20 @@ class SimWriter:
             case StoreEpoch():
                 self._directory.store_epoch(effect)
             case StoreLogId(log_id):
-                self._directory.store(log_id=LogId(log_id))
+                self._directory.update_state(log_id=LogId(log_id))
                 self._directory.log.set_log_id(LogId(log_id))
             case StoreMembers(urls):
-                self._directory.store(members=urls)
+                self._directory.update_state(members=urls)
             case StoreTailLoss():
-                self._directory.store_loss(effect)
+                self._directory.store_tail_loss(effect)
 
     def _do_truncate(self, effect: TruncateLog) -> Job:
         result: Event = TruncateRefused()
         try:
             while not self._try_change(
-                lambda: self._directory.log.cut(effect.to, is_spare=effect.is_uncommitted)
+                lambda: self._directory.log.truncate(
+                    effect.to, is_uncommitted=effect.is_uncommitted
+                )
             ):
                 self._node.deliver(StoreDelayed("no space"))
                 yield seconds(1.0)
@@ -238,7 +240,7 @@ class SimWriter:
         try:
             change()
         except (OSError, StorageError) as error:
-            if not is_full(error):
+            if not is_disk_full(error):
                 raise
             self._world.count("change delayed by a full disk")
             return False
@@ -254,7 +256,7 @@ class SimWriter:
         except (BadBatch, StorageError) as error:
             reason, has_diverged = str(error), isinstance(error, ChainDiverged)
         result: Event = RepairFailed(effect.damage, reason, has_diverged)
-        if not log.lacks(effect.damage):
+        if not log.is_still_damaged(effect.damage):
             self._world.repaired(self._node)
             result = DamageRepaired(effect.damage, log.head)
         yield self._world.event_time()
@@ -266,7 +268,7 @@ class SimWriter:
         """Update the durable mark if it has moved."""
 
         def job() -> Job:
-            self._directory.log.note_durable()
+            self._directory.log.store_durable_mark()
             self._node.marked_id = self._directory.log.durable.last_id
             yield 0
 

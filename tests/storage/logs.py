@@ -10,7 +10,7 @@ from replog.core.errors import DamagedLogError
 from replog.core.membership import Member, Members
 from replog.core.messages import Batches
 from replog.core.types import GENESIS, EntryId, Epoch, Head, LogId, NodeId
-from replog.storage.batches import BatchSpan, spans
+from replog.storage.batches import BatchSpan, iter_batch_spans
 from replog.storage.format import encode_message
 from replog.storage.log import Log
 from tests.simulator.disk import SimFilesystem
@@ -87,7 +87,7 @@ def list_of_nodes(number, *names):
 
 def missing_id(log):
     """Return the last id that is missing before the log start, or 0 if none is."""
-    return EntryId(log.missing.last_id or 0) if log.missing else NOTHING
+    return EntryId(log.missing_range.last_id or 0) if log.missing_range else NOTHING
 
 
 def read(log, first=None, last=None):
@@ -173,7 +173,7 @@ class Original:
         self.batches = []
         before = GENESIS
         for path in sorted(path for path in files if path.startswith(SEGMENTS)):
-            for span in spans(files[path]):
+            for span in iter_batch_spans(files[path]):
                 self.batches.append(Placed(path, span, before))
                 before = span.head
         self.heads = [GENESIS, *(batch.span.head for batch in self.batches)]

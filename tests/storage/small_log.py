@@ -69,7 +69,7 @@ def check(original, disk, log, *, least):
         return
     assert log.damage, (log.head, least)
     assert log.damage[0].before == log.head
-    assert log.cuts == ()
+    assert log.truncations == ()
     with pytest.raises(DamagedLogError):
         append_durably(log, "refused while damaged")
     following = original.batches[original.heads.index(log.head)]

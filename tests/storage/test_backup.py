@@ -9,7 +9,7 @@ from replog.core.consumers import Consumer
 from replog.core.errors import StorageError
 from replog.core.types import EntryId
 from replog.storage import backup
-from replog.storage.backup import Backup, CannotResumeError, Listed, OtherHistoryError
+from replog.storage.backup import Backup, CannotResumeError, DivergedHistoryError, ListedSegment
 from replog.storage.files import DataFiles
 from tests.simulator.disk import NodeDied, SimFilesystem
 from tests.storage.faults import FaultyFilesystem
@@ -41,7 +41,7 @@ def run(disk, log, committed=None):
     found = log.committed_segments(log.head.last_id if committed is None else EntryId(committed))
     sizes = {one.first_id: one.end.offset for one in found}
     listed = [
-        Listed(one.first_id, one.end.head.last_id, one.end.offset, one.end.head.hash.hex())
+        ListedSegment(one.first_id, one.end.head.last_id, one.end.offset, one.end.head.hash.hex())
         for one in found
     ]
     copy = Backup(disk, DIRECTORY)
@@ -59,7 +59,7 @@ def test_backup_copies_only_new_data_and_removes_nothing(source, log, disk):
     copied = 0
     for committed in (1, 3, 9, 9, 13, log.head.last_id):
         copy = run(disk, log, committed)
-        copied += copy.copied
+        copied += copy.copied_bytes
         assert copy.head.last_id == committed
         assert copied == sum(map(len, files(disk).values()))
     assert len(files(disk)) > 2
@@ -69,7 +69,7 @@ def test_backup_copies_only_new_data_and_removes_nothing(source, log, disk):
     before = files(disk)
     for committed in (0, 1, 9, 13):  # as reported by a lagging node
         copy = run(disk, log, committed)
-        assert (copy.head, copy.copied) == (log.head, 0)
+        assert (copy.head, copy.copied_bytes) == (log.head, 0)
     assert files(disk) == before
 
 
@@ -94,7 +94,7 @@ def test_backup_copies_lost_or_corrupt_files_again(log, disk, harm, at):
     is_rot_found = harm is lose or at == -1  # older files get only a quick check
     if is_rot_found:
         assert {name: data[: len(whole[name])] for name, data in files(disk).items()} == whole
-        assert copy.copied < sum(map(len, whole.values()))
+        assert copy.copied_bytes < sum(map(len, whole.values()))
 
 
 def test_backup_refuses_a_gap_or_another_log_and_stays_unchanged(source, log, disk):
@@ -113,7 +113,7 @@ def test_backup_refuses_a_gap_or_another_log_and_stays_unchanged(source, log, di
         copy.extend("log-2", [], lambda first, start: b"")
     begun = SimFilesystem(Random(2))  # a new backup begins at the log start
     assert run(begun, log).first_id == log.first_id > 1
-    assert run(begun, log).copied == 0
+    assert run(begun, log).copied_bytes == 0
 
 
 def test_backup_keeps_segments_that_the_log_has_removed(source, log, disk):
@@ -139,7 +139,7 @@ def test_backup_refuses_a_diverged_log(log, disk, batches):
         append(other, *["something else"] * (1 + number % 3))
     other.sync()
     before = files(disk)
-    with pytest.raises(OtherHistoryError):
+    with pytest.raises(DivergedHistoryError):
         run(disk, other)
     assert files(disk) == before
 

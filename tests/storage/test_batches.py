@@ -12,25 +12,25 @@ from replog.core.errors import FormatError
 from replog.core.types import GENESIS, EntryId, Epoch, Head
 from replog.storage import batches as module
 from replog.storage.batches import (
-    BEGINNING,
-    STRICT_ENTRY,
+    GENESIS_BOUNDARY,
+    STRICT_ENTRY_LINE,
     BadBatch,
     BatchWalker,
     are_canonical,
     encode_batch,
-    spans,
+    iter_batch_spans,
 )
 from replog.storage.format import (
     PLAIN_TRAILER,
+    BatchOrigin,
     LimitError,
-    Origin,
     encode_message,
     encode_messages,
     entry_line,
     format_time,
     header_line,
-    id_of_last,
-    origin_in,
+    last_entry_id,
+    parse_origin,
     parse_time,
     parse_trailer,
 )
@@ -81,7 +81,7 @@ def test_trailer_records_authors_and_salt(authors, by, salt):
     [span] = verify(batch.payload).batches
     assert (dict(span.keys), dict(span.topics)) == (terms["keys"], terms["topics"])
     trailer = batch.payload[span.entries_stop : span.stop]
-    origin = origin_in(trailer)
+    origin = parse_origin(trailer)
     assert (origin.by, origin.salt, origin.authors) == (by, salt.hex(), authors)
     assert bool(PLAIN_TRAILER.fullmatch(trailer)) == trailer.isascii()
     assert parse_trailer(trailer).topics == span.topics
@@ -90,7 +90,7 @@ def test_trailer_records_authors_and_salt(authors, by, salt):
 @pytest.mark.parametrize("by", ["7", '{"a":[1]}', '[[1,"a",2]]'])
 def test_malformed_authors_or_salt_are_stored_but_ignored(by):
     line = b'{"batch":{"by":%b,"salt":"AB"}}\n' % by.encode()
-    assert origin_in(line) == Origin()
+    assert parse_origin(line) == BatchOrigin()
 
 
 @given(
@@ -106,7 +106,7 @@ def test_random_batches_round_trip(appends, seal, place, flips, turn_bytes):
     run = verify(payload)
     assert [span.head for span in run.batches] == heads[1:]
     assert (run.stop.head, run.stop.offset) == (heads[-1], len(payload))
-    assert run.seals == (seal and bool(appends[-1].texts))
+    assert run.seals_segment == (seal and bool(appends[-1].texts))
     assert [span.prev for span in run.batches] == [head.hash for head in heads[:-1]]
     assert [span.start for span in run.batches] == [0, *(span.stop for span in run.batches[:-1])]
     texts = [text for append in appends for text in append.texts]
@@ -119,7 +119,7 @@ def test_random_batches_round_trip(appends, seal, place, flips, turn_bytes):
         assert dict(span.keys) == {span.first_id + n: key for n, key in (append.keys or {}).items()}
         assert dict(span.topics) == dict.fromkeys(append.topics or {}, (span.first_id,))
         assert looks_complete(payload[span.start :])
-    assert tuple(spans(payload)) == run.batches
+    assert tuple(iter_batch_spans(payload)) == run.batches
     assert without_trailers(payload[run.batches[0].entries_start :]) == entries
 
     middle = run.batches[int(place * len(run.batches))]
@@ -133,7 +133,7 @@ def test_random_batches_round_trip(appends, seal, place, flips, turn_bytes):
             last_time=first.stop.time,
             starts_segment=False,
         )
-        assert second.whole().stop.head == heads[-1]
+        assert second.require_valid().stop.head == heads[-1]
     torn = middle.start + int(place * (middle.stop - middle.start))
     assert not looks_complete(payload[middle.start : torn])
     in_turns(payload, int(place * len(payload)), flips, turn_bytes)
@@ -142,26 +142,26 @@ def test_random_batches_round_trip(appends, seal, place, flips, turn_bytes):
 def in_turns(payload, at, flips, turn_bytes):
     """Assert that incremental verification gives the same result as a single pass."""
     changed = payload[:at] + bytes([payload[at] ^ flips]) + payload[at + 1 :]
-    walk = BatchWalker(changed, BEGINNING, log_id=LOG)
+    walk = BatchWalker(changed, GENESIS_BOUNDARY, log_id=LOG)
     stop = -1
     while walk.verify_next(turn_bytes):
         assert walk.stop > stop, "each turn takes a batch at least"
         stop = walk.stop
-    assert walk.run() == scan(changed)
+    assert walk.result() == scan(changed)
     assert not walk.verify_next(turn_bytes), "nothing is left to verify"
 
 
 def test_verification_step_respects_its_size_but_covers_at_least_one_batch():
     payload, heads = make([Append((text,)) for text in ("a", "b", "c" * 1000, "d")])
-    walk = BatchWalker(payload, BEGINNING, log_id=LOG)
+    walk = BatchWalker(payload, GENESIS_BOUNDARY, log_id=LOG)
     assert walk.verify_next(1000)
-    assert walk.run().stop.head == heads[2]
+    assert walk.result().stop.head == heads[2]
     assert not walk.has_batch_within(1000)
     assert walk.has_batch_within(1100)
     assert walk.verify_next(1000)
-    assert walk.run().stop.head == heads[3]
+    assert walk.result().stop.head == heads[3]
     assert not walk.verify_next(1000)
-    assert walk.run().stop.head == heads[4]
+    assert walk.result().stop.head == heads[4]
 
 
 def test_independent_encoder_produces_the_same_bytes():
@@ -254,7 +254,7 @@ def test_strict_pattern_matches_exactly_the_canonical_messages(inside):
         assert isinstance(decoded, str)
         is_canonical = canonical(decoded) == quoted.encode()
     line = b'{"id":1,"message":' + quoted.encode() + b"}\n"
-    match = STRICT_ENTRY.match(line)
+    match = STRICT_ENTRY_LINE.match(line)
     assert (match is not None and match.end() == len(line)) == is_canonical
     assert are_canonical(line + line.replace(b"1", b"2", 1), 1, 2) == is_canonical
 
@@ -282,7 +282,7 @@ def test_canonical_fast_path_defers_doubtful_lines_to_the_patterns():
 def test_id_of_last_returns_the_id_of_the_final_line():
     for ids in ([7], [9, 10], [1, 2, 3], [10**15]):
         lines = [entry_line(EntryId(one), encode_message('{"id":5,\n')) for one in ids]
-        assert id_of_last(b"".join(lines)) == ids[-1]
+        assert last_entry_id(b"".join(lines)) == ids[-1]
 
 
 # --- altered data is rejected -------------------------------------------------------------
@@ -296,11 +296,11 @@ def test_any_flipped_bit_is_detected_in_the_batch_that_contains_it():
         corrupt = bytearray(payload)
         corrupt[bit // 8] ^= 1 << bit % 8
         found = scan(bytes(corrupt))
-        assert found.bad is not None, bit
-        assert found.bad.offset == hit.start, bit
+        assert found.fault is not None, bit
+        assert found.fault.offset == hit.start, bit
         assert found.batches == batches[: batches.index(hit)], bit
         with pytest.raises(BadBatch):
-            found.whole()
+            found.require_valid()
 
 
 def test_any_inserted_or_deleted_byte_is_detected():
@@ -310,7 +310,7 @@ def test_any_inserted_or_deleted_byte_is_detected():
         alone = payload[span.start : span.stop]
 
         def is_taken(changed, before=before, last_time=last_time):
-            return scan_run(changed, after=before, log_id=LOG, last_time=last_time).bad is None
+            return scan_run(changed, after=before, log_id=LOG, last_time=last_time).fault is None
 
         assert is_taken(alone)
         for offset in range(len(alone) + 1):
@@ -330,21 +330,21 @@ def test_truncated_data_verifies_up_to_the_last_complete_batch():
         assert found.batches == tuple(whole)
         assert found.stop.head == heads[len(whole)]
         start = whole[-1].stop if whole else 0
-        assert (found.bad is None) == (size == start)
-        if found.bad is not None:
-            assert found.bad.offset == found.stop.offset == start
-            assert found.bad.is_unfinished
-    assert tuple(spans(payload[:-1])) == batches[:-1]
-    assert tuple(spans(payload, batches[2].start)) == batches[2:]
-    assert tuple(spans(b"")) == ()
+        assert (found.fault is None) == (size == start)
+        if found.fault is not None:
+            assert found.fault.offset == found.stop.offset == start
+            assert found.fault.is_incomplete
+    assert tuple(iter_batch_spans(payload[:-1])) == batches[:-1]
+    assert tuple(iter_batch_spans(payload, batches[2].start)) == batches[2:]
+    assert tuple(iter_batch_spans(b"")) == ()
 
 
 def test_missing_batch_is_reported_as_invalid_and_not_as_unfinished():
     payload, _ = make([*SMALL, Append(("end",))])
     for span in verify(payload).batches[:-1]:
         found = scan(payload[: span.start] + payload[span.stop :])
-        assert found.bad is not None
-        assert (found.bad.offset, found.bad.is_unfinished) == (span.start, False)
+        assert found.fault is not None
+        assert (found.fault.offset, found.fault.is_incomplete) == (span.start, False)
 
 
 def test_verification_rejects_batches_of_another_log_with_the_same_ids():
@@ -353,8 +353,8 @@ def test_verification_rejects_batches_of_another_log_with_the_same_ids():
     at = verify(payload).batches[0].stop
     assert verify(other).batches[0].stop == at
     found = scan(payload[:at] + other[at:])
-    assert found.bad is not None
-    assert found.bad.offset == at
+    assert found.fault is not None
+    assert found.fault.offset == at
 
 
 # --- the reason why verification stops ----------------------------------------------------
@@ -386,8 +386,8 @@ def test_tail_longer_than_the_batch_limit_is_not_reported_as_unfinished(monkeypa
     payload, _ = make(SMALL)
     for size, is_unfinished in ((999, True), (1000, False)):
         found = scan(payload + bytes(size))
-        assert found.bad is not None
-        assert (found.bad.offset, found.bad.is_unfinished) == (len(payload), is_unfinished)
+        assert found.fault is not None
+        assert (found.fault.offset, found.fault.is_incomplete) == (len(payload), is_unfinished)
 
 
 def test_scan_propagates_a_format_error():
@@ -417,15 +417,15 @@ def test_empty_batch_does_not_absorb_the_batch_after_it():
         found = scan_run(payload[:size], after=after, log_id=LOG, last_time=b"")
         whole = size >= len(empty.payload)
         assert found.stop.head == (empty.head if whole else after)
-        assert (found.bad is None) == (size in (0, len(empty.payload)))
-        assert found.bad is None or found.bad.is_unfinished
-        assert len(list(spans(payload[:size]))) == whole
-    assert [span.head for span in spans(payload)] == [empty.head, one.head]
+        assert (found.fault is None) == (size in (0, len(empty.payload)))
+        assert found.fault is None or found.fault.is_incomplete
+        assert len(list(iter_batch_spans(payload[:size]))) == whole
+    assert [span.head for span in iter_batch_spans(payload)] == [empty.head, one.head]
 
 
 def test_spans_raises_on_data_that_is_not_a_batch():
     with pytest.raises(BadBatch):
-        list(spans(b'{"batch":{}}\n'))
+        list(iter_batch_spans(b'{"batch":{}}\n'))
 
 
 def test_messages_that_resemble_trailers_or_headers_remain_entries():

@@ -5,7 +5,7 @@ from threading import Event, Thread
 import pytest
 
 from replog.core.types import GENESIS, EntryId
-from replog.storage.batches import spans
+from replog.storage.batches import iter_batch_spans
 from replog.storage.files import PosixFilesystem
 from tests.storage.logs import append, append_durably, open_log, read, stream
 
@@ -69,7 +69,7 @@ def test_read_continues_when_its_segment_is_replaced(tmp_path):
     begun = reader.next_chunk()
     assert begun is not None
     assert len(begun) < len(whole)
-    log.cut(heads[6])
+    log.truncate(heads[6])
     assert begun + b"".join(iter(reader.next_chunk, None)) == whole
     log.close()
 
@@ -87,7 +87,7 @@ def test_readers_see_a_gapless_prefix_while_the_writer_appends(log):
         after, through = GENESIS, log.durable.last_id
         while (found := log.read_batches(after, through=through, size_max=5000)) is not None:
             head, payload = found
-            batches = list(spans(payload))
+            batches = list(iter_batch_spans(payload))
             assert batches[0].prev == after.hash
             assert batches[-1].head == head
             after = head
@@ -96,7 +96,7 @@ def test_readers_see_a_gapless_prefix_while_the_writer_appends(log):
     def look_around():
         last = log.durable.last_id
         for at in range(0, last, 37):
-            below, above = log.around(EntryId(at))
+            below, above = log.heads_around(EntryId(at))
             assert above is not None
             assert (below.last_id, above.last_id) == (at, at + 1)
             assert log.contains(below)
@@ -134,7 +134,7 @@ def test_readers_of_retained_entries_are_unaffected_by_a_truncation(log, tmp_pat
 
     def read_what_comes_and_goes():
         head = log.head
-        below, _ = log.around(EntryId(max(head.last_id - 3, 0)))
+        below, _ = log.heads_around(EntryId(max(head.last_id - 3, 0)))
         log.read_batches(below, through=head.last_id, size_max=500)
 
     steps = (read_entries, read_batches, read_what_comes_and_goes)
@@ -142,7 +142,7 @@ def test_readers_of_retained_entries_are_unaffected_by_a_truncation(log, tmp_pat
     for _ in range(8):
         fill(log, 40)
         log.sync()
-        log.cut(kept)
+        log.truncate(kept)
         assert log.head == log.durable == kept
     for event in stepped:
         assert event.wait(DEADLINE_S)

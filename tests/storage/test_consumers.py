@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from replog.core.consumers import Consumer, FailedAction
 from replog.core.types import EntryId, LogId
 from replog.storage.backup import BackupRewriter, RestorePoint
-from replog.storage.consumers import StoredConsumers, replay
+from replog.storage.consumers import StoredConsumers, replay_consumer_changes
 from replog.storage.files import DataFiles
 from replog.storage.format import encode_message
 from replog.storage.log import Log
@@ -100,7 +100,7 @@ def test_newest_snapshot_is_used_when_an_older_release_wrote_later_headers(monke
     fill(disk, log, 2)
     append_changes(log, "b", mailer=replace(MAILER, handled_id=EntryId(5)))
     with monkeypatch.context() as patched:
-        patched.setattr(StoredConsumers, "header_member", b"")
+        patched.setattr(StoredConsumers, "header_snapshot", b"")
         fill(disk, log, 3)
     known = open_log(disk).consumers.all
     assert known == {"mailer": replace(MAILER, handled_id=EntryId(5))}
@@ -113,13 +113,13 @@ def test_the_first_consumer_survives_a_release_that_omits_it_from_headers(
     """The older release takes over at each position of the consumer's segment, and after it."""
     disk, log = new_log()
     with monkeypatch.context() as patched:
-        patched.setattr(StoredConsumers, "header_member", b"")
+        patched.setattr(StoredConsumers, "header_snapshot", b"")
         fill(disk, log, 3)
         append_changes(log, "a", mailer=MAILER)
     for _ in range(entries_before_rollback):
         append(log, "x" * 100)
     with monkeypatch.context() as patched:
-        patched.setattr(StoredConsumers, "header_member", b"")
+        patched.setattr(StoredConsumers, "header_snapshot", b"")
         append(log, "older release", epoch=2)
         fill(disk, log, 3)
     assert open_log(disk).consumers.all == {"mailer": MAILER}
@@ -136,15 +136,15 @@ def test_secondary_tracks_consumers_through_replication_and_truncation():
     copy.append_batches(stream(log))
     copy.sync()
     assert copy.consumers.all == {}
-    copy.cut(head)
+    copy.truncate(head)
     assert copy.consumers.all == {"mailer": MAILER}
 
 
 def test_consumer_field_in_an_unknown_form_is_ignored():
     known = {"mailer": MAILER}
     line = b'{"batch":{"first":2,"consumers":{"mailer":{"handled":%b}},"hash":""}}\n'
-    assert replay(line % b'"2"', known) == known
-    assert replay(line % b"2", known)["mailer"].handled_id == 2
+    assert replay_consumer_changes(line % b'"2"', known) == known
+    assert replay_consumer_changes(line % b"2", known)["mailer"].handled_id == 2
 
 
 def test_restored_log_keeps_consumer_offsets_and_drops_leases():

@@ -11,7 +11,7 @@ import pytest
 
 from replog.core.errors import StorageError, SyncFailedError
 from replog.core.types import GENESIS, EntryId
-from replog.storage.node_state import Marks
+from replog.storage.node_state import MarksFile
 from tests.simulator.disk import NodeDied, SimFilesystem
 from tests.storage.faults import FaultyFilesystem
 from tests.storage.logs import (
@@ -55,7 +55,7 @@ class Story:
                 append(log, *messages)
                 log.sync()
                 self.told(log)
-                log.note_commit(EntryId(log.durable.last_id))
+                log.store_commit_mark(EntryId(log.durable.last_id))
         else:
             rest = stream(source(), log.head, size_max=400)
             for at in range(0, len(rest), 3):
@@ -133,7 +133,7 @@ def test_crash_during_a_write_loses_nothing_acknowledged(receives):
         check(log, story.acknowledged)
         if log.damage:
             torn += 1
-            log.cut(log.head)
+            log.truncate(log.head)
         story.told(log)
         log.close()
         story.write_all()
@@ -204,7 +204,7 @@ def test_crash_during_a_truncation_leaves_a_head_between_the_old_and_the_new_one
     target = original().heads[to]
 
     def cut(disk):
-        open_log(disk).cut(target)
+        open_log(disk).truncate(target)
         disk.calls_to_death = None
 
     died = 0
@@ -213,12 +213,12 @@ def test_crash_during_a_truncation_leaves_a_head_between_the_old_and_the_new_one
         log = open_log(disk)
         assert log.damage == ()
         check(log, target)
-        log.cut(target)
+        log.truncate(target)
         assert (log.head, log.durable) == (target, target)
         append_durably(log, "another", "way")
         log.close()
         log = open_log(disk)
-        assert (log.head.last_id, log.damage, log.cuts) == (target.last_id + 2, (), ())
+        assert (log.head.last_id, log.damage, log.truncations) == (target.last_id + 2, (), ())
         kept = b"".join(files_of(disk, QUARANTINE).values())
         for batch in original().batches[to:]:
             assert original().content(batch) in kept, batch.span.first_id
@@ -230,10 +230,10 @@ def test_truncation_survives_an_immediate_power_loss(to):
     target = original().heads[to]
     for seed in SEEDS:
         disk = disk_with(original().files, seed)
-        open_log(disk).cut(target)
+        open_log(disk).truncate(target)
         disk.lose_power()
         log = open_log(disk)
-        assert (log.head, log.damage, log.cuts) == (target, (), ())
+        assert (log.head, log.damage, log.truncations) == (target, (), ())
 
 
 @pytest.mark.parametrize("to", [0, 3, 6, 10])
@@ -242,8 +242,8 @@ def test_truncation_survives_the_loss_of_either_mark_slot(to):
     target = original().heads[to]
     disk = disk_with(original().files)
     log = open_log(disk)
-    log.note_commit(EntryId(target.last_id))
-    log.cut(target)
+    log.store_commit_mark(EntryId(target.last_id))
+    log.truncate(target)
     log.close()
     files = everything(disk)
     path = "data/marks"
@@ -251,8 +251,8 @@ def test_truncation_survives_the_loss_of_either_mark_slot(to):
         start, stop = block * 4096, (block + 1) * 4096
         marks = files[path][:start] + bytes(4096) + files[path][stop:]
         log = open_log(disk_with({**files, path: marks}))
-        assert (log.head, log.damage, log.cuts) == (target, (), ())
-        assert log.commit_note == target.last_id
+        assert (log.head, log.damage, log.truncations) == (target, (), ())
+        assert log.commit_mark == target.last_id
 
 
 def test_removal_of_a_torn_tail_survives_an_immediate_power_loss():
@@ -261,9 +261,9 @@ def test_removal_of_a_torn_tail_survives_an_immediate_power_loss():
     torn[path] = torn[path][:-30]
     for seed in SEEDS:
         disk = disk_with(torn, seed)
-        assert len(open_log(disk).cuts) == 1
+        assert len(open_log(disk).truncations) == 1
         disk.lose_power()
-        assert open_log(disk).cuts == ()
+        assert open_log(disk).truncations == ()
 
 
 def test_commit_mark_survives_an_exit_after_a_failed_sync():
@@ -273,14 +273,14 @@ def test_commit_mark_survives_an_exit_after_a_failed_sync():
         log = open_log(disk, segment_bytes_max=100_000)
         append_durably(log, "more")
         append_durably(log, "and more")
-        log.note_commit(EntryId(log.durable.last_id))
-        noted = log.commit_note
+        log.store_commit_mark(EntryId(log.durable.last_id))
+        noted = log.commit_mark
         disk.syncs_to_fail, disk.keeps_unsynced = 1, 0.0
         with pytest.raises(SyncFailedError):
-            log.note_durable()
+            log.store_durable_mark()
         killed(disk)
         disk.drop_clean_pages()
-        assert open_log(disk).commit_note == noted
+        assert open_log(disk).commit_mark == noted
 
 
 def at_sync(number, act):
@@ -302,19 +302,19 @@ def write_the_rest(disk):
     log = open_log(disk)
     append(log, "more")
     log.sync()
-    log.note_durable()
+    log.store_durable_mark()
 
 
 def cut_at_a_seal(disk):
-    open_log(disk).cut(original().heads[3])
+    open_log(disk).truncate(original().heads[3])
 
 
 def cut_in_a_segment(disk):
-    open_log(disk).cut(original().heads[6])
+    open_log(disk).truncate(original().heads[6])
 
 
 def mark_in(disk):
-    return Marks.open(disk, f"{DIRECTORY}/marks").durable
+    return MarksFile.open(disk, f"{DIRECTORY}/marks").durable
 
 
 @pytest.mark.parametrize("run", [write_the_rest, cut_at_a_seal, cut_in_a_segment])

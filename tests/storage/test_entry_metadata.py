@@ -7,7 +7,11 @@ import pytest
 
 from replog.core.types import GENESIS, EntryId, Epoch
 from replog.storage.batches import encode_batch
-from replog.storage.entry_metadata import LEAF, MetadataFields, detailed
+from replog.storage.entry_metadata import (
+    MERKLE_LEAF_FIELDS,
+    MetadataFields,
+    entry_lines_with_metadata,
+)
 from replog.storage.format import encode_message, header_line
 from tests.support.small_log import LOG, START_MS, verify
 
@@ -25,12 +29,12 @@ def shown(wanted, *texts, **terms):
         **terms,
     )
     [span] = verify(batch.payload).batches
-    return [line.decode() for line in detailed(batch.payload, span, wanted)]
+    return [line.decode() for line in entry_lines_with_metadata(batch.payload, span, wanted)]
 
 
 def test_leaf_has_all_fields_in_order_and_its_own_salt():
     terms = {"topics": {'ü"': (2,)}, "authors": ((1, "a b"), (2, "web"), (3, None)), "salt": SALT}
-    lines = shown(LEAF, 'x"}\n', "y", "z", **terms)
+    lines = shown(MERKLE_LEAF_FIELDS, 'x"}\n', "y", "z", **terms)
     time = json.loads(lines[0])["time"]
     salts = [sha256(f"{SALT.hex()}/{number}".encode()).hexdigest()[:32] for number in (1, 2, 3)]
     assert lines == [
@@ -41,8 +45,10 @@ def test_leaf_has_all_fields_in_order_and_its_own_salt():
 
 
 def test_leaf_of_an_older_batch_has_no_salt_and_shares_the_batch_author():
-    assert [[*json.loads(line)] for line in shown(LEAF, "x")] == [["id", "message", "time"]]
-    lines = shown(LEAF, "x", "y", authors=((1, "web"),))
+    assert [[*json.loads(line)] for line in shown(MERKLE_LEAF_FIELDS, "x")] == [
+        ["id", "message", "time"]
+    ]
+    lines = shown(MERKLE_LEAF_FIELDS, "x", "y", authors=((1, "web"),))
     assert [json.loads(line)["by"] for line in lines] == ["web", "web"]
 
 

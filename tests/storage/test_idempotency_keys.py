@@ -129,7 +129,7 @@ def test_separate_retries_within_a_large_batch_parse_it_once(monkeypatch):
         assert retry(entry_id) == ((entry_id,), True)
     assert len(parsed) == 1
 
-    log.cut(GENESIS)
+    log.truncate(GENESIS)
     keyed(log, *[("x" * 100, f"other {number}") for number in range(1, 2001)])
     assert retry(1) == ((0,), False), "the keys of a truncated batch must not be found"
 

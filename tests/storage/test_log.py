@@ -14,7 +14,7 @@ from replog.core.messages import Batches
 from replog.core.types import GENESIS, EntryId, Epoch, Head, LogId
 from replog.storage import batches as module
 from replog.storage import segment_set
-from replog.storage.batches import BadBatch, spans
+from replog.storage.batches import BadBatch, iter_batch_spans
 from replog.storage.format import LimitError, parse_time
 from replog.storage.log import RECENT_BYTES_MAX, Log, RecentBatches
 from tests.simulator.disk import SimFilesystem
@@ -56,13 +56,13 @@ def filled():
 
 def test_empty_directory_opens_as_an_empty_log():
     log = open_log(SimFilesystem(Random(0)))
-    assert (log.head, log.durable, log.commit_note, log.known_committed) == (GENESIS, GENESIS, 0, 0)
-    assert (log.damage, log.cuts) == ((), ())
-    (notice,) = log.notices  # node.json names a log, so the marks must have been lost
+    assert (log.head, log.durable, log.commit_mark, log.known_committed) == (GENESIS, GENESIS, 0, 0)
+    assert (log.damage, log.truncations) == ((), ())
+    (notice,) = log.warnings  # node.json names a log, so the marks must have been lost
     assert "marks was lost" in notice
     assert read(log) == b""
     assert log.contains(GENESIS)
-    assert log.around(NOTHING) == (GENESIS, None)
+    assert log.heads_around(NOTHING) == (GENESIS, None)
     assert log.read_batches(GENESIS, through=EntryId(9), size_max=1000) is None
     assert log.scrub_next() is None
 
@@ -71,7 +71,7 @@ def test_new_log_uses_the_id_that_it_is_given():
     disk = SimFilesystem(Random(0))
     for _ in range(2):
         log = Log.open(disk, DIRECTORY, log_id=None)
-        assert (log.log_id, log.head, log.damage, log.notices) == (None, GENESIS, (), ())
+        assert (log.log_id, log.head, log.damage, log.warnings) == (None, GENESIS, (), ())
         log.close()
     log = Log.open(disk, DIRECTORY, log_id=None)
     log.set_log_id(LOG_ID)
@@ -129,7 +129,7 @@ def test_batch_time_never_decreases():
     log.close()
     append(open_log(disk), "an hour earlier by the clock", time_ms=TIME_MS - 3_600_000)
     (payload,) = files_of(disk).values()
-    assert [parse_time(span.time) for span in spans(payload)] == [TIME_MS] * 3
+    assert [parse_time(span.time) for span in iter_batch_spans(payload)] == [TIME_MS] * 3
 
 
 def test_oversized_batch_is_refused_and_nothing_is_stored(monkeypatch):
@@ -148,16 +148,16 @@ def test_oversized_batch_is_refused_and_nothing_is_stored(monkeypatch):
 def test_last_good_includes_batches_after_damage():
     disk, log = filled()
     end = log.head
-    assert log.last_good == end
+    assert log.last_valid_head == end
     log.close()
     name, inode = disk.cached_files(SEGMENTS)[-1]
     disk.flip_bit(f"{SEGMENTS}/{name}", len(inode.cached) // 3, 0)
     log = open_log(disk)
     assert log.damage
-    assert log.head.last_id < log.last_good.last_id
-    assert log.last_good == end
-    log.cut(log.head)
-    assert log.last_good == log.head
+    assert log.head.last_id < log.last_valid_head.last_id
+    assert log.last_valid_head == end
+    log.truncate(log.head)
+    assert log.last_valid_head == log.head
 
 
 def test_known_committed_uses_the_mark_and_the_trailers_despite_damage():
@@ -174,14 +174,14 @@ def test_known_committed_uses_the_mark_and_the_trailers_despite_damage():
         return changed(made.files, placed.path, bytes(content))
 
     log = open_log(disk_with(corrupted(11)))
-    assert (log.head.last_id, log.commit_note, log.known_committed) == (10, 0, 11)
+    assert (log.head.last_id, log.commit_mark, log.known_committed) == (10, 0, 11)
     log = open_log(disk)
-    assert (log.commit_note, log.known_committed) == (0, 11)
-    log.note_commit(EntryId(12))
-    log.note_commit(EntryId(5))  # a lower commit id has no effect
-    assert log.commit_note == 12
+    assert (log.commit_mark, log.known_committed) == (0, 11)
+    log.store_commit_mark(EntryId(12))
+    log.store_commit_mark(EntryId(5))  # a lower commit id has no effect
+    assert log.commit_mark == 12
     disk.end_process()
-    assert open_log(disk).commit_note == 12
+    assert open_log(disk).commit_mark == 12
     rotted = disk_with(corrupted(3) | {MARKS: everything(disk)[MARKS]})
     assert open_log(rotted).known_committed == 12
 
@@ -206,7 +206,7 @@ def test_cache_of_recent_batches_is_bounded(monkeypatch):
     recent = RecentBatches()
     heads = [Head(Epoch(1), EntryId(n), n.to_bytes(32, "big")) for n in range(100)]
     for before, head in pairwise(heads):
-        recent.add(before, head, bytes(100_000), seals=False)
+        recent.add(before, head, bytes(100_000), seals_segment=False)
     kept = [one for one in heads if recent.read(one, through=EntryId(100), size_max=1)]
     assert kept == heads[-1 - RECENT_BYTES_MAX // 100_000 : -1]
 
@@ -221,11 +221,11 @@ def test_cache_of_recent_batches_is_bounded(monkeypatch):
 
 
 def test_indexes_are_freed_on_a_node_without_readers(monkeypatch):
-    monkeypatch.setattr(segment_set, "INDEXES_MAX", 4)
+    monkeypatch.setattr(segment_set, "SPARSE_INDEXES_MAX", 4)
     log = open_log(SimFilesystem(Random(0)))
     for number in range(60):
         append_durably(log, f"entry {number}")
-    segments = log._contents.segments
+    segments = log._segment_set.segments
     assert len(segments) > 10
     kept = [segment for segment in segments if segment.verified != segment.start]
     assert len(kept) <= 4 + 1, "the last segment is being written"

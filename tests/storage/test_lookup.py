@@ -15,13 +15,13 @@ def test_many_empty_batches_are_looked_up_in_one_pass(monkeypatch):
     heads = [append(log, "entry"), *(append(log) for _ in range(200))]
     log.sync()
     foreign = Head(heads[-1].epoch, heads[-1].last_id, b"x" * 32)
-    reads, read_stretch = [], lookup.read_stretch
+    reads, read_stretch = [], lookup.read_verified_run
 
     def counted(*arguments, **options):
         reads.append(arguments)
         return read_stretch(*arguments, **options)
 
-    monkeypatch.setattr(lookup, "read_stretch", counted)
+    monkeypatch.setattr(lookup, "read_verified_run", counted)
     assert log.contains_each((GENESIS, *heads, foreign)) == (*[True] * 202, False)
     assert 0 < len(reads) < 20
 
@@ -91,13 +91,13 @@ def test_ids_time_and_hash_of_a_large_batch_are_found_without_reading_it(large_l
     assert (end.first_id, end.head) == (first_id, large_log.head)
     assert end.time == format_time(TIME_MS + 3)
     assert segment.end == end
-    assert large_log.first_since(TIME_MS + 3) == first_id
+    assert large_log.first_id_since(TIME_MS + 3) == first_id
     assert sum(bytes_read) < 20_000
 
 
 @pytest.mark.parametrize("entry_id", [LAST_ID - BATCH_ENTRIES + 1, LAST_ID - 1234, LAST_ID])
 def test_one_entry_of_a_large_batch_is_read_without_the_others(large_log, bytes_read, entry_id):
-    page = large_log.reader(entry_id, entry_id).page_at_hand()
+    page = large_log.reader(entry_id, entry_id).try_read_page()
 
     assert page == Page(b'{"id":%d,"message":"%b"}\n' % (entry_id, b"x" * 100), large_log.head.hash)
     assert sum(bytes_read) < 40_000

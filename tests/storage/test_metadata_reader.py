@@ -10,8 +10,13 @@ from replog.client.pagination import matches_topic
 from replog.core.errors import DamagedLogError
 from replog.core.topics import add_topics
 from replog.storage import metadata_reader
-from replog.storage.batches import spans
-from replog.storage.entry_metadata import LEAF, TOPICS, MetadataFields, detailed
+from replog.storage.batches import iter_batch_spans
+from replog.storage.entry_metadata import (
+    MERKLE_LEAF_FIELDS,
+    TOPIC_ONLY,
+    MetadataFields,
+    entry_lines_with_metadata,
+)
 from replog.storage.files import PosixFilesystem
 from replog.storage.lookup import OpenSegment
 from tests.storage.logs import append, open_log
@@ -30,7 +35,7 @@ def log(tmp_path):
 @pytest.fixture
 def work(monkeypatch):
     """Count the bytes read from segments, and the trailers whose topics are all parsed."""
-    counts, read, parse = Counter(), OpenSegment.read, metadata_reader.trailer_after
+    counts, read, parse = Counter(), OpenSegment.read, metadata_reader.find_trailer
 
     def counting_read(self, start, stop):
         counts["bytes"] += stop - start
@@ -41,7 +46,7 @@ def work(monkeypatch):
         return parse(*args)
 
     monkeypatch.setattr(OpenSegment, "read", counting_read)
-    monkeypatch.setattr(metadata_reader, "trailer_after", counting_parse)
+    monkeypatch.setattr(metadata_reader, "find_trailer", counting_parse)
     return counts
 
 
@@ -51,10 +56,10 @@ def put(log, messages, names, **fields):
     append(log, *messages, topics=topics, **fields)
 
 
-def read_all(log, topic, ids, wanted=TOPICS):
+def read_all(log, topic, ids, wanted=TOPIC_ONLY):
     lines = []
     while len(lines) < len(ids):
-        chunk, last_id = log.lines_of(topic, ids[len(lines) :], wanted)
+        chunk, last_id = log.lines_for_ids(topic, ids[len(lines) :], wanted)
         lines += chunk.split(b"\n")[:-1]
         assert last_id == ids[len(lines) - 1]
     return lines
@@ -71,8 +76,12 @@ def test_any_selection_equals_the_lines_of_whole_batches(log, tmp_path, seed):
         names += random.choices(NAMES, [50, 50, 5, 1, 1, 1, 1, 50, 1], k=size)
         put(log, messages, names[-size:], authors=authors)
     stored = b"".join(path.read_bytes() for path in sorted(tmp_path.glob("segments/*.ndjson")))
-    for wanted in (TOPICS, LEAF, MetadataFields(topic=True, by=True, json=True)):
-        expected = [line for batch in spans(stored) for line in detailed(stored, batch, wanted)]
+    for wanted in (TOPIC_ONLY, MERKLE_LEAF_FIELDS, MetadataFields(topic=True, by=True, json=True)):
+        expected = [
+            line
+            for batch in iter_batch_spans(stored)
+            for line in entry_lines_with_metadata(stored, batch, wanted)
+        ]
         for topic in ("a-2", 'a"', "a],", ":*", "ü*", "a-*", "a", "a*", "*"):
             ids = [one for one, name in enumerate(names, 1) if matches_topic(topic, name)]
             for chosen in (ids, ids[3::97]):
@@ -83,7 +92,7 @@ def test_any_selection_equals_the_lines_of_whole_batches(log, tmp_path, seed):
 def test_paging_through_a_large_batch_reads_and_parses_it_about_once(log, work, topic):
     put(log, [MESSAGE] * 10_000, [f"order-{number}" for number in range(10_000)])
     for first in range(1, 10_001, 100):
-        assert len(read_all(log, topic, range(first, first + 100), LEAF)) == 100
+        assert len(read_all(log, topic, range(first, first + 100), MERKLE_LEAF_FIELDS)) == 100
     assert work["trailers"] == 1
     assert work["bytes"] < 3 * 10_000 * len(MESSAGE)
 
@@ -103,4 +112,4 @@ def test_a_line_that_was_overwritten_in_a_large_batch_is_damage(log, tmp_path):
     [path] = tmp_path.glob("segments/*.ndjson")
     path.write_bytes(path.read_bytes().replace(b'{"id":1500,', bytes(11)))
     with pytest.raises(DamagedLogError):
-        log.lines_of("a", [1500])
+        log.lines_for_ids("a", [1500])

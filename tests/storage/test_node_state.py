@@ -17,8 +17,8 @@ from replog.storage.node_state import (
     MARKS_BYTES,
     NO_MARK,
     DurableMark,
-    Marks,
-    NodeState,
+    MarksFile,
+    StoredNodeState,
     load_node_state,
     store_node_state,
 )
@@ -37,9 +37,9 @@ def mark(number):
 
 def known(path):
     """Return the durable mark and the commit mark that a restart would read."""
-    marks = Marks.open(DISK, str(path))
+    marks = MarksFile.open(DISK, str(path))
     marks.close()
-    return marks.durable, marks.commit_note
+    return marks.durable, marks.commit_mark
 
 
 @pytest.fixture
@@ -49,7 +49,7 @@ def path(tmp_path):
 
 @pytest.fixture
 def marks(path):
-    marks = Marks.create(DISK, str(path))
+    marks = MarksFile.create(DISK, str(path))
     yield marks
     marks.close()
 
@@ -59,14 +59,14 @@ def test_latest_marks_are_read_back_after_reopening(path, marks):
     assert path.stat().st_size == MARKS_BYTES
     assert [p.name for p in path.parent.iterdir()] == ["marks"]
     for note, number in enumerate((1, 2, 3, 9, 2)):  # the newest mark wins, not the highest
-        marks.note_commit(EntryId(note))
-        marks.note_durable(mark(number))
-        assert known(path) == (marks.durable, marks.commit_note) == (mark(number), note)
+        marks.store_commit_mark(EntryId(note))
+        marks.store_durable_mark(mark(number))
+        assert known(path) == (marks.durable, marks.commit_mark) == (mark(number), note)
     marks.close()
     for number in range(5, 8):  # the sequence continues after reopening
-        again = Marks.open(DISK, str(path))
-        again.note_durable(mark(number))
-        again.note_commit(EntryId(number))
+        again = MarksFile.open(DISK, str(path))
+        again.store_durable_mark(mark(number))
+        again.store_commit_mark(EntryId(number))
         again.close()
         assert known(path) == (mark(number), number)
 
@@ -75,9 +75,12 @@ def test_latest_marks_are_read_back_after_reopening(path, marks):
 def test_write_torn_at_any_byte_leaves_the_previous_mark(path, marks, rounds):
     """The first round overwrites the first slot, and the second round the other."""
     for number in range(1, rounds + 1):
-        marks.note_durable(mark(number))
-        marks.note_commit(EntryId(number))
-    for note in (lambda: marks.note_durable(mark(9)), lambda: marks.note_commit(EntryId(9))):
+        marks.store_durable_mark(mark(number))
+        marks.store_commit_mark(EntryId(number))
+    for note in (
+        lambda: marks.store_durable_mark(mark(9)),
+        lambda: marks.store_commit_mark(EntryId(9)),
+    ):
         before, was = path.read_bytes(), known(path)
         note()
         after, is_now = path.read_bytes(), known(path)
@@ -91,17 +94,17 @@ def test_write_torn_at_any_byte_leaves_the_previous_mark(path, marks, rounds):
 
 def test_only_intact_slot_is_never_overwritten(path):
     for corrupt in module._DURABLE_BLOCKS:
-        marks = Marks.create(DISK, str(path))
-        marks.note_durable(mark(1))
-        marks.note_durable(mark(2))
+        marks = MarksFile.create(DISK, str(path))
+        marks.store_durable_mark(mark(1))
+        marks.store_durable_mark(mark(2))
         marks.close()
         data = bytearray(path.read_bytes())
         data[corrupt * BLOCK_BYTES + 30] ^= 1
         path.write_bytes(data)
-        marks = Marks.open(DISK, str(path))
+        marks = MarksFile.open(DISK, str(path))
         survivor = marks.durable
         assert survivor in (mark(1), mark(2))
-        marks.note_durable(mark(3))
+        marks.store_durable_mark(mark(3))
         marks.close()
         torn = corrupt * BLOCK_BYTES + 100
         path.write_bytes(path.read_bytes()[:torn] + data[torn:])
@@ -112,14 +115,14 @@ def test_commit_mark_writes_only_its_own_blocks_and_does_not_sync(path, marks, m
     """A disk can tear a whole block, so the two marks must never share one."""
     syncs = []
     monkeypatch.setattr(PosixFile, "sync", lambda self: syncs.append(path.read_bytes()))
-    marks.note_commit(EntryId(7))
+    marks.store_commit_mark(EntryId(7))
     assert syncs == []
-    marks.note_durable(mark(1))
-    marks.note_durable(mark(2))
+    marks.store_durable_mark(mark(1))
+    marks.store_durable_mark(mark(2))
     before = path.read_bytes()
     assert syncs[-1] == before
     for number in (8, 9):
-        marks.note_commit(EntryId(number))
+        marks.store_commit_mark(EntryId(number))
     after = path.read_bytes()
     assert len(after) == len(before) == 4 * BLOCK_BYTES
     assert after[: 2 * BLOCK_BYTES] == before[: 2 * BLOCK_BYTES]
@@ -129,8 +132,8 @@ def test_commit_mark_writes_only_its_own_blocks_and_does_not_sync(path, marks, m
 
 
 def test_flipped_bit_in_a_slot_is_detected(path, marks):
-    marks.note_durable(mark(1))  # the first slot
-    marks.note_commit(EntryId(5))
+    marks.store_durable_mark(mark(1))  # the first slot
+    marks.store_commit_mark(EntryId(5))
     data = path.read_bytes()
     for block, used, left in ((0, 260, (NO_MARK, 5)), (2, 70, (mark(1), 0))):
         for bit in [*some(range(8 * used), 120), 8 * BLOCK_BYTES - 9, 8 * BLOCK_BYTES - 1]:
@@ -141,7 +144,7 @@ def test_flipped_bit_in_a_slot_is_detected(path, marks):
 
 
 def test_shortened_marks_file_keeps_its_complete_slots(path, marks):
-    marks.note_durable(mark(1))
+    marks.store_durable_mark(mark(1))
     path.write_bytes(path.read_bytes()[:BLOCK_BYTES])
     assert known(path) == (mark(1), 0)
     for size in (0, 1, 100, BLOCK_BYTES, MARKS_BYTES):
@@ -150,8 +153,8 @@ def test_shortened_marks_file_keeps_its_complete_slots(path, marks):
 
 
 def test_repeated_disk_full_errors_leave_the_last_good_mark(path, marks, monkeypatch):
-    marks.note_durable(mark(1))
-    marks.note_commit(EntryId(5))
+    marks.store_durable_mark(mark(1))
+    marks.store_commit_mark(EntryId(5))
     write_at = PosixFile.write_at
 
     def half(self, offset, data):
@@ -162,17 +165,17 @@ def test_repeated_disk_full_errors_leave_the_last_good_mark(path, marks, monkeyp
         patch.setattr(PosixFile, "write_at", half)
         for number in (2, 3, 4):
             with pytest.raises(OSError, match="space"):
-                marks.note_durable(mark(number))
+                marks.store_durable_mark(mark(number))
             with pytest.raises(OSError, match="space"):
-                marks.note_commit(EntryId(10 * number))
+                marks.store_commit_mark(EntryId(10 * number))
     assert known(path) == (mark(1), 5)
-    marks.note_durable(mark(5))
+    marks.store_durable_mark(mark(5))
     assert known(path)[0] == mark(5)
 
 
 # --- node.json ----------------------------------------------------------------------------
 
-STATE = NodeState(
+STATE = StoredNodeState(
     log_id=LogId("0190-log"),
     node_id=NodeId("0190-node"),
     role="master",
@@ -198,7 +201,7 @@ def test_node_state_round_trips(json_path):
         {"accepted": Position(Epoch(1003), EntryId(42))},
         {"spent": ("take-over", "accept-loss")},
     ):
-        state = NodeState(node_id=NodeId("a"), **given_)
+        state = StoredNodeState(node_id=NodeId("a"), **given_)
         store_node_state(DISK, str(json_path), state)
         assert load(json_path) == state
 
@@ -253,7 +256,7 @@ def test_failed_store_leaves_the_previous_node_state(json_path, monkeypatch):
     def full(self, offset, data):
         raise OSError(errno.ENOSPC, "No space left on device")
 
-    other = NodeState(node_id=NodeId("other"))
+    other = StoredNodeState(node_id=NodeId("other"))
     with monkeypatch.context() as patch:
         patch.setattr(PosixFile, "write_at", full)
         with pytest.raises(DiskFullError, match="No space"):
@@ -265,7 +268,7 @@ def test_failed_store_leaves_the_previous_node_state(json_path, monkeypatch):
 
 NAMES = st.text(st.characters(exclude_categories=["Cs"]), max_size=20)
 STATES = st.builds(
-    NodeState,
+    StoredNodeState,
     log_id=st.none() | NAMES.map(LogId),
     node_id=NAMES.map(NodeId),
     role=st.sampled_from(["master", "secondary", None]),

@@ -30,8 +30,10 @@ def let_limits_be_met(random, monkeypatch):
     """Shrink the read and index sizes, so that small batches exceed them."""
     spacing = random.choice((1, 500, 4000))
     for module in (segments, writer):
-        monkeypatch.setattr(module, "SPACING_BYTES", spacing)
-    monkeypatch.setitem(segments.read_stretch.__kwdefaults__, "size", random.choice((100, 900)))
+        monkeypatch.setattr(module, "INDEX_SPACING_BYTES", spacing)
+    monkeypatch.setitem(
+        segments.read_verified_run.__kwdefaults__, "size", random.choice((100, 900))
+    )
     monkeypatch.setattr(lookup, "_READ_BYTES", random.choice((100, 600, 5000)))
     monkeypatch.setattr(lookup, "PROBE_BYTES", random.choice((40, 5000)))
     monkeypatch.setattr(segments, "SMALL_BLOCK_BYTES_MAX", random.choice((0, 2 * spacing)))
@@ -39,7 +41,7 @@ def let_limits_be_met(random, monkeypatch):
     monkeypatch.setattr(reader, "CHUNK_BYTES", random.choice((50, 700, 5000)))
     monkeypatch.setattr(reader, "WINDOW_BYTES_MAX", 4 * reader.CHUNK_BYTES)
     near = random.choice((1, 64, 4096))
-    monkeypatch.setattr(reader, "MARGINS", (near, 4 * near, reader.PAGE_READ_BYTES))
+    monkeypatch.setattr(reader, "READ_MARGINS_BYTES", (near, 4 * near, reader.PAGE_READ_BYTES))
 
 
 def write(log, random):
@@ -63,7 +65,7 @@ def check(log, original, random, *, frame_bytes=0):
         frame_bytes: the longest replicated payload. The index has a point at the end of each.
     """
     heads, last_id = original.heads, original.head.last_id
-    assert (log.head, log.durable, log.last_good, log.damage) == (*[original.head] * 3, ())
+    assert (log.head, log.durable, log.last_valid_head, log.damage) == (*[original.head] * 3, ())
     assert log.members == newest_list(original)
     one = random.choice(heads)
     stranger = Head(one.epoch, one.last_id, bytes(31) + b"\1")
@@ -73,12 +75,12 @@ def check(log, original, random, *, frame_bytes=0):
     for at, head in enumerate(heads):
         assert log.contains(head)
         level = tuple(one for one in heads[1:at] if one.last_id == head.last_id)
-        assert log.level_with(head) == level
+        assert log.earlier_heads_at_same_id(head) == level
         assert log.contains_each((*level, head)) == (True,) * (len(level) + 1)
-        check_batches(log, original, at, random, segments.SPACING_BYTES + frame_bytes)
+        check_batches(log, original, at, random, segments.INDEX_SPACING_BYTES + frame_bytes)
     for id_ in map(EntryId, range(last_id + 3)):
         below = max(at for at, head in enumerate(heads) if head.last_id <= id_)
-        assert log.around(id_) == (heads[below], next(iter(heads[below + 1 :]), None))
+        assert log.heads_around(id_) == (heads[below], next(iter(heads[below + 1 :]), None))
     check_times(log, original)
     check_entries(log, original, random)
     check_files(log, original, random)
@@ -90,7 +92,7 @@ def check_batches(log, original, at, random, spacing):
     size_max = random.choice((1, 100, 900, 9000))
     possible = [one for one in original.batches[at:] if one.span.last_id <= through]
     in_file = [original.content(one) for one in possible if one.path == possible[0].path]
-    for read_batches in (log.read_batches, partial(lookup.read_batches, log._contents)):
+    for read_batches in (log.read_batches, partial(lookup.read_batches, log._segment_set)):
         found = read_batches(original.heads[at], through=through, size_max=size_max)
         assert (found is None) == (not possible)
         if found is not None:
@@ -113,7 +115,7 @@ def check_times(log, original):
     for time_ms in {0, 10**15, *made, *(one - 1 for one in made), *(one + 1 for one in made)}:
         time = format_time(min(time_ms, lookup.TIME_MS_MAX))
         since = (batch.span.first_id for batch in original.batches if batch.span.time >= time)
-        assert log.first_since(time_ms) == next(since, original.head.last_id + 1)
+        assert log.first_id_since(time_ms) == next(since, original.head.last_id + 1)
 
 
 def check_entries(log, original, random):
@@ -134,7 +136,7 @@ def check_entries(log, original, random):
         assert read(log, first, last) == wanted
         is_at_hand = holders[first].path == holders[last].path
         page = Page(wanted, holders[last].span.hash) if is_at_hand else None
-        assert log.reader(EntryId(first), EntryId(last)).page_at_hand() == page
+        assert log.reader(EntryId(first), EntryId(last)).try_read_page() == page
         between = log.keys.between(EntryId(first), EntryId(last))
         assert list(between) == [pair for pair in stored if first <= pair[0] <= last]
 
@@ -186,11 +188,11 @@ def test_lookups_agree_with_the_written_batches(seed, monkeypatch):
     assert files_of(copied) == files_of(disk)
     frame_bytes = max(len(one.payload) for one in frames)
     check(copy, original, random, frame_bytes=frame_bytes)
-    copy.cut(original.heads[-5])  # this must also clear its caches
+    copy.truncate(original.heads[-5])  # this must also clear its caches
     assert copy.read_batches(original.heads[-2], through=original.head.last_id, size_max=1) is None
     check(copy, Original(everything(copied)), random, frame_bytes=frame_bytes)
     for head in reversed(original.heads):
-        log.cut(head)
+        log.truncate(head)
         left = Original(everything(disk))
         assert (log.head, log.members) == (left.head, newest_list(left)) == (head, log.members)
         log.close()

@@ -16,8 +16,8 @@ from replog.storage import reader as module
 from replog.storage.files import File, PosixFile, PosixFilesystem
 from replog.storage.format import TRAILER_BYTES_MIN, encode_message, format_time, parse_time
 from replog.storage.reader import Page
-from replog.storage.segment_set import OpenFiles
-from replog.storage.segments import Bounds
+from replog.storage.segment_set import OpenFileCache
+from replog.storage.segments import EntryByteRange
 from tests.simulator.disk import SimFilesystem
 from tests.simulator.file import SimFile
 from tests.storage.logs import (
@@ -45,7 +45,7 @@ def long_log(segment_bytes_max=10**8):
 @pytest.mark.parametrize("batch_entries", [1, 20])
 def test_chunk_size_does_not_depend_on_batch_size(batch_entries, monkeypatch):
     monkeypatch.setattr(module, "CHUNK_BYTES", 2000)
-    monkeypatch.setattr(segments, "SPACING_BYTES", 1)
+    monkeypatch.setattr(segments, "INDEX_SPACING_BYTES", 1)
     log = long_log()
     for _ in range(400 // batch_entries):
         append(log, *["message"] * batch_entries)
@@ -68,7 +68,7 @@ def test_minimum_trailer_size_matches_the_shortest_encoded_trailer():
 
 
 def at_hand(log, first, last=None):
-    return log.reader(EntryId(first), EntryId(last or first)).page_at_hand()
+    return log.reader(EntryId(first), EntryId(last or first)).try_read_page()
 
 
 class Content:
@@ -84,8 +84,8 @@ class Content:
 
     def page(self, first, last, *, of):
         """Search the file, whose only batch has the entries 1 to `of`."""
-        bounds = Bounds(0, len(self.content), EntryId(1), EntryId(of))
-        return module._page_in(cast(File, self), bounds, EntryId(first), EntryId(last))
+        bounds = EntryByteRange(0, len(self.content), EntryId(1), EntryId(of))
+        return module._search_page(cast(File, self), bounds, EntryId(first), EntryId(last))
 
 
 def test_fast_path_declines_missing_or_unverified_entries():
@@ -136,7 +136,7 @@ def test_fast_path_declines_an_entry_outside_all_search_margins(monkeypatch):
     lines = b"".join(
         b'{"id":%d,"message":"%b"}\n' % (n, b"x" * 2000 * (n < 9)) for n in range(1, 99)
     )
-    monkeypatch.setattr(module, "MARGINS", (100, 200))
+    monkeypatch.setattr(module, "READ_MARGINS_BYTES", (100, 200))
     file = Content(lines + b'{"batch":{"first":1,')
     assert file.page(50, 50, of=98) is None
     assert len(file.reads) == 2
@@ -144,12 +144,12 @@ def test_fast_path_declines_an_entry_outside_all_search_margins(monkeypatch):
 
 
 def test_active_segment_keeps_its_index_when_others_are_evicted(monkeypatch):
-    monkeypatch.setattr(segment_set, "INDEXES_MAX", 1)
+    monkeypatch.setattr(segment_set, "SPARSE_INDEXES_MAX", 1)
     log = long_log(700)
-    while len(log._contents.segments) < 2:
+    while len(log._segment_set.segments) < 2:
         append_durably(log, "message")
     last = log.head.last_id
-    assert not log._contents.segments[-1].is_sealed
+    assert not log._segment_set.segments[-1].is_sealed
     read(log, 1, 1)
     read(log, last, last)
     assert at_hand(log, 1) is None, "its index was evicted"
@@ -177,10 +177,10 @@ def test_open_files_are_limited_and_the_least_recently_used_is_closed(monkeypatc
     monkeypatch.setattr(segment_set, "OPEN_FILES_MAX", 2)
     log = long_log(300)
     ends_of_batches(log, 5)
-    first, _, third = log._contents.segments[:3]
+    first, _, third = log._segment_set.segments[:3]
     for place in (1, 2, 1, 3):
         assert at_hand(log, place) is not None
-    files = log._contents.open_files
+    files = log._segment_set.open_files
     assert set(files._idle) == {first, third}
     monkeypatch.setattr(files, "_open", None)  # any further open fails
     for place in (1, 3, 3):
@@ -191,8 +191,8 @@ def test_truncated_segment_is_closed_and_no_longer_read():
     log = long_log()
     first, *_ = ends_of_batches(log, 3)
     assert at_hand(log, 3) is not None
-    log.cut(first)
-    assert len(log._contents.open_files) == 0
+    log.truncate(first)
+    assert len(log._segment_set.open_files) == 0
     head = append_durably(log, "another")
     assert read(log, 2) == b'{"id":2,"message":"another"}\n'
     assert at_hand(log, 2) == Page(read(log, 2), head.hash)
@@ -201,13 +201,13 @@ def test_truncated_segment_is_closed_and_no_longer_read():
 def test_cached_file_closes_with_its_log_or_segment_unless_it_is_in_use(tmp_path):
     log = open_log(PosixFilesystem(), directory=str(tmp_path), segment_bytes_max=10**6)
     ends_of_batches(log, 1)
-    [segment], files = log._contents.segments, log._contents.open_files
-    taken, another = files.take(segment), files.take(segment)
+    [segment], files = log._segment_set.segments, log._segment_set.open_files
+    taken, another = files.borrow(segment), files.borrow(segment)
     files.release(segment, taken)
     files.release(segment, another)
     assert [is_open(taken), is_open(another)] == [True, False], "one is enough"
-    assert files.take(segment) is taken
-    log.cut(GENESIS)
+    assert files.borrow(segment) is taken
+    log.truncate(GENESIS)
     assert is_open(taken)
     files.release(segment, taken)
     assert not is_open(taken)
@@ -224,7 +224,7 @@ def test_fast_path_declines_a_file_that_cannot_be_opened():
 
     log = long_log()
     append_durably(log, "one")
-    log._contents.open_files = OpenFiles(refuse)
+    log._segment_set.open_files = OpenFileCache(refuse)
     assert at_hand(log, 1) is None
 
 
@@ -233,7 +233,7 @@ def test_fast_path_declines_a_file_that_cannot_be_opened():
 
 def test_time_lookup_in_an_empty_log_returns_the_next_id():
     log = long_log()
-    assert log.first_since(TIME_MS) == log.first_since(-1) == 1
+    assert log.first_id_since(TIME_MS) == log.first_id_since(-1) == 1
     with pytest.raises(DamagedLogError, match="not in the log"):
         log.end_of_batch(EntryId(1))
 
@@ -253,10 +253,10 @@ def test_time_lookup_never_trusts_corrupt_data():
     log = open_log(disk_with({**original.files, path: bytes(corrupt)}))
     asked = parse_time(batch.span.time)
     with pytest.raises(DamagedLogError):
-        log.first_since(asked)
+        log.first_id_since(asked)
     assert log.damage[0].first_id == batch.span.first_id
-    assert log.first_since(asked - 1) == batch.span.first_id - 1
-    assert log.first_since(asked) == batch.span.first_id  # the corruption comes later
+    assert log.first_id_since(asked - 1) == batch.span.first_id - 1
+    assert log.first_id_since(asked) == batch.span.first_id  # the corruption comes later
     with pytest.raises(DamagedLogError, match="damaged range"):
         log.end_of_batch(batch.span.first_id)
 
@@ -282,11 +282,11 @@ def reads(monkeypatch):
 @pytest.fixture
 def _small_reads(monkeypatch):
     """Scale down the read sizes, so that a 250 kB log behaves like a 5 MB one."""
-    spacing = segments.SPACING_BYTES // 20
+    spacing = segments.INDEX_SPACING_BYTES // 20
     for each in (segments, writer):
-        monkeypatch.setattr(each, "SPACING_BYTES", spacing)
+        monkeypatch.setattr(each, "INDEX_SPACING_BYTES", spacing)
     monkeypatch.setattr(lookup, "_READ_BYTES", lookup._READ_BYTES // 20)
-    stretch = segments.read_stretch.__kwdefaults__
+    stretch = segments.read_verified_run.__kwdefaults__
     monkeypatch.setitem(stretch, "size", stretch["size"] // 20)
 
 
@@ -299,13 +299,13 @@ def test_time_and_key_lookups_read_only_one_segment(reads):
     assert len(files_of(disk)) > 8
     log = open_log(disk)
     reads.clear()
-    assert log.first_since(TIME_MS + 50) == 51
+    assert log.first_id_since(TIME_MS + 50) == 51
     assert len({name for name, _ in reads}) == 1
     reads.clear()
-    assert log.first_since(TIME_MS + 51) == 52  # the segment is now verified
+    assert log.first_id_since(TIME_MS + 51) == 52  # the segment is now verified
     assert sum(size for _, size in reads) < 15_000
     reads.clear()
-    assert log.first_since(TIME_MS + 10_000) == 101
+    assert log.first_id_since(TIME_MS + 10_000) == 101
     assert reads == []
     assert log.keys.between(EntryId(98), EntryId(99)) == ()
     assert len({name for name, _ in reads}) == 1
@@ -325,7 +325,7 @@ def test_replication_reads_the_log_about_once_for_any_batch_size(reads, size, *,
         read(log)  # verifies the whole log
     reads.clear()
     read_batches = partial(
-        lookup.read_batches, log._contents, through=log.head.last_id, size_max=25_000
+        lookup.read_batches, log._segment_set, through=log.head.last_id, size_max=25_000
     )
     log_bytes, after = 0, GENESIS
     while after != log.head:
@@ -354,14 +354,14 @@ def test_replicated_data_is_indexed_almost_as_densely_as_verified_data(frame_byt
     verified = open_log(disk)
     read(verified)
     batch_bytes = 400
-    assert max(distances(verified)) < segments.SPACING_BYTES + batch_bytes
-    assert max(own) < 2 * (segments.SPACING_BYTES + batch_bytes), "where two frames meet"
+    assert max(distances(verified)) < segments.INDEX_SPACING_BYTES + batch_bytes
+    assert max(own) < 2 * (segments.INDEX_SPACING_BYTES + batch_bytes), "where two frames meet"
 
 
 def distances(log):
     """Return the distances between the points of the sparse indexes."""
     return [
         after - before
-        for one in log._contents.segments
+        for one in log._segment_set.segments
         for before, after in pairwise([*one.index._offsets, one.stop.offset])
     ]

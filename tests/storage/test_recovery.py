@@ -107,11 +107,11 @@ def test_last_batch_torn_at_any_byte_is_truncated(opens_segment, filling):
         assert files_of(disk) == segments
         assert quarantined(disk) == ([torn[batch.span.start :]] if torn[batch.span.start :] else [])
         if stop > batch.span.start or opens_segment:
-            assert [cut.head for cut in log.cuts] == [before.head]
+            assert [cut.head for cut in log.truncations] == [before.head]
         append_durably(log, "and on")
         log.close()
         again = open_log(disk)
-        assert (again.head, again.damage, again.cuts) == (log.head, (), ())
+        assert (again.head, again.damage, again.truncations) == (log.head, (), ())
 
 
 def test_stray_copy_of_old_batches_after_the_tail_loses_nothing():
@@ -143,7 +143,7 @@ def test_flipped_bit_in_the_marks_loses_nothing():
         marks = bytearray(ORIGINAL.files[MARKS])
         marks[offset] ^= 1 << (offset % 8)
         _, log = opened(changed(ORIGINAL.files, MARKS, bytes(marks)))
-        assert (log.head, log.damage, log.cuts) == (END, (), ())
+        assert (log.head, log.damage, log.truncations) == (END, (), ())
 
 
 def test_lost_marks_are_reported_and_no_complete_looking_batch_is_truncated():
@@ -154,10 +154,10 @@ def test_lost_marks_are_reported_and_no_complete_looking_batch_is_truncated():
         assert are_marks_lost(DataFiles(disk_with(files), DIRECTORY))
         _, log = opened(files)
         assert (log.head, log.damage) == (END, ())
-        assert "lost" in log.notices[0]
+        assert "lost" in log.warnings[0]
         disk, log = opened(changed(files, last.path, corrupted(last)))
         for _ in range(2):  # also after a second restart
-            assert (log.head, log.cuts) == (last.before, ())
+            assert (log.head, log.truncations) == (last.before, ())
             assert log.damage[0].claimed_id == END.last_id
             log.close()
             log = open_log(disk)
@@ -170,7 +170,7 @@ def test_log_that_ends_before_its_commit_mark_is_damaged():
     disk, log = new_log()
     for messages in texts(1, 1, 1):
         append_durably(log, *messages)
-    log.note_commit(EntryId(3))
+    log.store_commit_mark(EntryId(3))
     original = Original(everything(disk))
     last = original.batches[-1]
     files = changed(original.files, last.path, original.files[last.path][: last.span.start + 9])
@@ -227,11 +227,11 @@ def test_read_error_during_recovery_removes_no_data(name, error):
             if filesystem.choose_read(Call(name, "")):  # the failing read was never reached
                 break
             filesystem.choose_read = never
-            assert log.cuts == ()
+            assert log.truncations == ()
             assert read_what_is_good(log) == ORIGINAL.lines(log.head.last_id)
             assert bool(log.damage) == (log.head != END)
         log = open_log(disk)
-        assert (log.head, log.damage, log.cuts) == (END, (), ())
+        assert (log.head, log.damage, log.truncations) == (END, (), ())
     assert number > 5
 
 
@@ -248,7 +248,7 @@ def test_two_corrupt_batches_give_two_damaged_ranges():
 
 def test_last_segment_of_a_diverged_log_is_damage():
     disk, log = opened(ORIGINAL.files)
-    log.cut(ORIGINAL.heads[-3])
+    log.truncate(ORIGINAL.heads[-3])
     append_durably(log, "another", "way")
     append_durably(log, "to", "go")
     log.close()
@@ -281,7 +281,7 @@ def test_stray_file_after_damage_is_a_separate_damaged_range():
     assert (first.before, first.last_id) == (batch.before, batch.span.last_id)
     assert (second.before, second.last_id) == (END, None)
     assert second.reason == "the segment does not continue the log"
-    assert (log.cuts, files_of(disk)[stray]) == ((), b"stray\n")
+    assert (log.truncations, files_of(disk)[stray]) == ((), b"stray\n")
 
 
 def test_junk_after_a_seal_is_damage_even_if_the_last_file_is_also_invalid():
@@ -300,7 +300,7 @@ def test_junk_after_a_seal_is_damage_even_if_the_last_file_is_also_invalid():
     assert (damage.before, damage.segment, damage.offset) == (
         sealed.span.head, sealed.segment, sealed.span.stop,
     )  # fmt: skip
-    assert log.cuts == ()
+    assert log.truncations == ()
     assert files_of(disk)[LAST] == files[LAST]
 
 
@@ -320,7 +320,7 @@ def test_data_after_a_seal_is_reported_regardless_of_the_read_size(monkeypatch):
         (damage,) = log.damage
         assert damage.offset == len(content)
         assert damage.reason == "there is data after the batch that seals the segment"
-        monkeypatch.setattr(scan, "STRETCH_BYTES", len(content))
+        monkeypatch.setattr(scan, "VERIFY_STEP_BYTES", len(content))
 
 
 def test_recovery_does_not_search_after_damage_in_an_oversized_file(monkeypatch):
@@ -378,13 +378,13 @@ def without_first(number):
 def test_log_without_its_oldest_segments_can_be_read_and_appended_to(number):
     files, missing = without_first(number)
     disk, log = opened(files)
-    assert (log.damage, log.cuts, missing_id(log)) == ((), (), missing)
+    assert (log.damage, log.truncations, missing_id(log)) == ((), (), missing)
     assert log.head == log.durable == END
     assert read(log) == ORIGINAL.lines(END.last_id, behind=missing)
     with pytest.raises(TrimmedError, match=f"begins with entry {missing + 1}"):
         read(log, missing)
     for at in range(missing):
-        below, above = log.around(EntryId(at))
+        below, above = log.heads_around(EntryId(at))
         assert (below.last_id, above) == (missing, ORIGINAL.heads[ORIGINAL.heads.index(below) + 1])
     for head in ORIGINAL.heads[1:]:
         assert log.contains(head) == (head.last_id >= missing)
@@ -400,7 +400,7 @@ def test_log_does_not_start_at_a_file_whose_header_is_wrong():
     for good, bad in ((b'"segment"', b'"sEgment"'), (b'"log-1"', b'"log-2"')):
         spoiled = changed(files, SECOND, files[SECOND].replace(good, bad, 1))
         disk, log = opened(spoiled)
-        assert (log.head, log.damage[0].before, log.cuts) == (GENESIS, GENESIS, ())
+        assert (log.head, log.damage[0].before, log.truncations) == (GENESIS, GENESIS, ())
         assert everything(disk) == spoiled
 
 
@@ -423,7 +423,7 @@ def test_empty_log_starts_at_the_first_replicated_batch():
     log.sync()
     assert files_of(disk) == {path: files[path] for path in files if path.startswith(SEGMENTS)}
     assert (log.head, missing_id(log)) == (source.head, missing)
-    log.cut(log.around(missing)[0])  # truncating to the log start empties it
+    log.truncate(log.heads_around(missing)[0])  # truncating to the log start empties it
     assert files_of(disk) == {}
     assert open_log(disk).head == GENESIS
 
@@ -433,7 +433,7 @@ def test_giving_up_a_corrupt_first_segment_keeps_the_later_ones():
     _, missing = without_first(1)
     disk, log = opened(spoiled)
     assert log.damage
-    log.give_up_damage()
+    log.quarantine_damage()
     assert (log.damage, log.head, missing_id(log)) == ((), END, missing)
     assert read(log) == ORIGINAL.lines(END.last_id, behind=missing)
     assert spoiled[FIRST] in everything(disk).values(), "in the quarantine"

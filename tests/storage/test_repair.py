@@ -8,7 +8,7 @@ import pytest
 from replog.core.errors import DamagedLogError, DiskFullError, StorageError
 from replog.core.events import Damage
 from replog.storage.batches import BadBatch
-from replog.storage.log import REMOVED
+from replog.storage.log import MISSING_SEGMENTS_REASON
 from tests.simulator.disk import NodeDied
 from tests.storage.faults import FaultyFilesystem, never, nth
 from tests.storage.logs import (
@@ -42,12 +42,12 @@ def segments(files):
 
 def wanted(log):
     """Return the next range to fetch from another node."""
-    return log.damage[0] if log.damage else log.missing
+    return log.damage[0] if log.damage else log.missing_range
 
 
 def payload_for(damage):
     """Return what another node would send for a range."""
-    if damage.reason == REMOVED:
+    if damage.reason == MISSING_SEGMENTS_REASON:
         last = next(batch for batch in ORIGINAL.batches if batch.span.last_id == damage.last_id)
         return ORIGINAL.files[last.path]
     return ORIGINAL.payload(damage.before, damage.last_id or damage.claimed_id)
@@ -133,7 +133,7 @@ def test_every_kind_of_damage_is_reported_and_fully_repaired():
     for kind, cases in SPOILED.items():
         for files in cases:
             disk, log = opened(files)
-            if log.missing is None:
+            if log.missing_range is None:
                 check(ORIGINAL, disk, log, least=END)
             read_what_is_good(log)
             if wanted(log) is None:
@@ -152,7 +152,7 @@ def test_every_kind_of_damage_is_reported_and_fully_repaired():
             append_durably(log, "and on")
             log.close()
             log = open_log(disk)
-            assert (log.head.last_id, log.damage, log.cuts) == (END.last_id + 1, (), ())
+            assert (log.head.last_id, log.damage, log.truncations) == (END.last_id + 1, (), ())
 
 
 def test_repair_refuses_data_that_does_not_fit_the_chain_and_changes_nothing():
@@ -193,7 +193,7 @@ def test_only_the_preceding_segment_can_be_restored_before_the_log_start():
     one, two = (ORIGINAL.files[path] for path in lost)
     files = {path: content for path, content in ORIGINAL.files.items() if path not in lost}
     disk, log = opened(files)
-    assert log.missing is not None
+    assert log.missing_range is not None
     for wrong in (
         one,
         files[left],
@@ -202,12 +202,12 @@ def test_only_the_preceding_segment_can_be_restored_before_the_log_start():
         two.replace(b'"message":"', b'"message":"!'),
     ):
         with pytest.raises(BadBatch):
-            log.repair(log.missing, wrong)
+            log.repair(log.missing_range, wrong)
         assert everything(disk) == files
-    log.repair(log.missing, two)
+    log.repair(log.missing_range, two)
     disk.remove(lost[1])  # the next segment disappears, so restoring would leave a gap
     with pytest.raises(BadBatch):
-        log.repair(log.missing, one)
+        log.repair(log.missing_range, one)
     assert missing_id(log) == ORIGINAL.batch_at(lost[1], len(two) - 1).span.last_id
 
 
@@ -314,7 +314,7 @@ def test_every_kind_of_read_detects_corruption():
     ways = [
         lambda log: read(log, batch.span.first_id, batch.span.first_id),
         lambda log: log.contains(batch.span.head),
-        lambda log: log.around(batch.span.first_id),
+        lambda log: log.heads_around(batch.span.first_id),
         lambda log: log.read_batches(batch.before, through=END.last_id, size_max=1),
         stream,
     ]

@@ -8,7 +8,7 @@ import pytest
 
 from replog.storage import search
 from replog.storage.files import PosixFilesystem
-from replog.storage.search import SearchTerms
+from replog.storage.search import SearchFilter
 from tests.storage.logs import append, open_log
 
 PIECES = ("n", "\n", "\\", '"', "ü", "\x01", "u0001", "id", "1", "}", "word", "Ü", "ß", "Word")
@@ -43,7 +43,7 @@ def test_scan_matches_the_decoded_message_and_the_author_of_each_entry(
             if first <= entry_id <= last and entry_id in (among or ids)
             if by in {None, author} and fold(text or "") in fold(message)
         ]
-        found, terms = [], SearchTerms(by, text, ignores_case=fold is not str)
+        found, terms = [], SearchFilter(by, text, ignores_case=fold is not str)
         while first <= last:
             remaining = among and [entry_id for entry_id in among if entry_id >= first]
             lines, done = log.scan(first, last, terms, remaining)

@@ -8,7 +8,7 @@ import pytest
 
 from replog.core.errors import FormatError
 from replog.core.types import GENESIS, EntryId, Epoch, LogId
-from replog.storage.batches import BadBatch, encode_batch, spans
+from replog.storage.batches import BadBatch, encode_batch, iter_batch_spans
 from replog.storage.format import encode_message, header_line, parse_time
 from tests.support.receiver import scan_run, verify_run
 
@@ -41,7 +41,7 @@ def test_frozen_log_parses_to_the_expected_entries(name):
         given = {"after": head, "log_id": log_id, "last_time": last_time}
         run = verify_run(payload, **given, starts_segment=True, strict=True)
         assert run.stop.offset == len(payload)
-        assert tuple(spans(payload)) == run.batches
+        assert tuple(iter_batch_spans(payload)) == run.batches
         for span in run.batches:
             entries = payload[span.entries_start : span.entries_stop].splitlines()
             found.append(
@@ -100,5 +100,5 @@ def test_invalid_vectors_are_still_rejected(name):
     with pytest.raises(BadBatch) as caught:
         verify_run(payload, **given, strict=True)
     assert caught.value.offset == expected["offset"]
-    assert (scan_run(payload, **given).bad is None) == expected["strict"]
-    assert scan_run(payload[: expected["offset"]], **given).bad is None
+    assert (scan_run(payload, **given).fault is None) == expected["strict"]
+    assert scan_run(payload[: expected["offset"]], **given).fault is None

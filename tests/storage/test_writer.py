@@ -9,7 +9,7 @@ import pytest
 from replog.core.errors import DamagedLogError, DiskFullError, StorageError, SyncFailedError
 from replog.core.types import EntryId, Head
 from replog.storage import files
-from replog.storage.node_state import Marks
+from replog.storage.node_state import MarksFile
 from tests.simulator.disk import SimFilesystem
 from tests.storage.faults import FaultyFilesystem, never, nth
 from tests.storage.logs import (
@@ -64,8 +64,8 @@ def test_data_is_synced_before_anything_that_depends_on_it():
     assert take_calls() == [f"sync {FIRST}"]
     log.sync()
     assert take_calls() == []
-    log.note_commit(EntryId(1))
-    log.note_commit(EntryId(1))
+    log.store_commit_mark(EntryId(1))
+    log.store_commit_mark(EntryId(1))
     assert take_calls() == ["write marks"], "the commit mark is not synced"
     append_durably(log, *ALL_TEXTS[2])
     take_calls()
@@ -107,9 +107,9 @@ def test_durable_mark_never_covers_unsynced_data(is_closed):
         if is_closed:
             log.close()
         else:
-            log.note_durable()
+            log.store_durable_mark()
         disk.lose_power()
-        mark = Marks.open(disk, MARKS).durable
+        mark = MarksFile.open(disk, MARKS).durable
         assert mark is not None
         assert mark.head == durable
         assert open_log(disk).head.position >= durable.position
@@ -210,7 +210,7 @@ def test_refused_append_does_not_reappear_after_a_power_loss():
             append(log, *ALL_TEXTS[at])
         disk.lose_power()
         log = open_log(disk)
-        assert (log.head, log.damage, log.cuts) == (ORIGINAL.heads[at], (), ())
+        assert (log.head, log.damage, log.truncations) == (ORIGINAL.heads[at], (), ())
 
 
 @pytest.mark.parametrize("kind", ["truncate", "sync"])
@@ -241,9 +241,9 @@ def nothing_more_is_done(filesystem, log):
         lambda: append(log, "more"),
         lambda: log.append_batches([]),
         log.sync,
-        log.note_durable,
-        lambda: log.note_commit(EntryId(1)),
-        lambda: log.cut(ORIGINAL.heads[0]),
+        log.store_durable_mark,
+        lambda: log.store_commit_mark(EntryId(1)),
+        lambda: log.truncate(ORIGINAL.heads[0]),
     ]
     for attempt in attempts:
         with pytest.raises(SyncFailedError):
@@ -270,7 +270,7 @@ def test_nothing_is_written_or_synced_after_a_failed_sync(kind):
             for messages in ALL_TEXTS:
                 append(log, *messages)
                 acknowledged = log.sync()
-            log.note_durable()
+            log.store_durable_mark()
         except SyncFailedError:
             nothing_more_is_done(filesystem, log)
         disk.lose_power()
@@ -306,7 +306,7 @@ TO = ORIGINAL.batches[1].span.head
 def test_truncation_is_refused_off_a_batch_boundary_or_after_damage():
     disk, log = opened(ORIGINAL.files)
     with pytest.raises(StorageError, match="has no batch that ends at"):
-        log.cut(Head(TO.epoch, TO.last_id, bytes(31) + b"x"))
+        log.truncate(Head(TO.epoch, TO.last_id, bytes(31) + b"x"))
     assert everything(disk) == ORIGINAL.files
     assert log.head == ORIGINAL.head
     disk, log = opened(ORIGINAL.files)
@@ -316,7 +316,7 @@ def test_truncation_is_refused_off_a_batch_boundary_or_after_damage():
         read(log)
     before = everything(disk)
     with pytest.raises(DamagedLogError, match=f"damaged from id {batch.span.first_id} "):
-        log.cut(ORIGINAL.heads[-2])
+        log.truncate(ORIGINAL.heads[-2])
     assert everything(disk) == before
 
 
@@ -328,10 +328,10 @@ def test_interrupted_truncation_leaves_an_intact_log_after_a_restart(kind):
         disk = disk_with(ORIGINAL.files, seed=number)
         filesystem = FaultyFilesystem(disk)
         log = open_log(filesystem)
-        log.note_commit(EntryId(TO.last_id + 1))
+        log.store_commit_mark(EntryId(TO.last_id + 1))
         filesystem.choose = nth(kind, number, errno.EIO)
         try:
-            log.cut(TO)
+            log.truncate(TO)
         except SyncFailedError:
             ended += 1
             nothing_more_is_done(filesystem, log)
@@ -356,27 +356,27 @@ def test_truncation_on_a_full_disk_leaves_no_copies_and_can_be_retried():
         for kind in ("create", "write"):
             filesystem.choose = nth(kind, number, errno.ENOSPC)
             with pytest.raises(DiskFullError):
-                log.cut(TO)
+                log.truncate(TO)
             assert files_of(disk) == FILES
             assert files_of(disk, QUARANTINE) == {}
     filesystem.choose = never
-    log.cut(TO)
+    log.truncate(TO)
     assert log.head == TO
     assert len(files_of(disk, QUARANTINE)) == len(FILES)
 
 
 def test_repeated_truncations_do_not_fill_the_quarantine(monkeypatch):
     """They also do not evict copies that were quarantined for another reason."""
-    monkeypatch.setattr(files, "SPARE_BYTES_MAX", 2500)
+    monkeypatch.setattr(files, "UNCOMMITTED_QUARANTINE_BYTES_MAX", 2500)
     disk, _, log = faulty()
     append_durably(log, "kept")
     to = log.head
     append_durably(log, "acknowledged once")
-    log.cut(to)
+    log.truncate(to)
     [precious] = files_of(disk, QUARANTINE)
     for number in range(10):
         append_durably(log, f"{number}".ljust(1000, "x"))
-        log.cut(to, is_spare=True)
+        log.truncate(to, is_uncommitted=True)
     found = files_of(disk, QUARANTINE)
     assert precious in found
     assert 1000 < sum(len(data) for path, data in found.items() if path != precious) < 2500
@@ -390,7 +390,7 @@ def test_next_batch_starts_a_segment_after_a_truncation_to_a_seal():
     disk.lose_end(SEGMENTS, last, 10)
     log = open_log(disk)
     assert [damage.segment for damage in log.damage] == [last]
-    log.cut(log.head)
+    log.truncate(log.head)
     assert disk.list(SEGMENTS) == kept
     head = append_durably(log, "again")
     log.close()

@@ -8,7 +8,7 @@ from __future__ import annotations
 import pytest
 
 from replog.core.types import EntryId, Epoch, Head, LogId
-from replog.storage.batches import BadBatch, BatchBoundary, BatchWalker, Run
+from replog.storage.batches import BadBatch, BatchBoundary, BatchWalker, VerifiedRun
 from tests.support import format1
 from tests.support.format1 import NOON
 
@@ -19,16 +19,18 @@ AFTER = Head(Epoch(5), EntryId(9), b"\x11" * 32)
 PATHS = pytest.mark.parametrize("unknown", ["", ',"x":1'], ids=["plain", "unusual"])
 
 
-def scan_run(payload: bytes, *, after: Head, last_time: bytes, **given: object) -> Run:
+def scan_run(payload: bytes, *, after: Head, last_time: bytes, **given: object) -> VerifiedRun:
     """Walk to the end or the first bad place; `given` is what `Walk` takes."""
-    return BatchWalker(payload, BatchBoundary(0, after, last_time), **given).to_the_end()
+    return BatchWalker(payload, BatchBoundary(0, after, last_time), **given).verify_all()
 
 
-def verify_run(payload: bytes, **given: object) -> Run:
-    return scan_run(payload, **given).whole()
+def verify_run(payload: bytes, **given: object) -> VerifiedRun:
+    return scan_run(payload, **given).require_valid()
 
 
-def verify(payload: bytes, *, strict: bool = False, starts_segment: bool | None = False) -> Run:
+def verify(
+    payload: bytes, *, strict: bool = False, starts_segment: bool | None = False
+) -> VerifiedRun:
     """Verify bytes as the continuation of `AFTER` within a segment, on the same day."""
     return verify_run(
         payload,

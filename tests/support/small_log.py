@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from hypothesis import strategies as st
 
 from replog.core.types import GENESIS, EntryId, Epoch, Head, LogId
-from replog.storage.batches import Run, encode_batch
+from replog.storage.batches import VerifiedRun, encode_batch
 from replog.storage.format import encode_message, format_time, header_line
 from tests.support.receiver import scan_run, verify_run
 
@@ -60,11 +60,11 @@ def make(appends: list[Append], *, seal: bool = False) -> tuple[bytes, list[Head
     return payload, heads
 
 
-def verify(payload: bytes) -> Run:
+def verify(payload: bytes) -> VerifiedRun:
     return verify_run(payload, after=GENESIS, log_id=LOG, last_time=b"", strict=True)
 
 
-def scan(payload: bytes) -> Run:
+def scan(payload: bytes) -> VerifiedRun:
     return scan_run(payload, after=GENESIS, log_id=LOG, last_time=b"")
 
 

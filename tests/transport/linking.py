@@ -24,7 +24,7 @@ async def linked():
     async with server:
         master = await dial(f"http://127.0.0.1:{port_of(server)}")
         [secondary] = accepted
-        secondary.expect_batches()
+        secondary.raise_frame_limit()
         try:
             yield master, secondary
         finally:
@@ -94,18 +94,18 @@ class Owner:
         self.told.append("opened")
         self.opened.set()
 
-    def received_now(self, link, message):
+    def try_handle_message(self, link, message):
         if self.takes_now:
             self.messages.append(message)
         return self.takes_now
 
-    async def received(self, link, message):
+    async def handle_message(self, link, message):
         self.taking.set()
         await self.may_take.wait()
         self.messages.append(message)
         self.on_message(link)
 
-    def received_bad(self, link, reason):
+    def handle_invalid_frame(self, link, reason):
         self.told.append("bad")
 
     def link_closed(self, link, reason):

@@ -41,7 +41,7 @@ from replog.core.messages import (
 )
 from replog.core.types import GENESIS, EntryId, Epoch, Head, LogId, LogRecency, NodeId
 from replog.transport import codec as wire
-from replog.transport.connection import Connection, _parts_of
+from replog.transport.connection import Connection, _fragment_frame
 from tests.http.each import each
 from tests.transport.linking import FakeTransport
 
@@ -109,7 +109,7 @@ LINES = Path(__file__).with_name("link-1.jsonl").read_bytes().splitlines()
 """One message of each type, as encoded by version 1 of the link protocol."""
 
 SAID = [decode(sealed(b"o" + line)) for line in LINES]
-PASSING = [one for one in SAID if isinstance(one, wire.PASSING_MESSAGES)]
+PASSING = [one for one in SAID if isinstance(one, wire.PRIORITY_MESSAGES)]
 IN_ORDER = [one for one in SAID if one not in PASSING]
 
 
@@ -258,7 +258,7 @@ def received(data):
         return True
 
     connection = Connection(FakeTransport(), b"", is_unidentified=False)
-    connection.offer_to(take)
+    connection.set_frame_handler(take)
     connection.data_received(data)
     return messages
 
@@ -273,7 +273,7 @@ def without_payload(message):
 @each("side", SIDES)
 async def test_corrupt_stream_yields_only_a_prefix_of_the_sent_messages(side):
     said, codec = list(SIDES[side]), wire.Codec()
-    data = b"".join(part for message in said for part in _parts_of(codec.encode(message)))
+    data = b"".join(part for message in said for part in _fragment_frame(codec.encode(message)))
     assert received(data) == said
     expected = [without_payload(message) for message in said]
     harmless = 0

@@ -1,15 +1,16 @@
 """Catch-up traffic yields to appends, but always catches up at any append rate."""
 
 from replog.core.events import RequestId
-from replog.transport.link import REST_S, SendThrottle
+from replog.transport.link import THROTTLE_DELAY_S, SendThrottle
 
 
 def rests(pace, *behind, appends_come=True, waiting=None):
     longest = None if waiting is None else RequestId(waiting)
     found = [
-        pace.rest_s(behind=each, appends_come=appends_come, waiting=longest) for each in behind
+        pace.next_delay_s(lag=each, has_active_appends=appends_come, oldest_append=longest)
+        for each in behind
     ]
-    assert set(found) <= {0.0, REST_S}
+    assert set(found) <= {0.0, THROTTLE_DELAY_S}
     return [rest_s > 0 for rest_s in found]
 
 

@@ -171,8 +171,12 @@ def _expect_quarantined_tail(disk: SimFilesystem, log: Log, batch: Placed, conte
             f"{log.damage}"
         )
     rest = content[batch.span.start :]
-    if _quarantined(disk) != rest or [cut.head for cut in log.cuts] != ([log.head] if rest else []):
-        raise Violation(f"R14: {log.cuts} was truncated instead of the data after {batch.before}")
+    if _quarantined(disk) != rest or [cut.head for cut in log.truncations] != (
+        [log.head] if rest else []
+    ):
+        raise Violation(
+            f"R14: {log.truncations} was truncated instead of the data after {batch.before}"
+        )
 
 
 def _quarantined(disk: SimFilesystem) -> bytes:
@@ -204,8 +208,8 @@ def _expect_recovered(
     log.close()
     disk.end_process()
     log = open_sample(disk, role).log
-    if log.cuts or log.notices:
-        raise Violation(f"a restart after the repair reports {log.cuts}, {log.notices}")
+    if log.truncations or log.warnings:
+        raise Violation(f"a restart after the repair reports {log.truncations}, {log.warnings}")
     expect_intact(disk, log, sample.original)
     check_reads(log, sample.original)
 

@@ -105,9 +105,9 @@ def _check_repair(role: Role, files: Files, path: str, offset: int) -> None:
     log = open_sample(disk, role).log
     check_reads(log, sample.original)
     damage = log.damage[0] if log.damage else None
-    if damage is None or log.head != batch.before or log.cuts:
+    if damage is None or log.head != batch.before or log.truncations:
         raise Violation(
-            f"R13: unexpected head {log.head}, damage {log.damage} or truncations {log.cuts}"
+            f"R13: unexpected head {log.head}, damage {log.damage} or truncations {log.truncations}"
         )
     if (damage.before, damage.segment, damage.offset) != (
         batch.before,
@@ -179,9 +179,10 @@ def _check_log_unaffected(role: Role, files: Files) -> None:
     disk: SimFilesystem = disk_with(files)
     for _ in range(2):
         log = open_sample(disk, role).log
-        if log.cuts or log.damage or log.head != sample.original.head:
+        if log.truncations or log.damage or log.head != sample.original.head:
             raise Violation(
-                f"P2: unexpected head {log.head}, damage {log.damage} or truncations {log.cuts}"
+                f"P2: unexpected head {log.head}, damage "
+                f"{log.damage} or truncations {log.truncations}"
             )
         check_reads(log, sample.original)
         log.close()

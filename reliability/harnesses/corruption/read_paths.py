@@ -74,7 +74,7 @@ def _check_page(log: Log, original: Original, head: Head) -> None:
     """Read the last entry through the fast path for small reads of verified data."""
     if not head.last_id:
         return
-    page = log.reader(head.last_id, head.last_id).page_at_hand()
+    page = log.reader(head.last_id, head.last_id).try_read_page()
     if page is not None and (
         page.lines != original.lines(head.last_id).splitlines(keepends=True)[-1]
         or page.hash != head.hash
@@ -97,9 +97,10 @@ def expect_damage(
             f"R13: {log.damage} was reported instead of ids {before.last_id + 1} to {last} at byte "
             f"{offset} of {segment}"
         )
-    if log.head != before or log.durable != before or log.cuts:
+    if log.head != before or log.durable != before or log.truncations:
         raise Violation(
-            f"R13: expected head {before} and no truncation, but found {log.head} and {log.cuts}"
+            f"R13: expected head {before} and no truncation, but found "
+            f"{log.head} and {log.truncations}"
         )
     return found
 

@@ -16,7 +16,7 @@ from replog.node.directory import DataDirectory, open_directory
 from replog.node.status import Role
 from replog.storage.format import encode_message
 from replog.storage.log import Log
-from replog.storage.node_state import NodeState, store_node_state
+from replog.storage.node_state import StoredNodeState, store_node_state
 from tests.simulator.disk import SimFilesystem
 from tests.storage.logs import DIRECTORY, LOG_ID, TIME_MS, Original, everything
 
@@ -85,7 +85,7 @@ def _build(
     mark, known_durable_id = _write(disk, sizes, paddings, is_killed=is_killed)
     if role is Role.SECONDARY:
         disk.end_process()
-        state = NodeState(
+        state = StoredNodeState(
             log_id=LOG_ID,
             node_id=NodeId(f"{_IDS}{number}"),
             role="secondary",
@@ -119,13 +119,13 @@ def _write(
             new_id=lambda: _OWNER,
             segment_bytes_max=2 * size if is_last else size * 7 // 8,
         )
-        directory.store(log_id=LOG_ID, epoch=Epoch(number), epoch_owner=_OWNER)
+        directory.update_state(log_id=LOG_ID, epoch=Epoch(number), epoch_owner=_OWNER)
         directory.log.set_log_id(LOG_ID)
         filled.append(_fill(directory.log, random, Epoch(number), size, padding))
         if is_last and is_killed:
             disk.end_process()
         else:
-            directory.log.note_commit(directory.log.durable.last_id)
+            directory.log.store_commit_mark(directory.log.durable.last_id)
             directory.close()
     end = filled[-1]
     return (end.marked, end.before_last.last_id) if is_killed else (end.head, end.head.last_id)
@@ -158,10 +158,10 @@ def _fill(log: Log, random: Random, epoch: Epoch, size: int, padding: int) -> _F
         written_bytes += len(batch.payload)
         heads.append(log.sync())
         if not is_end:
-            log.note_commit(log.durable.last_id)
+            log.store_commit_mark(log.durable.last_id)
         if marked is None and written_bytes > size // 2:
             marked = log.durable
-            log.note_durable()
+            log.store_durable_mark()
     assert marked is not None, size
     return _Filled(marked, heads[-2], heads[-1])
 

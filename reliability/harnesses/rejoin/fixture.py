@@ -177,7 +177,7 @@ class RejoinFixture:
             )
             head = log.sync()
             if is_committed:
-                log.note_commit(EntryId(head.last_id))
+                log.store_commit_mark(EntryId(head.last_id))
             self.record_unanswered(messages)
         log.close()
         self.counts["batches that only the secondary has"] += batches

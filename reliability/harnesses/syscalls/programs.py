@@ -82,10 +82,10 @@ def append(data: DataDirectory, batch: int, *, epoch: int = 1, author: str = "th
 def begin_log(data: DataDirectory, *, owner: NodeId = NODE_ID) -> None:
     """Create the log and the first epoch if they are missing, as a new master does."""
     if data.state.log_id is None:
-        data.store(log_id=LOG_ID)
+        data.update_state(log_id=LOG_ID)
         data.log.set_log_id(LOG_ID)
     if data.state.epoch < 1:
-        data.store(epoch=Epoch(1), epoch_owner=owner)
+        data.update_state(epoch=Epoch(1), epoch_owner=owner)
 
 
 def make_log(
@@ -103,7 +103,7 @@ def make_log(
     data = open_data_directory(directory, role, node_id=node_id)
     begin_log(data, owner=owner)
     if epoch > 1:
-        data.store(epoch=Epoch(epoch), epoch_owner=owner)
+        data.update_state(epoch=Epoch(epoch), epoch_owner=owner)
     for batch in range(batches + tail):
         if batch < batches:
             append(data, batch)
@@ -166,9 +166,9 @@ def append_as_master(data: DataDirectory, acknowledge: Acknowledge) -> None:
         append(data, batch)
         data.log.sync()
         acknowledge("entry", data.log.durable.last_id)
-        data.log.note_commit(data.log.durable.last_id)
+        data.log.store_commit_mark(data.log.durable.last_id)
         if batch % 4 == 3:
-            data.log.note_durable()
+            data.log.store_durable_mark()
 
 
 def store_as_secondary(data: DataDirectory, acknowledge: Acknowledge) -> None:
@@ -178,7 +178,7 @@ def store_as_secondary(data: DataDirectory, acknowledge: Acknowledge) -> None:
         data.log.append_batches(rest[index : index + 3])
         data.log.sync()
         acknowledge("entry", data.log.durable.last_id)
-        data.log.note_commit(data.log.durable.last_id)
+        data.log.store_commit_mark(data.log.durable.last_id)
 
 
 def new_master(data: DataDirectory, acknowledge: Acknowledge) -> None:
@@ -193,33 +193,33 @@ def append_some(data: DataDirectory, acknowledge: Acknowledge) -> None:
         append(data, batch)
         data.log.sync()
         acknowledge("entry", data.log.durable.last_id)
-        data.log.note_commit(data.log.durable.last_id)
+        data.log.store_commit_mark(data.log.durable.last_id)
 
 
 def new_secondary(data: DataDirectory, acknowledge: Acknowledge) -> None:
     """Store the master's epoch, log id and batches, as a new secondary does."""
     if data.state.epoch < 1:
-        data.store(epoch=Epoch(1), epoch_owner=MASTER_ID)
+        data.update_state(epoch=Epoch(1), epoch_owner=MASTER_ID)
     acknowledge("epoch", data.state.epoch)
     if data.state.log_id is None:
-        data.store(log_id=LOG_ID, members=("http://a", "http://b"))
+        data.update_state(log_id=LOG_ID, members=("http://a", "http://b"))
         data.log.set_log_id(LOG_ID)
     store_as_secondary(data, acknowledge)
 
 
 def raise_epochs(data: DataDirectory, acknowledge: Acknowledge) -> None:
     for epoch in range(data.state.epoch + 1, 5):
-        data.store(epoch=Epoch(epoch), epoch_owner=MASTER_ID)
+        data.update_state(epoch=Epoch(epoch), epoch_owner=MASTER_ID)
         acknowledge("epoch", epoch)
-    data.store(members=("http://a", "http://b"))
-    data.store(is_loss_unsettled=False)
+    data.update_state(members=("http://a", "http://b"))
+    data.update_state(is_loss_unsettled=False)
 
 
 def rejoin(data: DataDirectory, acknowledge: Acknowledge) -> None:
     """Truncate the entries that the master lacks, then store the master's entries."""
     heads = original().heads
     if data.log.head not in heads:
-        data.log.cut(heads[COMMON_BATCHES])
+        data.log.truncate(heads[COMMON_BATCHES])
     acknowledge("entry", data.log.durable.last_id)
     store_as_secondary(data, acknowledge)
 
@@ -227,7 +227,7 @@ def rejoin(data: DataDirectory, acknowledge: Acknowledge) -> None:
 def rejoin_from_scratch(data: DataDirectory, acknowledge: Acknowledge) -> None:
     """Truncate the whole log, as if nothing were in common, then store the master's entries."""
     if data.log.head not in original().heads:
-        data.log.cut(GENESIS)
+        data.log.truncate(GENESIS)
     acknowledge("entry", data.log.durable.last_id)
     store_as_secondary(data, acknowledge)
 
@@ -244,7 +244,7 @@ def adopt(data: DataDirectory, acknowledge: Acknowledge) -> None:
             data.log.sync()
             acknowledge("entry", data.log.durable.last_id)
     if data.state.epoch < 2:
-        data.store(epoch=Epoch(2), epoch_owner=NODE_ID)
+        data.update_state(epoch=Epoch(2), epoch_owner=NODE_ID)
     acknowledge("epoch", data.state.epoch)
     append_as_master(data, acknowledge)
 

@@ -18,9 +18,9 @@ from replog.cli.output import CheckResult, ExitCode, fail, format_count
 from replog.core.errors import DamagedLogError, StorageError
 from replog.core.messages import Damage
 from replog.core.types import GENESIS, NO_ENTRY, EntryId, Head, LogId
-from replog.storage.backup import log_id_in_headers
+from replog.storage.backup import read_log_id
 from replog.storage.backup_offsets import load_offsets
-from replog.storage.batches import spans
+from replog.storage.batches import iter_batch_spans
 from replog.storage.files import (
     DataFiles,
     File,
@@ -28,9 +28,9 @@ from replog.storage.files import (
     PosixFilesystem,
     segment_name,
 )
-from replog.storage.node_state import Marks, load_node_state
-from replog.storage.recovery import durable_id, may_have_counted, reaches
-from replog.storage.survey import Survey, list_segments, survey
+from replog.storage.node_state import MarksFile, load_node_state
+from replog.storage.recovery import covers_durable_data, known_durable_id, was_complete_batch
+from replog.storage.survey import LogSurvey, list_segments, survey_log
 
 CHUNK_BYTES = 1024 * 1024
 
@@ -136,7 +136,7 @@ def _verify_once(path: str) -> VerifiedDirectory:
     # A copy of only segments/ records no end, but a node's log and a backup with marks do.
     needs_mark = log_id is not None or (marks is not None and bool(files))
     is_end_known = mark is not None or not needs_mark
-    log_id = log_id or log_id_in_headers(disk)
+    log_id = log_id or read_log_id(disk)
     if log_id is None and files:
         reason = "no segment file begins with a valid header"
         if mark is None:
@@ -151,7 +151,7 @@ def _verify_once(path: str) -> VerifiedDirectory:
             name, path, log_id, 0, GENESIS, damage=lost, is_end_known=is_end_known
         )
     names = {file.name for file in files}
-    scan = survey(disk, log_id=log_id, mark=mark, suspects=names)
+    scan = survey_log(disk, log_id=log_id, mark=mark, suspects=names)
     damage, torn_tail_bytes = _find_damage(disk, scan, marks)
     return VerifiedDirectory(
         name,
@@ -159,7 +159,7 @@ def _verify_once(path: str) -> VerifiedDirectory:
         log_id,
         len(files),
         scan.end.head,
-        EntryId(scan.beginning.head.last_id + 1),
+        EntryId(scan.log_start.head.last_id + 1),
         tuple(VerifiedExtent(segment.name, segment.stop.offset) for segment in scan.segments),
         damage,
         torn_tail_bytes,
@@ -169,16 +169,16 @@ def _verify_once(path: str) -> VerifiedDirectory:
 
 
 def _find_damage(
-    disk: DataFiles, scan: Survey, marks: Marks | None
+    disk: DataFiles, scan: LogSurvey, marks: MarksFile | None
 ) -> tuple[tuple[Damage, ...], int]:
     """Return the damaged ranges, and the size of a torn tail that was never acknowledged."""
-    tail = disk.read(scan.tail.bytes) if scan.tail else b""
+    tail = disk.read(scan.tail.file_range) if scan.tail else b""
     damage = tuple(gap.damage for gap in scan.gaps)
-    durable_up_to = durable_id(scan, marks) if marks is not None else NO_ENTRY
-    end = scan.end_of_last.head
-    is_short = marks is not None and not reaches(scan.last_good, scan, marks)
-    is_unchained = scan.tail is not None and not scan.tail.follows
-    if not (is_short or is_unchained or may_have_counted(tail, after=end)):
+    durable_up_to = known_durable_id(scan, marks) if marks is not None else NO_ENTRY
+    end = scan.last_valid_end.head
+    is_short = marks is not None and not covers_durable_data(scan.last_valid_mark, scan, marks)
+    is_unchained = scan.tail is not None and not scan.tail.is_contiguous
+    if not (is_short or is_unchained or was_complete_batch(tail, after=end)):
         return damage, len(tail)
     reason = f"the log ends here, but was durable up to id {durable_up_to}"
     if scan.tail is not None:
@@ -187,20 +187,20 @@ def _find_damage(
     return (*damage, Damage(end, None, *where, reason, durable_up_to)), 0
 
 
-def _missing_segments_damage(marks: Marks | None, cause: str) -> tuple[Damage, ...]:
+def _missing_segments_damage(marks: MarksFile | None, cause: str) -> tuple[Damage, ...]:
     """Return the damage of a log whose segments are all gone, unless it never had an entry."""
     if marks is None or marks.durable is None:
         return ()
-    durable_up_to = max(marks.durable.head.last_id, marks.commit_note)
+    durable_up_to = max(marks.durable.head.last_id, marks.commit_mark)
     reason = f"{cause}, and the log was durable up to id {durable_up_to}"
     return (Damage(GENESIS, None, "segments", 0, reason, durable_up_to),) if durable_up_to else ()
 
 
-def _load_marks(disk: DataFiles) -> Marks | None:
+def _load_marks(disk: DataFiles) -> MarksFile | None:
     """Return the marks, or None if there is no such file, as in a copy of only segments/."""
     if not disk.filesystem.exists(disk.marks):
         return None
-    marks = Marks.open(disk.filesystem, disk.marks)
+    marks = MarksFile.open(disk.filesystem, disk.marks)
     marks.close()
     return marks
 
@@ -287,8 +287,10 @@ class RecordedHead:
             payload = file.read_at(0, extent.size)
         finally:
             file.close()
-        ends: list[tuple[int, bytes]] = [(item.last_id, item.hash) for item in spans(payload)]
-        ends += [(item.first_id - 1, item.prev) for item in spans(payload)]
+        ends: list[tuple[int, bytes]] = [
+            (item.last_id, item.hash) for item in iter_batch_spans(payload)
+        ]
+        ends += [(item.first_id - 1, item.prev) for item in iter_batch_spans(payload)]
         return any(
             end_id == self.last_id and digest.hex().startswith(self.hash) for end_id, digest in ends
         )

@@ -264,7 +264,7 @@ class Forwarder:
             HttpError: This node rejected the append, or no master responded.
         """
         required_nodes, size = (
-            self._node.copies_of(request.concern),
+            self._node.required_acks(request.concern),
             sum(map(len, request.messages)),
         )
         try:

@@ -13,7 +13,7 @@ from starlette.types import Send
 
 from replog.http.problems import ProblemDetails
 from replog.http.server.parser import Headers
-from replog.node.status import says
+from replog.node.status import field_doc
 
 log = logging.getLogger("replog.http")
 
@@ -31,27 +31,30 @@ CONNECTION_CLOSE = (b"connection", b"close")
 class Entry(msgspec.Struct, frozen=True, gc=False, forbid_unknown_fields=True):
     """An entry of the log."""
 
-    id: Annotated[int, says("The position in the log: 1, 2, 3 and so on, without gaps.", minimum=1)]
-    message: Annotated[msgspec.Raw, says("The message as it was appended.", type="string")]
+    id: Annotated[
+        int, field_doc("The position in the log: 1, 2, 3 and so on, without gaps.", minimum=1)
+    ]
+    message: Annotated[msgspec.Raw, field_doc("The message as it was appended.", type="string")]
     topic: Annotated[
-        str | UnsetType, says("The entry's topic. Reads include it only with `topic` or `with`.")
+        str | UnsetType,
+        field_doc("The entry's topic. Reads include it only with `topic` or `with`."),
     ] = UNSET
     time: Annotated[
         str | UnsetType,
-        says(
+        field_doc(
             "The time when the entry was stored. Reads include it only with `with=time`.",
             format="date-time",
         ),
     ] = UNSET
     by: Annotated[
         str | UnsetType,
-        says(
+        field_doc(
             "The name of the token that appended the entry. Reads include it only with `with=by`."
         ),
     ] = UNSET
     salt: Annotated[
         str | UnsetType,
-        says(
+        field_doc(
             "The salt that prevents guessing the message from its hash. Reads include it only "
             "with `with=leaf`."
         ),

@@ -24,7 +24,7 @@ from replog.lesson.recording import (
     Observation,
     Recording,
 )
-from replog.storage.format import TRAILER_BEGINNING, parse_trailer
+from replog.storage.format import TRAILER_PREFIX, parse_trailer
 
 POLL_INTERVAL_S: Final = 0.04
 RESET_POLL_INTERVAL_S: Final = 0.1
@@ -310,7 +310,7 @@ class ClusterControl:
                 except NoResponseError as error:
                     raise TimeoutError from error
                 for line in reply.body.splitlines(keepends=True)[1:]:  # the first may be partial
-                    if line.startswith(TRAILER_BEGINNING):
+                    if line.startswith(TRAILER_PREFIX):
                         batch = parse_trailer(line)
                         ids = range(batch.first_id, batch.last_id + 1)
                         self.recording.epochs |= dict.fromkeys(ids, batch.epoch)

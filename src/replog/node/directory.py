@@ -16,11 +16,11 @@ from replog.core.errors import ConfigurationError, DiskFullError, StorageError
 from replog.core.membership import Members
 from replog.core.types import NO_ENTRY, EntryId, Epoch, LogId, NodeId, Position, node_id_from_owner
 from replog.node.status import Role
-from replog.storage.files import DataFiles, File, Filesystem, refused_by_disk
+from replog.storage.files import DataFiles, File, Filesystem, to_storage_error
 from replog.storage.log import SEGMENT_BYTES_MAX, Log
 from replog.storage.node_state import (
-    Decision,
-    NodeState,
+    OneTimeFlag,
+    StoredNodeState,
     TrimPoint,
     load_node_state,
     store_node_state,
@@ -54,11 +54,11 @@ class DataDirectory:
         filesystem: Filesystem,
         path: str,
         lock: File,
-        state: NodeState,
+        state: StoredNodeState,
         log: Log,
         *,
         role: Role,
-        given: tuple[Decision, ...],
+        passed_flags: tuple[OneTimeFlag, ...],
     ) -> None:
         self._filesystem = filesystem
         self._lock = lock
@@ -66,66 +66,68 @@ class DataDirectory:
         self.state = state
         self.log = log
         self.role = role
-        self.given = given
-        self.left_in_place = state.spent
+        self.passed_flags = passed_flags
+        self.already_applied_flags = state.spent
 
     @property
     def is_taking_over(self) -> bool:
         """Whether a master runs on a secondary's directory and has not started serving yet."""
         return self.role is Role.MASTER and self.state.role == Role.SECONDARY.value
 
-    def decides(self, decision: Decision) -> bool:
+    def should_apply_flag(self, flag: OneTimeFlag) -> bool:
         """Return whether the flag was passed and has not been applied by an earlier start."""
-        return decision in self.given and decision not in self.left_in_place
+        return flag in self.passed_flags and flag not in self.already_applied_flags
 
-    def as_spoken(self, members: Members | None) -> Members | None:
+    def with_current_scheme(self, members: Members | None) -> Members | None:
         """Return `members` with their URLs changed to the scheme (http or https) now in use.
 
         All nodes change scheme together while stopped, so this node's own URLs show what the others
         use. With the stored URLs no node could reach another, and no master could write a new
         membership.
         """
-        own = {one.node_id: one for one in members.nodes} if members is not None else {}
-        before = own.get(self.state.node_id)
-        if members is None or before is None or self.urls is None:
+        members_by_id = (
+            {member.node_id: member for member in members.nodes} if members is not None else {}
+        )
+        own_member = members_by_id.get(self.state.node_id)
+        if members is None or own_member is None or self.urls is None:
             return members
         url, peer_url = self.urls
         nodes = (
             structs.replace(
-                one,
-                url=_with_scheme(one.url, before.url, url),
-                peer_url=_with_scheme(one.peer_url, before.peer_url, peer_url),
+                member,
+                url=_replace_scheme(member.url, own_member.url, url),
+                peer_url=_replace_scheme(member.peer_url, own_member.peer_url, peer_url),
             )
-            for one in members.nodes
+            for member in members.nodes
         )
         return structs.replace(members, nodes=tuple(nodes))
 
-    def store_epoch(self, stored: StoreEpoch) -> None:
+    def store_epoch(self, effect: StoreEpoch) -> None:
         """Store an epoch. Storing one of this node's own marks the one-time flags as applied.
 
         Raises: as `store`.
         """
-        is_own = node_id_from_owner(stored.owner) == self.state.node_id
-        self.store(
-            epoch=stored.epoch,
-            epoch_owner=stored.owner,
-            is_loss_unsettled=True if stored.has_lost_tail else None,
-            accepted=stored.accepted_loss,
-            spent=self.given if is_own else None,
+        is_own = node_id_from_owner(effect.owner) == self.state.node_id
+        self.update_state(
+            epoch=effect.epoch,
+            epoch_owner=effect.owner,
+            is_loss_unsettled=True if effect.has_lost_tail else None,
+            accepted=effect.accepted_loss,
+            applied_flags=self.passed_flags if is_own else None,
         )
 
-    def store_loss(self, stored: StoreTailLoss, *, is_newest: bool = True) -> None:
+    def store_tail_loss(self, effect: StoreTailLoss, *, is_newest: bool = True) -> None:
         """Store whether the log may have lost its tail, unless a newer update overtook this one.
 
         Raises: as `store`.
         """
-        self.store(
-            role="master" if stored.is_resolved and self.role is Role.MASTER else None,
-            is_loss_unsettled=not stored.is_resolved if is_newest else None,
-            accepted=stored.accepted_loss,
+        self.update_state(
+            role="master" if effect.is_resolved and self.role is Role.MASTER else None,
+            is_loss_unsettled=not effect.is_resolved if is_newest else None,
+            accepted=effect.accepted_loss,
         )
 
-    def store(
+    def update_state(
         self,
         *,
         role: Literal["master"] | None = None,
@@ -135,9 +137,9 @@ class DataDirectory:
         members: tuple[str, ...] | None = None,
         is_loss_unsettled: bool | None = None,
         accepted: Position | None = None,
-        spent: tuple[Decision, ...] | None = None,
-        list_number: int | None = None,
-        beginning: TrimPoint | None = None,
+        applied_flags: tuple[OneTimeFlag, ...] | None = None,
+        membership_number: int | None = None,
+        trim_point: TrimPoint | None = None,
     ) -> None:
         """Update node.json durably. An argument that is None leaves its field unchanged.
 
@@ -149,11 +151,13 @@ class DataDirectory:
         state = self.state
         if accepted is None or (state.accepted and accepted.epoch < state.accepted.epoch):
             accepted = state.accepted
-        is_promised = epoch_owner is not None and node_id_from_owner(epoch_owner) != state.node_id
+        accepts_other_master = (
+            epoch_owner is not None and node_id_from_owner(epoch_owner) != state.node_id
+        )
         has_failover = state.has_failover or self.log.members is not None
-        if is_promised and not has_failover:
+        if accepts_other_master and not has_failover:
             is_loss_unsettled = False
-        changed = replace(
+        new_state = replace(
             state,
             role=state.role if role is None else role,
             log_id=state.log_id if log_id is None else log_id,
@@ -164,16 +168,16 @@ class DataDirectory:
                 state.is_loss_unsettled if is_loss_unsettled is None else is_loss_unsettled
             ),
             accepted=accepted,
-            spent=state.spent if spent is None else spent,
+            spent=state.spent if applied_flags is None else applied_flags,
             has_failover=has_failover,
-            list_number=state.list_number if list_number is None else list_number,
-            beginning=state.beginning if beginning is None else beginning,
+            list_number=state.list_number if membership_number is None else membership_number,
+            beginning=state.beginning if trim_point is None else trim_point,
         )
-        if changed != state:
-            store_node_state(self._filesystem, state_path(self.path), changed)
-            self.state = changed
+        if new_state != state:
+            store_node_state(self._filesystem, state_path(self.path), new_state)
+            self.state = new_state
 
-    def note_list(self) -> None:
+    def store_membership_number(self) -> None:
         """Store the number of the log's durable membership, in case the log loses its tail.
 
         If no tail is lost and the stored number is higher, that membership was uncommitted and has
@@ -185,21 +189,23 @@ class DataDirectory:
         if members is None or members.number == state.list_number:
             return
         if members.number > state.list_number or not state.is_loss_unsettled:
-            self.store(list_number=members.number)
+            self.update_state(membership_number=members.number)
 
     def trim(self, first_id: EntryId) -> None:
         """Delete the segments before the one that holds `first_id`, and record that as a trim.
 
         Raises: as `store` and `Log.trim`.
         """
-        start = self.log.start_of(first_id)
+        start = self.log.trim_boundary(first_id)
         if start is not None and start.last_id:
             with suppress(DiskFullError):  # On a full disk, delete the files first to free space.
-                self.store(beginning=TrimPoint(start.last_id, start.epoch, start.hash.hex()))
+                self.update_state(
+                    trim_point=TrimPoint(start.last_id, start.epoch, start.hash.hex())
+                )
             self.log.trim(start)
         self.log.trimmed_id = max(self.log.trimmed_id, EntryId(first_id - 1))
 
-    def look(self) -> None:
+    def probe_filesystem(self) -> None:
         """Block until the filesystem responds. A network filesystem must contact its server."""
         with suppress(OSError):
             self._filesystem.open(state_path(self.path), writable=False).close()
@@ -211,15 +217,15 @@ class DataDirectory:
         finally:
             self._lock.close()
 
-    def release(self) -> None:
+    def release_lock(self) -> None:
         """Release the directory lock without writing anything. Use this after a disk failure."""
         self._lock.close()
 
 
-def _with_scheme(url: str, before: str, now: str) -> str:
+def _replace_scheme(url: str, old_url: str, new_url: str) -> str:
     """Return `url` with the scheme of `now`, if it has that of `before`."""
     scheme, _, rest = url.partition("://")
-    return f"{now.partition('://')[0]}://{rest}" if before.startswith(f"{scheme}://") else url
+    return f"{new_url.partition('://')[0]}://{rest}" if old_url.startswith(f"{scheme}://") else url
 
 
 def open_directory(
@@ -250,7 +256,7 @@ def open_directory(
     """
     lock = lock_directory(filesystem, path)
     try:
-        state = _state_for(
+        state = _load_or_create_state(
             filesystem, path, role=role, take_over=take_over, new_id=new_id or new_node_id
         )
         is_new = state.log_id is None and role is Role.MASTER and has_failover
@@ -268,30 +274,30 @@ def open_directory(
             segment_bytes_max=segment_bytes_max,
             trimmed_id=state.beginning.last_id if state.beginning else NO_ENTRY,
         )
-        given = _decisions(role, take_over=take_over, accept_loss=accept_loss)
-        spent = tuple(flag for flag in state.spent if flag in given)
-        accept_loss = "accept-loss" in given and "accept-loss" not in spent
+        passed_flags = _one_time_flags(role, take_over=take_over, accept_loss=accept_loss)
+        applied_flags = tuple(flag for flag in state.spent if flag in passed_flags)
+        accept_loss = "accept-loss" in passed_flags and "accept-loss" not in applied_flags
         if accept_loss:
-            log.give_up_damage()
-        opened = replace(
-            _as_opened(state, log, role, has_failover=has_failover, accept_loss=accept_loss),
-            spent=spent,
+            log.quarantine_damage()
+        new_state = replace(
+            _state_after_open(state, log, role, has_failover=has_failover, accept_loss=accept_loss),
+            spent=applied_flags,
         )
-        if opened != state:
-            state = opened
+        if new_state != state:
+            state = new_state
             store_node_state(filesystem, state_path(path), state)
     except OSError as error:
         lock.close()
-        raise refused_by_disk(error, f"the data directory {path} cannot be opened") from error
+        raise to_storage_error(error, f"the data directory {path} cannot be opened") from error
     except BaseException:
         lock.close()
         raise
-    return DataDirectory(filesystem, path, lock, state, log, role=role, given=given)
+    return DataDirectory(filesystem, path, lock, state, log, role=role, passed_flags=passed_flags)
 
 
-def _as_opened(
-    state: NodeState, log: Log, role: Role, *, has_failover: bool, accept_loss: bool
-) -> NodeState:
+def _state_after_open(
+    state: StoredNodeState, log: Log, role: Role, *, has_failover: bool, accept_loss: bool
+) -> StoredNodeState:
     """Return the state to store for a newly opened log, before any repair starts (R8).
 
     Otherwise, after a repair and a restart, the log would look intact although an unreachable node
@@ -299,27 +305,29 @@ def _as_opened(
     """
     # Lost marks are not corruption, but they leave the expected end of the log unknown. A corrupt
     # range followed by intact batches is bounded by their hashes, so it hides no further entries.
-    is_found = any(each.last_id is None for each in log.damage) or bool(log.notices)
-    is_unsettled = (is_found or state.is_loss_unsettled) and not accept_loss
+    may_have_lost_tail = any(damage.last_id is None for damage in log.damage) or bool(log.warnings)
+    is_unsettled = (may_have_lost_tail or state.is_loss_unsettled) and not accept_loss
     may_lead = role is Role.MASTER or has_failover
     # The directory remains a secondary's until the master serves: see `is_taking_over`.
-    is_kept = role is Role.MASTER and state.role == Role.SECONDARY.value and not has_failover
+    keeps_secondary_role = (
+        role is Role.MASTER and state.role == Role.SECONDARY.value and not has_failover
+    )
     return replace(
         state,
-        role=state.role if is_kept else role.value,
+        role=state.role if keeps_secondary_role else role.value,
         is_loss_unsettled=is_unsettled if may_lead else state.is_loss_unsettled,
         has_failover=has_failover or log.members is not None,
         list_number=max(state.list_number, log.members.number if log.members else 0),
     )
 
 
-def _decisions(role: Role, *, take_over: bool, accept_loss: bool) -> tuple[Decision, ...]:
+def _one_time_flags(role: Role, *, take_over: bool, accept_loss: bool) -> tuple[OneTimeFlag, ...]:
     """Return the one-time flags that were passed. They do not apply to a secondary."""
-    flags: dict[Decision, bool] = {"take-over": take_over, "accept-loss": accept_loss}
-    return tuple(flag for flag, is_given in flags.items() if is_given and role is Role.MASTER)
+    flags: dict[OneTimeFlag, bool] = {"take-over": take_over, "accept-loss": accept_loss}
+    return tuple(flag for flag, is_passed in flags.items() if is_passed and role is Role.MASTER)
 
 
-def load_state(filesystem: Filesystem, path: str) -> NodeState | None:
+def load_state(filesystem: Filesystem, path: str) -> StoredNodeState | None:
     """Return the contents of node.json in the directory `path`, or None if it does not exist.
 
     Raises:
@@ -330,7 +338,7 @@ def load_state(filesystem: Filesystem, path: str) -> NodeState | None:
         state = load_node_state(filesystem, state_path(path))
         holds_segments = filesystem.exists(segments) and bool(filesystem.list(segments))
     except OSError as error:
-        raise refused_by_disk(error, f"{path} cannot be read") from error
+        raise to_storage_error(error, f"{path} cannot be read") from error
     if holds_segments and (state is None or state.log_id is None):
         raise StorageError(
             f"{path} holds segments, but {STATE_NAME} has no log id: it was lost, or a restore "
@@ -356,18 +364,18 @@ def lock_directory(filesystem: Filesystem, path: str) -> File:
         ) from error
 
 
-def _state_for(
+def _load_or_create_state(
     filesystem: Filesystem,
     path: str,
     *,
     role: Role,
     take_over: bool,
     new_id: Callable[[], NodeId],
-) -> NodeState:
+) -> StoredNodeState:
     """Return the contents of node.json, creating the file durably if it is missing."""
     state = load_state(filesystem, path)
     if state is None:
-        state = NodeState(node_id=new_id())
+        state = StoredNodeState(node_id=new_id())
         store_node_state(filesystem, state_path(path), state)
     # A node that already opened its own epoch is continuing a take-over from an earlier start.
     is_foreign_epoch = (

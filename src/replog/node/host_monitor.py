@@ -13,7 +13,7 @@ from replog.node.status import DISK_HANGS, OUT_OF_FILES, HostProblem
 
 _log = logging.getLogger("replog.node")
 
-HANGS_AFTER_S: Final = 5.0
+DISK_HANG_THRESHOLD_S: Final = 5.0
 """A normal fsync takes milliseconds, or up to a few seconds on a busy hard disk."""
 
 
@@ -27,20 +27,20 @@ class HostMonitor:
     def __init__(self, disk_busy_s: Callable[[], float]) -> None:
         """`disk_busy_s` returns how long the current disk job has been running."""
         self._disk_busy_s = disk_busy_s
-        self.trouble: HostProblem | None = None
+        self.problem: HostProblem | None = None
 
-    def look(self) -> None:
+    def check(self) -> None:
         """Check the host. This takes microseconds; call it about once a second."""
-        before, self.trouble = self.trouble, self._hanging_disk() or _missing_files()
-        status = None if self.trouble is None else self.trouble.status
-        if before is not None and before.status != status:
-            _log.warning("%s: resolved, the node is working normally", before.status)
-        if self.trouble is not None and (before is None or before.status != status):
-            _log.error("%s: %s", status, self.trouble.reason)
+        previous, self.problem = self.problem, self._check_disk_hang() or _check_open_file_limit()
+        status = None if self.problem is None else self.problem.status
+        if previous is not None and previous.status != status:
+            _log.warning("%s: resolved, the node is working normally", previous.status)
+        if self.problem is not None and (previous is None or previous.status != status):
+            _log.error("%s: %s", status, self.problem.reason)
 
-    def _hanging_disk(self) -> HostProblem | None:
+    def _check_disk_hang(self) -> HostProblem | None:
         busy_s = self._disk_busy_s()
-        if busy_s < HANGS_AFTER_S:
+        if busy_s < DISK_HANG_THRESHOLD_S:
             return None
         return HostProblem(
             DISK_HANGS,
@@ -49,7 +49,7 @@ class HostMonitor:
         )
 
 
-def _missing_files() -> HostProblem | None:
+def _check_open_file_limit() -> HostProblem | None:
     """Try to open a file, because connections are dropped silently at the open-file limit."""
     try:
         os.close(os.open(os.devnull, os.O_RDONLY | os.O_CLOEXEC))

@@ -16,11 +16,11 @@ from replog.storage.lookup import CommittedSegment
 from replog.storage.reader import CHUNK_BYTES, Page
 
 SMALL_PAGE_ENTRIES: Final = 1000
-SLOW_READ_S: Final = 0.005
-SLOW_READS: Final = 2
-SLOW_FOR_S: Final = 1.0
+SLOW_READ_THRESHOLD_S: Final = 0.005
+SLOW_READS_MAX: Final = 2
+SLOW_DISK_COOLDOWN_S: Final = 1.0
 
-_Found = TypeVar("_Found")
+_Result = TypeVar("_Result")
 
 
 class ReadInterruptedError(ReplogError):
@@ -36,12 +36,12 @@ class CommitWatcher:
     """
 
     def __init__(self) -> None:
-        self.shown_id = NO_ENTRY
+        self.visible_id = NO_ENTRY
         self._listeners: set[Callable[[], None]] = set()
 
-    def show(self, committed_id: EntryId) -> None:
+    def make_visible(self, committed_id: EntryId) -> None:
         """Make all entries up to `committed_id` visible."""
-        self.shown_id = committed_id
+        self.visible_id = committed_id
         for listener in self._listeners:
             listener()
 
@@ -54,7 +54,7 @@ class CommitWatcher:
         self._listeners.discard(listener)
 
 
-class EntrySource:
+class AsyncLogReader:
     """Reads entries and their metadata from the log.
 
     Small pages are read on the event loop while the disk is fast: a page takes 0.05 ms from the
@@ -69,21 +69,21 @@ class EntrySource:
         self._slow_reads = 0
         self._slow_until = 0.0
 
-    def page_at_hand(self, first: EntryId, last: EntryId) -> Page | None:
+    def try_read_page(self, first: EntryId, last: EntryId) -> Page | None:
         """Return the entries `first` to `last` and their end hash, or None to use `read`."""
         started = time.monotonic()
         if last - first >= SMALL_PAGE_ENTRIES or started < self._slow_until:
             return None
-        page = self._disk_log.reader(first, last).page_at_hand()
-        self._note_read(started, time.monotonic())
+        page = self._disk_log.reader(first, last).try_read_page()
+        self._record_read_time(started, time.monotonic())
         return page
 
-    def _note_read(self, started: float, ended: float) -> None:
+    def _record_read_time(self, started: float, ended: float) -> None:
         """Count slow reads. A single one may be caused by a busy CPU rather than the disk."""
-        self._slow_reads = self._slow_reads + 1 if ended - started > SLOW_READ_S else 0
-        if self._slow_reads >= SLOW_READS:
+        self._slow_reads = self._slow_reads + 1 if ended - started > SLOW_READ_THRESHOLD_S else 0
+        if self._slow_reads >= SLOW_READS_MAX:
             self._slow_reads = 0
-            self._slow_until = ended + SLOW_FOR_S
+            self._slow_until = ended + SLOW_DISK_COOLDOWN_S
 
     async def read(self, first: EntryId, last: EntryId) -> AsyncGenerator[bytes, None]:
         """Yield the lines of the entries from `first` to `last` in order, in chunks.
@@ -93,45 +93,45 @@ class EntrySource:
             ReadInterruptedError: the node stopped before the end of the range.
         """
         reader = self._disk_log.reader(first, last)
-        reading: Future[bytes | None] | None = None
+        pending_read: Future[bytes | None] | None = None
         try:
             while not self._stopping.is_set():
-                reading = self._threads.submit(reader.next_chunk)
-                chunk = await asyncio.wrap_future(reading)
-                reading = None
+                pending_read = self._threads.submit(reader.next_chunk)
+                chunk = await asyncio.wrap_future(pending_read)
+                pending_read = None
                 if chunk is None:
                     return
-                handed_on = [chunk]
+                chunk_holder = [chunk]
                 del chunk  # Keep no reference while a slow client receives the chunk.
-                yield handed_on.pop()
+                yield chunk_holder.pop()
             raise ReadInterruptedError("the node is stopping; try again when it is back")
         finally:
-            if reading is None:
+            if pending_read is None:
                 reader.close()
             else:
                 # A client can disconnect while a thread is still reading. Closing the file
                 # descriptors now could let other files reuse their numbers under that thread.
-                reading.cancel()
-                reading.add_done_callback(lambda _: reader.close())
+                pending_read.cancel()
+                pending_read.add_done_callback(lambda _: reader.close())
 
     async def hash_at(self, id: EntryId) -> bytes:
         """Return the hash at the end of the batch of `id`. Raises: DamagedLogError."""
-        return await self._looked_up(partial(self._hash_at, id))
+        return await self._run_in_thread(partial(self._hash_at, id))
 
     def _hash_at(self, id: EntryId) -> bytes:
         """Read the hash with one small read if possible, or else look up the batch."""
-        page = self._disk_log.reader(id, id).page_at_hand()
+        page = self._disk_log.reader(id, id).try_read_page()
         return self._disk_log.end_of_batch(id).head.hash if page is None else page.hash
 
-    async def first_since(self, time_ms: int) -> EntryId:
+    async def first_id_since(self, time_ms: int) -> EntryId:
         """Return the first id stored at or after `time_ms`. Raises: DamagedLogError."""
-        return await self._looked_up(partial(self._disk_log.first_since, time_ms))
+        return await self._run_in_thread(partial(self._disk_log.first_id_since, time_ms))
 
     async def segments(
         self, committed_id: EntryId, first_id: EntryId | None
     ) -> tuple[CommittedSegment, ...]:
         """Return the result of `Log.committed_segments`. Raises: DamagedLogError."""
-        return await self._looked_up(
+        return await self._run_in_thread(
             partial(self._disk_log.committed_segments, committed_id, first_id)
         )
 
@@ -143,8 +143,10 @@ class EntrySource:
             if self._stopping.is_set():
                 raise ReadInterruptedError("the node is stopping; try again when it is back")
             end = min(start + CHUNK_BYTES, stop)
-            yield await self._looked_up(partial(self._disk_log.read_segment, first_id, start, end))
+            yield await self._run_in_thread(
+                partial(self._disk_log.read_segment, first_id, start, end)
+            )
             start = end
 
-    async def _looked_up(self, look: Callable[[], _Found]) -> _Found:
-        return await asyncio.get_running_loop().run_in_executor(self._threads, look)
+    async def _run_in_thread(self, read: Callable[[], _Result]) -> _Result:
+        return await asyncio.get_running_loop().run_in_executor(self._threads, read)

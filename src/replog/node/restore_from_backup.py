@@ -15,17 +15,17 @@ from dataclasses import dataclass, replace
 from replog.core.errors import StorageError
 from replog.core.types import EntryId, Head, LogId
 from replog.node.directory import lock_directory, new_node_id, state_path
-from replog.node.restore_from_peers import state_without_log
+from replog.node.restore_from_peers import require_no_log
 from replog.node.status import Role
 from replog.storage.backup import BackupRewriter, RestorePoint
 from replog.storage.backup_offsets import load_offsets
 from replog.storage.files import DataFiles, Filesystem
 from replog.storage.log import Log
-from replog.storage.node_state import NodeState, store_node_state
+from replog.storage.node_state import StoredNodeState, store_node_state
 
 
 @dataclass(frozen=True, slots=True)
-class NewLog:
+class RestoredLog:
     """The restored log.
 
     Attributes:
@@ -35,19 +35,19 @@ class NewLog:
     log_id: LogId
     first_id: EntryId
     head: Head
-    left_out: range
+    omitted_ids: range
 
 
-def new_log(
+def restore_backup(
     filesystem: Filesystem,
     backup: str,
     directory: str,
     *,
-    old_id: LogId,
+    old_log_id: LogId,
     end: Head,
     point: RestorePoint,
     progress: Callable[[EntryId], None] = lambda _: None,
-) -> NewLog:
+) -> RestoredLog:
     """Fill an empty data directory with the entries of a backup, up to `point`.
 
     Args:
@@ -59,31 +59,31 @@ def new_log(
     offsets = load_offsets(filesystem, backup)
     with ExitStack() as cleanup:
         cleanup.callback(lock_directory(filesystem, directory).close)
-        state = state_without_log(filesystem, directory)
+        state = require_no_log(filesystem, directory)
         log = Log.open(filesystem, directory, log_id=None)
         cleanup.callback(log.close)
         log_id = LogId(secrets.token_hex(16))
         log.set_log_id(log_id)
-        renewal = BackupRewriter(DataFiles(filesystem, backup), old_id, log_id, point, offsets)
-        for batches in renewal.batches():
+        rewriter = BackupRewriter(DataFiles(filesystem, backup), old_log_id, log_id, point, offsets)
+        for batches in rewriter.batches():
             log.append_batches([batches])
             log.sync()
             progress(log.head.last_id)
-        if renewal.is_at_point and not log.head.last_id:
+        if rewriter.has_reached_point and not log.head.last_id:
             raise StorageError(f"{backup} has no entries at or before the restore point")
-        if not renewal.is_at_point and renewal.end != end:
+        if not rewriter.has_reached_point and rewriter.end != end:
             raise StorageError(
                 f"{backup} has changed during the restore, or cannot be read: try again"
             )
-        log.note_durable()
-        state = state or NodeState(node_id=new_node_id())
-        made = replace(
+        log.store_durable_mark()
+        state = state or StoredNodeState(node_id=new_node_id())
+        new_state = replace(
             state,
             log_id=log_id,
             role=Role.MASTER.value,
             epoch=max(state.epoch, log.head.epoch),
             epoch_owner=state.node_id,
-            has_failover=renewal.had_list,
+            has_failover=rewriter.had_membership,
         )
-        store_node_state(filesystem, state_path(directory), made)
-        return NewLog(log_id, log.first_id, log.head, renewal.left_out)
+        store_node_state(filesystem, state_path(directory), new_state)
+        return RestoredLog(log_id, log.first_id, log.head, rewriter.omitted_ids)

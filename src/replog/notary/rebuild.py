@@ -30,8 +30,8 @@ from replog.notary.merkle import (
     read_unverified_tile,
     split_point,
 )
-from replog.storage.backup import Listing
-from replog.storage.entry_metadata import LEAF, detailed
+from replog.storage.backup import SegmentListing
+from replog.storage.entry_metadata import MERKLE_LEAF_FIELDS, entry_lines_with_metadata
 from replog.verified_reader import VerifiedReader
 
 STAGING_DIRECTORY: Final = "rebuild"
@@ -66,7 +66,7 @@ async def rebuild_tiles(
     signed: Checkpoint,
     gaps: Gaps,
     reader: VerifiedReader,
-    listing: Listing,
+    listing: SegmentListing,
 ) -> None:
     """Replace the tiles of `signed`, from a node that has entries up to at least its size.
 
@@ -109,7 +109,7 @@ async def _build_staged_tiles(
     signed: Checkpoint,
     gaps: Gaps,
     reader: VerifiedReader,
-    listing: Listing,
+    listing: SegmentListing,
 ) -> bytes:
     """Stage the tiles and return their root. Trimmed entries keep their old leaves."""
     directory.remove_tree(STAGING_DIRECTORY)
@@ -136,7 +136,12 @@ async def _build_staged_tiles(
         if not batches:
             raise TransientNotaryError(f"the node returned entries only up to {builder.size}")
         for batch in batches:
-            add([leaf_hash(entry) for entry in detailed(payload, batch, LEAF)])
+            add(
+                [
+                    leaf_hash(entry)
+                    for entry in entry_lines_with_metadata(payload, batch, MERKLE_LEAF_FIELDS)
+                ]
+            )
     staging.write_full_tiles(builder)
     staging.write_all(builder.partial_tiles(of_all_sizes=True))  # any of them may have been signed
     return builder.root

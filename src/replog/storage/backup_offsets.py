@@ -15,9 +15,9 @@ import msgspec
 from replog.core.consumers import Consumer, Consumers, FailedEntries
 from replog.core.errors import DamagedLogError
 from replog.core.types import EntryId
-from replog.storage.files import Filesystem, refused_by_disk, replace_file
+from replog.storage.files import Filesystem, replace_file, to_storage_error
 
-NAME: Final = "consumers.json"
+OFFSETS_FILE_NAME: Final = "consumers.json"
 
 
 class ConsumerOffset(msgspec.Struct, frozen=True):
@@ -44,41 +44,45 @@ class OffsetSnapshot(msgspec.Struct, frozen=True):
     def consumers(self, last_id: EntryId) -> Consumers:
         """Return the consumers of a log that ends at `last_id`."""
         fields = {
-            each.consumer: {
-                "handled_id": min(each.handled_id, last_id),
-                "failed": {at: error for at, error in each.failed.items() if at <= last_id},
-                "owner": each.owner or "",
+            offset.consumer: {
+                "handled_id": min(offset.handled_id, last_id),
+                "failed": {
+                    entry_id: error
+                    for entry_id, error in offset.failed.items()
+                    if entry_id <= last_id
+                },
+                "owner": offset.owner or "",
             }
-            for each in self.offsets
+            for offset in self.offsets
         }
         return msgspec.convert(fields, dict[str, Consumer])
 
 
-class _File(msgspec.Struct, frozen=True):
+class _ChecksummedSnapshot(msgspec.Struct, frozen=True):
     snapshot: msgspec.Raw
     sha256: str
 
 
 def store_offsets(filesystem: Filesystem, directory: str, snapshot: OffsetSnapshot) -> None:
     """Replace the file durably; a log without consumers needs none. Raises: StorageError."""
-    path, data = join(directory, NAME), msgspec.json.encode(snapshot)
-    content = msgspec.json.encode(_File(msgspec.Raw(data), sha256(data).hexdigest()))
+    path, data = join(directory, OFFSETS_FILE_NAME), msgspec.json.encode(snapshot)
+    content = msgspec.json.encode(_ChecksummedSnapshot(msgspec.Raw(data), sha256(data).hexdigest()))
     try:
         if snapshot.offsets or filesystem.exists(path):
             replace_file(filesystem, path, content + b"\n")
     except OSError as error:
-        raise refused_by_disk(error, f"{path} cannot be written") from error
+        raise to_storage_error(error, f"{path} cannot be written") from error
 
 
 def load_offsets(filesystem: Filesystem, directory: str) -> OffsetSnapshot | None:
     """Return the snapshot if there is one. Raises: DamagedLogError, StorageError."""
-    path = join(directory, NAME)
+    path = join(directory, OFFSETS_FILE_NAME)
     try:
         if not filesystem.exists(path):
             return None
         file = filesystem.open(path, writable=False)
         try:
-            stored = msgspec.json.decode(file.read_at(0, file.size()), type=_File)
+            stored = msgspec.json.decode(file.read_at(0, file.size()), type=_ChecksummedSnapshot)
         finally:
             file.close()
         if sha256(bytes(stored.snapshot)).hexdigest() == stored.sha256:
@@ -86,7 +90,7 @@ def load_offsets(filesystem: Filesystem, directory: str) -> OffsetSnapshot | Non
     except (msgspec.DecodeError, UnicodeDecodeError):
         pass
     except OSError as error:
-        raise refused_by_disk(error, f"{path} cannot be read") from error
+        raise to_storage_error(error, f"{path} cannot be read") from error
     raise DamagedLogError(
         f"{path} is corrupt. Run the backup again, or delete the file to restore the older "
         "offsets that are in the log"

@@ -14,9 +14,9 @@ from operator import itemgetter
 import msgspec
 
 from replog.storage.batches import BatchSpan
-from replog.storage.format import ENTRY_END, Origin, encode_message, origin_in
+from replog.storage.format import ENTRY_END, BatchOrigin, encode_message, parse_origin
 
-_SALT = b',"salt":"'
+_SALT_FIELD = b',"salt":"'
 
 
 class MetadataFields(msgspec.Struct, frozen=True, gc=False):
@@ -38,23 +38,29 @@ class MetadataFields(msgspec.Struct, frozen=True, gc=False):
         return self.time or self.by or self.salt
 
 
-LEAF = MetadataFields(topic=True, time=True, by=True, salt=True)
-TOPICS = MetadataFields(topic=True)
+MERKLE_LEAF_FIELDS = MetadataFields(topic=True, time=True, by=True, salt=True)
+TOPIC_ONLY = MetadataFields(topic=True)
 
 
-def detailed(payload: bytes, batch: BatchSpan, wanted: MetadataFields) -> list[bytes]:
+def entry_lines_with_metadata(
+    payload: bytes, batch: BatchSpan, fields: MetadataFields
+) -> list[bytes]:
     """Return the entries of `batch` with the `wanted` metadata, as lines without newlines."""
     lines = payload[batch.entries_start : batch.entries_stop].split(ENTRY_END)
     del lines[-1]
-    if wanted.json:
-        lines = [*map(with_json, lines)]
-    if wanted.topic and batch.topics_written:
+    if fields.json:
+        lines = [*map(inline_json_message, lines)]
+    if fields.topic and batch.encoded_topics:
         for name, ids in batch.topics.items():
             ending = topic_field(name)
             for entry_id in ids:
                 lines[entry_id - batch.first_id] += ending
-    origin = origin_in(payload[batch.entries_stop : batch.stop]) if wanted.has_origin else Origin()
-    return EntryMetadata(origin, wanted).close_lines(
+    origin = (
+        parse_origin(payload[batch.entries_stop : batch.stop])
+        if fields.has_origin
+        else BatchOrigin()
+    )
+    return EntryMetadata(origin, fields).finish_lines(
         lines, range(batch.first_id, batch.last_id + 1)
     )
 
@@ -67,50 +73,50 @@ def topic_field(name: str) -> bytes:
 class EntryMetadata:
     """The fields that follow the topic in the entries of one batch: time, author and salt."""
 
-    def __init__(self, origin: Origin, wanted: MetadataFields) -> None:
-        self._common = b',"time":"%b"' % origin.time.encode() if wanted.time else b""
+    def __init__(self, origin: BatchOrigin, fields: MetadataFields) -> None:
+        self._common_fields = b',"time":"%b"' % origin.time.encode() if fields.time else b""
         """The fields that are the same in every entry."""
-        self._authors = origin.authors if wanted.by else ()
+        self._authors = origin.authors if fields.by else ()
         """Empty unless the entries have different authors."""
         if len(self._authors) == 1 and self._authors[0][0] == origin.first:
-            self._common += _by(self._authors[0][1])
+            self._common_fields += _encode_author_field(self._authors[0][1])
             self._authors = ()
-        self._salt = b"%b/" % origin.salt.encode() if wanted.salt and origin.salt else b""
+        self._salt = b"%b/" % origin.salt.encode() if fields.salt and origin.salt else b""
 
-    def close_lines(self, lines: list[bytes], ids: Sequence[int]) -> list[bytes]:
+    def finish_lines(self, lines: list[bytes], ids: Sequence[int]) -> list[bytes]:
         """Add the fields and the closing brace to the line of each id."""
-        common, salt = self._common, self._salt
+        common, salt = self._common_fields, self._salt
         if self._authors:
             pairs = zip(ids, lines, strict=False)
             lines, common = [line + common + self._author_field(id_) for id_, line in pairs], b""
         if not salt:
             ending = common + b"}"
             return [line + ending for line in lines]
-        before = common + _SALT
+        before = common + _SALT_FIELD
         return [
             line + before + sha256(salt + b"%d" % id_).hexdigest()[:32].encode() + b'"}'
             for id_, line in zip(ids, lines, strict=False)
         ]
 
     def _author_field(self, entry_id: int) -> bytes:
-        at = bisect_right(self._authors, entry_id, key=itemgetter(0))
-        return _by(self._authors[at - 1][1]) if at else b""
+        index = bisect_right(self._authors, entry_id, key=itemgetter(0))
+        return _encode_author_field(self._authors[index - 1][1]) if index else b""
 
 
-def _by(name: str | None) -> bytes:
+def _encode_author_field(name: str | None) -> bytes:
     return b"" if name is None else b',"by":%b' % encode_message(name)
 
 
-def with_json(line: bytes) -> bytes:
+def inline_json_message(line: bytes) -> bytes:
     """Replace the message string by its value if it contains a JSON array or object.
 
     `line` is an entry line without its closing brace.
     """
-    before, mark, message = line.partition(b'"message":')
+    before, field_name, message = line.partition(b'"message":')
     if message[1:2] not in (b"{", b"["):
         return line
     try:
         value = msgspec.json.format(msgspec.json.decode(message, type=str), indent=-1)
     except (msgspec.DecodeError, RecursionError):
         return line
-    return b"%b%b%b" % (before, mark, value.encode())
+    return b"%b%b%b" % (before, field_name, value.encode())

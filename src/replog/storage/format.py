@@ -35,14 +35,14 @@ _UNIX_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 @lru_cache(maxsize=8)
-def _second(second: int) -> bytes:
+def _format_second(second: int) -> bytes:
     return (_UNIX_EPOCH + timedelta(seconds=second)).strftime("%Y-%m-%dT%H:%M:%S.").encode()
 
 
 def format_time(time_ms: int) -> bytes:
     """Format milliseconds since 1970 as a 24-byte RFC 3339 timestamp in UTC."""
     second, milliseconds = divmod(time_ms, 1000)
-    return b"%b%03dZ" % (_second(second), milliseconds)
+    return b"%b%03dZ" % (_format_second(second), milliseconds)
 
 
 @lru_cache(maxsize=8)
@@ -59,7 +59,7 @@ def parse_time(time: bytes) -> int:
 
 
 @lru_cache(maxsize=64)
-def is_day(date: bytes) -> bool:
+def is_valid_date(date: bytes) -> bool:
     """Return whether `date`, such as 2026-11-22, exists in the calendar."""
     try:
         parse_time(date + b"T00:00:00.000Z")
@@ -68,15 +68,15 @@ def is_day(date: bytes) -> bool:
     return True
 
 
-def is_time(time: bytes) -> bool:
+def is_valid_timestamp(time: bytes) -> bool:
     """Return whether `time` is a canonical timestamp. Such timestamps sort correctly as bytes."""
-    return _TIME.fullmatch(time) is not None and is_day(time[:10])
+    return _TIME.fullmatch(time) is not None and is_valid_date(time[:10])
 
 
 # --- lines ------------------------------------------------------------------------------
 
 
-FORMAT = 1
+FORMAT_VERSION = 1
 
 KEY_BYTES_MAX = 255
 """Longest idempotency key, in bytes of UTF-8."""
@@ -92,10 +92,10 @@ SALT_BYTES = 16
 NUMBER_MAX = 2**53 - 1
 """Highest id or epoch. Every JSON parser reads it exactly (RFC 7493, section 2.2)."""
 
-HEADER_BEGINNING = b'{"segment":{'
-ENTRY_BEGINNING = b'{"id":'
-TRAILER_BEGINNING = b'{"batch":{'
-TOPICS_BEGINNING = b',"topics":{'
+HEADER_PREFIX = b'{"segment":{'
+ENTRY_PREFIX = b'{"id":'
+TRAILER_PREFIX = b'{"batch":{'
+TOPICS_PREFIX = b',"topics":{'
 """Occurs only in trailers, because a quotation mark in a message or a key is escaped."""
 
 ENTRY_END = b"}\n"
@@ -147,21 +147,21 @@ _ANY_HEADER = re.compile(
     rb'\{"segment":\{"format":' + _NUMBER + rb',"log_id":"([0-9A-Za-z._:-]{1,64})","first":'
     + _NUMBER + rb'(,.*)?,"prev":"' + _HASH + rb'"\}\}\n'
 )  # fmt: skip
-_KEYS = b',"keys":'
-_TOPICS = b',"topics":'
-_TOPICS_FROM = b',"topics_from":%d'
-_SEAL = b',"seal":true'
-_MEMBERS = b',"must":{"members":'
-_MEMBERSHIP_BEGINNING = _MEMBERS + b'{"number":'
+_KEYS_FIELD = b',"keys":'
+_TOPICS_FIELD = b',"topics":'
+_TOPICS_FROM_FIELD = b',"topics_from":%d'
+_SEAL_FIELD = b',"seal":true'
+_MEMBERS_FIELD = b',"must":{"members":'
+_MEMBERSHIP_PREFIX = _MEMBERS_FIELD + b'{"number":'
 """Marks the start of a membership. It cannot occur in a message, where quotes are escaped."""
 
 _LOG_ID = re.compile(r"[0-9A-Za-z._:-]{1,64}")
-_TRAILER_FIXED = frozenset(("first", "last", "epoch", "commit", "time", "prev", "hash"))
-_HEADER_FIXED = frozenset(("format", "log_id", "first", "prev"))
+_TRAILER_FIXED_FIELDS = frozenset(("first", "last", "epoch", "commit", "time", "prev", "hash"))
+_HEADER_FIXED_FIELDS = frozenset(("format", "log_id", "first", "prev"))
 
 _TRAILER_GROUP_KEYS_AND_TOPICS: Final = 6
 
-TRAILER_GROUPS_HASH: Final = 9
+TRAILER_HASH_GROUP: Final = 9
 """Number of the group in `PLAIN_TRAILER` that captures the batch's own hash."""
 
 NO_KEYS: Mapping[EntryId, str] = MappingProxyType({})
@@ -180,7 +180,7 @@ class _Timestamp(msgspec.Struct, frozen=True, gc=False):
     time: str = ""
 
 
-class Origin(_Timestamp, frozen=True, gc=False):
+class BatchOrigin(_Timestamp, frozen=True, gc=False):
     """The time, authors and salt that a trailer records for its entries.
 
     Attributes:
@@ -197,7 +197,7 @@ class Origin(_Timestamp, frozen=True, gc=False):
         return ((self.first, self.by),) if isinstance(self.by, str) else self.by
 
 
-_decode_origin = msgspec.json.Decoder(dict[str, Origin]).decode
+_decode_origin = msgspec.json.Decoder(dict[str, BatchOrigin]).decode
 _decode_timestamp = msgspec.json.Decoder(dict[str, _Timestamp]).decode
 
 # msgspec inspects a type on first use, and crashes if two threads do that at once. Inspect it here,
@@ -227,7 +227,7 @@ class Header(msgspec.Struct, frozen=True, gc=False):
     log_id: LogId
     first_id: EntryId
     prev: bytes
-    unknown_musts: tuple[str, ...] = ()
+    unknown_required_fields: tuple[str, ...] = ()
     members: Members | None = None
     topics_from: EntryId = NO_ENTRY
 
@@ -244,16 +244,16 @@ class Trailer(msgspec.Struct, frozen=True, gc=False):
     hash: bytes
     seal: bool = False
     keys: Mapping[EntryId, str] = NO_KEYS
-    unknown_musts: tuple[str, ...] = ()
+    unknown_required_fields: tuple[str, ...] = ()
     members: Members | None = None
-    topics_written: bytes = b""
+    encoded_topics: bytes = b""
 
     @property
     def topics(self) -> Topics:
         """The topics of the entries. Parsed on each access, because verification does not need
         them.
         """
-        return topics_in(self.topics_written, self.first_id, self.last_id)
+        return parse_topics(self.encoded_topics, self.first_id, self.last_id)
 
 
 # --- writing ------------------------------------------------------------------------------
@@ -278,7 +278,7 @@ def entry_line(id: EntryId, message: bytes) -> bytes:
     return b'{"id":%d,"message":%b}\n' % (id, message)
 
 
-def entry_beginning(id: int) -> bytes:
+def entry_prefix(id: int) -> bytes:
     """Return the bytes that start the line of one entry. They occur nowhere else in a segment."""
     return b'{"id":%d,"message":' % id
 
@@ -304,11 +304,11 @@ def header_line(
     """
     assert _LOG_ID.fullmatch(log_id), log_id
     return b'{"segment":{"format":%d,"log_id":"%b","first":%d%b%b%b%b,"prev":"%b"}}\n' % (
-        FORMAT,
+        FORMAT_VERSION,
         log_id.encode(),
         first_id,
         b',"restored_from":"%b"' % restored_from.encode() if restored_from else b"",
-        _TOPICS_FROM % topics_from if topics_from else b"",
+        _TOPICS_FROM_FIELD % topics_from if topics_from else b"",
         consumers,
         _encode_members(members) if members else b"",
         prev.hex().encode(),
@@ -349,11 +349,11 @@ def trailer_until_hash(
             time,
             b',"salt":"%b"' % hexlify(salt) if salt else b"",
             _encode_authors(authors, EntryId(after.last_id + 1)) if authors else b"",
-            _KEYS + _encode_keys(keys) if keys else b"",
-            _TOPICS + _encode_topics(topics) if topics else b"",
+            _KEYS_FIELD + _encode_keys(keys) if keys else b"",
+            _TOPICS_FIELD + _encode_topics(topics) if topics else b"",
             consumers,
             _encode_members(members) if members else b"",
-            _SEAL if seal else b"",
+            _SEAL_FIELD if seal else b"",
             after.hash.hex().encode(),
         )
     )
@@ -365,7 +365,7 @@ def _encode_authors(authors: Authors, first_id: EntryId) -> bytes:
 
 
 def _encode_members(members: Members) -> bytes:
-    return b"%b%b}" % (_MEMBERS, _encode_json(members))
+    return b"%b%b}" % (_MEMBERS_FIELD, _encode_json(members))
 
 
 def _encode_keys(keys: Mapping[EntryId, str]) -> bytes:
@@ -381,20 +381,20 @@ def _encode_keys(keys: Mapping[EntryId, str]) -> bytes:
 # --- reading ------------------------------------------------------------------------------
 
 
-def id_of_last(lines: bytes) -> EntryId:
+def last_entry_id(lines: bytes) -> EntryId:
     """Return the id of the last entry in `lines`, which must be complete entry lines."""
-    start = lines.rfind(b"\n", 0, -1) + 1 + len(ENTRY_BEGINNING)
+    start = lines.rfind(b"\n", 0, -1) + 1 + len(ENTRY_PREFIX)
     return EntryId(int(lines[start : lines.index(b",", start)]))
 
 
 def lines_with_membership(lines: bytes) -> Iterator[Header | Trailer]:
     """Yield the headers and trailers in `lines` that contain a membership. Raises: LineError."""
-    at = lines.find(_MEMBERSHIP_BEGINNING)
-    while at != -1:
-        start, stop = lines.rfind(b"\n", 0, at) + 1, lines.find(b"\n", at) + 1
+    offset = lines.find(_MEMBERSHIP_PREFIX)
+    while offset != -1:
+        start, stop = lines.rfind(b"\n", 0, offset) + 1, lines.find(b"\n", offset) + 1
         line = lines[start:stop]
-        yield parse_header(line) if line.startswith(HEADER_BEGINNING) else parse_trailer(line)
-        at = lines.find(_MEMBERSHIP_BEGINNING, stop)
+        yield parse_header(line) if line.startswith(HEADER_PREFIX) else parse_trailer(line)
+        offset = lines.find(_MEMBERSHIP_PREFIX, stop)
 
 
 def parse_trailer(line: bytes) -> Trailer:
@@ -410,9 +410,9 @@ def parse_trailer(line: bytes) -> Trailer:
     first, last, epoch, commit, time = start.groups()
     prev, hash_ = stop.groups()
     rest = line[start.end() : stop.start()]
-    extra = _optional_fields(rest, _TRAILER_FIXED)
-    seal = extra.get("seal", False)
-    if "seal" in extra and seal is not True:
+    optional_fields = _parse_optional_fields(rest, _TRAILER_FIXED_FIELDS)
+    seal = optional_fields.get("seal", False)
+    if "seal" in optional_fields and seal is not True:
         raise LineError('the trailer\'s "seal" is not true')
     return Trailer(
         EntryId(int(first)),
@@ -423,9 +423,9 @@ def parse_trailer(line: bytes) -> Trailer:
         prev,
         hash_,
         bool(seal),
-        _keys(extra, first=int(first), last=int(last)),
-        *_musts(extra, rest),
-        _topics(extra),
+        _parse_keys(optional_fields, first=int(first), last=int(last)),
+        *_parse_required_fields(optional_fields, rest),
+        _reencode_topics(optional_fields),
     )
 
 
@@ -436,52 +436,58 @@ def without_keys_and_topics(line: bytes) -> bytes:
     return line if start == -1 else line[: start - 1] + line[stop:]
 
 
-def plain_keys_and_topics(
-    written: bytes | None, *, first: int, last: int
+def parse_plain_keys_and_topics(
+    encoded: bytes | None, *, first: int, last: int
 ) -> tuple[Mapping[EntryId, str], bytes] | None:
     """Split a group captured by `PLAIN_TRAILER` into parsed keys and still encoded topics.
 
     Returns None if the group is invalid, not canonical or not plain ASCII. The caller must then use
     `parse_trailer`.
     """
-    if written is None:
+    if encoded is None:
         return NO_KEYS, b""
-    if b"\\" in written or not written.isascii():
+    if b"\\" in encoded or not encoded.isascii():
         return None
-    at = written.find(_TOPICS[1:])  # cannot match in a key: nothing here is escaped
-    topics = b"" if at == -1 else written[at + len(_TOPICS) - 1 :]
+    offset = encoded.find(_TOPICS_FIELD[1:])  # cannot match in a key: nothing here is escaped
+    topics = b"" if offset == -1 else encoded[offset + len(_TOPICS_FIELD) - 1 :]
     if topics and not _is_json(topics):
         return None
-    if at == 0:
+    if offset == 0:
         return NO_KEYS, topics
-    keys = _plain_keys(written[len(_KEYS) - 1 : at - 1 if topics else None], first=first, last=last)
-    return None if keys is None or (topics and written[at - 1 : at] != b",") else (keys, topics)
+    keys = _parse_plain_keys(
+        encoded[len(_KEYS_FIELD) - 1 : offset - 1 if topics else None], first=first, last=last
+    )
+    return (
+        None
+        if keys is None or (topics and encoded[offset - 1 : offset] != b",")
+        else (keys, topics)
+    )
 
 
-def _is_json(written: bytes) -> bool:
+def _is_json(encoded: bytes) -> bool:
     try:
-        _skip_json(written)
-        written.decode()
+        _skip_json(encoded)
+        encoded.decode()
     except (msgspec.DecodeError, UnicodeDecodeError):
         return False
     return True
 
 
-def topics_in(written: bytes, first: int, last: int) -> Topics:
+def parse_topics(encoded: bytes, first: int, last: int) -> Topics:
     """Parse the "topics" field of a trailer. Each entry has at most one topic.
 
     An invalid value counts as no topics and is not an error. The field was added to the format
     later, and older versions accept any value in it.
     """
-    if not written:
+    if not encoded:
         return NO_TOPICS
     try:
-        topics = _decode_topics(written)
+        topics = _decode_topics(encoded)
     except msgspec.DecodeError:
         return NO_TOPICS
     ids = list(chain.from_iterable(topics.values()))
     # The decoder hides a repeated name. Quotes only delimit names, unless some are escaped.
-    has_each_once = written.count(b'"') == 2 * len(topics) or b"\\" in written
+    has_each_once = encoded.count(b'"') == 2 * len(topics) or b"\\" in encoded
     are_topics = (
         bool(ids)
         and has_each_once
@@ -502,22 +508,22 @@ def topics_in(written: bytes, first: int, last: int) -> Topics:
     return topics if are_topics else NO_TOPICS
 
 
-def origin_in(line: bytes) -> Origin:
+def parse_origin(line: bytes) -> BatchOrigin:
     """Parse the `Origin` of a trailer line. If the author or the salt is invalid, omit both."""
     try:
         return _decode_origin(line)["batch"]
     except msgspec.ValidationError:
-        when = _decode_timestamp(line)["batch"]
-        return Origin(when.first, when.time)
+        timestamp = _decode_timestamp(line)["batch"]
+        return BatchOrigin(timestamp.first, timestamp.time)
 
 
-def _plain_keys(written: bytes, *, first: int, last: int) -> Mapping[EntryId, str] | None:
+def _parse_plain_keys(encoded: bytes, *, first: int, last: int) -> Mapping[EntryId, str] | None:
     try:
-        keys = _decode_plain_keys(written)
+        keys = _decode_plain_keys(encoded)
     except msgspec.DecodeError:
         return None
     is_plain = (
-        _encode_json(keys) == written  # rules out spaces, leading zeros and duplicate names
+        _encode_json(keys) == encoded  # rules out spaces, leading zeros and duplicate names
         and first <= min(keys) <= max(keys) <= last
         and max(map(len, keys.values())) <= KEY_BYTES_MAX  # ASCII: one byte per character
     )
@@ -537,33 +543,36 @@ def parse_header(line: bytes) -> Header:
     if match is None:
         raise LineError("the segment's header line is malformed")
     version, log_id, first, rest, prev = match.groups(b"")
-    extra = _optional_fields(rest, _HEADER_FIXED)
-    since = extra.get("topics_from")
-    is_given = type(since) is int and 0 < since < int(first)
+    optional_fields = _parse_optional_fields(rest, _HEADER_FIXED_FIELDS)
+    topics_from = optional_fields.get("topics_from")
+    is_valid_topics_from = type(topics_from) is int and 0 < topics_from < int(first)
     return Header(
         int(version),
         LogId(log_id.decode()),
         EntryId(int(first)),
         prev,
-        *_musts(extra, rest),
-        topics_from=EntryId(cast(int, since)) if is_given else NO_ENTRY,
+        *_parse_required_fields(optional_fields, rest),
+        topics_from=EntryId(cast(int, topics_from)) if is_valid_topics_from else NO_ENTRY,
     )
 
 
-def membership_after(line: Header | Trailer, known: Members | None) -> Members | None:
+def membership_after(line: Header | Trailer, previous: Members | None) -> Members | None:
     """Return the membership in effect after `line`, given the one `known` before it.
 
     Raises:
         LineError: the membership in the line cannot follow `known`.
     """
     if isinstance(line, Header):
-        if known not in (None, line.members):
+        if previous not in (None, line.members):
             raise LineError("the header line does not repeat the latest membership")
         return line.members
     if line.members is None:
-        return known
-    number, before = line.members.number, 0 if known is None else known.number
-    first_id, first_before = line.members.first_id, NO_ENTRY if known is None else known.first_id
+        return previous
+    number, before = line.members.number, 0 if previous is None else previous.number
+    first_id, first_before = (
+        line.members.first_id,
+        NO_ENTRY if previous is None else previous.first_id,
+    )
     is_trim = number == before == 0 and first_id > NO_ENTRY
     if number <= before and not is_trim:
         raise LineError(f"membership number {number} is not above the previous number {before}")
@@ -572,71 +581,74 @@ def membership_after(line: Header | Trailer, known: Members | None) -> Members |
     return line.members
 
 
-def refuse_unknown(line: Header | Trailer) -> None:
+def reject_newer_format(line: Header | Trailer) -> None:
     """Reject a line that requires a newer version. Call this only after checking the batch's hash.
 
     Raises:
         FormatError: the line has an unknown format version or an unknown field under "must".
     """
-    if isinstance(line, Header) and line.format != FORMAT:
+    if isinstance(line, Header) and line.format != FORMAT_VERSION:
         raise FormatError(
             f"the segment starting at id {line.first_id} is written in format {line.format}, but "
-            f"this version supports format {FORMAT}; use a newer version"
+            f"this version supports format {FORMAT_VERSION}; use a newer version"
         )
-    if line.unknown_musts:
+    if line.unknown_required_fields:
         raise FormatError(
-            f"the batch from id {line.first_id} requires {', '.join(line.unknown_musts)}, which "
-            "this version does not support; use a newer version"
+            f"the batch from id {line.first_id} requires "
+            f"{', '.join(line.unknown_required_fields)}, which this version does not support; "
+            "use a newer version"
         )
 
 
-def _optional_fields(rest: bytes, fixed: frozenset[str]) -> dict[str, object]:
+def _parse_optional_fields(rest: bytes, fixed: frozenset[str]) -> dict[str, object]:
     """Parse the optional JSON fields between the fixed fields of a line, rejecting duplicates."""
     if not rest:
         return {}
     if not rest.startswith(b","):
         raise LineError("the line is malformed")
     try:
-        members = json.loads(
+        fields = json.loads(
             (b"{" + rest[1:] + b"}").decode(),
             object_pairs_hook=_without_duplicates,
-            parse_constant=_refuse_constant,
-            parse_int=_number,
+            parse_constant=_reject_json_constant,
+            parse_int=_parse_integer,
         )
     except (ValueError, RecursionError) as error:
         raise LineError(f"a field of the line is not valid JSON: {error}") from error
-    assert isinstance(members, dict), members
-    if not members:
+    assert isinstance(fields, dict), fields
+    if not fields:
         raise LineError("the line has a comma with no field after it")
-    if not fixed.isdisjoint(members):
-        raise LineError(f"the fields {sorted(fixed & members.keys())} appear twice in the line")
-    return cast(dict[str, object], members)
+    if not fixed.isdisjoint(fields):
+        raise LineError(f"the fields {sorted(fixed & fields.keys())} appear twice in the line")
+    return cast(dict[str, object], fields)
 
 
 def _without_duplicates(pairs: list[tuple[str, object]]) -> dict[str, object]:
-    members = dict(pairs)
-    if len(members) != len(pairs):
+    fields = dict(pairs)
+    if len(fields) != len(pairs):
         raise ValueError("a field name appears twice in one object")
-    return members
+    return fields
 
 
-def _number(digits: str) -> float:
+def _parse_integer(digits: str) -> float:
     """Parse a JSON integer. Very long ones become floats, because `int` limits the digits."""
     return int(digits) if len(digits) <= len(str(NUMBER_MAX)) else float(digits)
 
 
-def _refuse_constant(name: str) -> NoReturn:
+def _reject_json_constant(name: str) -> NoReturn:
     raise ValueError(f"{name} is not valid JSON")
 
 
-def _keys(extra: Mapping[str, object], *, first: int, last: int) -> Mapping[EntryId, str]:
-    if "keys" not in extra:
+def _parse_keys(
+    optional_fields: Mapping[str, object], *, first: int, last: int
+) -> Mapping[EntryId, str]:
+    if "keys" not in optional_fields:
         return NO_KEYS
-    members = extra["keys"]
-    if not isinstance(members, dict):
+    raw_keys = optional_fields["keys"]
+    if not isinstance(raw_keys, dict):
         raise LineError('the trailer\'s "keys" is not an object')
     keys: dict[EntryId, str] = {}
-    for name, key in members.items():
+    for name, key in raw_keys.items():
         if not _is_number(name) or not first <= int(name) <= last:
             raise LineError(
                 f'the trailer\'s "keys" contains {name!r}, which is not an id in the batch'
@@ -653,9 +665,9 @@ def _keys(extra: Mapping[str, object], *, first: int, last: int) -> Mapping[Entr
     return keys
 
 
-def _topics(extra: Mapping[str, object]) -> bytes:
+def _reencode_topics(optional_fields: Mapping[str, object]) -> bytes:
     try:
-        return _encode_json(extra["topics"]) if "topics" in extra else b""
+        return _encode_json(optional_fields["topics"]) if "topics" in optional_fields else b""
     except UnicodeEncodeError:
         return b""
 
@@ -664,21 +676,23 @@ def _is_number(name: str) -> bool:
     return name.isascii() and name.isdecimal() and name[0] != "0" and len(name) <= 16
 
 
-def _musts(extra: Mapping[str, object], rest: bytes) -> tuple[tuple[str, ...], Members | None]:
+def _parse_required_fields(
+    optional_fields: Mapping[str, object], rest: bytes
+) -> tuple[tuple[str, ...], Members | None]:
     """Return the unknown field names under "must", and the membership if there is one.
 
     A membership that is not in canonical form counts as an unknown field.
     """
-    if "must" not in extra:
+    if "must" not in optional_fields:
         return (), None
-    musts = extra["must"]
-    if not isinstance(musts, dict):
+    required_fields = optional_fields["must"]
+    if not isinstance(required_fields, dict):
         raise LineError('the line\'s "must" is not an object')
     try:
-        members = msgspec.convert(musts.get("members"), Members)
-        written = _encode_members(members)[:-1]
+        members = msgspec.convert(required_fields.get("members"), Members)
+        encoded = _encode_members(members)[:-1]
     except (msgspec.ValidationError, UnicodeEncodeError):
-        return tuple(musts), None
-    if written not in rest:
-        return tuple(musts), None
-    return tuple(name for name in musts if name != "members"), members
+        return tuple(required_fields), None
+    if encoded not in rest:
+        return tuple(required_fields), None
+    return tuple(name for name in required_fields if name != "members"), members

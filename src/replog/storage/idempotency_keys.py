@@ -21,15 +21,15 @@ from replog.storage.lookup import (
     OpenSegment,
     batch_of,
     end_of_large_batch,
-    missing,
     retry_if_replaced,
+    unavailable_entry_error,
 )
 from replog.storage.reader import EntryReader
 from replog.storage.segment_set import SegmentSet
 from replog.storage.segments import Segment
 
 _WINDOW_BYTES = 1024 * 1024
-_KEYS = b',"keys":{'
+_KEYS_PREFIX = b',"keys":{'
 """Occurs only in trailers, because a quotation mark in a message is escaped."""
 _PLAIN_KEYS = re.compile(rb'\{(?:"[1-9][0-9]{0,17}":"[ !#-\[\]-~]+",?)+\}')
 """Matches printable ASCII keys, so that they can be decoded without parsing the whole trailer.
@@ -43,7 +43,7 @@ CACHE_BYTES_MAX = 32 * 1024 * 1024
 """The limit for the parsed keys and topics of large batches. It fits about 100,000 short keys."""
 
 
-class BatchKeys:
+class BatchKeysLookup:
     """The idempotency keys and the topics of one batch, indexed for lookups in constant time."""
 
     def __init__(self, keys: Mapping[EntryId, str], topics: Topics = NO_TOPICS) -> None:
@@ -72,9 +72,11 @@ class BatchKeys:
 class StoredKeys:
     """Reads the idempotency keys stored in one log."""
 
-    def __init__(self, contents: SegmentSet) -> None:
-        self._contents = contents
-        self._large_batches = SizedCache[bytes, BatchKeys](CACHE_BYTES_MAX, BatchKeys.memory_bytes)
+    def __init__(self, segment_set: SegmentSet) -> None:
+        self._segment_set = segment_set
+        self._large_batches = SizedCache[bytes, BatchKeysLookup](
+            CACHE_BYTES_MAX, BatchKeysLookup.memory_bytes
+        )
         """Keyed by the hash of the batch, so a truncation cannot make a value stale."""
 
     def between(self, first_id: EntryId, last_id: EntryId) -> tuple[tuple[EntryId, str], ...]:
@@ -85,10 +87,10 @@ class StoredKeys:
         Raises:
             DamagedLogError: the range fails verification.
         """
-        contents = self._contents
+        segment_set = self._segment_set
 
         def attempt() -> tuple[tuple[EntryId, str], ...]:
-            return _keys_between(contents, max(first_id, contents.first_id), last_id)
+            return _keys_between(segment_set, max(first_id, segment_set.first_id), last_id)
 
         return retry_if_replaced(attempt)
 
@@ -108,17 +110,19 @@ class StoredKeys:
             DamagedLogError: the data needed to decide fails verification.
         """
 
-        first_id = self._contents.first_id
-        candidates = [[known for known in each if known >= first_id] for each in candidates]
-        read: list[tuple[range, BatchKeys]] = []
+        first_id = self._segment_set.first_id
+        candidates = [
+            [stored_id for stored_id in ids if stored_id >= first_id] for ids in candidates
+        ]
+        batch_cache: list[tuple[range, BatchKeysLookup]] = []
 
-        def batch(entry_id: EntryId) -> BatchKeys:
+        def batch(entry_id: EntryId) -> BatchKeysLookup:
             """Remember each batch, because a retried append may look up thousands of its keys."""
-            at = bisect_right(read, int(entry_id), key=lambda each: each[0].start)
-            if not at or entry_id not in read[at - 1][0]:
-                read.insert(at, self._batch_keys(entry_id))
-                at += 1
-            return read[at - 1][1]
+            offset = bisect_right(batch_cache, int(entry_id), key=lambda ids: ids[0].start)
+            if not offset or entry_id not in batch_cache[offset - 1][0]:
+                batch_cache.insert(offset, self._batch_keys(entry_id))
+                offset += 1
+            return batch_cache[offset - 1][1]
 
         def is_stored(first_id: EntryId) -> bool:
             ids, topic_by_id = (
@@ -127,36 +131,38 @@ class StoredKeys:
             )
             stored_topics = [topic_by_id.get(EntryId(entry_id)) for entry_id in ids]
             is_same = stored_topics == (list(topics) or [None] * len(messages))
-            return is_same and _holds(self._contents, first_id, messages)
+            return is_same and _stored_messages_equal(self._segment_set, first_id, messages)
 
         try:
-            return compare(keys, candidates, batch, is_stored)
+            return match_stored_keys(keys, candidates, batch, is_stored)
         except TrimmedError:  # a concurrent trim deleted a candidate, so retry without it
             return self.confirm(keys=keys, messages=messages, candidates=candidates, topics=topics)
 
-    def _batch_keys(self, entry_id: EntryId) -> tuple[range, BatchKeys]:
+    def _batch_keys(self, entry_id: EntryId) -> tuple[range, BatchKeysLookup]:
         """Return the ids and the keys of the batch that contains `entry_id`.
 
         A large batch is cached, because after a failover each of its many appends may be retried.
         """
-        end = end_of_large_batch(self._contents, entry_id)
+        end = end_of_large_batch(self._segment_set, entry_id)
         if end is not None and (keys := self._large_batches.get(end.head.hash)) is not None:
             return range(end.first_id, end.head.last_id + 1), keys
-        batch = batch_of(self._contents, entry_id)
-        keys = BatchKeys(batch.keys, batch.topics)
+        batch = batch_of(self._segment_set, entry_id)
+        keys = BatchKeysLookup(batch.keys, batch.topics)
         if end is not None:
             self._large_batches.put(batch.hash, keys)
         return range(batch.first_id, batch.last_id + 1), keys
 
 
-def _holds(contents: SegmentSet, first_id: EntryId, messages: Sequence[bytes]) -> bool:
+def _stored_messages_equal(
+    segment_set: SegmentSet, first_id: EntryId, messages: Sequence[bytes]
+) -> bool:
     """Return whether the entries from `first_id` on equal `messages` byte for byte."""
     last_id = EntryId(first_id + len(messages) - 1)
-    if last_id > contents.head.last_id:
-        if contents.damage:
-            raise missing(contents, last_id)
+    if last_id > segment_set.head.last_id:
+        if segment_set.damage:
+            raise unavailable_entry_error(segment_set, last_id)
         return False
-    reader = EntryReader(contents, first=first_id, last=last_id)
+    reader = EntryReader(segment_set, first=first_id, last=last_id)
     try:
         lines = b"".join(iter(reader.next_chunk, None))
     finally:
@@ -167,38 +173,38 @@ def _holds(contents: SegmentSet, first_id: EntryId, messages: Sequence[bytes]) -
 
 
 def _keys_between(
-    contents: SegmentSet, first_id: EntryId, last_id: EntryId
+    segment_set: SegmentSet, first_id: EntryId, last_id: EntryId
 ) -> tuple[tuple[EntryId, str], ...]:
-    found: list[tuple[EntryId, str]] = []
+    pairs: list[tuple[EntryId, str]] = []
     next_id = first_id
     while next_id <= last_id:
-        segment = contents.holding(next_id)
+        segment = segment_set.segment_containing(next_id)
         if segment is None:
-            raise missing(contents, next_id)
-        with OpenSegment(contents, segment) as opened:
-            for keys in _keys_of_segment(opened, segment, next_id):
-                found += sorted(keys.items())
+            raise unavailable_entry_error(segment_set, next_id)
+        with OpenSegment(segment_set, segment) as open_segment:
+            for keys in _keys_of_segment(open_segment, segment, next_id):
+                pairs += sorted(keys.items())
         next_id = EntryId(segment.stop.head.last_id + 1)
-    return tuple(one for one in found if first_id <= one[0] <= last_id)
+    return tuple(pair for pair in pairs if first_id <= pair[0] <= last_id)
 
 
 def _keys_of_segment(
-    opened: OpenSegment, segment: Segment, first_id: EntryId
+    open_segment: OpenSegment, segment: Segment, first_id: EntryId
 ) -> Iterator[Mapping[EntryId, str]]:
     """Yield the keys of each batch that has any, starting at or before the batch of `first_id`."""
-    offset = opened.point_before(first_id).offset
+    offset = open_segment.index_point_before(first_id).offset
     size = _WINDOW_BYTES
     while offset < segment.stop.offset:
-        window = opened.read(offset, offset + size)
+        window = open_segment.read(offset, offset + size)
         lines_end = window.rfind(b"\n") + 1
         if not lines_end:
             if offset + size >= segment.stop.offset:
-                raise opened.corruption_error()  # the segment's last line has lost its newline
+                raise open_segment.corruption_error()  # the last line has lost its newline
             size *= 2
             continue
-        at = window.find(_KEYS, 0, lines_end)
+        at = window.find(_KEYS_PREFIX, 0, lines_end)
         while at != -1:
-            plain = _PLAIN_KEYS.match(window, at + len(_KEYS) - 1)
+            plain = _PLAIN_KEYS.match(window, at + len(_KEYS_PREFIX) - 1)
             if plain is not None:
                 yield _decode_keys(plain[0])
             else:
@@ -206,16 +212,16 @@ def _keys_of_segment(
                 try:
                     yield parse_trailer(window[start:stop]).keys
                 except LineError as error:
-                    raise opened.corruption_error() from error
-            at = window.find(_KEYS, at + 1, lines_end)
+                    raise open_segment.corruption_error() from error
+            at = window.find(_KEYS_PREFIX, at + 1, lines_end)
         offset += lines_end
         size = _WINDOW_BYTES
 
 
-def compare(
+def match_stored_keys(
     keys: Sequence[str | None],
     candidates: Sequence[Sequence[EntryId]],
-    batch_keys: Callable[[EntryId], BatchKeys],
+    batch_keys: Callable[[EntryId], BatchKeysLookup],
     is_stored: Callable[[EntryId], bool],
 ) -> tuple[tuple[EntryId, ...], bool]:
     """Implement `StoredKeys.confirm` independently of how the log is stored.
@@ -224,16 +230,22 @@ def compare(
         batch_keys: returns the keys of the batch that contains the given entry.
         is_stored: returns whether the append's messages are stored from the given id on.
     """
-    found = tuple(
+    stored_ids = tuple(
         _stored_id_of(keys, index, candidates[index], batch_keys) for index in range(len(keys))
     )
-    index, known = next(((at, one) for at, one in enumerate(found) if one), (0, NO_ENTRY))
-    first_id = EntryId(known - index)
-    if not known or first_id < 1:
-        return found, False
+    index, stored_id = next(
+        ((position, entry_id) for position, entry_id in enumerate(stored_ids) if entry_id),
+        (0, NO_ENTRY),
+    )
+    first_id = EntryId(stored_id - index)
+    if not stored_id or first_id < 1:
+        return stored_ids, False
     last_id = EntryId(first_id + len(keys) - 1)
-    in_order = all(not one or one == first_id + at for at, one in enumerate(found))
-    ids_of = batch_keys(known).ids_of
+    in_order = all(
+        not entry_id or entry_id == first_id + position
+        for position, entry_id in enumerate(stored_ids)
+    )
+    ids_of = batch_keys(stored_id).ids_of
     is_complete = all(
         first_id <= entry_id <= last_id
         for key in keys
@@ -241,16 +253,20 @@ def compare(
         for entry_id in ids_of(key)
     )
     is_same = in_order and is_complete and is_stored(first_id)
-    named = ((EntryId(first_id + at), key) for at, key in enumerate(keys) if key is not None)
+    keyed_entries = (
+        (EntryId(first_id + position), key) for position, key in enumerate(keys) if key is not None
+    )
     # Check the keys too: an equal message next to the known entry may be another client's.
-    return found, is_same and all(batch_keys(id_).by_id.get(id_) == key for id_, key in named)
+    return stored_ids, is_same and all(
+        batch_keys(id_).by_id.get(id_) == key for id_, key in keyed_entries
+    )
 
 
 def _stored_id_of(
     keys: Sequence[str | None],
     index: int,
     candidates: Sequence[EntryId],
-    batch_keys: Callable[[EntryId], BatchKeys],
+    batch_keys: Callable[[EntryId], BatchKeysLookup],
 ) -> EntryId:
     """Return the id at which the key `keys[index]` is stored, or 0 if it is not stored.
 

@@ -17,7 +17,7 @@ from replog.storage.batches import (
     BadRange,
     BatchBoundary,
     boundary_before,
-    hash_after,
+    chain_hash,
 )
 from replog.storage.files import (
     File,
@@ -26,8 +26,8 @@ from replog.storage.files import (
 from replog.storage.format import (
     BATCH_BYTES_MAX,
     HASH_AND_END_BYTES,
-    HEADER_BEGINNING,
-    TRAILER_BEGINNING,
+    HEADER_PREFIX,
+    TRAILER_PREFIX,
     Header,
     LineError,
     Trailer,
@@ -35,7 +35,7 @@ from replog.storage.format import (
     parse_trailer,
     without_keys_and_topics,
 )
-from replog.storage.segments import STRETCH_BYTES, Segment, read_stretch
+from replog.storage.segments import VERIFY_STEP_BYTES, Segment, read_verified_run
 
 _HEADER_READ_BYTES = 2048
 """Twice the size of a segment header with five members."""
@@ -57,7 +57,7 @@ class SegmentFile:
 
 
 @dataclass(frozen=True, slots=True)
-class GoodRun:
+class ValidRun:
     """Consecutive valid batches in one file.
 
     Attributes:
@@ -70,7 +70,7 @@ class GoodRun:
     file: SegmentFile
     start: BatchBoundary
     stop: BatchBoundary
-    seals: bool
+    seals_segment: bool
     segment: Segment | None
 
 
@@ -78,13 +78,13 @@ class GoodRun:
 class FileScan:
     """The valid runs of a file in order, and the position of each fault."""
 
-    runs: tuple[GoodRun, ...]
-    bad: tuple[BadRange, ...]
+    runs: tuple[ValidRun, ...]
+    faults: tuple[BadRange, ...]
 
 
 def quick_check(
-    file: File, found: SegmentFile, before: BatchBoundary, *, log_id: LogId
-) -> GoodRun | None:
+    file: File, segment_file: SegmentFile, before: BatchBoundary, *, log_id: LogId
+) -> ValidRun | None:
     """Check only the header and the last batch of a sealed segment.
 
     Returns None if they do not fit after `before`; a full `scan` then finds the fault. The last
@@ -92,40 +92,46 @@ def quick_check(
     """
     try:
         header = read_header(file)
-        trailer = _read_last_batch(file, found)
+        trailer = _read_last_batch(file, segment_file)
     except (OSError, LineError):
         return None
     if (
         trailer is None
         or header.log_id != log_id
-        or header.first_id != found.first_id
-        or before.head.last_id + 1 != found.first_id
+        or header.first_id != segment_file.first_id
+        or before.head.last_id + 1 != segment_file.first_id
         or header.prev != before.head.hash.hex().encode()
         or before.members not in (None, header.members)
         or not trailer.seal
-        or trailer.last_id + 1 != found.stop_id
+        or trailer.last_id + 1 != segment_file.stop_id
         or trailer.epoch < before.head.epoch
         or trailer.time < before.time
     ):
         return None
     head = Head(trailer.epoch, trailer.last_id, unhexlify(trailer.hash))
     start = BatchBoundary(0, before.head, before.time, header.members)
-    return GoodRun(
-        found, start, BatchBoundary(found.size, head, trailer.time), seals=True, segment=None
+    return ValidRun(
+        segment_file,
+        start,
+        BatchBoundary(segment_file.size, head, trailer.time),
+        seals_segment=True,
+        segment=None,
     )
 
 
-def begins_after(file: File, found: SegmentFile, *, log_id: LogId) -> BatchBoundary | None:
+def read_start_boundary(
+    file: File, segment_file: SegmentFile, *, log_id: LogId
+) -> BatchBoundary | None:
     """Return the boundary before the log's first segment, or None if its first batch is invalid."""
     try:
         header = read_header(file)
     except (OSError, LineError):
         return None
-    if (header.log_id, header.first_id) != (log_id, found.first_id):
+    if (header.log_id, header.first_id) != (log_id, segment_file.first_id):
         return None
     start = boundary_before(header)
-    first = read_stretch(
-        file, start, stop_offset=found.size, log_id=log_id, size=_HEADER_READ_BYTES
+    first = read_verified_run(
+        file, start, stop_offset=segment_file.size, log_id=log_id, size=_HEADER_READ_BYTES
     )
     return start if first.batches else None
 
@@ -137,19 +143,19 @@ def read_header(file: File) -> Header:
 
 def read_header_line(file: File) -> bytes:
     """Return the unparsed first line of a segment file. Raises: OSError."""
-    beginning, stop = _read_beginning(file)
-    return beginning[:stop]
+    prefix, stop = _read_file_start(file)
+    return prefix[:stop]
 
 
-def _read_beginning(file: File) -> tuple[bytes, int]:
+def _read_file_start(file: File) -> tuple[bytes, int]:
     """Return the first bytes of a file and the length of its header line, or 0 if that is torn."""
     size = _HEADER_READ_BYTES
     while True:
-        beginning = file.read_at(0, size)
-        stop = beginning.find(b"\n") + 1
-        is_exhausted = len(beginning) < size or size > BATCH_BYTES_MAX
-        if is_exhausted or 0 < stop <= size // 2 or not beginning.startswith(HEADER_BEGINNING):
-            return beginning, stop
+        prefix = file.read_at(0, size)
+        stop = prefix.find(b"\n") + 1
+        is_exhausted = len(prefix) < size or size > BATCH_BYTES_MAX
+        if is_exhausted or 0 < stop <= size // 2 or not prefix.startswith(HEADER_PREFIX):
+            return prefix, stop
         size *= 4
 
 
@@ -163,87 +169,91 @@ def read_last_trailer(file: File, size: int) -> Trailer | None:
         LineError: the trailer is invalid.
         OSError: the file cannot be read.
     """
-    wanted = _TAIL_READ_BYTES
+    read_size = _TAIL_READ_BYTES
     while True:
-        tail = file.read_at(max(0, size - wanted), min(size, wanted))
-        start = tail.rfind(b"\n" + TRAILER_BEGINNING) + 1
+        tail = file.read_at(max(0, size - read_size), min(size, read_size))
+        start = tail.rfind(b"\n" + TRAILER_PREFIX) + 1
         if start:
             return parse_trailer(without_keys_and_topics(tail[start:]))
-        if wanted >= min(size, BATCH_BYTES_MAX):
+        if read_size >= min(size, BATCH_BYTES_MAX):
             return None
-        wanted *= 4
+        read_size *= 4
 
 
-def _read_last_batch(file: File, found: SegmentFile) -> Trailer | None:
+def _read_last_batch(file: File, segment_file: SegmentFile) -> Trailer | None:
     """Return the trailer of a file's last batch, or None if that batch fails its hash check."""
-    trailer = read_last_trailer(file, found.size)
+    trailer = read_last_trailer(file, segment_file.size)
     if trailer is None:
         return None
     size = _TAIL_READ_BYTES
     while True:
-        tail = file.read_at(max(0, found.size - size), min(found.size, size))
+        tail = file.read_at(max(0, segment_file.size - size), min(segment_file.size, size))
         start = tail.rfind(b'{"id":%d,' % trailer.first_id)
         if trailer.last_id < trailer.first_id:  # an empty batch that seals an aged segment
             start = tail.rfind(NEXT_TRAILER) + 1
         is_first_batch = start != -1 and tail.find(NEXT_TRAILER, 0, start) == -1
-        if trailer.first_id == found.first_id and is_first_batch:
-            start = 0 if size >= found.size else -1  # the first batch includes the header
+        if trailer.first_id == segment_file.first_id and is_first_batch:
+            start = 0 if size >= segment_file.size else -1  # the first batch includes the header
         if start != -1:
             stop = len(tail) - HASH_AND_END_BYTES
-            digest = hash_after(unhexlify(trailer.prev), tail, start, stop)
+            digest = chain_hash(unhexlify(trailer.prev), tail, start, stop)
             return trailer if digest == unhexlify(trailer.hash) else None
-        if size >= min(found.size, BATCH_BYTES_MAX):
+        if size >= min(segment_file.size, BATCH_BYTES_MAX):
             return None
         size *= 4
 
 
-def scan(file: File, found: SegmentFile, before: BatchBoundary, *, log_id: LogId) -> FileScan:
+def scan_file(
+    file: File, segment_file: SegmentFile, before: BatchBoundary, *, log_id: LogId
+) -> FileScan:
     """Read a whole file and return all its valid runs and faults.
 
     If the header does not match `before`, the first run starts from the hash in the header. The
     caller must check whether the runs are connected.
     """
-    start = _start_boundary(file, found, before)
+    start = _start_boundary(file, segment_file, before)
     if start is None:
         reason = "the segment's contents do not match its file name"
-        return FileScan((), (BadRange(0, reason, is_unfinished=False),))
-    runs: list[GoodRun] = []
-    bad: list[BadRange] = []
+        return FileScan((), (BadRange(0, reason, is_incomplete=False),))
+    runs: list[ValidRun] = []
+    faults: list[BadRange] = []
     while True:
-        run, stopped = _verify_run(file, found, start, log_id=log_id)
+        run, fault = _verify_run(file, segment_file, start, log_id=log_id)
         if run.stop.offset > start.offset:
             runs.append(run)
-        if stopped is None:
-            return FileScan(tuple(runs), tuple(bad))
-        bad.append(stopped)
+        if fault is None:
+            return FileScan(tuple(runs), tuple(faults))
+        faults.append(fault)
         # Always advance, because a batch with a correct hash may still be rejected here.
-        resume_at = _next_good(file, found, max(run.stop.offset, start.offset + 1))
+        resume_at = _next_valid_boundary(file, segment_file, max(run.stop.offset, start.offset + 1))
         end = run.stop.offset, run.stop.head.hash
         if resume_at is not None and (resume_at.offset, resume_at.head.hash) == end:
             # This is the rejected batch again: its hash is right, but its epoch or time is not.
-            resume_at = _next_good(file, found, run.stop.offset + 1)
+            resume_at = _next_valid_boundary(file, segment_file, run.stop.offset + 1)
         if resume_at is None:
-            return FileScan(tuple(runs), tuple(bad))
+            return FileScan(tuple(runs), tuple(faults))
         start = resume_at
 
 
-def _start_boundary(file: File, found: SegmentFile, before: BatchBoundary) -> BatchBoundary | None:
+def _start_boundary(
+    file: File, segment_file: SegmentFile, before: BatchBoundary
+) -> BatchBoundary | None:
     """Return the boundary before a file, or None if the file has the wrong name.
 
     The name counts as wrong only if both the header and the next line contradict it. If just one
     does, that line is corrupt. Batches in a misnamed file must not be used at this position.
     """
-    named_id, previous_id = found.first_id, EntryId(found.first_id - 1)
+    named_id, previous_id = segment_file.first_id, EntryId(segment_file.first_id - 1)
     follows = before.head.last_id == previous_id
     start = BatchBoundary(0, Head(Epoch(0), previous_id, before.head.hash), b"")
     if follows:
         start = replace(before, offset=0)
     try:
-        beginning, stop = _read_beginning(file)
-        header = parse_header(beginning[:stop])
+        prefix, stop = _read_file_start(file)
+        header = parse_header(prefix[:stop])
     except (OSError, LineError):
         return start
-    first = _FIRST_ID.match(beginning, stop)
+    first = _FIRST_ID.match(prefix, stop)
     if header.first_id != named_id and first is not None and int(first[1]) != named_id:
         return None
     if follows and header.prev == before.head.hash.hex().encode():
@@ -252,70 +262,78 @@ def _start_boundary(file: File, found: SegmentFile, before: BatchBoundary) -> Ba
 
 
 def _verify_run(
-    file: File, found: SegmentFile, start: BatchBoundary, *, log_id: LogId
-) -> tuple[GoodRun, BadRange | None]:
+    file: File, segment_file: SegmentFile, start: BatchBoundary, *, log_id: LogId
+) -> tuple[ValidRun, BadRange | None]:
     """Verify from `start` to the end of the file or to the first invalid batch."""
     segment = Segment(replace(start, offset=0), start, is_sealed=False)
     segment.verified = start
-    seals, bad = False, None
-    while bad is None and segment.verified.offset < found.size:
-        stretch = read_stretch(
-            file, segment.verified, stop_offset=found.size, log_id=log_id, size=STRETCH_BYTES
+    seals_segment, fault = False, None
+    while fault is None and segment.verified.offset < segment_file.size:
+        verified = read_verified_run(
+            file,
+            segment.verified,
+            stop_offset=segment_file.size,
+            log_id=log_id,
+            size=VERIFY_STEP_BYTES,
         )
-        if seals:
+        if seals_segment:
             reason = "there is data after the batch that seals the segment"
-            bad = BadRange(segment.verified.offset, reason, is_unfinished=False)
+            fault = BadRange(segment.verified.offset, reason, is_incomplete=False)
             break
-        segment.take(stretch)
-        seals, bad = stretch.seals, stretch.bad
+        segment.advance_verified(verified)
+        seals_segment, fault = verified.seals_segment, verified.fault
     segment.stop = segment.verified
-    segment.is_sealed = seals
-    run = GoodRun(found, start, segment.stop, seals, segment if start.offset == 0 else None)
-    return run, bad
+    segment.is_sealed = seals_segment
+    run = ValidRun(
+        segment_file, start, segment.stop, seals_segment, segment if start.offset == 0 else None
+    )
+    return run, fault
 
 
-def _next_good(file: File, found: SegmentFile, offset: int) -> BatchBoundary | None:
+def _next_valid_boundary(
+    file: File, segment_file: SegmentFile, offset: int
+) -> BatchBoundary | None:
     """Return the boundary before the first batch after `offset` whose own hash is correct.
 
     A trailer gives its batch's first id and previous hash, and `{"id":N,` occurs only at the start
     of an entry line. A batch can therefore be found even if the previous trailer is destroyed.
     """
-    if found.size > _SEARCH_BYTES_MAX:
+    if segment_file.size > _SEARCH_BYTES_MAX:
         return None
-    payload = read_skipping_bad_blocks(file, offset, found.size)
-    at = 0
-    while (at := payload.find(TRAILER_BEGINNING, at)) != -1:
-        stop = payload.find(b"\n", at) + 1
+    payload = read_skipping_bad_blocks(file, offset, segment_file.size)
+    trailer_offset = 0
+    while (trailer_offset := payload.find(TRAILER_PREFIX, trailer_offset)) != -1:
+        stop = payload.find(b"\n", trailer_offset) + 1
         if not stop:
             return None
         try:
-            trailer = parse_trailer(payload[at:stop])
+            trailer = parse_trailer(payload[trailer_offset:stop])
         except LineError:
-            at += 1
+            trailer_offset += 1
             continue
-        start = _batch_start(payload, trailer, at)
-        if start is not None and _is_in_id_range(found, trailer):
+        start = _batch_start(payload, trailer, trailer_offset)
+        if start is not None and _is_in_id_range(segment_file, trailer):
             prev = unhexlify(trailer.prev)
-            digest = hash_after(prev, payload, start, stop - HASH_AND_END_BYTES)
+            digest = chain_hash(prev, payload, start, stop - HASH_AND_END_BYTES)
             if digest == unhexlify(trailer.hash):
                 head = Head(Epoch(0), EntryId(trailer.first_id - 1), prev)
                 return BatchBoundary(offset + start, head, b"")
-        at = stop
+        trailer_offset = stop
     return None
 
 
-def _batch_start(payload: bytes, trailer: Trailer, at: int) -> int | None:
+def _batch_start(payload: bytes, trailer: Trailer, trailer_offset: int) -> int | None:
     """Return the start offset of the batch whose trailer is at `at`, or None if it is not found.
 
     This ignores the segment header, because the caller has already tried the file's first batch.
     """
     if trailer.last_id < trailer.first_id:
-        return at
-    start = payload.rfind(b'{"id":%d,' % trailer.first_id, 0, at)
+        return trailer_offset
+    start = payload.rfind(b'{"id":%d,' % trailer.first_id, 0, trailer_offset)
     return None if start == -1 else start
 
 
-def _is_in_id_range(found: SegmentFile, trailer: Trailer) -> bool:
-    return found.first_id <= trailer.first_id and (
-        found.stop_id is None or trailer.last_id < found.stop_id
+def _is_in_id_range(segment_file: SegmentFile, trailer: Trailer) -> bool:
+    return segment_file.first_id <= trailer.first_id and (
+        segment_file.stop_id is None or trailer.last_id < segment_file.stop_id
     )

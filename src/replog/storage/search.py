@@ -20,15 +20,15 @@ import msgspec
 from replog.core.types import EntryId
 from replog.storage.batches import TRAILER_LINE
 from replog.storage.format import (
-    ENTRY_BEGINNING,
     ENTRY_END,
-    HEADER_BEGINNING,
+    ENTRY_PREFIX,
+    HEADER_PREFIX,
     encode_message,
-    entry_beginning,
-    id_of_last,
-    origin_in,
+    entry_prefix,
+    last_entry_id,
+    parse_origin,
 )
-from replog.storage.lookup import batches_at, parsing
+from replog.storage.lookup import batches_at, parse_errors_as_damage
 from replog.storage.segment_set import SegmentSet
 
 SCAN_BYTES: Final = 512 * 1024
@@ -51,7 +51,7 @@ _decode_entries = msgspec.json.Decoder(_Entry).decode_lines
 
 
 @dataclass(frozen=True, slots=True)
-class SearchTerms:
+class SearchFilter:
     """The conditions that an entry must meet. None is no condition.
 
     Attributes:
@@ -66,10 +66,10 @@ class SearchTerms:
 
 
 def scan(
-    contents: SegmentSet,
+    segment_set: SegmentSet,
     first: EntryId,
     last: EntryId,
-    terms: SearchTerms,
+    search_filter: SearchFilter,
     among: Sequence[EntryId] | None = None,
 ) -> tuple[bytes, EntryId]:
     """Scan one step from `first` on. Return the matching lines and the last id scanned.
@@ -80,32 +80,32 @@ def scan(
     Raises:
         DamagedLogError: the entries are trimmed or fail verification.
     """
-    payload, end = batches_at(contents, first, SCAN_BYTES)
-    if payload.startswith(HEADER_BEGINNING):
+    payload, end = batches_at(segment_set, first, SCAN_BYTES)
+    if payload.startswith(HEADER_PREFIX):
         payload = payload[payload.find(b"\n") + 1 :]
     last = min(last, end.head.last_id)
-    with parsing(contents, first):
-        payload = payload[payload.index(entry_beginning(first)) :]
-        parts = (TRAILER_LINE if terms.by is None else _TRAILER).split(payload)
-        lines = b"".join(parts if terms.by is None else parts[::2])
+    with parse_errors_as_damage(segment_set, first):
+        payload = payload[payload.index(entry_prefix(first)) :]
+        parts = (TRAILER_LINE if search_filter.by is None else _TRAILER).split(payload)
+        lines = b"".join(parts if search_filter.by is None else parts[::2])
         if lines.count(ENTRY_END) != end.head.last_id + 1 - first:
             raise ValueError("entry lines are missing")
-        if terms.by is not None:
-            lines = _by_author(parts[::2], parts[1::2], terms.by)
+        if search_filter.by is not None:
+            lines = _by_author(parts[::2], parts[1::2], search_filter.by)
         if last < end.head.last_id:
             lines = lines_between(lines, first, last)
         if among is not None and len(among := among[: bisect_right(among, last)]) <= last - first:
             lines = lines_among(lines, among)
-        if terms.contains is not None:
-            select = _containing_in_any_case if terms.ignores_case else _containing
-            lines = select(lines, terms.contains)
+        if search_filter.contains is not None:
+            select = _containing_ignoring_case if search_filter.ignores_case else _containing
+            lines = select(lines, search_filter.contains)
     return lines, last
 
 
-def ids_in(lines: bytes) -> Sequence[EntryId]:
+def entry_ids(lines: bytes) -> Sequence[EntryId]:
     """Return the ids of ascending entry lines."""
     if lines:
-        consecutive = range(_id_at(lines, 0), id_of_last(lines) + 1)
+        consecutive = range(_id_at(lines, 0), last_entry_id(lines) + 1)
         if len(consecutive) == lines.count(ENTRY_END):
             return cast("Sequence[EntryId]", consecutive)
     return cast("Sequence[EntryId]", [*map(int, _ENTRY_ID.findall(lines))])
@@ -119,29 +119,31 @@ def lines_between(lines: bytes, first: EntryId, last: EntryId) -> bytes:
 
 def lines_among(lines: bytes, ids: Sequence[EntryId]) -> bytes:
     """Return those of the ascending entry lines that have one of `ids`."""
-    return b"".join(compress(BytesIO(lines), map(set(ids).__contains__, ids_in(lines))))
+    return b"".join(compress(BytesIO(lines), map(set(ids).__contains__, entry_ids(lines))))
 
 
 def _id_at(lines: bytes, offset: int) -> EntryId:
     """Return the id of the line that contains the byte at `offset`."""
-    start = lines.rfind(b"\n", 0, offset) + 1 + len(ENTRY_BEGINNING)
+    start = lines.rfind(b"\n", 0, offset) + 1 + len(ENTRY_PREFIX)
     return EntryId(int(lines[start : lines.index(b",", start)]))
 
 
 def _by_author(batches: list[bytes], trailers: list[bytes], author: str) -> bytes:
     """Return the lines that `author` appended, given the lines and the trailer of each batch."""
     name = encode_message(author)
-    only_author, found = b',"by":%b,' % name, list[bytes]()
+    only_author, matches = b',"by":%b,' % name, list[bytes]()
     for lines, trailer in zip(batches, trailers, strict=False):
         if trailer.find(only_author) != -1:  # On short bytes, `in` takes twice as long as `find`.
-            found.append(lines)
+            matches.append(lines)
         elif lines and trailer.find(name) != -1:  # A batch can hold appends of several authors.
-            each, runs = lines.splitlines(keepends=True), origin_in(trailer).authors
-            offsets = [max(0, since - _id_at(lines, 0)) for since, _ in runs] + [len(each)]
-            for at, (_, run_author) in enumerate(runs):
+            entry_lines, runs = lines.splitlines(keepends=True), parse_origin(trailer).authors
+            offsets = [max(0, run_first_id - _id_at(lines, 0)) for run_first_id, _ in runs] + [
+                len(entry_lines)
+            ]
+            for index, (_, run_author) in enumerate(runs):
                 if run_author == author:
-                    found += each[offsets[at] : offsets[at + 1]]
-    return b"".join(found)
+                    matches += entry_lines[offsets[index] : offsets[index + 1]]
+    return b"".join(matches)
 
 
 def _containing(lines: bytes, text: str) -> bytes:
@@ -157,7 +159,7 @@ def _containing(lines: bytes, text: str) -> bytes:
     return found
 
 
-def _containing_in_any_case(lines: bytes, text: str) -> bytes:
+def _containing_ignoring_case(lines: bytes, text: str) -> bytes:
     folded = text.casefold()
     encoded = encode_message(folded)[1:-1]
     non_ascii = "" if lines.isascii() else lines.translate(None, _ASCII).decode()
@@ -173,16 +175,18 @@ def _containing_in_any_case(lines: bytes, text: str) -> bytes:
 
 def _lines_with(encoded: bytes, lines: bytes, *, searched: bytes) -> bytes:
     """Return the lines for which `searched`, which has the same offsets, contains `encoded`."""
-    found, stop = list[bytes](), 0
-    while len(found) < FEW_MATCHES:
-        if (at := searched.find(encoded, stop)) == -1:
-            return b"".join(found)
-        start, stop = lines.rfind(b"\n", 0, at) + 1, lines.index(b"\n", at) + 1
-        found.append(lines[start:stop])
+    matches, stop = list[bytes](), 0
+    while len(matches) < FEW_MATCHES:
+        if (index := searched.find(encoded, stop)) == -1:
+            return b"".join(matches)
+        start, stop = lines.rfind(b"\n", 0, index) + 1, lines.index(b"\n", index) + 1
+        matches.append(lines[start:stop])
     offsets = [*map(bytes.find, BytesIO(searched[stop:]), repeat(encoded))]
     if -1 not in offsets:
-        return b"".join([*found, lines[stop:]])
-    return b"".join([*found, *compress(BytesIO(lines[stop:]), [at != -1 for at in offsets])])
+        return b"".join([*matches, lines[stop:]])
+    return b"".join(
+        [*matches, *compress(BytesIO(lines[stop:]), [index != -1 for index in offsets])]
+    )
 
 
 def _may_be_false_match(encoded: bytes, lines: bytes) -> bool:

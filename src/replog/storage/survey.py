@@ -12,26 +12,16 @@ from dataclasses import dataclass
 from replog.core.membership import Members
 from replog.core.messages import Damage
 from replog.core.types import EntryId, Head, LogId
-from replog.storage.batches import (
-    BEGINNING,
-    BadRange,
-    BatchBoundary,
-)
-from replog.storage.files import (
-    DataFiles,
-    File,
-    FileRange,
-    first_id_of,
-    segment_name,
-)
+from replog.storage.batches import GENESIS_BOUNDARY, BadRange, BatchBoundary
+from replog.storage.files import DataFiles, File, FileRange, parse_segment_name, segment_name
 from replog.storage.node_state import NO_MARK, DurableMark, mark_at
 from replog.storage.scan import (
     FileScan,
-    GoodRun,
     SegmentFile,
-    begins_after,
+    ValidRun,
     quick_check,
-    scan,
+    read_start_boundary,
+    scan_file,
 )
 from replog.storage.segments import Segment
 
@@ -47,7 +37,7 @@ class Gap:
     """
 
     damage: Damage
-    stop: GoodRun | None
+    next_run: ValidRun | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,15 +51,15 @@ class Tail:
     file: SegmentFile
     offset: int
     reason: str
-    follows: bool
+    is_contiguous: bool
 
     @property
-    def bytes(self) -> FileRange:
+    def file_range(self) -> FileRange:
         return FileRange(self.file.name, self.offset, self.file.size)
 
 
 @dataclass(frozen=True, slots=True)
-class Survey:
+class LogSurvey:
     """The valid data, gaps and tail found in the segment files.
 
     Attributes:
@@ -84,22 +74,22 @@ class Survey:
     """
 
     files: tuple[SegmentFile, ...]
-    beginning: BatchBoundary
-    runs: tuple[GoodRun, ...]
+    log_start: BatchBoundary
+    runs: tuple[ValidRun, ...]
     segments: tuple[Segment, ...]
     end: BatchBoundary
     gaps: tuple[Gap, ...]
-    end_of_last: BatchBoundary
+    last_valid_end: BatchBoundary
     tail: Tail | None
     next_name: str
     next_offset: int
 
     @property
-    def last_good(self) -> DurableMark:
+    def last_valid_mark(self) -> DurableMark:
         """`end_of_last` as a mark, which also identifies its segment."""
         if not self.runs:
             return NO_MARK
-        end = self.end_of_last
+        end = self.last_valid_end
         return DurableMark(end.head, self.runs[-1].file.first_id, end.offset)
 
     @property
@@ -111,90 +101,94 @@ class Survey:
         return None
 
 
-def damaged(before: Head, last_id: EntryId, name: str, offset: int, reason: str) -> Damage:
+def bounded_damage(before: Head, last_id: EntryId, name: str, offset: int, reason: str) -> Damage:
     """Return a damaged range whose last id is known."""
     return Damage(before, last_id, name, offset, reason, claimed_id=last_id)
 
 
-def _link(
+def _chain_runs(
     files: Sequence[SegmentFile],
     scans: Sequence[FileScan],
-    beginning: BatchBoundary,
+    log_start: BatchBoundary,
     mark: DurableMark | None,
-) -> Survey:
+) -> LogSurvey:
     """Link the valid runs of all files into one log, recording the gaps between them."""
-    bad = {
-        (found.name, bad.offset): bad
-        for found, scan in zip(files, scans, strict=True)
-        for bad in scan.bad
+    faults = {
+        (segment_file.name, faults.offset): faults
+        for segment_file, scan in zip(files, scans, strict=True)
+        for faults in scan.faults
     }
-    runs = _consistent_runs([run for scan in scans for run in scan.runs], beginning, mark)
+    runs = _consistent_runs([run for scan in scans for run in scan.runs], log_start, mark)
     gaps: list[Gap] = []
     segments: list[Segment] = []
-    end, before = beginning, None
+    end, before = log_start, None
     for run in runs:
-        if not _follows(before, beginning, run):
-            gaps.append(_gap_between(before, beginning, run, bad))
+        if not _follows(before, log_start, run):
+            gaps.append(_gap_between(before, log_start, run, faults))
         if not gaps:
-            segments.append(run.segment or Segment(run.start, run.stop, is_sealed=run.seals))
+            segments.append(
+                run.segment or Segment(run.start, run.stop, is_sealed=run.seals_segment)
+            )
             end = run.stop
         before = run
-    end_of_last = before.stop if before else beginning
-    name, offset = _position_after(before, beginning)
-    return Survey(
+    end_of_last = before.stop if before else log_start
+    name, offset = _position_after(before, log_start)
+    return LogSurvey(
         files=tuple(files),
-        beginning=beginning,
+        log_start=log_start,
         runs=tuple(runs),
         segments=tuple(segments),
         end=end,
         gaps=tuple(gaps),
-        end_of_last=end_of_last,
-        tail=_tail(files[-1], before, end_of_last, bad) if files else None,
+        last_valid_end=end_of_last,
+        tail=_find_tail(files[-1], before, end_of_last, faults) if files else None,
         next_name=name,
         next_offset=offset,
     )
 
 
 def _consistent_runs(
-    runs: Sequence[GoodRun], beginning: BatchBoundary, mark: DurableMark | None
-) -> list[GoodRun]:
+    runs: Sequence[ValidRun], log_start: BatchBoundary, mark: DurableMark | None
+) -> list[ValidRun]:
     """Return the runs that are consistent with each other, in order.
 
     Runs can conflict, for example if a file of a diverged log was copied in. A hash covers all
     earlier data, so the run that contains the durable mark is trusted, or else the last run.
     """
-    holding = (at for at, run in enumerate(runs) if mark is not None and _may_hold(run, mark))
-    trusted = max(holding, default=len(runs) - 1)
-    while trusted > 0 and _follows(runs[trusted - 1], beginning, runs[trusted]):
+    marked_indexes = (
+        index for index, run in enumerate(runs) if mark is not None and _contains_mark(run, mark)
+    )
+    trusted = max(marked_indexes, default=len(runs) - 1)
+    while trusted > 0 and _follows(runs[trusted - 1], log_start, runs[trusted]):
         trusted -= 1
-    found: list[GoodRun] = []
+    consistent: list[ValidRun] = []
     for at, run in enumerate(runs):
-        contradicts = at < trusted and not _may_follow(run, beginning, runs[trusted])
-        if not contradicts and _may_follow(found[-1] if found else None, beginning, run):
-            found.append(run)
-    return found
+        contradicts = at < trusted and not _may_follow(run, log_start, runs[trusted])
+        if not contradicts and _may_follow(consistent[-1] if consistent else None, log_start, run):
+            consistent.append(run)
+    return consistent
 
 
-def _follows(before: GoodRun | None, beginning: BatchBoundary, run: GoodRun) -> bool:
+def _follows(before: ValidRun | None, log_start: BatchBoundary, run: ValidRun) -> bool:
     """Return whether `run` directly continues `before`, or the log start if `before` is None.
 
     Two runs in the same file never do, because only invalid bytes split a file into runs.
     """
-    end = before.stop if before else beginning
+    end = before.stop if before else log_start
     is_at_end = before is None or before.stop.offset == before.file.size
     start = run.start.head
     is_same = (start.last_id, start.hash) == (end.head.last_id, end.head.hash)
     return is_same and is_at_end and run.start.offset == 0
 
 
-def _may_follow(before: GoodRun | None, beginning: BatchBoundary, run: GoodRun) -> bool:
+def _may_follow(before: ValidRun | None, log_start: BatchBoundary, run: ValidRun) -> bool:
     """Return whether `run` could come after `before`, directly or after a gap.
 
     A gap consists of missing entries, or of missing batches that have no entries.
     """
-    if _follows(before, beginning, run):
+    if _follows(before, log_start, run):
         return True
-    start, end = run.start, before.stop if before else beginning
+    start, end = run.start, before.stop if before else log_start
     if start.head.last_id == end.head.last_id:
         is_copy = run.stop.head == end.head
         return start.offset > 0 and start.head != end.head and not is_copy
@@ -202,38 +196,38 @@ def _may_follow(before: GoodRun | None, beginning: BatchBoundary, run: GoodRun) 
 
 
 def _gap_between(
-    before: GoodRun | None,
-    beginning: BatchBoundary,
-    run: GoodRun,
-    bad: Mapping[tuple[str, int], BadRange],
+    before: ValidRun | None,
+    log_start: BatchBoundary,
+    run: ValidRun,
+    faults: Mapping[tuple[str, int], BadRange],
 ) -> Gap:
     if before is not None and before.file == run.file:
         name, offset = before.file.name, before.stop.offset
     else:
-        name, offset = _position_after(before, beginning)
-    if (name, offset) in bad:
-        reason = bad[name, offset].reason
+        name, offset = _position_after(before, log_start)
+    if (name, offset) in faults:
+        reason = faults[name, offset].reason
     elif offset == 0:
         reason = "the segment is missing, or has been replaced by a different file"
     else:
         reason = "the segment ends before its last batch"
-    end = before.stop if before else beginning
-    return Gap(damaged(end.head, run.start.head.last_id, name, offset, reason), run)
+    end = before.stop if before else log_start
+    return Gap(bounded_damage(end.head, run.start.head.last_id, name, offset, reason), run)
 
 
-def _position_after(last: GoodRun | None, beginning: BatchBoundary) -> tuple[str, int]:
+def _position_after(last: ValidRun | None, log_start: BatchBoundary) -> tuple[str, int]:
     """Return the file name and offset where the batch after the run `last` belongs."""
-    if last is not None and (last.stop.offset < last.file.size or not last.seals):
+    if last is not None and (last.stop.offset < last.file.size or not last.seals_segment):
         return last.file.name, last.stop.offset
-    end = last.stop if last else beginning
+    end = last.stop if last else log_start
     return segment_name(EntryId(end.head.last_id + 1)), 0
 
 
-def _tail(
+def _find_tail(
     file: SegmentFile,
-    last: GoodRun | None,
+    last: ValidRun | None,
     end: BatchBoundary,
-    bad: Mapping[tuple[str, int], BadRange],
+    faults: Mapping[tuple[str, int], BadRange],
 ) -> Tail | None:
     """Return the bytes after the last valid run in the last file, or None if there are none."""
     has_run = last is not None and last.file == file
@@ -241,14 +235,14 @@ def _tail(
     if has_run and offset == file.size:
         return None
     is_next = file.first_id == end.head.last_id + 1
-    follows = has_run or (is_next and (last is None or last.stop.offset == last.file.size))
+    is_contiguous = has_run or (is_next and (last is None or last.stop.offset == last.file.size))
     reason = "the segment does not continue the log" if file.size else "the file is empty"
-    if (file.name, offset) in bad:
-        reason = bad[file.name, offset].reason
-    return Tail(file, offset, reason, follows)
+    if (file.name, offset) in faults:
+        reason = faults[file.name, offset].reason
+    return Tail(file, offset, reason, is_contiguous)
 
 
-def _may_hold(run: GoodRun, mark: DurableMark) -> bool:
+def _contains_mark(run: ValidRun, mark: DurableMark) -> bool:
     """Return whether the durable mark lies within `run` or at its start."""
     if run.file.first_id != mark.segment_first_id:
         return False
@@ -260,58 +254,64 @@ def _may_hold(run: GoodRun, mark: DurableMark) -> bool:
 # --- surveying the directory --------------------------------------------------------------
 
 
-def survey(
+def survey_log(
     disk: DataFiles,
     *,
     log_id: LogId,
     mark: DurableMark | None,
     suspects: AbstractSet[str] = frozenset(),
-) -> Survey:
+) -> LogSurvey:
     """Scan the last segment and the `suspects` in full, and quick-check all other segments.
 
     A segment that fails its quick check is also scanned in full. So is the last segment with a
     valid start, because it holds the latest membership.
     """
     files = list_segments(disk)
-    beginning = end = _beginning(disk, files, log_id)
+    log_start = end = _log_start_boundary(disk, files, log_id)
     scans: list[FileScan] = []
-    for found in files:
-        file = disk.open(found.name)
+    for segment_file in files:
+        file = disk.open(segment_file.name)
         try:
             run = None
-            if found.stop_id is not None and found.name not in suspects:
-                run = quick_check(file, found, end, log_id=log_id)
-            scans.append(FileScan((run,), ()) if run else scan(file, found, end, log_id=log_id))
+            if segment_file.stop_id is not None and segment_file.name not in suspects:
+                run = quick_check(file, segment_file, end, log_id=log_id)
+            scans.append(
+                FileScan((run,), ()) if run else scan_file(file, segment_file, end, log_id=log_id)
+            )
         finally:
             file.close()
         if scans[-1].runs:
             end = scans[-1].runs[-1].stop
-    result = _link(files, scans, beginning, mark)
+    result = _chain_runs(files, scans, log_start, mark)
     last = next((run for run in reversed(result.runs) if run.start.offset == 0), None)
     if last is None or last.segment is not None:
         return result
     suspects = {*suspects, last.file.name}
-    return survey(disk, log_id=log_id, mark=mark, suspects=suspects)
+    return survey_log(disk, log_id=log_id, mark=mark, suspects=suspects)
 
 
-def _beginning(disk: DataFiles, files: Sequence[SegmentFile], log_id: LogId) -> BatchBoundary:
+def _log_start_boundary(
+    disk: DataFiles, files: Sequence[SegmentFile], log_id: LogId
+) -> BatchBoundary:
     """Return the boundary at the log start.
 
     If older segments were deleted, the header of the first remaining one anchors the hash chain.
     """
     if not files or files[0].first_id == 1:
-        return BEGINNING
+        return GENESIS_BOUNDARY
     file = disk.open(files[0].name)
     try:
-        return begins_after(file, files[0], log_id=log_id) or BEGINNING
+        return read_start_boundary(file, files[0], log_id=log_id) or GENESIS_BOUNDARY
     finally:
         file.close()
 
 
 def list_segments(disk: DataFiles) -> list[SegmentFile]:
     """Return the segment files in id order, ignoring files with other names."""
-    names = [name for name in disk.filesystem.list(disk.segments) if first_id_of(name) is not None]
-    ids = [first_id_of(name) or EntryId(0) for name in names]
+    names = [
+        name for name in disk.filesystem.list(disk.segments) if parse_segment_name(name) is not None
+    ]
+    ids = [parse_segment_name(name) or EntryId(0) for name in names]
     return [
         SegmentFile(name, first_id, stop_id, disk.filesystem.size(disk.path(name)))
         for name, first_id, stop_id in zip(names, ids, [*ids[1:], None], strict=False)
@@ -322,7 +322,7 @@ def list_segments(disk: DataFiles) -> list[SegmentFile]:
 class SegmentSurvey:
     """The valid prefix and the damaged ranges of one segment."""
 
-    good: Segment | None
+    valid_prefix: Segment | None
     damage: tuple[Damage, ...]
 
 
@@ -332,22 +332,32 @@ def survey_segment(file: File, segment: Segment, *, log_id: LogId) -> SegmentSur
     end = stop.head
     stop_id = EntryId(end.last_id + 1)
     size = min(file.size(), stop.offset)
-    found = SegmentFile(segment.name, segment.first_id, stop_id, size)
-    result = _link([found], [scan(file, found, segment.start, log_id=log_id)], segment.start, None)
+    segment_file = SegmentFile(segment.name, segment.first_id, stop_id, size)
+    result = _chain_runs(
+        [segment_file],
+        [scan_file(file, segment_file, segment.start, log_id=log_id)],
+        segment.start,
+        None,
+    )
     damage = [gap.damage for gap in result.gaps]
-    good = result.segments[0] if result.segments else None
-    last = result.end_of_last.head
+    valid_prefix = result.segments[0] if result.segments else None
+    last = result.last_valid_end.head
     if last != end:
-        if not mark_at((segment,), result.end_of_last).may_precede(mark_at((segment,), stop)):
+        if not mark_at((segment,), result.last_valid_end).may_precede(mark_at((segment,), stop)):
             return SegmentSurvey(
-                None, (missing(segment, "the file has been replaced by a different segment"),)
+                None,
+                (
+                    whole_segment_damage(
+                        segment, "the file has been replaced by a different segment"
+                    ),
+                ),
             )
         reason = result.tail.reason if result.tail else "the segment ends before its last batch"
         name, offset = result.next_name, result.next_offset
-        damage.append(damaged(last, end.last_id, name, offset, reason))
-    return SegmentSurvey(good, tuple(damage))
+        damage.append(bounded_damage(last, end.last_id, name, offset, reason))
+    return SegmentSurvey(valid_prefix, tuple(damage))
 
 
-def missing(segment: Segment, reason: str) -> Damage:
+def whole_segment_damage(segment: Segment, reason: str) -> Damage:
     """Return a damaged range that covers the whole segment."""
-    return damaged(segment.start.head, segment.stop.head.last_id, segment.name, 0, reason)
+    return bounded_damage(segment.start.head, segment.stop.head.last_id, segment.name, 0, reason)

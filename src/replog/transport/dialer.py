@@ -23,30 +23,30 @@ from replog.transport import partitions
 from replog.transport.connection import LINK_PATH, Connection, ConnectionLostError, connect
 from replog.transport.link import Link, LinkOwner
 
-_PORTS: Final = {"http": 80, "https": 443}
+_DEFAULT_PORTS: Final = {"http": 80, "https": 443}
 
-CONNECT_WITHIN_S: Final = 2.0
+CONNECT_TIMEOUT_S: Final = 2.0
 """Connect timeout. It allows one SYN retransmission, and does not exceed the longest backoff."""
 
-BACK_OFF_FIRST_S: Final = 0.1
-BACK_OFF_LONGEST_S: Final = 2.0
-_STEADY_S: Final = 1.0
+BACKOFF_MIN_S: Final = 0.1
+BACKOFF_MAX_S: Final = 2.0
+_BACKOFF_RESET_AFTER_S: Final = 1.0
 """A link that stays open this long resets the backoff."""
 
 
-def back_off(generator: random.Random) -> Iterator[float]:
+def backoff_delays(rng: random.Random) -> Iterator[float]:
     """Yield an endless sequence of retry delays that double up to a limit.
 
     Jitter keeps many nodes from reconnecting to a restarted host at the same moment.
     """
-    pause = BACK_OFF_FIRST_S
+    delay_s = BACKOFF_MIN_S
     while True:
-        yield max(BACK_OFF_FIRST_S, pause * generator.uniform(0.6, 1.0))
-        pause = min(BACK_OFF_LONGEST_S, 2 * pause)
+        yield max(BACKOFF_MIN_S, delay_s * rng.uniform(0.6, 1.0))
+        delay_s = min(BACKOFF_MAX_S, 2 * delay_s)
 
 
 async def dial(
-    url: str, names: NameLookup | None = None, *, token: str | None = None
+    url: str, resolver: HostResolver | None = None, *, token: str | None = None
 ) -> Connection:
     """Connect to the HTTP port of the node at `url`, and upgrade the connection to a link.
 
@@ -60,81 +60,81 @@ async def dial(
     """
     parts = urlsplit(url)
     host = parts.hostname
-    if parts.scheme not in _PORTS or not host:
+    if parts.scheme not in _DEFAULT_PORTS or not host:
         raise ConfigurationError(
             f"{url!r} is not the URL of a node; write it like http://127.0.0.1:8001"
         )
     try:
-        link = partial(
+        connect_to = partial(
             connect,
-            port=parts.port or _PORTS[parts.scheme],
+            port=parts.port or _DEFAULT_PORTS[parts.scheme],
             host=host,
             path=parts.path.rstrip("/") + LINK_PATH,
-            is_secret=parts.scheme == "https",
+            use_tls=parts.scheme == "https",
             token=token,
         )
-        async with asyncio.timeout(CONNECT_WITHIN_S):
-            *others, last = await (names or NameLookup()).addresses(host)
+        async with asyncio.timeout(CONNECT_TIMEOUT_S):
+            *others, last = await (resolver or HostResolver()).resolve(host)
             for address in others:
                 with contextlib.suppress(OSError):
-                    return await link(address)
-            return await link(last)
+                    return await connect_to(address)
+            return await connect_to(last)
     except (OSError, ValueError) as error:
-        raise ConnectionLostError(_why_unreachable(error)) from error
+        raise ConnectionLostError(_describe_dial_error(error)) from error
 
 
-NodeToken = Callable[[], str | None]
+NodeTokenProvider = Callable[[], str | None]
 """A function that returns this node's current access token for its peers, if it has one."""
 
 
-class Dialler:
+class Dialer:
     """Maintains the link to one peer, and reconnects whenever it closes."""
 
     def __init__(
         self,
-        secondary: PeerIndex,
+        peer_index: PeerIndex,
         url: str,
         owner: LinkOwner,
-        token: NodeToken = lambda: None,
+        token: NodeTokenProvider = lambda: None,
     ) -> None:
-        self._secondary = secondary
+        self._peer_index = peer_index
         self._url = url
         self._owner = owner
         self._token = token
-        self._names = NameLookup()
-        self._generator = random.Random()  # noqa: S311 - jitter, no secret
+        self._resolver = HostResolver()
+        self._random = random.Random()  # noqa: S311 - jitter, no secret
 
     async def run(self) -> None:
         """Run until cancelled."""
-        pauses = back_off(self._generator)
+        delays = backoff_delays(self._random)
         loop = asyncio.get_running_loop()
         while True:
             started = loop.time()
-            if await self._link_once() and loop.time() - started >= _STEADY_S:
-                pauses = back_off(self._generator)
-            await asyncio.sleep(next(pauses))
+            if await self._connect_and_run() and loop.time() - started >= _BACKOFF_RESET_AFTER_S:
+                delays = backoff_delays(self._random)
+            await asyncio.sleep(next(delays))
 
-    async def _link_once(self) -> bool:
+    async def _connect_and_run(self) -> bool:
         """Connect and run the link until it closes. Return False if connecting failed."""
-        if partitions.is_cut(self._url):
+        if partitions.is_partitioned(self._url):
             self._owner.dial_failed(
-                self._secondary, "a simulated network partition blocks the connection"
+                self._peer_index, "a simulated network partition blocks the connection"
             )
             return False
         try:
-            connection = await dial(self._url, self._names, token=self._token())
+            connection = await dial(self._url, self._resolver, token=self._token())
         except ConnectionLostError as error:
-            self._owner.dial_failed(self._secondary, str(error))
+            self._owner.dial_failed(self._peer_index, str(error))
             return False
         partitions.register(connection, self._url)
         link = Link(self._owner.new_link_id(), connection, name=self._url)
-        await link.run(self._owner, self._secondary)
+        await link.run(self._owner, self._peer_index)
         return True
 
 
-def _why_unreachable(error: Exception) -> str:
+def _describe_dial_error(error: Exception) -> str:
     if isinstance(error, TimeoutError):
-        return f"no answer within {CONNECT_WITHIN_S:g} s"
+        return f"no answer within {CONNECT_TIMEOUT_S:g} s"
     if isinstance(error, ConnectionRefusedError):
         return "connection refused: nothing listens there"
     if isinstance(error, socket.gaierror):
@@ -150,13 +150,13 @@ def _why_unreachable(error: Exception) -> str:
 # after a timeout. Hanging lookups for one host would then block connections to all others.
 
 
-class NameLookup:
+class HostResolver:
     """Resolves one host name in a dedicated thread, with at most one lookup in flight."""
 
     def __init__(self) -> None:
-        self._running: asyncio.Future[list[str]] | None = None
+        self._pending_lookup: asyncio.Future[list[str]] | None = None
 
-    async def addresses(self, host: str) -> list[str]:
+    async def resolve(self, host: str) -> list[str]:
         """Return the addresses of `host` in order of preference.
 
         If the caller is cancelled, the lookup continues and the next call uses its result.
@@ -166,32 +166,34 @@ class NameLookup:
         """
         with contextlib.suppress(ValueError):
             return [str(ip_address(host))]
-        if self._running is None:
-            self._running = asyncio.get_running_loop().create_future()
-            Thread(target=_look_up, args=(host, self._running), daemon=True).start()
-        lookup = self._running
+        if self._pending_lookup is None:
+            self._pending_lookup = asyncio.get_running_loop().create_future()
+            Thread(
+                target=_resolve_in_thread, args=(host, self._pending_lookup), daemon=True
+            ).start()
+        lookup = self._pending_lookup
         try:
             return await asyncio.shield(lookup)
         finally:
             if lookup.done():
-                self._running = None
+                self._pending_lookup = None
 
 
-def _look_up(host: str, found: asyncio.Future[list[str]]) -> None:
+def _resolve_in_thread(host: str, result: asyncio.Future[list[str]]) -> None:
     addresses: list[str] = []
-    problem: Exception | None = None
+    failure: Exception | None = None
     try:
         infos = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
         addresses = list(dict.fromkeys(str(info[4][0]) for info in infos))
     except (OSError, UnicodeError) as error:
-        problem = error
+        failure = error
 
     def deliver() -> None:
-        if problem is not None:
-            found.set_exception(problem)
-            found.exception()  # mark it as retrieved, in case no caller is waiting
+        if failure is not None:
+            result.set_exception(failure)
+            result.exception()  # mark it as retrieved, in case no caller is waiting
         else:
-            found.set_result(addresses)
+            result.set_result(addresses)
 
     with contextlib.suppress(RuntimeError):  # raised if the event loop has been closed
-        found.get_loop().call_soon_threadsafe(deliver)
+        result.get_loop().call_soon_threadsafe(deliver)

@@ -15,19 +15,19 @@ _partitioned_urls: set[str] = set()
 _connections: WeakKeyDictionary[Connection, str] = WeakKeyDictionary()
 
 
-def cut(urls: Iterable[str]) -> None:
+def set_partitioned(urls: Iterable[str]) -> None:
     """Partition this node from the nodes at `urls`, and heal all other partitions."""
-    now = set(urls)
+    new_urls = set(urls)
     for connection, url in list(_connections.items()):
-        if url in now:
-            connection.fall_silent()
+        if url in new_urls:
+            connection.simulate_partition()
         elif url in _partitioned_urls:
             connection.abort()  # it dropped bytes, so it cannot be resumed
     _partitioned_urls.clear()
-    _partitioned_urls.update(now)
+    _partitioned_urls.update(new_urls)
 
 
-def is_cut(url: str) -> bool:
+def is_partitioned(url: str) -> bool:
     """Return whether this node is partitioned from the node at `url`."""
     return url in _partitioned_urls
 
@@ -36,4 +36,4 @@ def register(connection: Connection, url: str) -> None:
     """Register an outgoing connection, so that partitions apply to it."""
     _connections[connection] = url
     if url in _partitioned_urls:
-        connection.fall_silent()
+        connection.simulate_partition()

@@ -3,7 +3,7 @@
 import json
 
 from replog import Client
-from replog.storage.consumers import replay
+from replog.storage.consumers import replay_consumer_changes
 from replog.testing import free_ports
 from tests.cli.runner import invoke
 from tests.support.cluster import ProcessCluster, answers, call, clean_environment
@@ -14,7 +14,7 @@ from tests.support.waiting import wait_until
 def restored_consumers(backup, target, *options):
     assert invoke("restore", "--from", backup, target, *options).exit_code == 0
     log = b"".join(path.read_bytes() for path in sorted((target / "segments").iterdir()))
-    return replay(log, None) or {}
+    return replay_consumer_changes(log, None) or {}
 
 
 def restored_offsets(*arguments):

@@ -7,7 +7,7 @@ from replog.config import load_settings
 from replog.core.errors import StorageError
 from replog.core.types import LogId, NodeId
 from replog.storage.files import PosixFilesystem
-from replog.storage.node_state import NodeState, store_node_state
+from replog.storage.node_state import StoredNodeState, store_node_state
 from replog.testing import free_ports
 from tests.support.cluster import replog
 
@@ -34,7 +34,7 @@ def last_line(data, *arguments):
 
 
 def set_state(data, *, log_id):
-    state = NodeState(node_id=NodeId("n"), log_id=log_id)
+    state = StoredNodeState(node_id=NodeId("n"), log_id=log_id)
     store_node_state(PosixFilesystem(), str(data / "node.json"), state)
 
 

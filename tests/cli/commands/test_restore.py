@@ -13,8 +13,8 @@ import pytest
 from replog.core.errors import StorageError
 from replog.core.types import EntryId, Epoch, LogId
 from replog.node.directory import load_state, lock_directory
-from replog.storage.backup import Backup, Listed
-from replog.storage.batches import spans
+from replog.storage.backup import Backup, ListedSegment
+from replog.storage.batches import iter_batch_spans
 from replog.storage.files import PosixFilesystem
 from replog.storage.log import Log
 from tests.cli.runner import invoke
@@ -56,7 +56,9 @@ def original(tmp_path_factory):
     Backup(filesystem, str(directory / "backup")).extend(
         OLD,
         [
-            Listed(one.first_id, one.end.head.last_id, one.end.offset, one.end.head.hash.hex())
+            ListedSegment(
+                one.first_id, one.end.head.last_id, one.end.offset, one.end.head.hash.hex()
+            )
             for one in found
         ],
         lambda first, start: log.read_segment(first, start, sizes[first]),
@@ -75,7 +77,7 @@ def batches_in(directory):
     found = []
     for path in sorted((directory / "segments").glob("*.ndjson")):
         data = path.read_bytes()
-        batches = [one for one in spans(data) if one.first_id <= one.last_id]
+        batches = [one for one in iter_batch_spans(data) if one.first_id <= one.last_id]
         found += [(one, data[one.entries_start : one.entries_stop]) for one in batches]
     return found
 
@@ -141,7 +143,7 @@ def test_backup_without_its_oldest_segment_restores_from_its_first_entry(backup,
     assert state is not None
     log = Log.open(PosixFilesystem(), str(tmp_path / "data"), log_id=state.log_id)
     # the earlier entries do not count as missing
-    assert (log.first_id, log.missing) == (first_id, None)
+    assert (log.first_id, log.missing_range) == (first_id, None)
     log.close()
 
 

@@ -13,7 +13,7 @@ from replog.core.membership import Members
 from replog.core.types import EntryId, Epoch, LogId, NodeId
 from replog.storage.files import PosixFilesystem
 from replog.storage.log import Log
-from replog.storage.node_state import NodeState, store_node_state
+from replog.storage.node_state import StoredNodeState, store_node_state
 from tests.cli.runner import invoke
 from tests.support.sampled import some
 
@@ -33,7 +33,7 @@ def make_data_dir(
     """Make a data directory that holds `batches`, all of them durable."""
     filesystem, path = PosixFilesystem(), str(directory)
     filesystem.make_directory(path)
-    state = NodeState(log_id=LogId(log_id), node_id=NodeId(directory.name), role=role)
+    state = StoredNodeState(log_id=LogId(log_id), node_id=NodeId(directory.name), role=role)
     store_node_state(filesystem, str(directory / "node.json"), state)
     log = Log.open(filesystem, path, log_id=state.log_id, segment_bytes_max=segment_bytes_max)
     for messages in batches:
@@ -176,7 +176,7 @@ def test_missing_committed_entry_is_damage(tmp_path, master):
     log = Log.open(PosixFilesystem(), str(master), log_id=LogId("0" * 32))
     log.append([b'"g"'], epoch=Epoch(1), committed_id=EntryId(6), time_ms=1_000_000_000_000)
     log.sync()
-    log.note_commit(EntryId(7))
+    log.store_commit_mark(EntryId(7))
     copy = Path(shutil.copytree(master, tmp_path / "copy"))  # as a power cut would leave it
     log.close()
     segment(copy).write_bytes(before)
@@ -220,7 +220,7 @@ def test_log_without_marks_does_not_pass(tmp_path, left, marks):
     assert result.stdout.endswith("\tUNSURE\n")
     log = Log.open(PosixFilesystem(), str(node), log_id=LogId("0" * 32))
     log.close()
-    [notice] = log.notices
+    [notice] = log.warnings
     words = "marks was lost or cannot be read: how far the log was durable is not known"
     assert words in notice
     assert words in result.stderr

@@ -33,12 +33,12 @@ from replog.core.effects import LogEvent
 from replog.core.errors import DirectoryLockedError
 from replog.core.types import NodeId
 from replog.http.server import listener as server
-from replog.node.node import STOP_WITHIN_S
+from replog.node.node import STOP_TIMEOUT_S
 from replog.observability import JsonFormatter, PlainFormatter
 from replog.storage.files import PosixFilesystem
-from replog.storage.node_state import NodeState, store_node_state
+from replog.storage.node_state import StoredNodeState, store_node_state
 from replog.testing import free_ports
-from replog.transport.link import CLOSE_WITHIN_S
+from replog.transport.link import CLOSE_TIMEOUT_S
 from tests.cli.runner import invoke
 from tests.cli.scripted_node import ScriptedResponse, scripted_node, unreachable_node
 from tests.support.waiting import DEADLINE_S
@@ -134,7 +134,7 @@ def test_commands_for_missing_nodes_use_the_stored_member_ports(tmp_path):
     running = tmp_path / "secondary-1"
     running.mkdir()
     members = tuple(f"http://127.0.0.1:{port}" for port in (9700, 9701, 9702))
-    state = NodeState(node_id=NodeId("a"), members=members)
+    state = StoredNodeState(node_id=NodeId("a"), members=members)
     store_node_state(PosixFilesystem(), str(running / "node.json"), state)
     lock = PosixFilesystem().lock(str(running / "lock"))
     arguments = ["up", "--port", "8010", "--secondaries", "1", "--data-dir", str(tmp_path)]
@@ -354,7 +354,7 @@ def test_processes_that_ignore_sigterm_are_killed_and_named(capfd):
 
 
 def test_supervisor_stop_timeout_exceeds_that_of_a_node():
-    parts = (server.STOP_GRACE_S, server._ABORT_TIMEOUT_S, CLOSE_WITHIN_S, STOP_WITHIN_S)
+    parts = (server.STOP_GRACE_S, server._ABORT_TIMEOUT_S, CLOSE_TIMEOUT_S, STOP_TIMEOUT_S)
     assert sum(parts) < supervisor.STOP_TIMEOUT_S < 1, parts
 
 

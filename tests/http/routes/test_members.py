@@ -34,7 +34,7 @@ def third(master, secondary):
         row = master.node.health().secondaries[0]
         seen = tuple(replace(row, url=all_[one].url, node_id=one) for one in (B, C))
         for node_id, one in all_.items():
-            one.node.url, one.node.listed, one.node.has_failover = one.url, listed, True
+            one.node.url, one.node.membership, one.node.has_failover = one.url, listed, True
             one.node.master_url = None if one is master else master.url
             one.others |= {at.url for at in all_.values()}
             become(one, node_id, secondaries=seen if one is master else ())
@@ -97,7 +97,7 @@ def test_members_can_be_added_and_removed_through_any_node(request, master, newc
     assert f"{newcomer.url} is already a member." in refused(ask(asked, "POST", node=newcomer.url))
     answer = ask(asked, "DELETE", f"/members?node={newcomer.url}")
     assert (answer.status, len(urls(answer))) == (200, 3)
-    assert master.node.listed.number == 3
+    assert master.node.membership.number == 3
 
 
 def test_slow_membership_change_returns_202(master, newcomer):
@@ -107,7 +107,7 @@ def test_slow_membership_change_returns_202(master, newcomer):
 
 
 def test_removal_returns_202_until_it_is_committed(master):
-    master.node.stale_members = master.node.listed
+    master.node.stale_members = master.node.membership
     for _ in range(2):
         answer = ask(master, "DELETE", f"/members?node={C}")
         assert (answer.status, json.loads(answer.body)["committed"]) == (202, False)
@@ -124,7 +124,7 @@ def test_node_that_cannot_join_is_refused_with_the_reason(master, secondary, new
         ask(master, "POST", node=newcomer.url)
     )
     assert "not a valid node URL" in refused(ask(master, "POST", node="somewhere"), "bad-field")
-    assert len(master.node.listed.nodes) == 3
+    assert len(master.node.membership.nodes) == 3
 
 
 def test_removal_that_would_lose_the_quorum_is_refused(master, secondary, third):
@@ -136,7 +136,7 @@ def test_removal_that_would_lose_the_quorum_is_refused(master, secondary, third)
 
 
 def test_last_voter_cannot_be_removed(master):
-    master.node.listed = Members(4, master.node.listed.nodes[:1])
+    master.node.membership = Members(4, master.node.membership.nodes[:1])
     assert "Add another node first" in refused(ask(master, "DELETE", f"/members?node={A}"))
 
 
@@ -144,15 +144,15 @@ def test_removing_the_master_transfers_leadership_first(master, secondary, third
     """The request is sent both to the master itself and through a secondary."""
     seen = master.node.health().secondaries
 
-    async def hand_over(to=None, *, within_s):
-        del to, within_s
+    async def hand_over(to=None, *, timeout_s):
+        del to, timeout_s
         master.node.role, master.node.master_url = Role.SECONDARY, secondary.url
         secondary.node.role, secondary.node.master_url = Role.MASTER, None
         third.node.master_url = secondary.url
         become(secondary, B, secondaries=(replace(seen[1]), replace(seen[0], node_id=A)))
         return True
 
-    master.node.hand_over = hand_over
+    master.node.transfer_leadership = hand_over
     answer = ask(third, "DELETE", f"/members?node={master.url}")
     assert urls(answer) == [secondary.url, third.url]
 
@@ -168,19 +168,24 @@ def test_leadership_transfers_only_to_a_reachable_voter(master, secondary, third
 
 def test_change_is_refused_until_the_initial_membership_exists(master, monkeypatch):
     node = master.node
-    listed, node.listed, node.has_failover, node.will_elect = node.listed, None, False, True
+    listed, node.membership, node.has_failover, node.is_failover_configured = (
+        node.membership,
+        None,
+        False,
+        True,
+    )
     monkeypatch.setattr("replog.http.forwarding.MASTER_WAIT_TIMEOUT_S", 0.2)
     assert "which node is missing" in refused(
         ask(master, "DELETE", f"/members?node={C}"), "not-ready"
     )
     monkeypatch.undo()
-    threading.Timer(0.1, setattr, (node, "listed", listed)).start()
+    threading.Timer(0.1, setattr, (node, "membership", listed)).start()
     assert len(urls(ask(master, "DELETE", f"/members?node={C}"))) == 2
 
 
 def test_fixed_master_error_explains_how_to_enable_failover(master, secondary):
     for served in (master, secondary):
-        served.node.listed, served.node.has_failover = None, False
+        served.node.membership, served.node.has_failover = None, False
         assert "--failover on" in refused(
             ask(served, "POST", node="http://127.0.0.1:1"), "fixed-master"
         )

@@ -7,7 +7,7 @@ import zlib
 import pytest
 
 from replog.core.types import EntryId
-from replog.node.status import Freshness
+from replog.node.status import ReadConsistency
 from replog.storage.format import encode_message, entry_line
 from tests.http.each import each
 from tests.http.served import Served
@@ -357,10 +357,10 @@ def test_etag_matches_in_any_coding_that_the_client_accepts(master):
 def test_consistency_parameters_reach_the_node(secondary, path):
     fill(secondary, 2)
     for query, freshness in [
-        ("", Freshness()),
-        ("min_id=2", Freshness(EntryId(2), timeout_s=10.0)),
-        ("level=master&timeout=0.5", Freshness(is_linearizable=True, timeout_s=0.5)),
-        ("max_lag_ms=250&timeout=0", Freshness(max_lag_s=0.25, timeout_s=0.0)),
+        ("", ReadConsistency()),
+        ("min_id=2", ReadConsistency(EntryId(2), timeout_s=10.0)),
+        ("level=master&timeout=0.5", ReadConsistency(is_linearizable=True, timeout_s=0.5)),
+        ("max_lag_ms=250&timeout=0", ReadConsistency(max_lag_s=0.25, timeout_s=0.0)),
     ]:
         assert ask(secondary, f"{path}?{query}").status == 200
         assert secondary.node.freshness[-1] == freshness
@@ -396,7 +396,7 @@ def test_trimmed_log_reports_its_first_id():
             answer = connection.request("GET", target)
             assert answer.headers["log-first"] == "3"
             assert [entry["id"] for entry in json.loads(answer.body)] == [3, 4, 5]
-        served.node.lacks_files = True
+        served.node.has_missing_segments = True
         for target in (
             *("/logs?from=2", "/logs/1", "/logs/2", "/logs/2/acks", "/logs/stream?from=2"),
             *("/logs?from=1", "/logs/stream?from=1"),  # another node may have them

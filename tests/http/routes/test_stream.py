@@ -38,7 +38,9 @@ def store(served, *messages):
 def show(served, last=None):
     """Make all entries visible, or those up to `last`."""
     node = served.node
-    served.on_loop(lambda: node.feed.show(EntryId(len(node.lines) if last is None else last)))
+    served.on_loop(
+        lambda: node.commit_watcher.make_visible(EntryId(len(node.lines) if last is None else last))
+    )
 
 
 def append(served, *messages):

@@ -35,7 +35,7 @@ def _run(story, *messages):
         node = FakeNode()
         followers = Subscribers(node, followers_max=200)
         node.lines = _lines(list(messages))
-        node.feed.show(node.head.last_id)
+        node.commit_watcher.make_visible(node.head.last_id)
         async with asyncio.timeout(DEADLINE_S):
             await story(node, followers)
         assert node.open_reads == followers.count == len(followers._waiting) == 0
@@ -57,14 +57,14 @@ def test_subscribers_are_woken_in_slices_and_see_the_same_last_id():
 
         tasks = [asyncio.create_task(follow()) for _ in range(count)]
         await until(lambda: len(followers._waiting) == count, "all wait")
-        node.feed.show(FIRST)
+        node.commit_watcher.make_visible(FIRST)
         most = before = 0
         while len(shown) < count:
             await asyncio.sleep(0)
             most = max(most, len(shown) - before)
             before = len(shown)
             if before == WAKE_GROUP_SIZE:
-                node.feed.show(EntryId(2))
+                node.commit_watcher.make_visible(EntryId(2))
         await asyncio.gather(*tasks)
         assert most == WAKE_GROUP_SIZE
         assert set(shown) == {1}

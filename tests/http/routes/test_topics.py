@@ -220,7 +220,7 @@ def test_a_read_may_wait_for_an_entry_of_its_topic(orders, topic):
 
 
 def test_only_topic_requests_are_refused_while_the_index_is_built(orders, monkeypatch):
-    monkeypatch.setattr(node_topics, "WAITED_S", 0.01)
+    monkeypatch.setattr(node_topics, "INDEX_WAIT_TIMEOUT_S", 0.01)
     orders.node.indexed.is_made = False
     for target in ("/logs?topic=stock", "/logs?topic=stock&wait=1", "/topics"):
         answer = ask(orders, target)
@@ -260,7 +260,7 @@ def test_a_stream_of_a_prefix_delivers_stored_and_new_entries(orders):
 
 
 def test_a_stream_of_a_topic_waits_for_the_index(orders, monkeypatch):
-    monkeypatch.setattr(node_topics, "WAITED_S", 0.01)
+    monkeypatch.setattr(node_topics, "INDEX_WAIT_TIMEOUT_S", 0.01)
     monkeypatch.setattr(follow, "INDEX_POLL_INTERVAL_S", 0.01)
     monkeypatch.setattr(follow, "HEARTBEAT_INTERVAL_S", 0.02)
     orders.node.indexed.is_made = False

@@ -89,7 +89,7 @@ def test_unread_stream_is_aborted_and_frees_its_slot(lost, target):
     with _served(unread_s=0.1) as served, served.connect(receive_buffer=65536) as connection:
         _fill(served)
         served.node.at_hand_entries = 0
-        served.on_loop(lambda: served.node.feed.show(EntryId(1)))
+        served.on_loop(lambda: served.node.commit_watcher.make_visible(EntryId(1)))
         connection.send(request_bytes("GET", target))
         assert lost.wait(DEADLINE_S)
         routes = served.app.log_routes
@@ -104,7 +104,7 @@ def test_subscriber_with_a_constant_backlog_is_not_treated_as_stalled():
         assert connection.answer(is_endless=True).status == 200
         for number in range(1, 200):
             served.node.lines.append(entry_line(EntryId(number), encode_message("same")))
-            served.on_loop(partial(served.node.feed.show, EntryId(number)))
+            served.on_loop(partial(served.node.commit_watcher.make_visible, EntryId(number)))
             assert b"same" in connection._chunk()
 
 
@@ -227,7 +227,7 @@ def test_large_reads_evict_the_longest_stalled_client(large):
 
 
 def test_shared_stream_chunks_do_not_count_against_the_budget(large):
-    large.on_loop(lambda: large.node.feed.show(EntryId(160)))
+    large.on_loop(lambda: large.node.commit_watcher.make_visible(EntryId(160)))
     with ExitStack() as stack:
         stuck = [
             stack.enter_context(opened(lambda: Stream(large.port, "?from=1", receive_buffer=4096)))
@@ -241,7 +241,7 @@ def test_shared_stream_chunks_do_not_count_against_the_budget(large):
 @pytest.mark.parametrize("has_cursor", [False, True])
 def test_stalled_subscribers_at_one_position_hold_one_chunk_and_read_no_other(large, has_cursor):
     budget, subscribers = large.serving.shared_body_budget, large.app.log_routes.streams.subscribers
-    large.on_loop(lambda: large.node.feed.show(EntryId(160)))
+    large.on_loop(lambda: large.node.commit_watcher.show(EntryId(160)))
     query = f"?from=1-{large.node.log_id[:8]}" if has_cursor else "?from=1"
     with ExitStack() as stack:
         for _ in range(3):
@@ -257,7 +257,7 @@ def test_stalled_subscribers_at_one_position_hold_one_chunk_and_read_no_other(la
 def test_stalled_subscribers_with_different_chunks_are_closed_oldest_first(large):
     budget = large.serving.shared_body_budget
     budget.limit = 2 * MIB
-    large.on_loop(lambda: large.node.feed.show(EntryId(160)))
+    large.on_loop(lambda: large.node.commit_watcher.show(EntryId(160)))
     with ExitStack() as stack:
         streams = []
         for first in (1, 21, 41):

@@ -158,7 +158,7 @@ class AcksRoute:
         problem = refusal_to_problem(refused)
         if refused.reason is not RefusalReason.UNKNOWN_ID:
             return problem
-        committed = {"committed": self._node.feed.shown_id}
+        committed = {"committed": self._node.commit_watcher.visible_id}
         return ProblemDetails(problem.kind, problem.detail, committed)
 
     def _overloaded_problem(self) -> ProblemDetails:

@@ -76,7 +76,7 @@ from replog.http.routes.append_options import (
 from replog.http.server.parser import Headers, RequestHead
 from replog.node.node import Node
 from replog.node.pending_requests import NodeFailedError
-from replog.node.status import Role, says
+from replog.node.status import Role, field_doc
 from replog.tokens import UNRESTRICTED, Right, TokenIdentity
 
 log = logging.getLogger("replog.http")
@@ -346,7 +346,7 @@ class AppendInProgress:
         Raises:
             HttpError: overloaded.
         """
-        self._required_nodes = route.node.copies_of(request.concern)
+        self._required_nodes = route.node.required_acks(request.concern)
         route.waiting.add(self._required_nodes, size)
         self._route = route
         self._request: AppendRequest | None = request
@@ -375,7 +375,7 @@ class AppendInProgress:
                 expect=request.expect,
                 topics=request.topics,
                 author=request.author,
-                answered=self._handle_outcome,
+                on_outcome=self._handle_outcome,
             )
         except Exception:
             self._release()
@@ -483,15 +483,15 @@ class Appended(msgspec.Struct, frozen=True, gc=False, tag_field="status", tag="s
 class AppendedBatch(msgspec.Struct, frozen=True, gc=False, tag_field="status", tag="success"):
     """The whole batch is stored on `w` nodes."""
 
-    first: Annotated[int, says("The id of the first entry.")]
-    last: Annotated[int, says("The id of the last entry; there are no gaps.")]
-    count: Annotated[int, says("How many entries were appended.")]
+    first: Annotated[int, field_doc("The id of the first entry.")]
+    last: Annotated[int, field_doc("The id of the last entry; there are no gaps.")]
+    count: Annotated[int, field_doc("How many entries were appended.")]
 
 
-_Required = Annotated[int, says("The number of nodes that `w` requires.")]
+_Required = Annotated[int, field_doc("The number of nodes that `w` requires.")]
 _Acks = Annotated[
     tuple[str, ...],
-    says("The URLs of the nodes that have the append on disk, starting with the master."),
+    field_doc("The URLs of the nodes that have the append on disk, starting with the master."),
 ]
 
 

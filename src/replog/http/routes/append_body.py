@@ -48,7 +48,7 @@ from replog.http.routes.append_readers import (
     read_batch_fast,
     read_batch_strict,
 )
-from replog.node.status import says
+from replog.node.status import field_doc
 from replog.storage.format import encode_message, encode_messages
 
 _NO_OPTIONS = AppendRequestOptions()
@@ -82,7 +82,7 @@ class AppendRequest(msgspec.Struct, frozen=True, gc=False):
     author: str | None = None
 
 
-_MESSAGE_META = says(
+_MESSAGE_META = field_doc(
     "A string, or any other JSON, which is stored as its compact text. At most 1 MiB of UTF-8 by "
     "default.",
     type=["string", "object", "array", "number", "boolean", "null"],
@@ -95,10 +95,12 @@ class BatchEntry(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     """One entry of a batch. Options for the whole batch go in the query or the headers."""
 
     message: Annotated[object, _MESSAGE_META]
-    key: Annotated[str | UnsetType, says(KEY.description, **nullable_schema(KEY.schema))] = UNSET
-    topic: Annotated[str | UnsetType, says(TOPIC.description, **nullable_schema(TOPIC.schema))] = (
+    key: Annotated[str | UnsetType, field_doc(KEY.description, **nullable_schema(KEY.schema))] = (
         UNSET
     )
+    topic: Annotated[
+        str | UnsetType, field_doc(TOPIC.description, **nullable_schema(TOPIC.schema))
+    ] = UNSET
 
 
 APPEND_SCHEMA: Schema = {

@@ -30,7 +30,7 @@ from replog.http.auth import Access
 from replog.http.peer_client import NoResponseError, PeerClient
 from replog.http.responses import json_response
 from replog.node.node import Node
-from replog.node.status import Happening, Health, Role, Second, says
+from replog.node.status import Happening, Health, Role, Second, field_doc
 from replog.node.timeline import EVENTS_MAX
 from replog.storage.entry_metadata import MetadataFields
 from replog.storage.topic_index import EVERY_ENTRY
@@ -70,11 +70,11 @@ _PARAMETERS = Parameters(_LAST, _FROM, _TRUNCATE_TO, _AFTER, _AFTER_T, _SELF)
 class ShownEntry(msgspec.Struct, frozen=True, gc=False):
     """An entry whose message may be truncated."""
 
-    id: Annotated[int, says("The id of the entry.")]
-    message: Annotated[str, says("The message, or its beginning if it is truncated.")]
-    is_cut: Annotated[bool, says("Whether the message is truncated.")] = False
-    topic: Annotated[str | None, says("The topic of the entry.")] = None
-    time: Annotated[str | None, says("When the master stored the entry (RFC 3339).")] = None
+    id: Annotated[int, field_doc("The id of the entry.")]
+    message: Annotated[str, field_doc("The message, or its beginning if it is truncated.")]
+    is_cut: Annotated[bool, field_doc("Whether the message is truncated.")] = False
+    topic: Annotated[str | None, field_doc("The topic of the entry.")] = None
+    time: Annotated[str | None, field_doc("When the master stored the entry (RFC 3339).")] = None
 
     def truncated_to(self, size: int) -> ShownEntry:
         if len(self.message) <= size:
@@ -85,54 +85,58 @@ class ShownEntry(msgspec.Struct, frozen=True, gc=False):
 class NodeView(msgspec.Struct, frozen=True, rename={"is_self": "self"}):
     """The state of a node. A field is null if it is unknown or does not apply to the role."""
 
-    url: Annotated[str, says("The configured URL that clients use.")]
-    node_id: Annotated[str | None, says("The id of the node's data directory.")] = None
-    is_self: Annotated[bool, says("Whether this node served the request.")] = False
-    is_up: Annotated[bool, says("Whether the node responded.")] = False
+    url: Annotated[str, field_doc("The configured URL that clients use.")]
+    node_id: Annotated[str | None, field_doc("The id of the node's data directory.")] = None
+    is_self: Annotated[bool, field_doc("Whether this node served the request.")] = False
+    is_up: Annotated[bool, field_doc("Whether the node responded.")] = False
     is_down: Annotated[
-        bool, says("Whether the node refused the connection, so its process is not running.")
+        bool, field_doc("Whether the node refused the connection, so its process is not running.")
     ] = False
     role: Annotated[
         str | None,
-        says("`master`, `secondary`, or `candidate` during an election."),
+        field_doc("`master`, `secondary`, or `candidate` during an election."),
     ] = None
-    status: Annotated[str | None, says("`ok`, or the first reason why the node is unhealthy.")] = (
-        None
-    )
+    status: Annotated[
+        str | None, field_doc("`ok`, or the first reason why the node is unhealthy.")
+    ] = None
     reasons: Annotated[
-        tuple[str, ...] | None, says("Human-readable reasons why the node is not ready.")
+        tuple[str, ...] | None, field_doc("Human-readable reasons why the node is not ready.")
     ] = None
-    epoch: Annotated[int | None, says("The highest epoch that the node knows.")] = None
+    epoch: Annotated[int | None, field_doc("The highest epoch that the node knows.")] = None
     voted_for: Annotated[
-        str | None, says("The node_id that this node voted for, or follows, in its epoch.")
+        str | None, field_doc("The node_id that this node voted for, or follows, in its epoch.")
     ] = None
     votes: Annotated[
         int | None,
-        says("The votes that this node received, if it is a candidate or an elected master."),
+        field_doc("The votes that this node received, if it is a candidate or an elected master."),
     ] = None
     voters: Annotated[
-        int | None, says("The number of voters, or null if failover is disabled.")
+        int | None, field_doc("The number of voters, or null if failover is disabled.")
     ] = None
-    first_id: Annotated[int | None, says("The id of the first entry on the node.")] = None
-    last_id: Annotated[int | None, says("The last id on the node's disk.")] = None
-    committed_id: Annotated[int | None, says("The last id that is visible to readers.")] = None
+    first_id: Annotated[int | None, field_doc("The id of the first entry on the node.")] = None
+    last_id: Annotated[int | None, field_doc("The last id on the node's disk.")] = None
+    committed_id: Annotated[int | None, field_doc("The last id that is visible to readers.")] = None
     head: Annotated[
-        str | None, says("The hash of the node's log. Equal hashes mean byte-identical logs.")
+        str | None, field_doc("The hash of the node's log. Equal hashes mean byte-identical logs.")
     ] = None
     link: Annotated[
-        str | None, says("For a secondary, the state of its replication connection.")
+        str | None, field_doc("For a secondary, the state of its replication connection.")
     ] = None
-    delay_s: Annotated[float | None, says("For a secondary, its injected delay in seconds.")] = None
-    lag: Annotated[int | None, says("For a secondary, the number of entries that it lacks.")] = None
+    delay_s: Annotated[
+        float | None, field_doc("For a secondary, its injected delay in seconds.")
+    ] = None
+    lag: Annotated[
+        int | None, field_doc("For a secondary, the number of entries that it lacks.")
+    ] = None
     late_ms: Annotated[
-        int | None, says("For a secondary, the age of the oldest entry that it lacks.")
+        int | None, field_doc("For a secondary, the age of the oldest entry that it lacks.")
     ] = None
     heard_ms_ago: Annotated[
-        int | None, says("For a secondary, the time since the master last heard from it.")
+        int | None, field_doc("For a secondary, the time since the master last heard from it.")
     ] = None
-    entries: Annotated[tuple[ShownEntry, ...] | None, says("The requested entries, in order.")] = (
-        None
-    )
+    entries: Annotated[
+        tuple[ShownEntry, ...] | None, field_doc("The requested entries, in order.")
+    ] = None
 
 
 class ClusterView(msgspec.Struct, frozen=True):
@@ -142,14 +146,15 @@ class ClusterView(msgspec.Struct, frozen=True):
     """
 
     nodes: Annotated[
-        tuple[NodeView, ...], says("The master first, then the others in configured order.")
+        tuple[NodeView, ...], field_doc("The master first, then the others in configured order.")
     ]
     seconds: Annotated[
-        tuple[Second, ...], says("Per-second statistics for the last three minutes, oldest first.")
+        tuple[Second, ...],
+        field_doc("Per-second statistics for the last three minutes, oldest first."),
     ] = ()
-    events: Annotated[tuple[Happening, ...], says("The last 200 events, oldest first.")] = ()
+    events: Annotated[tuple[Happening, ...], field_doc("The last 200 events, oldest first.")] = ()
     rights: Annotated[
-        tuple[str, ...], says("The caller's roles, such as `read`, `append` and `admin`.")
+        tuple[str, ...], field_doc("The caller's roles, such as `read`, `append` and `admin`.")
     ] = ()
 
 
@@ -289,7 +294,7 @@ class ClusterReporter:
                 link=peer_view.link,
                 delay_s=peer_view.delay_s,
                 lag=peer_view.lag,
-                late_ms=self._node.timeline.lacked_ms(peer_view.last_id),
+                late_ms=self._node.timeline.lag_ms(peer_view.last_id),
                 heard_ms_ago=_milliseconds(peer_view.last_contact_s),
             )
             for peer_view in health.secondaries
@@ -341,7 +346,7 @@ class ClusterReporter:
 
     async def _visible_entries(self, query: ClusterQuery) -> tuple[ShownEntry, ...] | None:
         """Return the requested entries, or None if they cannot be read."""
-        visible_id, log_start_id = self._node.feed.shown_id, self._node.first_id
+        visible_id, log_start_id = self._node.commit_watcher.visible_id, self._node.first_id
         first = query.first or visible_id - query.last + 1
         requested_ids = range(max(first, log_start_id), min(first + query.last - 1, visible_id) + 1)
         missing = [EntryId(item) for item in requested_ids if item not in self._entries]

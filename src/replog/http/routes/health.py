@@ -40,9 +40,9 @@ from replog.node.status import (
     STOPPING,
     Health,
     Role,
-    says,
+    field_doc,
 )
-from replog.transport.connection import LINK_PATH, PROTOCOL, UPGRADE_ALL
+from replog.transport.connection import LINK_PATH, PROTOCOL, UPGRADE_ADVICE
 
 # --- health --------------------------------------------------------------------------------
 
@@ -119,7 +119,7 @@ class Readiness(msgspec.Struct, frozen=True, tag_field="status", tag="ready"):
 
     reasons: Annotated[
         tuple[str, ...],
-        says("Always empty. A node that is not ready responds with `not-ready`.", maxItems=0),
+        field_doc("Always empty. A node that is not ready responds with `not-ready`.", maxItems=0),
     ] = ()
 
 
@@ -151,7 +151,7 @@ class DelayChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True, renam
     seconds: _Seconds
     for_s: Annotated[
         _Seconds | UnsetType,
-        says(
+        field_doc(
             "Seconds until the previous delay is restored. If this field is omitted, the new "
             "delay stays until it is changed. Repeating the request restarts the timer.",
             type=["number", "null"],
@@ -240,7 +240,7 @@ def _add_replication_route(router: APIRouter) -> None:
                 PROBLEMS["upgrade-required"],
                 f"{LINK_PATH} accepts only replication connections that use {PROTOCOL.decode()}. "
                 "To read the log, use GET /logs. If this request came from a node of another "
-                f"version: {UPGRADE_ALL}.",
+                f"version: {UPGRADE_ADVICE}.",
                 headers=((b"upgrade", PROTOCOL), (b"connection", b"upgrade")),
             )
         )

@@ -50,7 +50,7 @@ from replog.http.routes.append_body import AppendRequest, expand_batch_key
 from replog.http.routes.append_options import TOPIC
 from replog.http.routes.ingest_body import PROTOBUF, Delivery, IngestBatch, inflate, parse_batches
 from replog.http.server.parser import RequestHead
-from replog.node.status import Role, says
+from replog.node.status import Role, field_doc
 from replog.tokens import Right, TokenIdentity
 
 log = logging.getLogger("replog.http")
@@ -92,12 +92,16 @@ _PARAMETERS = Parameters(_TOPIC, _SPLIT, _DEDUPE, _TIMEOUT)
 class Ingested(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """All records are committed."""
 
-    status: Annotated[Literal["success"], says("Always `success`.")]
-    count: Annotated[int, says("The number of records.")]
-    first: Annotated[int | UnsetType, says("The id of the first entry, if there is one.")] = UNSET
-    last: Annotated[int | UnsetType, says("The id of the last entry, if there is one.")] = UNSET
+    status: Annotated[Literal["success"], field_doc("Always `success`.")]
+    count: Annotated[int, field_doc("The number of records.")]
+    first: Annotated[int | UnsetType, field_doc("The id of the first entry, if there is one.")] = (
+        UNSET
+    )
+    last: Annotated[int | UnsetType, field_doc("The id of the last entry, if there is one.")] = (
+        UNSET
+    )
     truncated: Annotated[
-        int | UnsetType, says("How many records exceeded the message limit, if any did.")
+        int | UnsetType, field_doc("How many records exceeded the message limit, if any did.")
     ] = UNSET
 
 

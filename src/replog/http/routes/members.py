@@ -35,7 +35,7 @@ from replog.http.peer_client import NoResponseError, PeerClient
 from replog.http.problems import HttpError, http_error
 from replog.http.responses import json_response, to_fastapi_response
 from replog.node.node import Node
-from replog.node.status import Health, Role, says
+from replog.node.status import Health, Role, field_doc
 
 MEMBERS_PATH: Final = "/members"
 MASTER_PATH: Final = "/members/master"
@@ -54,37 +54,41 @@ _EXAMPLE = '{"node": "http://127.0.0.1:8003"}'
 class NodeNamed(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Identifies a node."""
 
-    node: Annotated[str, says("The node's URL, or the node_id of an existing member.")]
+    node: Annotated[str, field_doc("The node's URL, or the node_id of an existing member.")]
 
 
 class MemberView(msgspec.Struct, frozen=True):
     """A member of the cluster. Unknown values are null."""
 
-    url: Annotated[str, says("The URL that clients use.")]
+    url: Annotated[str, field_doc("The URL that clients use.")]
     peer_url: Annotated[
-        str | None, says("The URL that other nodes use, or null if failover is disabled.")
+        str | None, field_doc("The URL that other nodes use, or null if failover is disabled.")
     ]
     node_id: Annotated[
-        str | None, says("The id of the node's data directory. It identifies the voter.")
+        str | None, field_doc("The id of the node's data directory. It identifies the voter.")
     ]
-    vote: Annotated[bool, says("Whether the node is a voter. Non-voters only replicate the log.")]
-    master: Annotated[bool, says("Whether the node is the current master.")]
+    vote: Annotated[
+        bool, field_doc("Whether the node is a voter. Non-voters only replicate the log.")
+    ]
+    master: Annotated[bool, field_doc("Whether the node is the current master.")]
     health: Annotated[
-        str | None, says("`HEALTHY`, `SUSPECTED` or `UNHEALTHY`, as the master sees it.")
+        str | None, field_doc("`HEALTHY`, `SUSPECTED` or `UNHEALTHY`, as the master sees it.")
     ]
     lag: Annotated[
-        int | None, says("The number of entries that the node lacks, as seen by the master.")
+        int | None, field_doc("The number of entries that the node lacks, as seen by the master.")
     ]
 
 
 class MembersView(msgspec.Struct, frozen=True):
     """The membership of the cluster."""
 
-    number: Annotated[int | None, says("The membership version, or null if failover is disabled.")]
-    nodes: Annotated[tuple[MemberView, ...], says("All members, both voters and non-voters.")]
+    number: Annotated[
+        int | None, field_doc("The membership version, or null if failover is disabled.")
+    ]
+    nodes: Annotated[tuple[MemberView, ...], field_doc("All members, both voters and non-voters.")]
     committed: Annotated[
         bool | None,
-        says(
+        field_doc(
             "Whether a majority has stored this membership. Until then, a new master may undo the "
             "last change. Null if there is no master or failover is disabled."
         ),
@@ -232,19 +236,19 @@ class _MembershipChanges:
         node = self._node
 
         async def apply_locally() -> Response | None:
-            is_done = None if node.listed is None else await change(node.listed)
+            is_done = None if node.membership is None else await change(node.membership)
             if is_done is None:
                 return None
             return json_response(members_view(node), status=200 if is_done else 202)
 
-        if not (node.has_failover or node.will_elect):
+        if not (node.has_failover or node.is_failover_configured):
             raise _fixed_master_error(node)
         try:
             return await self._forwarder.serve_on_master(
                 request, apply_locally, body, timeout_s=CHANGE_TIMEOUT_S
             )
         except HttpError:
-            if node.role is Role.MASTER and node.listed is None:
+            if node.role is Role.MASTER and node.membership is None:
                 raise _no_membership_error() from None
             raise
 
@@ -293,7 +297,7 @@ class _MembershipChanges:
 
     async def _transfer_leadership(self, target: Member | None) -> None:
         transferee = None if target is None else target.node_id
-        if not await self._node.hand_over(transferee, within_s=TRANSFER_TIMEOUT_S):
+        if not await self._node.transfer_leadership(transferee, timeout_s=TRANSFER_TIMEOUT_S):
             cause = (
                 "No other node took over" if target is None else f"{target.url} did not take over"
             )
@@ -340,7 +344,7 @@ class _MembershipChanges:
 
 def members_view(node: Node) -> MembersView:
     """Return the membership as this node sees it."""
-    health, membership = node.health(), node.listed
+    health, membership = node.health(), node.membership
     secondaries = {key: item for item in health.secondaries for key in (item.url, item.node_id)}
     master_id = _master_id(health)
     rows = []

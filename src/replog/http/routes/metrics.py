@@ -97,12 +97,12 @@ def metrics_router(
             subscribers=subscribers.count,
             outcomes=dict(appends.outcomes),
             truncated_records=ingest.truncated_records,
-            master_changes=timeline.masters,
-            entries=timeline.entries,
+            master_changes=timeline.epoch_changes,
+            entries=timeline.entry_count,
             written_bytes=node.written_bytes,
             certificate_expires_s=None if certificate is None else certificate.expires_s,
-            appends=timeline.appended,
-            syncs=timeline.synced_so_far,
+            appends=timeline.append_latencies,
+            syncs=timeline.fsync_latencies,
         )
         text = await asyncio.to_thread(_render, snapshot)  # `statvfs` can block on a hanging disk.
         return Response(text, media_type=CONTENT_TYPE)
@@ -241,7 +241,11 @@ def _counters(snapshot: MetricsSnapshot) -> Iterator[Metric]:
         ("append", "Append latency from request to response, in seconds.", snapshot.appends),
         ("sync", "The duration of each fsync of the log, in seconds.", snapshot.syncs),
     ):
-        buckets = [*zip(map(str, BUCKET_BOUNDS_S), durations.up_to(BUCKET_BOUNDS_S), strict=True)]
+        buckets = [
+            *zip(
+                map(str, BUCKET_BOUNDS_S), durations.cumulative_counts(BUCKET_BOUNDS_S), strict=True
+            )
+        ]
         buckets.append(("+Inf", durations.count))
         metric_name = f"replog_{name}_duration_seconds"
         yield HistogramMetricFamily(

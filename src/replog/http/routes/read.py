@@ -47,8 +47,8 @@ from replog.http.server.parser import Headers, RequestHead
 from replog.node.node import Node
 from replog.node.reads import ReadInterruptedError
 from replog.node.search import Search
-from replog.node.status import Freshness, ReadPoint
-from replog.storage.format import id_of_last
+from replog.node.status import ReadConsistency, ReadPoint
+from replog.storage.format import last_entry_id
 from replog.storage.topic_index import EVERY_ENTRY
 
 log = logging.getLogger("replog.http")
@@ -102,7 +102,7 @@ def resolve_start_id(requested_id: EntryId, node: Node) -> EntryId:
         HttpError: trimmed, if `requested_id` is before the log start. This includes 1 if the node
             has lost segment files, because another node may still have those entries.
     """
-    if requested_id == 1 and not node.lacks_files:
+    if requested_id == 1 and not node.has_missing_segments:
         return node.first_id
     raise_if_trimmed(requested_id, node.first_id)
     return requested_id
@@ -163,14 +163,14 @@ async def _search_range(
 ) -> _MatchRange:
     """Find the range, starting at a match so that the first piece of the response comes quickly."""
     if request.last:
-        start = await search.first_of_last(request.last, first, end)
+        start = await search.start_of_last_matches(request.last, first, end)
     else:
-        start = (await search.page(first, end, 0))[1] or NO_ENTRY
+        start = (await search.page_bounds(first, end, 0))[1] or NO_ENTRY
     if not start:
         return _NO_MATCH
     if request.limit is None:
-        return _MatchRange(start, await search.first_of_last(1, start, end), None)
-    return _MatchRange(start, *await search.page(start, end, request.limit))
+        return _MatchRange(start, await search.start_of_last_matches(1, start, end), None)
+    return _MatchRange(start, *await search.page_bounds(start, end, request.limit))
 
 
 def _needs_gzip_thread(body: _BufferedBody, read_headers: ReadHeaders) -> bool:
@@ -295,15 +295,15 @@ class ReadRoutes:
     ) -> _MatchRange:
         topics = self._node.topics
         if request.last:
-            first = await topics.first_of_last(topic, request.last, end)
-        last = await topics.first_of_last(topic, 1, end)
+            first = await topics.start_of_last_matches(topic, request.last, end)
+        last = await topics.start_of_last_matches(topic, 1, end)
         if not last or last < first:
             return _NO_MATCH
         if request.limit is None:
             return _MatchRange(first, last, None)
-        return _MatchRange(first, *await topics.page(topic, first, last, request.limit))
+        return _MatchRange(first, *await topics.page_bounds(topic, first, last, request.limit))
 
-    async def _wait_for_read_point(self, freshness: Freshness) -> ReadPoint:
+    async def _wait_for_read_point(self, freshness: ReadConsistency) -> ReadPoint:
         """Wait until the read's consistency requirements are met, and return its read point.
 
         Raises:
@@ -347,7 +347,7 @@ class ReadRoutes:
         if request.until_ms is None:
             return committed
         try:
-            first_later_id = await self._node.first_since(request.until_ms)
+            first_later_id = await self._node.first_id_since(request.until_ms)
         except StorageError as error:
             raise translate_read_error(error) from error
         return EntryId(min(committed, first_later_id - 1))
@@ -356,7 +356,7 @@ class ReadRoutes:
         if request.since_ms is None:
             return self._first_id_without_since(request, committed)
         try:
-            return await self._node.first_since(request.since_ms)
+            return await self._node.first_id_since(request.since_ms)
         except StorageError as error:
             raise translate_read_error(error) from error
 
@@ -433,7 +433,7 @@ class ReadRoutes:
             )
         if topic is not None:
             return None
-        page = self._node.page_at_hand(id_range.first, id_range.last)
+        page = self._node.try_read_page(id_range.first, id_range.last)
         return (
             None if page is None else _BufferedBody(id_range, id_range.text(page.lines), page.hash)
         )
@@ -583,7 +583,7 @@ async def _encode_body_chunks(
     async with aclosing(chunks):
         async for lines in chunks:
             is_first = last_seen_id < id_range.first
-            last_seen_id = id_of_last(lines)
+            last_seen_id = last_entry_id(lines)
             assert last_seen_id <= id_range.last, (last_seen_id, id_range.last)
             is_last = last_seen_id == id_range.last
             chunk = id_range.text(lines, is_first=is_first, is_last=is_last)

@@ -27,10 +27,10 @@ from replog.http.problems import (
 )
 from replog.http.responses import LOGS_PATH, LOGS_PATH_PREFIX
 from replog.http.routes.append_options import why_topic_is_invalid
-from replog.node.status import ANY, Freshness
-from replog.storage.entry_metadata import LEAF, TOPICS, MetadataFields
+from replog.node.status import DEFAULT_CONSISTENCY, ReadConsistency
+from replog.storage.entry_metadata import MERKLE_LEAF_FIELDS, TOPIC_ONLY, MetadataFields
 from replog.storage.format import TOPIC_BYTES_MAX
-from replog.storage.search import SearchTerms
+from replog.storage.search import SearchFilter
 from replog.storage.topic_index import EVERY_ENTRY
 
 CONSISTENCY_TIMEOUT_S = 10
@@ -177,7 +177,7 @@ _CASE = enum_parameter(
 def _parse_metadata_fields(text: str) -> MetadataFields | None:
     names = {*text.split(",")}
     if names == {"leaf"}:
-        return LEAF
+        return MERKLE_LEAF_FIELDS
     names |= {"topic", "time", "by"} if "all" in names else set()
     names.discard("all")
     is_known = names <= {"topic", "time", "by", "json"}
@@ -201,7 +201,7 @@ def resolve_filter_and_fields(
 ) -> tuple[str | None, MetadataFields]:
     """Return the topic filter and the metadata fields. A filter of None means a plain read."""
     if metadata_fields is None:
-        return topic, TOPICS
+        return topic, TOPIC_ONLY
     return topic or EVERY_ENTRY, metadata_fields if topic is None else replace_in(
         metadata_fields, topic=True
     )
@@ -295,13 +295,13 @@ class ReadRequest:
     last: int | None = None
     since_ms: int | None = None
     wait_s: float | None = None
-    freshness: Freshness = ANY
+    freshness: ReadConsistency = DEFAULT_CONSISTENCY
     next_link_query: str = ""
     is_single_entry: bool = False
     topic: str | None = None
-    metadata_fields: MetadataFields = TOPICS
+    metadata_fields: MetadataFields = TOPIC_ONLY
     until_ms: int | None = None
-    search: SearchTerms | None = None
+    search: SearchFilter | None = None
 
     @property
     def is_cacheable(self) -> bool:
@@ -311,7 +311,7 @@ class ReadRequest:
     @property
     def can_skip_waiting(self) -> bool:
         others = (self.wait_s, self.since_ms, self.until_ms, self.topic, self.search)
-        return self.freshness is ANY and others == (None, None, None, None, None)
+        return self.freshness is DEFAULT_CONSISTENCY and others == (None, None, None, None, None)
 
     def next_link(self, first: int) -> bytes:
         """Return the `Link` header (RFC 8288) for the page that starts at `first`.
@@ -361,7 +361,7 @@ def parse_read(query: bytes) -> ReadRequest:
     _refuse_combination(params, _SINCE, (_FROM, _WAIT))
     _refuse_combination(params, _UNTIL, (_WAIT,))
     _refuse_combination(params, _WAIT, (_BY, _CONTAINS))
-    search = SearchTerms(_BY(params), _CONTAINS(params), ignores_case=_CASE(params) == "ignore")
+    search = SearchFilter(_BY(params), _CONTAINS(params), ignores_case=_CASE(params) == "ignore")
     topic, metadata_fields = resolve_filter_and_fields(TOPIC(params), WITH_FIELDS(params))
     return ReadRequest(
         None if first is None else EntryId(first),
@@ -380,14 +380,14 @@ def parse_read(query: bytes) -> ReadRequest:
     )
 
 
-def _parse_freshness(params: Mapping[str, str]) -> Freshness:
+def _parse_freshness(params: Mapping[str, str]) -> ReadConsistency:
     if _FRESHNESS_NAMES.isdisjoint(params):  # the common case
-        return ANY
+        return DEFAULT_CONSISTENCY
     min_id, max_lag_ms, timeout_s = _MIN_ID(params), _MAX_LAG_MS(params), _TIMEOUT(params)
     is_linearizable = _LEVEL(params) == "master"
     if min_id is None and max_lag_ms is None and not is_linearizable:
-        return ANY
-    return Freshness(
+        return DEFAULT_CONSISTENCY
+    return ReadConsistency(
         EntryId(min_id or 0),
         is_linearizable=is_linearizable,
         max_lag_s=None if max_lag_ms is None else max_lag_ms / 1000,

@@ -39,7 +39,7 @@ from replog.http.responses import NO_STORE, json_response
 from replog.http.server.parser import Headers
 from replog.node.node import Node
 from replog.node.reads import ReadInterruptedError
-from replog.node.status import HEX, says
+from replog.node.status import HASH_PATTERN, field_doc
 from replog.storage.lookup import CommittedSegment
 
 log = logging.getLogger("replog.http")
@@ -63,19 +63,21 @@ class SegmentView(msgspec.Struct, frozen=True):
     """The committed part of one segment file."""
 
     first: Annotated[
-        int, says("The id of the first entry, which identifies the segment.", minimum=1)
+        int, field_doc("The id of the first entry, which identifies the segment.", minimum=1)
     ]
-    last: Annotated[int, says("The id of the last committed entry in the segment.", minimum=1)]
-    bytes: Annotated[int, says("The number of committed bytes in the file.")]
-    hash: Annotated[str, says("The hash of the log after entry `last`.", pattern=HEX)]
-    sealed: Annotated[bool, says("Whether the segment is complete and will never change.")]
+    last: Annotated[int, field_doc("The id of the last committed entry in the segment.", minimum=1)]
+    bytes: Annotated[int, field_doc("The number of committed bytes in the file.")]
+    hash: Annotated[str, field_doc("The hash of the log after entry `last`.", pattern=HASH_PATTERN)]
+    sealed: Annotated[bool, field_doc("Whether the segment is complete and will never change.")]
 
 
 class SegmentsView(msgspec.Struct, frozen=True):
     """The segment files of the log."""
 
-    log_id: Annotated[str | None, says("The id of the log, or null if the node has no log yet.")]
-    segments: Annotated[tuple[SegmentView, ...], says("The segments in order, without gaps.")]
+    log_id: Annotated[
+        str | None, field_doc("The id of the log, or null if the node has no log yet.")
+    ]
+    segments: Annotated[tuple[SegmentView, ...], field_doc("The segments in order, without gaps.")]
 
 
 def segments_router(node: Node) -> APIRouter:

@@ -43,8 +43,8 @@ from replog.http.routes.read_request import (
 from replog.http.routes.topic_router import TopicRouter, TopicWatch, wake
 from replog.node.node import Node
 from replog.node.reads import ReadInterruptedError
-from replog.storage.entry_metadata import TOPICS, MetadataFields
-from replog.storage.format import ENTRY_BEGINNING, id_of_last
+from replog.storage.entry_metadata import TOPIC_ONLY, MetadataFields
+from replog.storage.format import ENTRY_PREFIX, last_entry_id
 from replog.storage.topic_index import EVERY_ENTRY, TopicsNotReadyError
 
 log = logging.getLogger("replog.http")
@@ -162,7 +162,7 @@ def encode_sse_events(lines: bytes) -> bytes:
     JSON escapes newlines within an entry, so each entry fits in a single `data` line
     (https://html.spec.whatwg.org/multipage/server-sent-events.html).
     """
-    start = len(ENTRY_BEGINNING)
+    start = len(ENTRY_PREFIX)
     return b"".join(
         [
             b"id: %b\ndata: %b\n" % (line[start : line.index(b",")], line)
@@ -209,7 +209,7 @@ class StreamSelection:
     """
 
     topic: str | None = None
-    metadata_fields: MetadataFields = TOPICS
+    metadata_fields: MetadataFields = TOPIC_ONLY
 
 
 WHOLE_LOG: Final = StreamSelection()
@@ -272,7 +272,7 @@ class Subscribers:
 
         Raise HttpError if overloaded.
         """
-        if id > self._node.feed.shown_id and seconds > 0:
+        if id > self._node.commit_watcher.visible_id and seconds > 0:
             with self.occupy_slot():
                 await self.wait(id, seconds)
 
@@ -305,10 +305,10 @@ class Subscribers:
             self._stop_task = loop.create_task(self._wake_at_stop())
         waiter = loop.create_future()
         if not self._waiting:
-            self._node.feed.subscribe(self._begin_rounds)
+            self._node.commit_watcher.subscribe(self._begin_rounds)
         self._waiting[waiter] = id
         timer = loop.call_later(seconds, wake, waiter)
-        if id <= self._node.feed.shown_id:
+        if id <= self._node.commit_watcher.visible_id:
             self._begin_rounds()
         try:
             await waiter
@@ -316,7 +316,7 @@ class Subscribers:
             timer.cancel()
             del self._waiting[waiter]
             if not self._waiting:
-                self._node.feed.unsubscribe(self._begin_rounds)
+                self._node.commit_watcher.unsubscribe(self._begin_rounds)
 
     async def _wake_at_stop(self) -> None:
         """Wake all subscribers at once on shutdown, because the server waits only 0.3 s."""
@@ -331,7 +331,7 @@ class Subscribers:
     async def _wake_in_rounds(self) -> None:
         """Run rounds until no waiting subscriber has a visible entry left to receive."""
         while True:
-            self.shown_id = self._node.feed.shown_id
+            self.shown_id = self._node.commit_watcher.visible_id
             due = [waiter for waiter, id_ in self._waiting.items() if id_ <= self.shown_id]
             if not due:
                 self._rounds_task = None
@@ -406,10 +406,10 @@ class Subscribers:
             async with self._disk_read_lock, aclosing(chunks):
                 lines = await anext(chunks, b"")
         lines = self._limit_to_share(lines)
-        return SharedChunk(lines, EntryId((id_of_last(lines) if lines else last) + 1))
+        return SharedChunk(lines, EntryId((last_entry_id(lines) if lines else last) + 1))
 
     async def _read_plain(self, first: EntryId, last: EntryId) -> bytes:
-        page = self._node.page_at_hand(first, last)
+        page = self._node.try_read_page(first, last)
         if page is not None:
             lines = page.lines
         else:
@@ -466,7 +466,7 @@ class StreamRoutes:
             NO_STORE,
             (b"vary", b"accept"),
             (b"x-accel-buffering", b"no"),  # Disables buffering in nginx.
-            (b"log-committed", b"%d" % self._node.feed.shown_id),
+            (b"log-committed", b"%d" % self._node.commit_watcher.visible_id),
         ]
         if scope["method"] == "HEAD":
             await send_response(send, 200, headers, b"")
@@ -576,7 +576,9 @@ class StreamRoutes:
     ) -> SharedChunk:
         """Return matching entries from `first` on, or an empty chunk after waiting for some."""
         subscribers, routed_id = self.subscribers, self.subscribers.router.routed_id
-        if self._node.feed.shown_id < routed_id:  # Damage hides entries until it is repaired.
+        if (
+            self._node.commit_watcher.visible_id < routed_id
+        ):  # Damage hides entries until it is repaired.
             await subscribers.wait(routed_id, wait_s)
         elif first < watch.complete_from:
             try:

@@ -93,7 +93,7 @@ class TopicRouter:
     def watch(self, topic: str) -> Iterator[TopicWatch]:
         """Collect the new entries of a topic or a prefix while the context is open."""
         if self._task is None:
-            self.routed_id = self._node.feed.shown_id
+            self.routed_id = self._node.commit_watcher.visible_id
             self._task = asyncio.get_running_loop().create_task(self._run())
         watch = self._watches.setdefault(topic, TopicWatch(EntryId(self.routed_id + 1)))
         if topic.endswith("*"):
@@ -112,12 +112,12 @@ class TopicRouter:
 
     async def _run(self) -> None:
         while not self._node.stopping.is_set():
-            first, last = EntryId(self.routed_id + 1), self._node.feed.shown_id
+            first, last = EntryId(self.routed_id + 1), self._node.commit_watcher.visible_id
             if first > last:
                 await self._wait_until_visible(first, IDLE_WAIT_S)
                 continue
             try:
-                batches, last = await self._node.topics.of_batches(first, last)
+                batches, last = await self._node.topics.batch_topics(first, last)
                 changed = self._route(batches, first, last)
                 self._has_logged_failure = False
             except Exception as error:

@@ -79,8 +79,8 @@ def topics_router(node: Node) -> APIRouter:
         )
         try:
             if _SORT(params) == "count":
-                return json_response(await node.topics.busiest(prefix, count=limit))
-            page = await node.topics.names(prefix, after=after, count=limit + 1)
+                return json_response(await node.topics.largest_topics(prefix, count=limit))
+            page = await node.topics.list_topics(prefix, after=after, count=limit + 1)
         except StorageError as error:
             raise translate_read_error(error) from error
         response = json_response(page[:limit])

@@ -24,7 +24,7 @@ from replog.http.forwarding import Forwarder, can_forward
 from replog.http.problems import http_error
 from replog.http.responses import json_response, to_fastapi_response
 from replog.node.node import Node
-from replog.node.status import Role, says
+from replog.node.status import Role, field_doc
 
 TRIM_PATH: Final = "/trim"
 
@@ -42,14 +42,14 @@ class TrimTo(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     to: Annotated[
         int,
         msgspec.Meta(ge=1, le=2**53 - 1),
-        says("The segment that contains this id, and all later segments, are kept."),
+        field_doc("The segment that contains this id, and all later segments, are kept."),
     ]
 
 
 class TrimmedView(msgspec.Struct, frozen=True):
     """The start of the log after trimming."""
 
-    first: Annotated[int, says("The id of the first entry, which always starts a segment.")]
+    first: Annotated[int, field_doc("The id of the first entry, which always starts a segment.")]
 
 
 def trim_router(node: Node, forwarder: Forwarder) -> APIRouter:
@@ -90,7 +90,7 @@ def trim_router(node: Node, forwarder: Forwarder) -> APIRouter:
                 timeout_s=FORWARD_TIMEOUT_S,
             )
             return to_fastapi_response(forwarded)
-        last_id = node.feed.shown_id
+        last_id = node.commit_watcher.visible_id
         if keep_from_id > max(1, last_id):
             text = (
                 f"The log ends with entry {last_id}, before the requested id {keep_from_id}, "
