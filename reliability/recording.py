@@ -77,7 +77,7 @@ class Recording:
         with self._lock:
             self._file.write(data)
             if isinstance(line, AppendRecord | ReadRecord):
-                self._count(f"{type(line).__name__.lower()} {line.outcome}")
+                self._count(f"{_kind_of(line)} {line.outcome}")
 
     def count(self, description: str) -> None:
         """Count an event that has no line in the history."""
@@ -92,7 +92,7 @@ class Recording:
     ) -> None:
         """Record a response from `node` if it indicates a defect."""
         if status >= DEFECT and status not in REFUSALS:
-            description = f"{type(operation).__name__.lower()} of client {operation.client}"
+            description = f"{_kind_of(operation)} of client {operation.client}"
             text = (
                 f"{node} answered {status} to the {description} at "
                 f"{operation.invoked:.6f}: {data[:500]!r}"
@@ -127,6 +127,10 @@ class Recording:
         trace: TracebackType | None,
     ) -> None:
         self.close()
+
+
+def _kind_of(operation: AppendRecord | ReadRecord) -> str:
+    return "append" if isinstance(operation, AppendRecord) else "read"
 
 
 class RecordingClient:
