@@ -24,7 +24,10 @@ _COLOURS = {logging.DEBUG: "2", logging.WARNING: "33", logging.ERROR: "31", logg
 
 
 class PlainFormatter(logging.Formatter):
-    """`22:10:00.123 INFO  127.0.0.1:8000  link to http://127.0.0.1:8001 is up`, local time."""
+    """Formats a record as one line, with the local time, the level, the node and the message.
+
+    Example: `22:10:00.123 INFO    127.0.0.1:8000  link to http://127.0.0.1:8001 is up`
+    """
 
     def __init__(self, *, node: str, is_coloured: bool) -> None:
         super().__init__()
@@ -37,7 +40,8 @@ class PlainFormatter(logging.Formatter):
         colour = _COLOURS.get(record.levelno)
         if self._is_coloured and colour:
             level = f"\x1b[{colour}m{level}\x1b[0m"
-        logged_text = printable(record.getMessage())  # It may contain text from a client.
+        # The message may contain control characters from a client.
+        logged_text = printable(record.getMessage())
         line = f"{clock}.{int(record.msecs):03d} {level} {self._node}  {logged_text}"
         return f"{line}\n{trace}" if (trace := _format_traceback(self, record)) else line
 
@@ -76,7 +80,7 @@ class JsonFormatter(logging.Formatter):
         for name, value in record.__dict__.items():
             if name not in _STANDARD_RECORD_ATTRIBUTES:
                 fields.setdefault(name, value)
-        # ASCII, so that a lone surrogate in a message cannot break the writer.
+        # The output is ASCII, so that a lone surrogate in a message cannot cause an encoding error.
         return json.dumps(fields, separators=(",", ":"), default=str)
 
 

@@ -87,7 +87,7 @@ class Certificate:
 
 
 def _read_expiry_time(server: ssl.SSLContext, cert: str) -> float:
-    """Return the expiry time of `server`'s certificate, by a handshake with a trusting client.
+    """Return when the certificate of `server` expires, using an in-memory TLS handshake.
 
     `ssl` exposes a certificate's contents only to a client that has verified it.
     """

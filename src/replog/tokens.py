@@ -21,7 +21,7 @@ from replog.core.errors import ConfigurationError
 log = logging.getLogger("replog.http")
 
 TOKEN_CHARACTERS_MIN = 16
-"""A shorter token could be guessed."""
+"""The minimum length of a token. A shorter one could be guessed."""
 
 _HASH_PREFIX = "sha256:"
 _HASH_PATTERN = re.compile(r"[0-9a-f]{64}")
@@ -39,7 +39,7 @@ class Right(StrEnum):
     MONITOR = "monitor"
     """Query the status of nodes. Every token has this role."""
     ADMIN = "admin"
-    """All of the above, and change the cluster."""
+    """Read, append, consume and monitor, and change the cluster."""
     NODE = "node"
     """Replicate, and make the requests that nodes send to each other."""
 
@@ -65,7 +65,10 @@ class TokenIdentity:
     rights: Rights
 
     def allows(self, right: Right, topic: str | None) -> bool:
-        """Return whether the role covers `topic`. None is all entries, or one without a topic."""
+        """Return whether the token has `right` for `topic`.
+
+        None stands for the whole log, or for an entry without a topic.
+        """
         return (topic or "").startswith(self.rights.get(right, ()))
 
     @property
@@ -80,7 +83,7 @@ _UNKNOWN_IDENTITY = TokenIdentity(None, {})
 
 @dataclass(frozen=True, slots=True)
 class Tokens:
-    """The content of the file.
+    """The parsed content of a tokens file.
 
     Attributes:
         identities: the name and roles of each token, by its hash.
@@ -156,7 +159,7 @@ def _is_hashed(secret: str) -> bool:
 
 
 def _parse_line(words: list[str]) -> tuple[str, Rights, str]:
-    """Return the error ("" if there is none), the roles and the secret."""
+    """Parse one line into an error message ("" if it is valid), the roles and the secret."""
     if len(words) != 3:
         return "expected NAME ROLES SECRET, separated by spaces, or the word open", {}, ""
     _, roles, secret = words

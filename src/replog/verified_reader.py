@@ -41,7 +41,7 @@ from replog.storage.batches import (
 from replog.storage.format import BATCH_BYTES_MAX
 
 READ_BYTES = 4 * 1024 * 1024
-"""The initial size of a request. It grows when a batch is larger, as later ones may be too."""
+"""How many bytes each request fetches at first. The size doubles whenever a batch does not fit."""
 
 LONG_POLL_S = 5.0
 
@@ -49,12 +49,12 @@ CONFIRM_TIMEOUT_S = 3.0
 """How long a node gets to confirm with the master that it is up to date."""
 
 POSITIONS_MAX = 16
-"""How many recent positions `seek` can return to; more than the mirror ever has in flight."""
+"""How many recent read positions are kept for `seek`. The mirror never has more reads in flight."""
 
 _NO_NEW_DATA_STATUSES = frozenset(
     {HTTPStatus.NOT_FOUND, HTTPStatus.REQUESTED_RANGE_NOT_SATISFIABLE}
 )
-"""The responses for a segment without committed entries, and for one that was read to its end."""
+"""The HTTP statuses for a segment that has no committed entries yet, or no more bytes to read."""
 
 
 class VerifiedEntry(msgspec.Struct, frozen=True, gc=False):
@@ -67,7 +67,7 @@ class VerifiedEntry(msgspec.Struct, frozen=True, gc=False):
 
 
 class ChainVerificationError(Exception):
-    """A node's bytes do not continue what was read before: it is damaged or has another log."""
+    """A node's data does not continue the hash chain: it is corrupt or from another log."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,7 +79,7 @@ class _ReadPosition:
 
 
 class VerifiedReader:
-    """One sequential reader of the log.
+    """Reads the log sequentially from any node, and verifies the hash of every batch.
 
     Attributes:
         log_id: None until `seek`.
@@ -144,9 +144,8 @@ class VerifiedReader:
             self._nodes.record_read_success(url)
             return parse_committed_id(response)
         if not isinstance(response.error, replog.UnreachableError):
-            self._nodes.record_members(
-                await self._retrier.fetch_status(url)
-            )  # it may know the other members
+            # The node is reachable, so it may still report the other members.
+            self._nodes.record_members(await self._retrier.fetch_status(url))
         return None
 
     def seek(self, listing: SegmentListing, next_id: int) -> None:
@@ -157,7 +156,8 @@ class VerifiedReader:
         if not self._positions:
             files = [segment.first for segment in listing.segments if segment.first <= next_id]
             first = files[-1] if files else EntryId(1)
-            before = Head(Epoch(0), EntryId(first - 1), b"")  # the file's header has the hash
+            # The previous hash is left empty here, because it is read from the segment's header.
+            before = Head(Epoch(0), EntryId(first - 1), b"")
             self._positions.append(_ReadPosition(first, BatchBoundary(0, before, b"")))
 
     def rewind(self, listing: SegmentListing, next_id: int) -> None:
@@ -178,7 +178,8 @@ class VerifiedReader:
                 for entry in _decode_batch_entries(body, batch)
                 if entry.id >= self._next_id
             ]
-            if entries:  # otherwise the batches precede the requested id, or have no entries
+            # The list is empty if the batches precede the requested id, or have no entries.
+            if entries:
                 assert entries[0].id == self._next_id, (entries[0].id, self._next_id)
                 self._next_id = entries[-1].id + 1
                 self.last_id = max(self.last_id, entries[-1].id)
@@ -220,7 +221,8 @@ class VerifiedReader:
             if error.problem.status in _NO_NEW_DATA_STATUSES:
                 return b"", ""
             raise
-        is_partial = response.status == HTTPStatus.PARTIAL_CONTENT  # a proxy may ignore the range
+        # A proxy may ignore the Range header and return the whole file.
+        is_partial = response.status == HTTPStatus.PARTIAL_CONTENT
         return response.body if is_partial else response.body[start:], response.url
 
     async def wait(self) -> None:
@@ -240,7 +242,8 @@ class VerifiedReader:
             ).verify_all()
         except FormatError as error:
             raise ChainVerificationError(f"{url}: {error}") from error
-        # A node serves whole batches, so only the end of the requested range can cut one.
+        # An incomplete batch is expected only where the requested byte range ends. Anywhere else it
+        # is an error, because a node serves only whole batches.
         if run.fault is not None and (self.is_caught_up or not run.fault.is_incomplete):
             self._nodes.record_read_failure(url)
             raise ChainVerificationError(
@@ -252,7 +255,8 @@ class VerifiedReader:
     async def _request(
         self, request: Request, *, read_timeout_s: float = RESPONSE_TIMEOUT_S
     ) -> NodeResponse:
-        if self._give_up_s is not None:  # leave time for the other nodes if one hangs
+        # Divide the time between the nodes, so that a hung node cannot use all of it.
+        if self._give_up_s is not None:
             read_timeout_s = min(read_timeout_s, self._give_up_s / len(self._nodes.urls))
         try:
             async with asyncio.timeout(self._give_up_s):

@@ -68,11 +68,11 @@ class ScriptedNode:
         return bool(self.responses) and b'"nodes"' in self.responses[0].body
 
     def run(self, *arguments, stdin=None):
-        """Run a command that asks this node."""
+        """Run a command against this node."""
         return invoke(*arguments, "--url", self.url, stdin=stdin)
 
     def release(self):
-        """End the answers that hang."""
+        """Let the responses that hang or wait continue."""
         self._released.set()
 
     def wait_for_release(self):

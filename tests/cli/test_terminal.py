@@ -90,7 +90,7 @@ class Piped:
         )  # fmt: skip
 
     def end(self):
-        """Return its exit code, and what it said on stderr."""
+        """Wait for the command, and return its exit code and its stderr."""
         try:
             return self.process.wait(DEADLINE_S), self.errors.read_text()
         finally:
@@ -117,7 +117,7 @@ def test_idle_tail_exits_when_its_output_pipe_closes(node, tmp_path):
     assert command.stdout.readline() == b"1\tm\n"
     wait_until(
         lambda: sum("/stream" in request for request, _ in node.requests) == 2,
-        "it waits for entry 2",
+        "the command has reconnected for entry 2",
     )
     command.stdout.close()
     node.release()
@@ -135,11 +135,11 @@ def test_ctrl_c_reports_the_last_stored_line_and_exits_130(node, tmp_path):
 
 
 def test_ctrl_c_while_an_append_waits_leaves_no_traceback(node, tmp_path):
-    # The scripted node promises more bytes than it has, and so never finishes its answer.
+    # The scripted node promises more bytes than it has, and so never finishes its response.
     node.default_health = b'{"role":"master","status":"ok"}'
     node.responses = [ScriptedResponse(b"{", size=10, hangs=True)]
     command = Piped(tmp_path, node, "append", "x")
-    wait_until(lambda: bool(node.requests), "the append is on its way")
+    wait_until(lambda: bool(node.requests), "the append was sent")
     command.process.send_signal(signal.SIGINT)
     code, stderr = command.end()
     node.release()

@@ -314,7 +314,7 @@ def test_read_of_trimmed_entries_raises_instead_of_skipping_them(harness):
         for reading in (client.read(), client.read(last=9), client.read(3)):
             assert [entry.id for entry in reading] == [3, 4, 5]
     with harness.client(A, B, C) as client:
-        assert client.get(2) == Entry(2, "m2"), "of the node that has it"
+        assert client.get(2) == Entry(2, "m2"), "the entry comes from the node that still has it"
 
 
 def test_acks_and_wait_for_are_sent_to_the_master(harness):

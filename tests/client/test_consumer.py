@@ -163,7 +163,7 @@ def test_workers_keep_each_topic_in_order(world):
         topic_ids = [one for one in handler.ids if world.topics[one] == topic]
         assert topic_ids == sorted(topic_ids)
     took_s = (world.now - started) * TICK_S
-    assert 20 * 0.2 <= took_s < 30 * 0.2, "two topics at the same time, each one by one"
+    assert 20 * 0.2 <= took_s < 30 * 0.2, "topics run in parallel, each in order"
 
 
 def test_filter_selects_a_topic_or_a_prefix(world):
@@ -174,7 +174,7 @@ def test_filter_selects_a_topic_or_a_prefix(world):
         process = world.run_process(handler, topic=topic, until_now=True)
         world.run_until(lambda process=process: is_over(process))
         assert handler.ids == ids
-        assert world.handled_id == 6, "the place moves over the others, too"
+        assert world.handled_id == 6, "the offset also passes other topics"
 
 
 # --- offsets changed elsewhere ----------------------------------------------------------------

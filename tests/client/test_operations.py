@@ -127,7 +127,7 @@ def run_without_majority(stepper, operation):
 
 
 def run_without_responses(stepper, operation):
-    """Perform a flow to its end, while no node answers."""
+    """Run an operation to its end while every request times out."""
     effect = step(operation)
     while True:
         if isinstance(effect, Pause):
@@ -397,7 +397,7 @@ def test_follow_retries_forever_once_it_has_reached_a_node():
 def test_follow_gives_up_after_retry_for_without_a_node():
     following = Subscriber(Stepper(retry_for_s=1.0), retry_for=60.0)
     following.open()
-    following.table.now += 1000  # heartbeats alone: it is alive
+    following.table.now += 1000  # Only heartbeats arrive, which show that the node is alive.
     following.break_off()
     following.table.now += 59
     following.fail()

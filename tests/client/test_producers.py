@@ -105,7 +105,8 @@ def test_an_append_waits_while_the_buffer_is_full(cluster):
     ):
         appending = threading.Thread(target=append_all, args=(producer,))
         appending.start()
-        wait_until(lambda: len(taken) >= 5, "the buffer is full")  # 105 bytes each, all in all
+        # Each append counts as 104 or 105 bytes.
+        wait_until(lambda: len(taken) >= 5, "the buffer is full")
         appending.join(0.1)
         assert len(taken) == 5
         gate.is_open.set()

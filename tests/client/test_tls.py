@@ -1,6 +1,6 @@
-"""Servers that cannot prove who they are: nothing is sent to them.
+"""TLS in the client, which sends nothing to a server whose certificate it cannot verify.
 
-`self_signed.pem` is a certificate and its key for 127.0.0.1, made for this test alone.
+`self_signed.pem` is a certificate and its key for 127.0.0.1, used only by these tests.
 """
 
 from pathlib import Path

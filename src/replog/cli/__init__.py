@@ -1,4 +1,4 @@
-"""The `replog` command.
+"""The `replog` command-line tool.
 
 main             the table of commands
 help             groups the commands and options in `--help`

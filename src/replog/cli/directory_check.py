@@ -73,7 +73,10 @@ class VerifiedDirectory:
 
     @property
     def last_extent(self) -> tuple[str, int]:
-        """The last file's name and verified size, which grow even with a batch of no entries."""
+        """The name and verified size of the last segment.
+
+        Unlike the last id, this also advances with a batch that has no entries.
+        """
         return (self.extents[-1].name, self.extents[-1].size) if self.extents else ("", 0)
 
     @property
@@ -133,7 +136,8 @@ def _verify_once(path: str) -> VerifiedDirectory:
     files = list_segments(disk) if has_segments else []
     log_id = state.log_id if state is not None else None
     mark = marks.durable if marks is not None else None
-    # A copy of only segments/ records no end, but a node's log and a backup with marks do.
+    # A node's directory and a backup record the log's durable end in the `marks` file. A plain copy
+    # of segments/ has no such record, and needs none.
     needs_mark = log_id is not None or (marks is not None and bool(files))
     is_end_known = mark is not None or not needs_mark
     log_id = log_id or read_log_id(disk)
@@ -188,7 +192,7 @@ def _find_damage(
 
 
 def _missing_segments_damage(marks: MarksFile | None, cause: str) -> tuple[Damage, ...]:
-    """Return the damage of a log whose segments are all gone, unless it never had an entry."""
+    """Report the loss of all segment files as damage, unless the log never had an entry."""
     if marks is None or marks.durable is None:
         return ()
     durable_up_to = max(marks.durable.head.last_id, marks.commit_mark)
@@ -197,7 +201,7 @@ def _missing_segments_damage(marks: MarksFile | None, cause: str) -> tuple[Damag
 
 
 def _load_marks(disk: DataFiles) -> MarksFile | None:
-    """Return the marks, or None if there is no such file, as in a copy of only segments/."""
+    """Read the `marks` file, which records the log's durable end. Return None if it is missing."""
     if not disk.filesystem.exists(disk.marks):
         return None
     marks = MarksFile.open(disk.filesystem, disk.marks)
@@ -268,7 +272,7 @@ _HEAD_PATTERN = re.compile(r"([0-9]{1,16})[:; ]([0-9a-f]{4,64})…?")
 
 @dataclass(frozen=True, slots=True)
 class RecordedHead:
-    """A head that the user recorded earlier: an id, and a prefix of the log's hash at that id."""
+    """The value of `--head`: an entry id, and a prefix of the log's hash at that id."""
 
     last_id: EntryId
     hash: str

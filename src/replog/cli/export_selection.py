@@ -1,4 +1,4 @@
-"""Find the entries that an export should contain, and the requested ones that it cannot.
+"""Select the entries for `replog export`, and report requested entries that are unavailable.
 
 Every read names the topic if there is one, so a token limited to that topic is enough.
 """
@@ -46,7 +46,8 @@ class ExportSelection:
 
     def _first_id_since(self, parameter: str, time: str) -> int:
         """Return the first id, of any topic, that was stored at or after `time`."""
-        if parameter == "since":  # so that the node's error for a bad time names this option
+        # Send the time as `since` first, so that an error for an invalid time names that option.
+        if parameter == "since":
             self._node.request(
                 "GET", path_with_query("/logs", {"since": time, "limit": 0, "topic": self._topic})
             )
@@ -55,7 +56,7 @@ class ExportSelection:
         return min(max(next_id, self._available_ids.start), self._available_ids.stop)
 
     def omissions(self) -> list[str]:
-        """Describe each part of the period that `leaves` lacks, and why."""
+        """Describe each part of the requested period that the export cannot include, and why."""
         period, available_ids, omissions = self._period, self._available_ids, []
         node = self._node.health()
         if period.start == available_ids.start > 1:
@@ -88,7 +89,11 @@ class ExportSelection:
         return omissions
 
     def leaves(self) -> Iterator[Leaf]:
-        """Yield the signed entries; without a topic, also the one before and the one after."""
+        """Yield the signed entries of the period.
+
+        Without a topic filter, the entries just before and after the period are included, to prove
+        that it is complete.
+        """
         margin = 1 if self._topic is None else 0
         start = max(self._period.start - margin, self._available_ids.start)
         stop = min(self._period.stop + margin, self._available_ids.stop, self._signed_id + 1)
@@ -115,7 +120,7 @@ class ExportSelection:
                     yield leaf
 
     async def _stream_lines(self, ids: range) -> AsyncGenerator[list[bytes], None]:
-        """Yield the lines of one response as they arrive, so that it is never in memory whole."""
+        """Stream the entries `ids` as lines, without holding the whole response in memory."""
         node = self._node
         request = page_request(
             {"with": "leaf", "from": ids.start, "limit": len(ids), "topic": self._topic}

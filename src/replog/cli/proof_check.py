@@ -25,7 +25,10 @@ def is_proof_or_export(path: str) -> bool:
 
 
 def verify_signed(paths: Sequence[str], key: str, witnesses: Sequence[str]) -> ExitCode:
-    """Check and report every path. A mismatch takes precedence over a path that was not checked."""
+    """Verify each proof or export, print the results, and return the exit code.
+
+    A signature mismatch takes precedence over a path that could not be checked.
+    """
     for option, value in (("--key", key), *(("--witness", witness) for witness in witnesses)):
         if not verify.KEY.search(value):
             fail(f"{option} is not a complete verifier key: nothing was checked", ExitCode.USAGE)

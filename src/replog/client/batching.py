@@ -24,13 +24,13 @@ QUEUED_OVERHEAD_BYTES = 100
 """The approximate memory that a queued message needs in addition to its own bytes."""
 
 FRAMING_BYTES = len('{"message":}\n')
-"""The bytes that a message needs in the body of a batch in addition to its own."""
+"""The bytes of JSON that surround each message in the body of a batch."""
 
 BATCH_ENTRIES_MAX = 10_000
-"""The default limit of a node."""
+"""The most entries that a node accepts in one batch by default."""
 
 DEFAULT_BATCH_BYTES = 1_000_000
-"""The default size of a request body: nginx refuses more than 1 MiB unless it is configured to."""
+"""The default size limit of a batch. It stays below nginx's default body limit of 1 MiB."""
 
 _TOPIC_FIELD = b',"topic":'
 
@@ -51,7 +51,7 @@ def encode_message(message: Json, topic: str | None = None) -> bytes:
 
 @dataclass(frozen=True, slots=True)
 class BatchLimits:
-    """When a batch is full or due, and how much the queue may hold."""
+    """A producer's limits on the size of a batch, on its linger time, and on buffered bytes."""
 
     batch_entries: int
     batch_bytes: int
@@ -70,10 +70,11 @@ class BatchLimits:
 
 
 class QueuedAppend(msgspec.Struct, eq=False, gc=False):
-    """One append in a queue. It is a struct because creating it is much of an append's cost.
+    """One append in a producer's queue. It is a msgspec struct because those are fast to create.
 
     Attributes:
-        message: the result of `encode`; emptied once it is sent, as programs may keep tickets.
+        message: the result of `encode_message`; emptied once it is sent, as programs may keep
+            tickets.
         outcome: the result of its batch, in which it is at `index`.
     """
 
@@ -93,7 +94,8 @@ class ProducerBatch:
 
     @property
     def has_topics(self) -> bool:
-        return _TOPIC_FIELD in self.body  # Quotes in a message are escaped, so they cannot match.
+        # The field name cannot occur inside a message, where quotes are escaped.
+        return _TOPIC_FIELD in self.body
 
     def in_doubt_error(self, reason: str, cause: BaseException | None) -> InDoubtError:
         """Return an error that has everything that is needed to send the batch again."""
@@ -105,7 +107,7 @@ class ProducerBatch:
 
 
 class BatchQueue:
-    """Appends in the order of their arrival, each until its outcome is known.
+    """A producer's FIFO queue of appends. Each append stays queued until its outcome is known.
 
     Attributes:
         failure: the error that stopped the sender. Nothing is sent after it.
@@ -117,13 +119,14 @@ class BatchQueue:
         self._limits = limits
         self._buffer_bytes = limits.buffer_bytes
         self._make_key = make_key
-        # Callers append to these two, and only the sender removes from them.
+        # Calling threads add to these two collections, and only the sender removes from them.
         self._appends: list[QueuedAppend] = []
         self._flushes: deque[QueuedAppend] = deque()
-        # Only callers write these.
+        # Only calling threads write these two fields.
         self._added_bytes = 0
         self.is_closed = False
-        # Only the sender writes the rest. Both byte counts include `QUEUED_OVERHEAD_BYTES`.
+        # Only the sender writes the remaining fields. `_added_bytes` and `_released_bytes` include
+        # `QUEUED_OVERHEAD_BYTES` for each append.
         self._released_bytes = 0
         self._wake_at_count: float = inf
         self._wake_at_bytes: float = inf
@@ -137,7 +140,7 @@ class BatchQueue:
     # --- for callers ----------------------------------------------------------------------------
 
     def has_capacity(self) -> bool:
-        """Return whether there is room for an append, which may then have any size.
+        """Return whether the buffer is below its limit. If so, an append of any size may be added.
 
         Raises:
             ClientError: a batch failed, or the queue is closed.
@@ -151,7 +154,8 @@ class BatchQueue:
         """Queue an append, and return whether the sender must be woken."""
         size = len(append.message) + QUEUED_OVERHEAD_BYTES
         self._appends.append(append)
-        # Counted last: after a KeyboardInterrupt the count may be too low, but it never blocks.
+        # The size is counted after the append is queued. A KeyboardInterrupt in between leaves the
+        # count too low, which is harmless. A count that is too high could block appends forever.
         self._added_bytes += size
         return len(self._appends) >= self._wake_at_count or self._added_bytes > self._wake_at_bytes
 
@@ -164,13 +168,14 @@ class BatchQueue:
     def raise_if_failed(self) -> None:
         """Raise the error of the batch that failed, if one did."""
         if self.failure is not None:
-            raise self.failure.with_traceback(None)  # or it would grow each time it is raised
+            # Clear the traceback, which would otherwise grow each time the error is raised.
+            raise self.failure.with_traceback(None)
 
     def is_done(self, append: QueuedAppend) -> bool:
         return append.outcome is not None or self.has_stopped
 
     def result(self, append: QueuedAppend) -> Appended:
-        """Return the entry of an append that is done, or raise the error that it met."""
+        """Return the result of a completed append, or raise its error."""
         outcome = append.outcome
         if outcome is None:
             raise NotSentError(self.failure or ClosedError("the producer is closed"))
@@ -187,7 +192,7 @@ class BatchQueue:
         )
 
     def withdraw_and_raise(self, append: QueuedAppend) -> None:
-        """Take back an append that was added after the sender's last look at the queue."""
+        """Remove an append that was added after the sender stopped, and raise the cause."""
         assert self.has_stopped, "only the sender removes appends while it runs"
         if append in self._appends:
             self._appends.remove(append)
@@ -196,7 +201,7 @@ class BatchQueue:
 
     @property
     def completed_bytes(self) -> int:
-        """A number that grows with each batch whose outcome is known."""
+        """The total size of all completed batches, by which a waiter detects progress."""
         return self._released_bytes
 
     def count_unstored(self) -> int:
@@ -207,7 +212,8 @@ class BatchQueue:
 
     @property
     def is_drained(self) -> bool:
-        # In this order: an append that is added after both reads finds the queue closed.
+        # `is_closed` must be read first. An append that is added after both reads then sees that
+        # the queue is closed, and is not silently lost.
         return self.is_closed and not self._appends
 
     def time_until_due_s(self, now: float) -> float:
@@ -225,7 +231,8 @@ class BatchQueue:
             return inf
         if self._due_at is None:
             self._due_at = now + limits.linger_s
-        # The byte counts overestimate a body, so the sender wakes early and measures again.
+        # `_added_bytes` grows faster than the request body, so the sender may wake too early. It
+        # then computes a new threshold.
         missing_bytes = limits.batch_bytes - self._body_bytes()
         self._wake_at_count = limits.batch_entries
         self._wake_at_bytes = self._added_bytes + missing_bytes
@@ -261,7 +268,7 @@ class BatchQueue:
         return self._in_flight
 
     def complete_batch(self, outcome: AppendedMany | ClientError) -> None:
-        """Record the outcome of the batch that was taken.
+        """Record the outcome of the batch that `next_batch` returned.
 
         A failure stops the queue, because later appends must not overtake the batch.
         """
@@ -269,9 +276,11 @@ class BatchQueue:
         if isinstance(outcome, ClientError):
             if batch is not None and isinstance(outcome, InDoubtError):
                 outcome = batch.in_doubt_error(outcome.reason, outcome.__cause__)
-            elif batch is not None and self._is_resending:  # The first attempt may be stored.
+            elif batch is not None and self._is_resending:
+                # The batch was sent before, and that attempt may have stored it.
                 outcome = batch.in_doubt_error(str(outcome), outcome)
-            self.failure = outcome  # before anyone sees that the batch is done
+            # The failure is set first, so that no waiter sees a completed batch without it.
+            self.failure = outcome
             self._failed_count += len(batch.appends) if batch else 0
         if batch is not None:
             for index, append in enumerate(batch.appends):
@@ -281,7 +290,10 @@ class BatchQueue:
         self.has_stopped = self.failure is not None
 
     def abort(self, reason: str, cause: BaseException) -> None:
-        """Stop because the sender was cancelled or crashed. Only a taken batch may be stored."""
+        """Fail the queue because the sender was cancelled or crashed.
+
+        The batch in flight is reported as in doubt. The other appends were never sent.
+        """
         error = ClosedError(reason) if self._in_flight is None else InDoubtError(reason, None)
         error.__cause__ = cause
         self.complete_batch(error)

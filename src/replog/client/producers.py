@@ -63,12 +63,13 @@ FINAL_FLUSH_TIMEOUT_S = 10.0
 
 
 class _ExitState:
-    """The producers to finish when this process exits.
+    """Tracks the producers that must be flushed when this process exits.
 
     Attributes:
-        is_exiting: they were finished. Exit handlers such as `logging.shutdown` may still append,
-            and nothing runs after them, so from now on each append waits for its own result.
-        has_timed_out: a wait was in vain. Later ones are skipped, so that the process ends.
+        is_exiting: the producers have been flushed. Exit handlers such as `logging.shutdown` may
+            still append, and nothing runs after them, so from now on each append waits for its own
+            result.
+        has_timed_out: a flush timed out. Later waits are skipped, so that the process ends.
     """
 
     def __init__(self) -> None:
@@ -84,7 +85,7 @@ class _ExitState:
         return 0.0 if self.has_timed_out else FINAL_FLUSH_TIMEOUT_S
 
     def finish_all(self) -> None:
-        """Send what is left. The sender threads are daemons, so they are still running."""
+        """Flush all unclosed producers. Their daemon threads still run during exit handlers."""
         self.is_exiting = True
         for producer in list(self.unclosed):
             producer.finish(self.wait_s)
@@ -95,7 +96,7 @@ _exit_state = _ExitState()
 
 @cache
 def _finish_after_main_thread() -> None:
-    """Stand in for `atexit` in a `multiprocessing` child, which exits without running it."""
+    """Flush the producers when the main thread ends, because `multiprocessing` skips `atexit`."""
 
     def wait() -> None:
         threading.main_thread().join()
@@ -110,7 +111,8 @@ def _is_child_process() -> bool:
 
 
 atexit.register(_exit_state.finish_all)
-os.register_at_fork(after_in_child=_exit_state.reset)  # The parent sends what its producers hold.
+# A forked child forgets its parent's producers, or their appends would be sent twice.
+os.register_at_fork(after_in_child=_exit_state.reset)
 os.register_at_fork(after_in_child=_finish_after_main_thread.cache_clear)
 
 
@@ -231,7 +233,8 @@ class Producer:
             self._wait(lambda: queue.has_capacity() or _exit_state.is_exiting)
         if queue.add(append):
             self._sender_wakeup.put(None)
-        if queue.is_closed:  # by another thread or a signal handler, during this call
+        # Another thread or a signal handler may have closed the producer during this call.
+        if queue.is_closed:
             self._wait(lambda: queue.is_done(append))
             if queue.has_stopped and append.outcome is None:
                 queue.withdraw_and_raise(append)
@@ -306,15 +309,15 @@ class Producer:
         if condition():
             return True
         _reject_if_forked(self._pid)
-        # The sender gets here through `on_retry`. Daemon threads stop when Python finalizes.
+        # The sender thread cannot wait for itself, as it would if `on_retry` used the producer. It
+        # also no longer runs while the interpreter is finalizing.
         if threading.get_ident() == self._thread.ident or sys.is_finalizing():
             return False
         deadline = inf if timeout_s is None else time.monotonic() + timeout_s
         wakeup: SimpleQueue[None] = SimpleQueue()
         self._waiters.add(wakeup)
-        self._sender_wakeup.put(
-            None
-        )  # A signal may have interrupted a call just before it woke the sender.
+        # Wake the sender, in case a signal handler interrupted a call that was about to do so.
+        self._sender_wakeup.put(None)
         try:
             while not condition():
                 if not _wait_for_wakeup(wakeup, deadline - time.monotonic()):
@@ -352,7 +355,7 @@ class Producer:
 
 
 def _wait_for_wakeup(wakeup: SimpleQueue[None], timeout_s: float) -> bool:
-    """Return whether the only reader of `wakeup` was woken within the time."""
+    """Wait for a notification on `wakeup`, and return False if the timeout expires first."""
     try:
         wakeup.get(timeout=None if timeout_s >= threading.TIMEOUT_MAX else max(0.0, timeout_s))
     except Empty:
@@ -365,7 +368,7 @@ def _wait_for_wakeup(wakeup: SimpleQueue[None], timeout_s: float) -> bool:
 # --- on asyncio ---------------------------------------------------------------------------------
 
 _APPENDS_PER_YIELD = 256
-"""A loop of appends yields to other tasks, including the sender, after this many."""
+"""After this many appends, `AsyncProducer.append` yields so that the sender and other tasks run."""
 
 
 class AsyncTicket(msgspec.Struct, eq=False, gc=False):
@@ -440,7 +443,8 @@ class AsyncProducer:
             self._client.before_close.add(self._handle_client_close)
             if _is_child_process() and not _exit_state.is_exiting:
                 _finish_after_main_thread()
-        # This also lets the sender start: a task that is cancelled before it starts never runs.
+        # Yield to the event loop. On the first append this starts the sender task, which could not
+        # flush anything if it were cancelled before it started.
         if not self._appends_until_yield:
             await asyncio.sleep(0)
             self._appends_until_yield = _APPENDS_PER_YIELD
@@ -481,7 +485,8 @@ class AsyncProducer:
         self._sender_wakeup.set()
         self._capacity_available.set()
         if self._sender_task is not None:
-            await asyncio.wait({self._sender_task})  # Cancelling this does not cancel the task.
+            # Unlike a plain `await`, this leaves the sender running if the caller is cancelled.
+            await asyncio.wait({self._sender_task})
         _exit_state.unclosed.discard(self)
         self._client.before_close.discard(self._handle_client_close)
         self._queue.raise_if_failed()
@@ -518,7 +523,8 @@ class AsyncProducer:
             except asyncio.CancelledError:  # asyncio.run() cancels all tasks, then waits for them.
                 task = asyncio.current_task()
                 assert task is not None
-                task.uncancel()  # Otherwise Python 3.11.2 takes a timeout for another cancellation.
+                # Without this, Python 3.11.2 reports a later timeout as another cancellation.
+                task.uncancel()
                 queue.is_closed = True
                 self._capacity_available.set()
                 await self._send_all(within_s=FINAL_FLUSH_TIMEOUT_S)

@@ -1,4 +1,4 @@
-"""Retry a request until a node answers: which node is next, after what pause, and for how long.
+"""The client's retry logic: the choice of node, the backoff, and when to give up.
 
 PURE. `responses.py` classifies each response.
 """
@@ -49,7 +49,8 @@ T = TypeVar("T")
 BACKOFF_S_MIN = 0.05
 BACKOFF_S_MAX = 2.0
 MAJORITY_WAIT_S_MIN = 30.0
-"""The least time that an append without a `timeout` waits for a majority."""
+"""The minimum time for which an append without a `timeout` is retried while the master waits for a
+majority."""
 
 
 class ByteStream(Protocol):
@@ -184,7 +185,7 @@ class NodePool:
         self._master: str | None = None
         self._read_index = first_read_index % len(self.urls)
         self.seen_id = 0
-        """The highest id that this client has seen. Its reads include at least this entry."""
+        """The highest id that this client has appended or read. Later reads must include it."""
         self.has_discovered = False
         """Whether the client has asked a node for the cluster's members."""
         self.log_id: str | None = None
@@ -205,7 +206,7 @@ class NodePool:
         return [*self.urls[index:], *self.urls[:index]]
 
     def is_unconfirmed_master(self, url: str) -> bool:
-        """Return whether there are several nodes and `url` is not the last known master."""
+        """Return whether `url` is one of several nodes, and is not the last known master."""
         return len(self.urls) > 1 and url != self._master
 
     def record_master(self, url: str) -> None:
@@ -213,9 +214,8 @@ class NodePool:
 
     def record_members(self, node: NodeStatus | None) -> None:
         """Record the members that `node` reports, as a fallback if the known nodes fail."""
-        self.has_discovered |= (
-            node is None or node.log_id is not None
-        )  # A starting node knows none.
+        # A node that has no log yet does not know the members, so the client must ask again later.
+        self.has_discovered |= node is None or node.log_id is not None
         if node is not None and node.log_id is not None and self.log_id in {None, node.log_id}:
             urls = [*node.members, *(other.url for other in node.secondaries)]
             self.log_id = node.log_id
@@ -247,9 +247,8 @@ class NodePool:
             self._read_index = (self._read_index + 1) % len(self.urls)
 
     def record_append(self, id: int) -> None:
-        self.last_appended_id = max(
-            id, self.last_appended_id or 0
-        )  # A replayed append may have an old id.
+        # A deduplicated append returns its original id, which may be lower.
+        self.last_appended_id = max(id, self.last_appended_id or 0)
         self.record_seen(id)
 
     def record_seen(self, id: int) -> None:
@@ -271,7 +270,8 @@ def most_informative_error(errors: Sequence[ClientError]) -> ClientError:
 # --- retries ------------------------------------------------------------------------------------
 
 CATCH_UP_WAIT_S_MAX = 3600.0
-"""The longest freshness wait that a node accepts. A longer wait takes several requests."""
+"""The longest that a node lets a read wait for it to catch up. Longer waits use several requests.
+"""
 FIRST_CATCH_UP_WAIT_S = 0.25
 """How long each of several nodes may wait to catch up in the first round. It doubles each round.
 
@@ -310,7 +310,7 @@ def proves_nothing_stored(error: ClientError, *, last_id_before: int | None) -> 
 
 @dataclass(slots=True)
 class RoundFailures:
-    """The failures of one round over the nodes.
+    """The failures of one retry round, in which each node is tried once.
 
     Attributes:
         after_s: the pause that the nodes requested. It is capped, so that one node's long
@@ -347,7 +347,8 @@ class RoundFailures:
         return all(
             isinstance(error, ProblemError)
             and error.problem.name == "outcome-unknown"
-            and "id" not in error.problem.members  # A failed fixed master includes the id.
+            # With an id, the error comes from a master without failover that has failed.
+            and "id" not in error.problem.members
             for error in self.errors
         )
 
@@ -364,7 +365,7 @@ class RoundFailures:
         """Return an error that retrying cannot fix, or None if another round may succeed."""
         node_errors = [error for error in self.errors if isinstance(error, ProblemError)]
         if node_errors and all(isinstance(error, OutdatedNodeError) for error in node_errors):
-            return node_errors[0]  # An unreachable node is probably just as old.
+            return node_errors[0]  # Unreachable nodes probably run the same old version.
         node_specific_errors = [
             error for error in self.errors if isinstance(error, NODE_SPECIFIC_ERRORS)
         ]
@@ -401,7 +402,7 @@ class AppendUncertainty:
         self.may_be_stored = self.is_append
 
     def check_key_window(self, node: NodeStatus) -> None:
-        """Raise InDoubtError if the node may have forgotten the key: a retry could duplicate."""
+        """Raise InDoubtError if a retry could store twice, because the key may have expired."""
         if self.last_id_before is None:
             if node.role != "master":
                 return
@@ -526,7 +527,8 @@ class Retrier:
                 outcome = await self._attempt_at_master(make_call(url), decode, uncertainty)
                 match outcome:
                     case MasterResponse():
-                        master = outcome.response.headers.get("log-master")  # Set if forwarded.
+                        # A secondary that forwarded the request names the master in this header.
+                        master = outcome.response.headers.get("log-master")
                         self.nodes.record_master(master if master in self.nodes.urls else url)
                         if uncertainty.is_append:
                             await self._discover_members(url)
@@ -565,8 +567,9 @@ class Retrier:
         """Return the error to raise after the master rejected a request."""
         is_precondition_failure = isinstance(error, PreconditionFailedError)
         if is_precondition_failure and uncertainty.may_be_stored and uncertainty.involves_topics:
-            # The topic's last entry may be this very append. The node cannot recognise it if the
-            # log has since grown enough for the key to be forgotten.
+            # The precondition may have failed because an earlier attempt stored this very append.
+            # Once the node has forgotten the key, it cannot recognise that, so check the key
+            # window.
             health = await self._check_before_append(url, uncertainty, within_s=within_s)
             if not isinstance(health, NodeResponse):
                 return uncertainty.in_doubt_error(error)
@@ -627,7 +630,8 @@ class Retrier:
             outcome = await self.send(call)
             if not isinstance(outcome, NodeResponse):
                 return outcome
-            uncertainty.mark_possibly_stored()  # The request succeeded, even if decoding fails.
+            # The append may be stored even if its response cannot be decoded.
+            uncertainty.mark_possibly_stored()
             return MasterResponse(decode(outcome), outcome)
         except NotANodeError as error:
             return TryOtherNode(error)
@@ -667,9 +671,9 @@ class Retrier:
                 url = queue.pop(0)
                 remaining_s = max(0.0, started_at + catch_up_timeout_s - clock())
                 if failures.has_unreachable and catch_up_timeout_s:
-                    remaining_s = max(
-                        remaining_s, FIRST_CATCH_UP_WAIT_S
-                    )  # An unreachable node used up the time.
+                    # An unreachable node may have used up the time, so still give this node a short
+                    # wait.
+                    remaining_s = max(remaining_s, FIRST_CATCH_UP_WAIT_S)
                 outcome = await self.send(make_call(url, min(remaining_s, wait_s)))
                 match outcome:
                     case NodeResponse():

@@ -9,7 +9,8 @@ from typing import TypeAlias
 from replog.client.arguments import to_plain_str
 
 TimeArgument: TypeAlias = str | datetime | timedelta
-"""An aware datetime, an RFC 3339 time, a day, or an age: a timedelta, "90s", "15m", "7d"."""
+"""A time as a caller gives it: an aware datetime, an RFC 3339 time, a date, or an age such as a
+timedelta, "15m" or "7d"."""
 
 _AGE = re.compile(r"([0-9]{1,5})([smhdw])")
 _AGE_UNITS = {"s": "seconds", "m": "minutes", "h": "hours", "d": "days", "w": "weeks"}

@@ -1,4 +1,4 @@
-"""`replog acks`: what it asks, prints and returns."""
+"""The requests, output and exit codes of `replog acks`."""
 
 import json
 

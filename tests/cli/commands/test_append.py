@@ -1,4 +1,4 @@
-"""`replog append`: what it sends, prints and returns."""
+"""The requests, output and exit codes of `replog append`."""
 
 import json
 

@@ -1,4 +1,4 @@
-"""`replog members`: what it asks, until when, and what it prints."""
+"""`replog members`: its output, and how it requests a change and waits for it."""
 
 import json
 

@@ -1,4 +1,4 @@
-"""`replog tail`: what it asks, prints and says, over nodes that come and go."""
+"""The start positions and output of `replog tail`, and how it reconnects."""
 
 import json
 

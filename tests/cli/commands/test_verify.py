@@ -224,7 +224,7 @@ def test_log_without_marks_does_not_pass(tmp_path, left, marks):
     words = "marks was lost or cannot be read: how far the log was durable is not known"
     assert words in notice
     assert words in result.stderr
-    assert verify(node).exit_code == 0, "the node has noted how far it goes"
+    assert verify(node).exit_code == 0, "opening the log has recorded its durable end"
 
 
 def test_incomplete_final_batch_is_not_damage(master):
