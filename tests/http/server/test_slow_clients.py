@@ -1,9 +1,11 @@
 """Clients that do not read their responses are disconnected, and their buffers are freed."""
 
+import gc
 import json
 import socket
 import sys
 import threading
+import weakref
 from contextlib import ExitStack
 from functools import partial
 
@@ -270,3 +272,14 @@ def test_stalled_subscribers_with_different_chunks_are_closed_oldest_first(large
         assert budget.size <= budget.limit
         assert streams[1].ids(140) == list(range(21, 161))
         assert streams[2].ids(120) == list(range(41, 161))
+
+
+def test_disconnect_frees_a_stalled_response_without_a_garbage_collection(large, request):
+    large.on_loop(lambda: large.node.feed.show(EntryId(160)))
+    gc.disable()
+    request.addfinalizer(gc.enable)
+    with large.connect(receive_buffer=4096) as connection:
+        connection.send(request_bytes("GET", "/logs/stream?from=1"))
+        wait_until(lambda: large.serving.shared_body_budget.size > 0, "the client is stalled")
+        [task] = large.on_loop(lambda: [*map(weakref.ref, large.serving.tasks)])
+    wait_until(lambda: task() is None, "the task and its chunk are freed")
