@@ -243,7 +243,7 @@ def test_shared_stream_chunks_do_not_count_against_the_budget(large):
 @pytest.mark.parametrize("has_cursor", [False, True])
 def test_stalled_subscribers_at_one_position_hold_one_chunk_and_read_no_other(large, has_cursor):
     budget, subscribers = large.serving.shared_body_budget, large.app.log_routes.streams.subscribers
-    large.on_loop(lambda: large.node.commit_watcher.show(EntryId(160)))
+    large.on_loop(lambda: large.node.commit_watcher.make_visible(EntryId(160)))
     query = f"?from=1-{large.node.log_id[:8]}" if has_cursor else "?from=1"
     with ExitStack() as stack:
         for _ in range(3):
@@ -259,7 +259,7 @@ def test_stalled_subscribers_at_one_position_hold_one_chunk_and_read_no_other(la
 def test_stalled_subscribers_with_different_chunks_are_closed_oldest_first(large):
     budget = large.serving.shared_body_budget
     budget.limit = 2 * MIB
-    large.on_loop(lambda: large.node.commit_watcher.show(EntryId(160)))
+    large.on_loop(lambda: large.node.commit_watcher.make_visible(EntryId(160)))
     with ExitStack() as stack:
         streams = []
         for first in (1, 21, 41):
@@ -275,7 +275,7 @@ def test_stalled_subscribers_with_different_chunks_are_closed_oldest_first(large
 
 
 def test_disconnect_frees_a_stalled_response_without_a_garbage_collection(large, request):
-    large.on_loop(lambda: large.node.feed.show(EntryId(160)))
+    large.on_loop(lambda: large.node.commit_watcher.make_visible(EntryId(160)))
     gc.disable()
     request.addfinalizer(gc.enable)
     with large.connect(receive_buffer=4096) as connection:
