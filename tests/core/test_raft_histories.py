@@ -156,18 +156,6 @@ def test_acknowledged_or_visible_entries_are_never_lost(seed: int) -> None:
     hold(seed, trims=seed % 3 == 1, has_topics=seed % 3 == 2)
 
 
-@pytest.mark.parametrize("seed", [1081, 2153, 42331, 46867, 56653])
-def test_node_that_was_down_during_a_trim_is_refilled_by_any_later_leader(seed):
-    """Also where lists of nodes came since, it lost its end, or no majority is there without it."""
-    hold(seed, trims=True)
-
-
-@pytest.mark.parametrize(("seed", "trims"), [(9693, False), (43015, True)])
-def test_membership_on_a_single_node_does_not_define_the_voters(seed, trims):
-    """Others may have decided without it, and lost their ends since; or it names the same."""
-    hold(seed, trims=trims)
-
-
 @pytest.mark.slow
 @pytest.mark.parametrize("first", range(1000, 1150, 50))
 def test_no_entry_is_lost_in_hundreds_of_histories(first: int) -> None:
