@@ -12,7 +12,7 @@ from collections import Counter
 from pathlib import Path
 
 from reliability.harness import Counts, Harness
-from tests.core.test_raft_histories import hold
+from tests.core.test_raft_histories import check_history
 from tests.simulator.history import run_mixed
 from tests.simulator.raft_storage import StoredWorld
 
@@ -36,9 +36,9 @@ def run_elections(case: int, directory: Path) -> Counts:
     del directory
     for seed in range(case * SEEDS, (case + 1) * SEEDS):
         if seed % 50:
-            hold(seed, trims=seed % 3 == 1, has_topics=seed % 3 == 2)
+            check_history(seed, trims=seed % 3 == 1, has_topics=seed % 3 == 2)
         else:
-            hold(seed, StoredWorld)
+            check_history(seed, StoredWorld)
     return {"over the real storage": SEEDS // 50}
 
 

@@ -22,7 +22,7 @@ def quiet(monkeypatch):
 def world():
     """A cluster in which nothing fails by itself."""
     world = ConsumerWorld(1)
-    world.loses = False
+    world.is_lossy = False
     world.run_until(lambda: world.master is not None and world.master.core.leader.is_serving)
     yield world
     for process in world.alive:
@@ -72,9 +72,9 @@ def test_entry_is_marked_failed_after_eight_attempts_with_backoff(world):
     times = [at for at, entry_id in handler.calls if entry_id == 2]
     pauses = [round(later - at) for at, later in pairwise(times)]
     assert pauses == [1, 2, 4, 8, 16, 32, 64]
-    [error] = world.place.failed.values()
+    [error] = world.consumer.failed.values()
     assert error == ("ValueError: no number" + "!" * 200)[:100]
-    assert world.place.holder == ""
+    assert world.consumer.holder == ""
 
 
 def test_each_start_retries_failed_entries_once(world):
@@ -82,13 +82,13 @@ def test_each_start_retries_failed_entries_once(world):
     handler = Handler(world, fails=lambda entry: entry.id in (1, 3))
     first = world.run_process(handler, tries=1, until_now=True)
     world.run_until(lambda: is_over(first))
-    assert world.place.failed.keys() == {1, 3}
+    assert world.consumer.failed.keys() == {1, 3}
     fill(world, 1)
     handler = Handler(world, fails=lambda entry: entry.id == 3)
     again = world.run_process(handler, tries=1, until_now=True)
     world.run_until(lambda: is_over(again))
     assert handler.ids == [1, 3, 5]
-    assert world.place.failed.keys() == {3}
+    assert world.consumer.failed.keys() == {3}
 
 
 def test_entry_is_retried_forever_without_a_limit(world):
@@ -144,11 +144,11 @@ def test_slow_handler_commits_each_entry_and_fast_handler_once_a_second(
 ):
     fill(world, 400)
     world.run_process(Handler(world, takes_s=takes_s))
-    world.run_until(lambda: world.place is not None and world.place.handled_id > 0)
+    world.run_until(lambda: world.consumer is not None and world.consumer.handled_id > 0)
     offsets = set()
     for _ in range(60):
         world.run(0.05)
-        offsets.add(world.place.handled_id)
+        offsets.add(world.consumer.handled_id)
     assert least <= len(offsets) <= most
 
 
@@ -169,7 +169,7 @@ def test_workers_keep_each_topic_in_order(world):
 def test_filter_selects_a_topic_or_a_prefix(world):
     fill(world, 6, "order-1", "order-2", "other")
     for topic, ids in (("order-*", [1, 2, 4, 5]), ("order-2", [2, 5])):
-        world.set_place(0)
+        world.reset_offset(0)
         handler = Handler(world)
         process = world.run_process(handler, topic=topic, until_now=True)
         world.run_until(lambda process=process: is_over(process))
@@ -199,7 +199,7 @@ def test_running_consumer_follows_a_reset(world):
     handler = Handler(world)
     world.run_process(handler)
     world.run_until(lambda: world.handled_id == 5)
-    world.set_place(3)
+    world.reset_offset(3)
     world.run_until(lambda: handler.ids == [1, 2, 3, 4, 5, 4, 5])
 
 
@@ -217,7 +217,7 @@ def test_standby_waits_for_a_long_handler_after_a_reset(world):
     world.run_process(holder)
     world.run_until(lambda: holder.calls)
     world.run_process(standby)
-    world.set_place(0)
+    world.reset_offset(0)
     world.run(24.0)
     assert (holder.ids, standby.ids) == ([1], [])
 
@@ -230,7 +230,7 @@ def test_standby_survives_a_failover_and_takes_over_afterwards(world):
     world.run(2.0)
     world.stop(world.master.name, power=False)
     world.run(15.0)
-    assert world.place.holder == holder.name
+    assert world.consumer.holder == holder.name
     holder.kill()
     fill(world, 1)
     world.run_until(lambda: standby.ids == [2])

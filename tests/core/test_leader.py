@@ -32,8 +32,16 @@ from replog.core.progress import LinkState
 from replog.core.types import GENESIS, EntryId, Epoch, NodeId, Tick
 from replog.core.write_concern import WriteConcern
 from tests.core.harness.disk import make_batch
-from tests.core.harness.lone_follower import is_closed, said, sent
-from tests.core.harness.world import LOG, Action, World, greet, hello, refusal, serving_world
+from tests.core.harness.lone_follower import is_closed, log_lines, sent
+from tests.core.harness.world import (
+    LOG,
+    Action,
+    World,
+    deliver_first_message,
+    hello,
+    refusal,
+    serving_world,
+)
 
 # --- R10: write concern ---------------------------------------------------------------------
 
@@ -69,15 +77,17 @@ def test_a_write_concern_that_no_number_of_nodes_can_meet_stores_nothing(w: int)
 
 
 @pytest.mark.parametrize(
-    ("secondaries", "said"),
+    ("secondaries", "log_lines"),
     [
         (2, 'w is 4, but the cluster has 3 nodes: use 1 to 3, "majority" or "all".'),
         (0, 'w is 4, but the cluster has 1 node: use 1, "majority" or "all".'),
     ],
 )
-def test_refusal_lists_the_valid_write_concerns(secondaries: int, said: str) -> None:
+def test_refusal_lists_the_valid_write_concerns(secondaries: int, log_lines: str) -> None:
     world = serving_world(secondaries)
-    assert world.outcome(world.append("x", w=4)) == Refused(RefusalReason.BAD_WRITE_CONCERN, said)
+    assert world.outcome(world.append("x", w=4)) == Refused(
+        RefusalReason.BAD_WRITE_CONCERN, log_lines
+    )
 
 
 def test_append_waiting_for_all_nodes_blocks_no_other_append() -> None:
@@ -331,8 +341,8 @@ def test_cost_of_a_disconnect_does_not_depend_on_the_number_of_waiters(
 GONE = LinkId(999)
 
 
-def link_of(world: World, place: int = 0) -> LinkId:
-    link = world.master.replicas.peers[place].link
+def link_of(world: World, index: int = 0) -> LinkId:
+    link = world.master.replicas.peers[index].link
     assert link is not None
     return link
 
@@ -366,7 +376,7 @@ def test_sender_verifies_its_bytes_after_a_bad_bytes_refusal() -> None:
     effects = world.master.step(ev.Received(link, Refusal(RefusalKind.BAD_BYTES, "rot")))
     assert do.VerifySent(link) in effects
     assert is_closed(effects)
-    assert any("rejected the batches that it was sent: rot" in text for text in said(effects))
+    assert any("rejected the batches that it was sent: rot" in text for text in log_lines(effects))
 
 
 @pytest.mark.parametrize("message", [CommitUpdate(Epoch(1), EntryId(0))])
@@ -374,7 +384,7 @@ def test_leader_closes_the_link_on_an_unexpected_message(message: Message) -> No
     world = serving_world()
     effects = world.master.step(ev.Received(link_of(world), message))
     assert is_closed(effects)
-    assert any("unexpected CommitUpdate" in text for text in said(effects))
+    assert any("unexpected CommitUpdate" in text for text in log_lines(effects))
 
 
 @pytest.mark.parametrize(
@@ -391,7 +401,7 @@ def test_leader_closes_the_link_on_an_unexpected_message(message: Message) -> No
 def test_unmatched_follower_is_neither_counted_nor_streamed_to(message: Message) -> None:
     world = serving_world()
     world.cut(2)
-    greet(world, 1, hello("s2", epoch=1))
+    deliver_first_message(world, 1, hello("s2", epoch=1))
     effects = world.master.step(ev.Received(link_of(world, 1), message))
     frames = [one for one in sent(effects) if isinstance(one, Batches | LogReport)]
     assert (frames, [one for one in effects if isinstance(one, do.AnswerFetch)]) == ([], [])
@@ -400,7 +410,7 @@ def test_unmatched_follower_is_neither_counted_nor_streamed_to(message: Message)
 def test_failure_to_store_the_epoch_is_reported() -> None:
     world = serving_world()
     world.master.step(ev.StoreDelayed("no space"))
-    assert any("no space" in text for text in said(world.master.step(ev.Ticked(Tick(9_000)))))
+    assert any("no space" in text for text in log_lines(world.master.step(ev.Ticked(Tick(9_000)))))
 
 
 def test_matched_follower_can_fetch_and_may_repeat_a_message() -> None:
@@ -423,7 +433,7 @@ def test_probe_answer_for_a_matched_log_is_ignored() -> None:
 def test_another_format_is_refused_and_shown_until_the_next_link() -> None:
     world = serving_world()
     world.cut(2)
-    effects = greet(world, 1, replace(hello("s2", epoch=1), format=2))
+    effects = deliver_first_message(world, 1, replace(hello("s2", epoch=1), format=2))
     [answer] = sent(effects)
     assert isinstance(answer, Refusal)
     assert answer.kind is RefusalKind.FORMAT
@@ -435,8 +445,8 @@ def test_another_format_is_refused_and_shown_until_the_next_link() -> None:
 def test_a_master_is_superseded_once() -> None:
     world = serving_world()
     stale = Refusal(RefusalKind.STALE_EPOCH, "newer", Epoch(9), NodeId("other"))
-    first = said(world.master.step(ev.Received(link_of(world), stale)))
-    second = said(world.master.step(ev.Received(link_of(world, 1), stale)))
+    first = log_lines(world.master.step(ev.Received(link_of(world), stale)))
+    second = log_lines(world.master.step(ev.Received(link_of(world, 1), stale)))
     assert sum("epoch 9" in text for text in first) == 1
     assert sum("epoch 9" in text for text in second) == 0
 
@@ -447,12 +457,12 @@ def test_leader_that_dials_itself_reports_it_and_keeps_leading() -> None:
     effects = world.master.step(
         ev.Received(link_of(world), world.master.refusal_for_other_leader())
     )
-    assert any("is another address of this master" in text for text in said(effects))
-    assert not world.master.reign.superseded_reason
+    assert any("is another address of this master" in text for text in log_lines(effects))
+    assert not world.master.leader.superseded_reason
 
 
 def test_a_report_before_a_hello_ends_the_link() -> None:
     world = serving_world()
     world.cut(1)
-    effects = greet(world, 0, LogReport(GENESIS, EntryId(0)))
+    effects = deliver_first_message(world, 0, LogReport(GENESIS, EntryId(0)))
     assert is_closed(effects)

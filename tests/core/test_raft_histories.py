@@ -8,38 +8,38 @@ from replog.core.events import LeaderTransferRequested, MemberChangeRequested, T
 from replog.core.raft import RaftRole
 from replog.core.types import EntryId, ticks
 from tests.core.harness.raft_world import World
-from tests.core.test_raft import reigning
+from tests.core.test_raft import bootstrap
 
 
-def go_through(world: World, steps: int, *, trims: bool = False, has_topics: bool = False) -> None:
+def run_history(world: World, steps: int, *, trims: bool = False, has_topics: bool = False) -> None:
     """Let clients append and read while nodes end, stand still and are cut off from each other."""
-    dice = world.random
+    rng = world.random
     for number in range(steps):
-        world.run(dice.choice((0.0, 0.01, 0.02, 0.05, 0.2, 0.5, 1.0)))
+        world.run(rng.choice((0.0, 0.01, 0.02, 0.05, 0.2, 0.5, 1.0)))
         names = list(world.nodes)
         # Who stands or reigns has the most to lose.
         chosen = [one for one in names if world.state(one) not in {None, RaftRole.FOLLOWER}]
-        name = dice.choice(chosen if chosen and dice.random() < 0.5 else names)
+        name = rng.choice(chosen if chosen and rng.random() < 0.5 else names)
         read(world, name)
-        if trims and world.master and world.master.disk.log and dice.random() < 0.2:
-            first = dice.choice(world.master.disk.log)  # as if each began a segment
+        if trims and world.master and world.master.disk.log and rng.random() < 0.2:
+            first = rng.choice(world.master.disk.log)  # as if each began a segment
             world.deliver(world.master, TrimRequested(EntryId(first.after.last_id + 1)))
-        match dice.randrange(18):
+        match rng.randrange(18):
             case 0 | 1:
                 if world.nodes[name].core is not None:
-                    world.stop(name, power=dice.random() < 0.5)
-                if dice.random() < 0.5:
+                    world.stop(name, power=rng.random() < 0.5)
+                if rng.random() < 0.5:
                     world.start(name)
             case 2:
                 world.cut(
                     name,
-                    *dice.sample(names, dice.randint(0, len(names) // 2)),
-                    silently=dice.choice((0.0, 0.5, 1.0)),
+                    *rng.sample(names, rng.randint(0, len(names) // 2)),
+                    silently=rng.choice((0.0, 0.5, 1.0)),
                 )
             case 3 | 4:
                 world.heal()
             case 5:
-                world.latency, world.disk = dice.choice(((2, 2), (2, 40), (30, 2), (1, 0)))
+                world.latency, world.disk = rng.choice(((2, 2), (2, 40), (30, 2), (1, 0)))
             case 6:
                 world.pause(name)
             case 7 | 8:
@@ -49,16 +49,16 @@ def go_through(world: World, steps: int, *, trims: bool = False, has_topics: boo
                 if world.master:
                     world.deliver(world.master, LeaderTransferRequested())
             case 10:
-                change(world, name)
+                change_membership(world, name)
             case 11:
-                hurt(world, name)
+                damage_disk(world, name)
             case _ if has_topics:
                 append_to_topic(world, name, number)
             case _:
                 append(world, name, number)
 
 
-def change(world: World, name: str) -> None:
+def change_membership(world: World, name: str) -> None:
     """Let a node join, or leave where three stay."""
     if world.master is None:
         return
@@ -75,7 +75,7 @@ def change(world: World, name: str) -> None:
         world.deliver(world.master, MemberChangeRequested(add_peer_url=joins))
 
 
-def hurt(world: World, name: str) -> None:
+def damage_disk(world: World, name: str) -> None:
     """Let a disk lose all, or its end; or all of them theirs."""
     if world.may_hurt(name) and world.random.random() < 0.3:
         world.black_out()
@@ -89,63 +89,63 @@ def hurt(world: World, name: str) -> None:
 
 def append(world: World, name: str, number: int) -> None:
     """Send one to three appends, mostly to the master; or one again that had a key."""
-    dice = world.random
-    terms = {
-        "concern": dice.choice((1, "majority", "all", None)),
-        "timeout": dice.choice((None, ticks(0.5), 0)),
+    rng = world.random
+    options = {
+        "concern": rng.choice((1, "majority", "all", None)),
+        "timeout": rng.choice((None, ticks(0.5), 0)),
     }
-    to = world.master.name if world.master and dice.random() < 0.8 else name
+    to = world.master.name if world.master and rng.random() < 0.8 else name
     keyed = [text for text in world.attempts if text.startswith(b"k")]
-    if keyed and dice.random() < 0.4:
-        text = dice.choice(keyed[-5:])
-        world.append(to, text, keys=(text.decode(),), **terms)
+    if keyed and rng.random() < 0.4:
+        text = rng.choice(keyed[-5:])
+        world.append(to, text, keys=(text.decode(),), **options)
         return
-    if dice.random() < 0.3:
-        terms["expect"] = max(0, len(world.truth) + dice.choice((-1, 0, 0, 0, 1)))
-    for part in range(dice.randint(1, 3)):
-        text = b"%s%d.%d" % (dice.choice((b"k", b"")), number, part)
+    if rng.random() < 0.3:
+        options["expect"] = max(0, len(world.truth) + rng.choice((-1, 0, 0, 0, 1)))
+    for part in range(rng.randint(1, 3)):
+        text = b"%s%d.%d" % (rng.choice((b"k", b"")), number, part)
         keys = (text.decode(),) if text.startswith(b"k") else ()
-        world.append(to, text, keys=keys, **terms)
+        world.append(to, text, keys=keys, **options)
 
 
 def append_to_topic(world: World, name: str, number: int) -> None:
     """Let several writers expect the same of a topic, and others append to it as it comes."""
-    dice = world.random
-    topic = dice.choice(("order", "stock", None))
+    rng = world.random
+    topic = rng.choice(("order", "stock", None))
     ids = [entry_id for entry_id, its in world.topics.items() if its == topic]
-    known = dice.choice((max(ids, default=0), len(world.truth), dice.randint(0, len(world.truth))))
-    for part in range(dice.randint(1, 4)):
-        text = b"%s%d.%d" % (dice.choice((b"k", b"")), number, part)
-        terms = {"keys": (text.decode(),)} if text.startswith(b"k") else {}
-        if topic and dice.random() < 0.8:
-            terms["expect"] = known
-        to = world.master.name if world.master and dice.random() < 0.8 else name
-        for _ in range(dice.choice((1, 2)) if terms.get("keys") else 1):
-            world.append(to, text, topics=(topic,) if topic else (), **terms)
+    known = rng.choice((max(ids, default=0), len(world.truth), rng.randint(0, len(world.truth))))
+    for part in range(rng.randint(1, 4)):
+        text = b"%s%d.%d" % (rng.choice((b"k", b"")), number, part)
+        options = {"keys": (text.decode(),)} if text.startswith(b"k") else {}
+        if topic and rng.random() < 0.8:
+            options["expect"] = known
+        to = world.master.name if world.master and rng.random() < 0.8 else name
+        for _ in range(rng.choice((1, 2)) if options.get("keys") else 1):
+            world.append(to, text, topics=(topic,) if topic else (), **options)
 
 
 def read(world: World, name: str) -> None:
     """Read somewhere, also from a master that may have a successor."""
-    dice = world.random
-    terms = {}
-    if dice.random() < 0.3:
-        terms["min_id"] = len(world.truth) + dice.choice((-1, 0, 1))
-    if dice.random() < 0.4:
-        terms["is_linearizable"] = True
-    if dice.random() < 0.4:
-        terms["max_lag"] = dice.choice((0, 5, 50, 300))
-    world.read(name, timeout=dice.choice((None, 0, 30, 300)), **terms)
+    rng = world.random
+    options = {}
+    if rng.random() < 0.3:
+        options["min_id"] = len(world.truth) + rng.choice((-1, 0, 1))
+    if rng.random() < 0.4:
+        options["is_linearizable"] = True
+    if rng.random() < 0.4:
+        options["max_lag"] = rng.choice((0, 5, 50, 300))
+    world.read(name, timeout=rng.choice((None, 0, 30, 300)), **options)
 
 
-def hold(
+def check_history(
     seed: int, kind: type[World] = World, *, trims: bool = False, has_topics: bool = False
 ) -> None:
     """Go through one history, which checks itself."""
     late = "" if seed % 4 else "bc"[seed % 8 // 4 :]
     world = kind(seed, nodes=3 if seed % 3 else 5, late=late, drift=50 * (seed % 2))
     if not late:
-        reigning(world)
-    go_through(world, 150, trims=trims, has_topics=has_topics)
+        bootstrap(world)
+    run_history(world, 150, trims=trims, has_topics=has_topics)
     world.latency, world.disk = 2, 2
     world.check_end()
 
@@ -153,11 +153,11 @@ def hold(
 @pytest.mark.parametrize("seed", range(75))
 def test_acknowledged_or_visible_entries_are_never_lost(seed: int) -> None:
     """Nor where the log is trimmed, or writers expect the same of a topic: each in every third."""
-    hold(seed, trims=seed % 3 == 1, has_topics=seed % 3 == 2)
+    check_history(seed, trims=seed % 3 == 1, has_topics=seed % 3 == 2)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("first", range(1000, 1150, 50))
 def test_no_entry_is_lost_in_hundreds_of_histories(first: int) -> None:
     for seed in range(first, first + 50):
-        hold(seed, trims=seed % 3 == 1, has_topics=seed % 3 == 2)
+        check_history(seed, trims=seed % 3 == 1, has_topics=seed % 3 == 2)

@@ -26,8 +26,16 @@ from replog.core.messages import (
 from replog.core.progress import FRAME_BYTES_MIN, WINDOW_BYTES, WINDOW_BYTES_MAX, LinkState
 from replog.core.types import GENESIS, EntryId, Epoch, LogId, Tick
 from tests.core.harness.disk import Batch, chain
-from tests.core.harness.lone_follower import is_closed, said, sent
-from tests.core.harness.world import LOG, Action, World, greet, hello, refusal, serving_world
+from tests.core.harness.lone_follower import is_closed, log_lines, sent
+from tests.core.harness.world import (
+    LOG,
+    Action,
+    World,
+    deliver_first_message,
+    hello,
+    refusal,
+    serving_world,
+)
 
 # --- R2, R11: links and health --------------------------------------------------------------
 
@@ -36,7 +44,7 @@ from tests.core.harness.world import LOG, Action, World, greet, hello, refusal, 
 def test_a_node_is_linked_once(node: str) -> None:
     world = serving_world()
     world.cut(2)
-    effects = greet(world, 1, hello(node, epoch=1))
+    effects = deliver_first_message(world, 1, hello(node, epoch=1))
     (answer,) = sent(effects)
     assert isinstance(answer, Refusal)
     assert answer.kind is RefusalKind.SAME_NODE
@@ -48,8 +56,8 @@ def test_refused_follower_is_logged_once_across_redials() -> None:
     world.cut(2)
     lines = []
     for turn in range(30):
-        lines += said(greet(world, 1, hello("s1", epoch=1)))
-        lines += said(world.master.step(ev.Ticked(Tick(turn * 10))))
+        lines += log_lines(deliver_first_message(world, 1, hello("s1", epoch=1)))
+        lines += log_lines(world.master.step(ev.Ticked(Tick(turn * 10))))
     assert len([line for line in lines if "s2" in line]) == 2, lines
 
 
@@ -59,7 +67,7 @@ def test_follower_awaiting_its_welcome_does_not_time_out() -> None:
     world.nodes[1].disk.log_id = LogId("older")
     world.begin()
     world.run(4000, step=100)
-    assert len(world.nodes[0].said) < 8, world.nodes[0].said
+    assert len(world.nodes[0].log_lines) < 8, world.nodes[0].log_lines
 
 
 def test_a_quorum_out_of_reach_refuses_before_storing_and_recovers() -> None:
@@ -87,9 +95,9 @@ def test_stopping_leader_does_not_log_the_loss_of_its_quorum() -> None:
     world.step(0, ev.StopRequested())
     world.cut(1)
     world.cut(2)
-    said_before = len(world.nodes[0].said)
+    lines_before = len(world.nodes[0].log_lines)
     world.tick()
-    assert not any("read-only" in line for line in world.nodes[0].said[said_before:])
+    assert not any("read-only" in line for line in world.nodes[0].log_lines[lines_before:])
     assert refusal(world.outcome(world.append("x"))) is RefusalReason.STOPPING
 
 
@@ -136,11 +144,11 @@ def test_send_result_from_before_a_new_report_is_ignored() -> None:
 # --- R3: rejoin -----------------------------------------------------------------------------
 
 
-def secondary_with(log: list[Batch], *, note: int) -> World:
+def secondary_with(log: list[Batch], *, commit_id: int) -> World:
     """Return a serving world whose secondary held `log`; the master holds four entries."""
     world = World(1)
     world.hold(0, LOG)
-    world.hold(1, log, note=note)
+    world.hold(1, log, commit_id=commit_id)
     world.begin()
     world.unreachable = {1}
     world.dial_all()
@@ -158,9 +166,9 @@ def secondary_with(log: list[Batch], *, note: int) -> World:
 def test_exactly_the_divergent_tail_is_truncated(shared: int, beyond: int) -> None:
     after = LOG[shared - 1].head if shared else GENESIS
     own = chain(after, 1, *(f"own {number}" for number in range(beyond)))
-    world = secondary_with(LOG[:shared] + own, note=shared)
+    world = secondary_with(LOG[:shared] + own, commit_id=shared)
     world.check_at_rest()
-    cut = [line for line in world.nodes[1].said if "quarantine" in line]
+    cut = [line for line in world.nodes[1].log_lines if "quarantine" in line]
     assert len(cut) == (1 if beyond else 0)
     if beyond:
         assert f"after {shared} (" in cut[0]
@@ -173,7 +181,7 @@ def test_divergent_committed_entry_stops_the_link_without_truncation(
     own = chain(LOG[1].head, 1, "own 3", "own 4")
     world = World(1)
     world.hold(0, LOG)
-    world.hold(1, LOG[:2] + own, note=3 if kind == "note" else 4)
+    world.hold(1, LOG[:2] + own, commit_id=3 if kind == "note" else 4)
     world.restart(0)
     world.nodes[1].core = world._new_core(1)  # It shows what is another history (P3).
     world.dial_all()
@@ -186,8 +194,8 @@ def test_divergent_committed_entry_stops_the_link_without_truncation(
 
 
 def test_stream_starts_only_at_a_matched_head() -> None:
-    world = secondary_with(LOG[:3], note=3)
-    starts = [line for line in world.nodes[0].said if "rejoined from entry 3" in line]
+    world = secondary_with(LOG[:3], commit_id=3)
+    starts = [line for line in world.nodes[0].log_lines if "rejoined from entry 3" in line]
     assert starts
     assert StreamStart(LOG[2].head).after == LOG[2].head
 

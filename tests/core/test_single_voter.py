@@ -9,11 +9,11 @@ import pytest
 
 from replog.core.effects import Stored
 from replog.core.types import NodeId
-from tests.core.harness.raft_node import Disk, Node, Sole
+from tests.core.harness.raft_node import Disk, FixedLeaderNode, Node
 from tests.core.harness.raft_world import World
 
 
-def rotten_end(master: Node) -> None:
+def corrupt_tail(master: Node) -> None:
     master.lose_end(1)
 
 
@@ -25,7 +25,7 @@ def older_copy(master: Node) -> None:
 
 
 @pytest.mark.parametrize("nodes", [2, 3])
-@pytest.mark.parametrize("hurt", [rotten_end, older_copy])
+@pytest.mark.parametrize("hurt", [corrupt_tail, older_copy])
 def test_single_voter_adopts_entries_from_a_follower(
     hurt: Callable[[Node], None], nodes: int
 ) -> None:
@@ -52,11 +52,11 @@ def test_single_voter_adopts_entries_from_a_follower(
     world.run_until(lambda: texts == [text for _, text, _ in copy.disk.entries()])
 
 
-class Fixed(World):
+class FixedLeaderWorld(World):
     """A world whose first node is a fixed master."""
 
     def new_node(self, name: str, *, named: tuple[str, ...]) -> Node:
-        kind = Sole if named else Node
+        kind = FixedLeaderNode if named else Node
         return kind(name, begins=bool(named), named=named, disk=Disk(NodeId(name)))
 
 
@@ -83,34 +83,36 @@ def hurt(world: World, old: Disk | None) -> bool:
     return True
 
 
-@pytest.mark.parametrize("kind", [World, Fixed])
+@pytest.mark.parametrize("kind", [World, FixedLeaderWorld])
 @pytest.mark.parametrize("nodes", [2, 3])
 def test_acknowledged_entries_survive_any_loss_of_a_single_voter(
     kind: type[World], nodes: int
 ) -> None:
     for seed in range(60):
         world = kind(seed, nodes=nodes)
-        dice, old = world.random, None
+        rng, old = world.random, None
         for number in range(30):
-            name = dice.choice([*world.nodes])
+            name = rng.choice([*world.nodes])
             node = world.nodes[name]
-            match dice.randrange(10):
+            match rng.randrange(10):
                 case 0 | 1 if node.core is not None:
-                    world.stop(name, power=dice.random() < 0.5)
+                    world.stop(name, power=rng.random() < 0.5)
                 case 0 | 1 | 2 if node.core is None:
                     world.start(name)
                 case 3 if world.nodes["a"].core is None and world.nodes["a"].disk.log:
                     old = deepcopy(world.nodes["a"].disk)
-                case 4 if hurt(world, old if dice.random() < 0.5 else None):
+                case 4 if hurt(world, old if rng.random() < 0.5 else None):
                     old = None
                 case _:
-                    concern, timeout = dice.choice((1, "all")), dice.choice((None, 50, 0))
+                    concern, timeout = rng.choice((1, "all")), rng.choice((None, 50, 0))
                     world.append("a", b"%d" % number, concern=concern, timeout=timeout)
-            world.run(dice.choice((0.01, 0.1, 1.0)))
+            world.run(rng.choice((0.01, 0.1, 1.0)))
         world.check_end()
 
 
-@pytest.mark.parametrize(("kind", "nodes"), [(World, 2), (Fixed, 2), (Fixed, 3)])
+@pytest.mark.parametrize(
+    ("kind", "nodes"), [(World, 2), (FixedLeaderWorld, 2), (FixedLeaderWorld, 3)]
+)
 def test_a_restart_adds_nothing_to_a_log_with_one_voter(kind: type[World], nodes: int) -> None:
     """Nor does a fixed master ever give the others a vote."""
     world = kind(1, nodes=nodes)

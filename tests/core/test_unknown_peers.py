@@ -11,68 +11,70 @@ from replog.core.events import LinkId
 from replog.core.handshake import HANDSHAKES_MAX
 from replog.core.messages import Fetch, Heartbeat, Welcome
 from replog.core.types import GENESIS, EntryId, Epoch, LogId, NodeId, Tick, ticks
-from tests.core.harness.lone_follower import LINK, LOG, Desk, sent
+from tests.core.harness.lone_follower import LINK, LOG, FollowerHarness, sent
 from tests.core.harness.world import World
 
-STRANGER = LinkId(7)
+UNKNOWN_LINK = LinkId(7)
 
 
 def closed(effects: list[do.Effect]) -> list[LinkId]:
     return [effect.link for effect in effects if isinstance(effect, do.CloseLink)]
 
 
-def at(desk: Desk, seconds: float) -> list[do.Effect]:
-    return desk.step(ev.Ticked(Tick(ticks(seconds))))
+def at(follower: FollowerHarness, seconds: float) -> list[do.Effect]:
+    return follower.step(ev.Ticked(Tick(ticks(seconds))))
 
 
 def test_silent_unknown_peer_is_disconnected_and_the_leader_stays() -> None:
-    desk = Desk(2)
-    desk.stream()
-    desk.step(ev.LinkOpened(STRANGER))
+    follower = FollowerHarness(2)
+    follower.stream()
+    follower.step(ev.LinkOpened(UNKNOWN_LINK))
     for second in range(1, 10):
-        desk.receive(Heartbeat(Epoch(1)))
-        assert not closed(at(desk, second))
-    desk.receive(Heartbeat(Epoch(1)))
-    assert closed(at(desk, 10)) == [STRANGER]
-    assert desk.core.state.leader_link == LINK
-    assert not sent(desk.receive(Fetch(GENESIS, None), link=STRANGER))
+        follower.receive(Heartbeat(Epoch(1)))
+        assert not closed(at(follower, second))
+    follower.receive(Heartbeat(Epoch(1)))
+    assert closed(at(follower, 10)) == [UNKNOWN_LINK]
+    assert follower.core.state.leader_link == LINK
+    assert not sent(follower.receive(Fetch(GENESIS, None), link=UNKNOWN_LINK))
 
 
 def test_leader_may_delay_its_welcome_if_it_sends_heartbeats() -> None:
-    desk = Desk(2)
-    desk.step(ev.LinkOpened(LINK))
+    follower = FollowerHarness(2)
+    follower.step(ev.LinkOpened(LINK))
     for second in range(1, 60):
-        desk.receive(Heartbeat(Epoch(0)))
-        assert not closed(at(desk, second))
+        follower.receive(Heartbeat(Epoch(0)))
+        assert not closed(at(follower, second))
 
 
 def test_peer_that_fetches_batches_may_be_idle_for_minutes() -> None:
-    desk = Desk(2)
-    desk.step(ev.LinkOpened(STRANGER))
-    desk.receive(Fetch(GENESIS, None), link=STRANGER)
-    assert not closed(at(desk, 599))
-    assert closed(at(desk, 600)) == [STRANGER]
+    follower = FollowerHarness(2)
+    follower.step(ev.LinkOpened(UNKNOWN_LINK))
+    follower.receive(Fetch(GENESIS, None), link=UNKNOWN_LINK)
+    assert not closed(at(follower, 599))
+    assert closed(at(follower, 600)) == [UNKNOWN_LINK]
 
 
 def test_longest_idle_unknown_peer_is_dropped_at_the_limit() -> None:
-    desk = Desk(2)
-    desk.stream()
+    follower = FollowerHarness(2)
+    follower.stream()
     for number in range(HANDSHAKES_MAX):
-        at(desk, number / 100)
-        assert not closed(desk.step(ev.LinkOpened(LinkId(100 + number))))
-    desk.receive(Fetch(GENESIS, None), link=LinkId(100))
-    assert closed(desk.step(ev.LinkOpened(LinkId(500)))) == [101]
+        at(follower, number / 100)
+        assert not closed(follower.step(ev.LinkOpened(LinkId(100 + number))))
+    follower.receive(Fetch(GENESIS, None), link=LinkId(100))
+    assert closed(follower.step(ev.LinkOpened(LinkId(500)))) == [101]
     newer = Welcome(LogId("log"), NodeId("n"), Epoch(2), "http://n", ())
-    desk.receive(newer, link=LinkId(500))
-    assert desk.core.state.leader_link == 500, "a master gets through"
+    follower.receive(newer, link=LinkId(500))
+    assert follower.core.state.leader_link == 500, "a master gets through"
 
 
 def test_heartbeat_of_an_unknown_peer_does_not_move_the_commit_index() -> None:
-    desk = Desk(2)
-    desk.stream()
-    desk.step(ev.LinkOpened(STRANGER))
-    desk.receive(Heartbeat(Epoch(1), committed_id=EntryId(2), follower_tick=Tick(1)), link=STRANGER)
-    assert desk.core.visible_id == 0
+    follower = FollowerHarness(2)
+    follower.stream()
+    follower.step(ev.LinkOpened(UNKNOWN_LINK))
+    follower.receive(
+        Heartbeat(Epoch(1), committed_id=EntryId(2), follower_tick=Tick(1)), link=UNKNOWN_LINK
+    )
+    assert follower.core.visible_id == 0
 
 
 def test_follower_awaiting_its_welcome_receives_heartbeats() -> None:
@@ -82,5 +84,5 @@ def test_follower_awaiting_its_welcome_receives_heartbeats() -> None:
     world.nodes[1].disk.log_id = LogId("older")
     world.begin()
     world.run(4000, step=100)
-    assert len(world.nodes[1].said) < 8, world.nodes[1].said
-    assert len(world.nodes[0].said) < 8, world.nodes[0].said
+    assert len(world.nodes[1].log_lines) < 8, world.nodes[1].log_lines
+    assert len(world.nodes[0].log_lines) < 8, world.nodes[0].log_lines

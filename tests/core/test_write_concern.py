@@ -56,12 +56,12 @@ def test_a_write_concern_is_a_number_of_copies_or_cannot_be_met(
 
 
 @dataclass(frozen=True)
-class Ask:
+class Wait:
     copies: int
     deadline: int | None
 
 
-ASKS = st.builds(Ask, st.integers(1, 3), st.none() | st.integers(1, 30))
+WAITS = st.builds(Wait, st.integers(1, 3), st.none() | st.integers(1, 30))
 STEPS = st.lists(
     st.one_of(
         st.tuples(st.just("hold"), st.integers(0, 2), st.integers(0, 30)),
@@ -75,20 +75,20 @@ STEPS = st.lists(
 def waiting(
     request: int, last_id: int, copies: int, due: Tick | None, *, timeout: int = 1
 ) -> Append:
-    asked = AppendRequested(RequestId(request), (b'""',), timeout=Tick(timeout))
-    return Append(asked, copies, due, EntryId(last_id), EntryId(last_id))
+    requested = AppendRequested(RequestId(request), (b'""',), timeout=Tick(timeout))
+    return Append(requested, copies, due, EntryId(last_id), EntryId(last_id))
 
 
-@given(asks=st.lists(ASKS, max_size=12), steps=STEPS)
-@example(asks=[Ask(copies=1, deadline=3)], steps=[("hold", 0, 1), ("time", 5, 0)])
+@given(waits=st.lists(WAITS, max_size=12), steps=STEPS)
+@example(waits=[Wait(copies=1, deadline=3)], steps=[("hold", 0, 1), ("time", 5, 0)])
 def test_waiters_are_met_expired_and_abandoned_as_a_plain_list_would_be(
-    asks: list[Ask], steps: list[tuple[str, int, int]]
+    waits: list[Wait], steps: list[tuple[str, int, int]]
 ) -> None:
     waiters = AckWaiters()
     plain: dict[int, Append] = {}
-    for number, ask in enumerate(asks, start=1):
-        due = None if ask.deadline is None else Tick(ask.deadline)
-        plain[number] = waiting(number, number, ask.copies, due, timeout=number % 2)
+    for number, wait in enumerate(waits, start=1):
+        due = None if wait.deadline is None else Tick(wait.deadline)
+        plain[number] = waiting(number, number, wait.copies, due, timeout=number % 2)
         waiters.add(plain[number])
     durable = [EntryId(0)] * 3
     now = Tick(0)
@@ -154,8 +154,10 @@ def test_completed_waiters_leave_no_state(way: str) -> None:
 def queued(*runs: tuple[bytes, ...], keys: tuple[str, ...] = ()) -> Batcher:
     batches = Batcher()
     for number, messages in enumerate(runs):
-        asked = AppendRequested(RequestId(number), messages, keys=keys if len(messages) > 1 else ())
-        batches.queue[asked.request] = Append(asked, 1)
+        requested = AppendRequested(
+            RequestId(number), messages, keys=keys if len(messages) > 1 else ()
+        )
+        batches.queue[requested.request] = Append(requested, 1)
     return batches
 
 
@@ -217,9 +219,9 @@ def test_one_request_gets_consecutive_ids() -> None:
 
 def log(after: list[Batch], sizes: list[int], name: str) -> list[Batch]:
     made = list(after)
-    for place, size in enumerate(sizes):
+    for index, size in enumerate(sizes):
         head = made[-1].head if made else GENESIS
-        made.append(make_batch(head, 1, *(f"{name} {place} {n}" for n in range(size))))
+        made.append(make_batch(head, 1, *(f"{name} {index} {n}" for n in range(size))))
     return made
 
 
@@ -236,10 +238,10 @@ def test_the_search_finds_exactly_the_last_common_batch(
     own_last_id = EntryId(max(head.last_id for head in own))
     ends = [GENESIS, *(batch.head for batch in log(shared, theirs, "theirs"))]
     search = MatchSearch(mismatched_head=ends[-1])
-    questions = 0
+    probes = 0
     while True:
-        questions += 1
-        assert questions <= 2 * len(ends).bit_length() + 6
+        probes += 1
+        assert probes <= 2 * len(ends).bit_length() + 6
         probe = search.next_probe_id(own_last_id=own_last_id)
         below = [end for end in ends if end.last_id <= probe]
         level = [end for end in below[:-1] if end.last_id == below[-1].last_id]
@@ -247,8 +249,8 @@ def test_the_search_finds_exactly_the_last_common_batch(
         search.last_response = ProbeResponse(
             probe, below[-1], beyond[0] if beyond else None, tuple(level)
         )
-        asked = (*level, below[-1], *beyond[:1])
-        if search.narrow(asked, tuple(end in own for end in asked)):
+        requested = (*level, below[-1], *beyond[:1])
+        if search.narrow(requested, tuple(end in own for end in requested)):
             break
     assert search.matched_head == next(end for end in reversed(ends) if end in own)
 
@@ -256,7 +258,7 @@ def test_the_search_finds_exactly_the_last_common_batch(
 # --- health ---------------------------------------------------------------------------------
 
 
-SIGNS = {
+HEALTH_EVENTS = {
     "contact": lambda peer: peer.record_contact(ticks(100.0)),
     "silence": lambda peer: peer.tick(UNHEALTHY_AFTER),
     "a short silence": lambda peer: peer.tick(SUSPECTED_AFTER),
@@ -265,15 +267,17 @@ SIGNS = {
 
 
 @pytest.mark.parametrize("before", list(Health))
-@pytest.mark.parametrize("sign", SIGNS)
+@pytest.mark.parametrize("health_event", HEALTH_EVENTS)
 def test_health_improves_only_on_contact_and_fails_only_on_silence(
-    before: Health, sign: str
+    before: Health, health_event: str
 ) -> None:
     peer = FailureDetector(last_contact_at=Tick(0), state=before)
-    has_changed = SIGNS[sign](peer)
-    worst = {"contact": Health.HEALTHY, "silence": Health.UNHEALTHY}.get(sign, Health.SUSPECTED)
+    has_changed = HEALTH_EVENTS[health_event](peer)
+    worst = {"contact": Health.HEALTHY, "silence": Health.UNHEALTHY}.get(
+        health_event, Health.SUSPECTED
+    )
     order = list(Health)
-    expected = worst if sign == "contact" else max(before, worst, key=order.index)
+    expected = worst if health_event == "contact" else max(before, worst, key=order.index)
     assert (peer.state, has_changed) == (expected, expected is not before)
 
 

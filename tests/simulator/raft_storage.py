@@ -186,7 +186,7 @@ class StoredNode(Node):
             case effects.StoreTailLoss() | effects.StoreMembers() | effects.Repair():
                 self.jobs.append(effect)
             case effects.VerifySent():
-                self.asked.append(effect)
+                self.read_jobs.append(effect)
             case _:
                 super()._do(effect)
 

@@ -17,14 +17,14 @@ from replog.core.raft import RaftRole
 from replog.core.types import TICK_S, ticks
 from tests.core.harness.raft_node import Node
 from tests.core.harness.raft_world import DiskFault, World
-from tests.core.test_raft import reigning, voters
+from tests.core.test_raft import bootstrap, voters
 
 
 def cluster(seed: int, nodes: int = 3) -> World:
     """Return an idle cluster whose nodes redial as quickly as real ones."""
     world = World(seed, nodes=nodes)
     world.redial = (10, 10)
-    reigning(world).run(2.0)
+    bootstrap(world).run(2.0)
     return world
 
 

@@ -4,19 +4,19 @@ from __future__ import annotations
 
 import pytest
 
-from tests.core.test_raft import lose_ends, reigning, with_an_unsure_end
-from tests.core.test_raft_histories import hold
+from tests.core.test_raft import bootstrap, lose_tails, with_unreplicated_tail
+from tests.core.test_raft_histories import check_history
 from tests.simulator.raft_storage import StoredWorld
 
 
 @pytest.mark.parametrize("seed", range(12))
 def test_guarantees_hold_with_real_logs(seed: int) -> None:
-    hold(seed, StoredWorld)
+    check_history(seed, StoredWorld)
 
 
 @pytest.mark.parametrize("seed", range(2))
 def test_logs_corrupted_at_different_offsets_repair_each_other_without_a_master(seed: int) -> None:
-    world = reigning(StoredWorld(seed))
+    world = bootstrap(StoredWorld(seed))
     for number in range(12):
         world.append(world.master.name, b"%d" % number, concern="all")
         world.run(0.5)
@@ -32,11 +32,11 @@ def test_logs_corrupted_at_different_offsets_repair_each_other_without_a_master(
 
 @pytest.mark.parametrize("seed", range(5))
 def test_cluster_continues_with_the_longest_log_when_all_logs_lose_their_tails(seed: int) -> None:
-    world = with_an_unsure_end(reigning(StoredWorld(seed)))
+    world = with_unreplicated_tail(bootstrap(StoredWorld(seed)))
     master = world.master.name
     for node in world.nodes.values():
         node.note_durable()
-    lose_ends(world, {name: 1 if name == master else 3 for name in world.nodes})
+    lose_tails(world, {name: 1 if name == master else 3 for name in world.nodes})
     for name in world.nodes:
         world.start(name)
     assert all(node.core.follower.state.has_lost_tail for node in world.nodes.values())
@@ -48,4 +48,4 @@ def test_cluster_continues_with_the_longest_log_when_all_logs_lose_their_tails(s
 @pytest.mark.slow
 def test_guarantees_hold_with_real_logs_in_fifty_more_histories() -> None:
     for seed in range(100, 150):
-        hold(seed, StoredWorld)
+        check_history(seed, StoredWorld)

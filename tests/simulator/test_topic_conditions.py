@@ -9,7 +9,7 @@ from replog.core.append.request import Append
 from replog.core.effects import RefusalReason, Refused, Stored
 from replog.core.topics import TopicLastIdCache
 from tests.core.harness.raft_world import World
-from tests.core.test_raft_histories import hold
+from tests.core.test_raft_histories import check_history
 from tests.simulator import actions
 from tests.simulator.history import run
 from tests.simulator.keyed_appends import draw_write_options
@@ -144,7 +144,7 @@ def run_with_failover():
         return worlds[-1]
 
     for seed in SEEDS:
-        hold(seed, create_world, has_topics=True)
+        check_history(seed, create_world, has_topics=True)
     return worlds
 
 

@@ -95,8 +95,8 @@ def test_commit_update_is_sent_when_no_queued_append_can_be_stored() -> None:
 # --- conditions on a topic ------------------------------------------------------------------------
 
 
-def to(world: World, topic: str, text: str = "x", *, expect: int | None = None, **terms) -> int:
-    return world.append(text, topics=(topic,), expect=expect, **terms)
+def to(world: World, topic: str, text: str = "x", *, expect: int | None = None, **options) -> int:
+    return world.append(text, topics=(topic,), expect=expect, **options)
 
 
 def take_lookups(world: World) -> list[FindTopic]:
@@ -159,12 +159,12 @@ def test_topic_lookup_does_not_block_other_appends() -> None:
     world = serving_world()
     world.slow_reads = True
     waits = [to(world, "a", f"{number}", expect=0) for number in range(3)]
-    [asked] = take_lookups(world)
+    [requested] = take_lookups(world)
     others = [world.append("x"), to(world, "a"), world.append("y", expect=2)]
     world.settle()
     assert all(isinstance(world.outcome(other), Stored) for other in others)
     assert not any(world.outcome(request) for request in waits)
-    world.nodes[0].reading.append(asked)
+    world.nodes[0].reading.append(requested)
     world.settle()
     assert all(isinstance(world.outcome(request), Refused) for request in waits)
 
@@ -175,10 +175,10 @@ def test_failed_topic_lookup_refuses_only_appends_with_that_condition() -> None:
     world.settle()
     world.slow_reads = True
     waits, other = to(world, "a", expect=0, keys=("k",)), to(world, "b", expect=0)
-    asked, other_asked = take_lookups(world)
+    requested, other_asked = take_lookups(world)
     world.nodes[0].reading.append(other_asked)
     problem = "it is being made; nothing was stored"
-    world.step(0, ev.TopicFound("a", None, asked.generation, problem))
+    world.step(0, ev.TopicFound("a", None, requested.generation, problem))
     refused = world.outcome(waits)
     assert refused == Refused(RefusalReason.NOT_READY, "it is being made; nothing was stored")
     assert isinstance(outcome(world, other), Stored)

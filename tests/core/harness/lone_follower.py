@@ -30,10 +30,12 @@ WELCOME = Welcome(LogId("log"), NodeId("m"), Epoch(1), "http://m", ("http://m",)
 LOG = chain(GENESIS, 1, "a", "b", "c", "d")
 
 
-class Desk:
+class FollowerHarness:
     """One secondary, and everything that it wants done since it was looked at last."""
 
-    def __init__(self, held: int = 0, *, note: int = 0, damage: tuple[Damage, ...] = ()) -> None:
+    def __init__(
+        self, held: int = 0, *, commit_id: int = 0, damage: tuple[Damage, ...] = ()
+    ) -> None:
         head = LOG[held - 1].head if held else GENESIS
         state = RaftState(
             node_id=NodeId("s"),
@@ -42,8 +44,8 @@ class Desk:
             epoch_owner=NodeId("m") if held else None,
             now=Tick(0),
             durable_head=head,
-            commit_index=EntryId(note),
-            applied_id=min(EntryId(note), head.last_id),
+            commit_index=EntryId(commit_id),
+            applied_id=min(EntryId(commit_id), head.last_id),
             repair=LogRepair(list(damage)),
         )
         self.core = Follower(state, delay=Tick(0))
@@ -63,8 +65,8 @@ class Desk:
 
     def store(self, *batches: Batch, committed: int = 0) -> list[do.Effect]:
         """Let batches come and the disk take all of them; it is idle afterwards."""
-        news = EntryId(committed)
-        self.receive(*(frame([batch], committed=news) for batch in batches))
+        commit_update = EntryId(committed)
+        self.receive(*(frame([batch], committed=commit_update) for batch in batches))
         effects: list[do.Effect] = []
         while storing := self.core.state.receive_buffer.persisting:
             effects = self.step(ev.Persisted(storing[-1].head))
@@ -75,7 +77,7 @@ def sent(effects: list[do.Effect]) -> list[Message]:
     return [effect.message for effect in effects if isinstance(effect, do.Send)]
 
 
-def said(effects: list[do.Effect]) -> list[str]:
+def log_lines(effects: list[do.Effect]) -> list[str]:
     return [effect.text for effect in effects if isinstance(effect, do.LogMessage)]
 
 
@@ -101,32 +103,32 @@ def damage(first: int, last: int | None) -> Damage:
 ONE, TWO, THREE = RequestId(1), RequestId(2), RequestId(3)
 
 
-def answered(effects: list[do.Effect]) -> list[do.AnswerRead]:
+def read_responses(effects: list[do.Effect]) -> list[do.AnswerRead]:
     return [effect for effect in effects if isinstance(effect, do.AnswerRead)]
 
 
-def desk_with(stored: int, *, committed: int, now: int = 0) -> Desk:
+def streaming_follower(stored: int, *, committed: int, now: int = 0) -> FollowerHarness:
     """Return a secondary that streams and holds so much."""
-    desk = Desk()
-    desk.step(ev.Ticked(Tick(now)))
-    desk.stream()
+    follower = FollowerHarness()
+    follower.step(ev.Ticked(Tick(now)))
+    follower.stream()
     if stored:
-        desk.store(*LOG[:stored], committed=committed)
-    return desk
+        follower.store(*LOG[:stored], committed=committed)
+    return follower
 
 
-def news(committed: int) -> CommitUpdate:
+def commit_update(committed: int) -> CommitUpdate:
     return CommitUpdate(Epoch(1), EntryId(committed))
 
 
-def mark(number: int, committed: int | None) -> ReadIndexResponse:
+def read_index(number: int, committed: int | None) -> ReadIndexResponse:
     return ReadIndexResponse(Epoch(1), number, None if committed is None else EntryId(committed))
 
 
-def lag_of(desk: Desk) -> Tick | None:
-    return desk.core.reads.lag
+def lag_of(follower: FollowerHarness) -> Tick | None:
+    return follower.core.reads.lag
 
 
-def beat(committed: int, at: int) -> Heartbeat:
+def leader_heartbeat(committed: int, at: int) -> Heartbeat:
     """The master's word, and the tick of this node that it had heard before it spoke."""
     return Heartbeat(Epoch(1), committed_id=EntryId(committed), follower_tick=Tick(at))

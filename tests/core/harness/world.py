@@ -31,7 +31,7 @@ from replog.core.types import (
 )
 from replog.core.write_concern import WriteConcern
 from tests.core.harness.disk import Batch, Disk, chain, frame, unframe
-from tests.core.harness.fixed_leader import Master
+from tests.core.harness.fixed_leader import FixedLeader
 
 FIVE = chain(GENESIS, 1, "a", "b", "c", "d", "e")
 LOG = FIVE[:4]
@@ -52,12 +52,12 @@ ReadJob = (
 @dataclass(slots=True)
 class Node:
     disk: Disk
-    core: Master | Follower
+    core: FixedLeader | Follower
     jobs: deque[DiskJob] = field(default_factory=deque)
     is_written: bool = False
     reading: deque[ReadJob] = field(default_factory=deque)
     shown: EntryId = EntryId(0)
-    said: list[str] = field(default_factory=list)
+    log_lines: list[str] = field(default_factory=list)
 
 
 @dataclass(slots=True)
@@ -81,7 +81,7 @@ class Action:
     """One thing that can happen: `kind` at `place` (node 0 is the master)."""
 
     kind: Literal["disk", "reading", "dial", "down", "up"]
-    place: int = 0
+    index: int = 0
 
 
 def new_secondary(disk: Disk, *, now: Tick) -> Follower:
@@ -94,8 +94,8 @@ def new_secondary(disk: Disk, *, now: Tick) -> Follower:
         member_urls=disk.members,
         now=now,
         durable_head=disk.durable_head,
-        commit_index=disk.note,
-        applied_id=min(disk.note, disk.durable_head.last_id),
+        commit_index=disk.commit_id,
+        applied_id=min(disk.commit_id, disk.durable_head.last_id),
         repair=LogRepair(list(disk.damage)),
     )
     return Follower(state, delay=Tick(0))
@@ -103,10 +103,10 @@ def new_secondary(disk: Disk, *, now: Tick) -> Follower:
 
 def new_master(
     disk: Disk, urls: tuple[str, ...], *, now: Tick = Tick(0), **settings: bool
-) -> Master:
+) -> FixedLeader:
     """Return the core of a master that starts from `disk`."""
     is_anothers = disk.owner is not None and node_id_from_owner(disk.owner) != disk.node_id
-    return Master(
+    return FixedLeader(
         node_id=disk.node_id,
         incarnation=NO_INCARNATION,
         log_id=disk.log_id,
@@ -114,7 +114,7 @@ def new_master(
         epoch=disk.epoch,
         epoch_owner=disk.owner,
         head=disk.good_head,
-        known_committed=disk.note if is_anothers else None,
+        known_committed=disk.commit_id if is_anothers else None,
         damage=tuple(disk.damage),
         is_loss_unsettled=disk.is_loss_unsettled,
         accepted=disk.accepted,
@@ -160,7 +160,7 @@ class World:
             self.restart(number)
         self.restart(0, **master_settings)
 
-    def _new_core(self, number: int, **settings: bool) -> Master | Follower:
+    def _new_core(self, number: int, **settings: bool) -> FixedLeader | Follower:
         disk = self.nodes[number].disk
         if number:
             return new_secondary(disk, now=self.now)
@@ -168,9 +168,9 @@ class World:
         return new_master(disk, self.urls, now=self.now, **settings)
 
     @property
-    def master(self) -> Master:
+    def master(self) -> FixedLeader:
         core = self.nodes[0].core
-        assert isinstance(core, Master)
+        assert isinstance(core, FixedLeader)
         return core
 
     def secondary(self, number: int) -> Follower:
@@ -180,13 +180,13 @@ class World:
 
     # --- what a test does -----------------------------------------------------------------
 
-    def hold(self, number: int, log: list[Batch], *, note: int = 0, epoch: int = 1) -> None:
+    def hold(self, number: int, log: list[Batch], *, commit_id: int = 0, epoch: int = 1) -> None:
         """Let a node have followed this master before: to be said before `begin`."""
         disk = self.nodes[number].disk
         disk.log, disk.durable = list(log), len(log)
         disk.epoch, disk.owner, disk.log_id = Epoch(epoch), NodeId("m"), LogId("log")
         disk.members = ("http://m", *self.urls)
-        disk.note = EntryId(note)
+        disk.commit_id = EntryId(commit_id)
 
     def restart(self, number: int, **settings: bool) -> None:
         """Crash a node, losing what is not durable, and start it again."""
@@ -275,7 +275,7 @@ class World:
             if action is None:
                 return
             self.act(action)
-        raise AssertionError(f"never comes to rest: {[list(n.said)[-5:] for n in self.nodes]}")
+        raise AssertionError(f"never comes to rest: {[list(n.log_lines)[-5:] for n in self.nodes]}")
 
     def run(self, ticks: int, *, step: int = 10) -> None:
         """Let time pass; what is not linked is dialled again all the while."""
@@ -301,21 +301,21 @@ class World:
                 yield Action("up", link)
 
     def act(self, action: Action) -> None:
-        place = action.place
+        index = action.index
         match action.kind:
             case "disk":
-                self._do_disk(place)
+                self._do_disk(index)
             case "reading":
-                self._do_read(place, self.nodes[place].reading.popleft())
+                self._do_read(index, self.nodes[index].reading.popleft())
             case "down":
-                wire = self.wires[LinkId(place)]
+                wire = self.wires[LinkId(index)]
                 message = wire.to_secondary.popleft()
-                self.step(wire.secondary, ev.Received(LinkId(place), message))
+                self.step(wire.secondary, ev.Received(LinkId(index), message))
             case "up":
-                message = self.wires[LinkId(place)].to_master.popleft()
-                self.step(0, ev.Received(LinkId(place), message))
+                message = self.wires[LinkId(index)].to_master.popleft()
+                self.step(0, ev.Received(LinkId(index), message))
             case "dial":
-                self.dial(place)
+                self.dial(index)
 
     # --- the shell ----------------------------------------------------------------------------
 
@@ -343,9 +343,9 @@ class World:
                 case do.StoreMembers(urls):
                     disk.members = urls
                 case do.StoreTailLoss():
-                    disk.note_loss(effect)
+                    disk.record_tail_loss(effect)
                 case do.StoreCommitId(committed_id):
-                    disk.note = max(disk.note, committed_id)
+                    disk.commit_id = max(disk.commit_id, committed_id)
                 case do.MakeVisible(committed_id):
                     node.shown = committed_id
                 case do.AnswerAppend(request, outcome):
@@ -353,7 +353,7 @@ class World:
                 case do.AnswerRead(request):
                     self._read_answered(request, effect)
                 case do.LogMessage(_, text):
-                    node.said.append(text)
+                    node.log_lines.append(text)
                 case do.Dial():
                     pass  # a test says when
                 case do.Trim():
@@ -415,7 +415,7 @@ class World:
     def _do_read(self, number: int, job: ReadJob) -> None:
         disk = self.nodes[number].disk
         if isinstance(job, do.LoadKeys | do.ConfirmKeys | do.FindTopic):
-            self.step(number, *disk.look_for(job))
+            self.step(number, *disk.look_up(job))
             return
         wire = self.wires.get(job.link)
         match job:
@@ -504,22 +504,22 @@ def serving_world(secondaries: int = 2, **settings: bool) -> World:
 
 
 def lagging_master(
-    *logs: int, note: int = 0, slow_reads: bool = False, quorum: bool = False
+    *logs: int, commit_id: int = 0, slow_reads: bool = False, quorum: bool = False
 ) -> World:
     """Return a world where the master holds `logs[0]` of five batches, and so on."""
     world = World(len(logs) - 1, slow_reads=slow_reads, quorum=quorum)
     for number, length in enumerate(logs):
-        world.hold(number, FIVE[:length], note=min(note, length))
+        world.hold(number, FIVE[:length], commit_id=min(commit_id, length))
     world.begin()
     return world
 
 
-def let_happen(world: World, *, hung: int, seconds: int) -> None:
+def run_with_hung_reads(world: World, *, hung: int, seconds: int) -> None:
     """Let time pass in which everything goes on but the reads of one node's disk."""
     for _ in range(seconds * 10):
         world.tick(10)
         while action := next(
-            (a for a in world.internal() if (a.kind, a.place) != ("reading", hung)), None
+            (a for a in world.internal() if (a.kind, a.index) != ("reading", hung)), None
         ):
             world.act(action)
 
@@ -558,7 +558,7 @@ def hello(
     return Hello(1, NodeId(node), log_id, Epoch(epoch), is_owned, 0.0)
 
 
-def greet(world: World, index: int, message: Message) -> list[do.Effect]:
+def deliver_first_message(world: World, index: int, message: Message) -> list[do.Effect]:
     """Let a made-up secondary say its first word; return what the master does for it."""
     world.next_link += 1
     link = LinkId(world.next_link)
@@ -566,7 +566,9 @@ def greet(world: World, index: int, message: Message) -> list[do.Effect]:
     return world.master.step(ev.Received(link, message))
 
 
-def dormant(held: int = 2, *, epoch: int = 1, damaged: bool = False, **settings: bool) -> World:
+def undialled_world(
+    held: int = 2, *, epoch: int = 1, damaged: bool = False, **settings: bool
+) -> World:
     """Return a world in which the master has started and nobody has been dialled."""
     world = World(2)
     world.hold(0, LOG[:held], epoch=epoch)
