@@ -1,7 +1,4 @@
-"""What a secondary stores, acknowledges, shows and refuses (R2-R8, R11-R13, P4).
-
-PURE.
-"""
+"""How a follower stores, acknowledges, serves and refuses batches (rules R2 to R8, R11 to R13)."""
 
 from __future__ import annotations
 
@@ -88,10 +85,10 @@ def test_a_newer_link_closes_the_earlier_and_waits_for_its_running_write() -> No
     follower.step(ev.LinkOpened(LinkId(2)))
     effects = follower.receive(WELCOME, link=LinkId(2))
     assert do.CloseLink(LINK, "replaced by a new connection") in effects
-    assert not sent(effects), "the head is not settled while a write runs"
+    assert not sent(effects), "the report waits for the write in flight"
     effects = follower.step(ev.Persisted(LOG[1].head))
     assert sent(effects) == [LogReport(LOG[1].head, EntryId(0))]
-    assert not persists(effects), "what the old link had not stored is dropped"
+    assert not persists(effects), "the old link's queued batches are dropped"
 
 
 def test_late_messages_from_a_closed_link_are_ignored() -> None:
@@ -175,9 +172,7 @@ def test_batch_that_neither_follows_nor_is_a_duplicate_closes_the_link(unknown_p
     follower = FollowerHarness()
     follower.stream()
     follower.store(LOG[0], LOG[1])
-    assert not follower.core.state.receive_buffer.is_persisting, (
-        "what may be stored would be stored now"
-    )
+    assert not follower.core.state.receive_buffer.is_persisting, "the batch was not accepted"
     assert follower.receive(frame([unknown_peer])) == [do.FindHeads(LINK, (unknown_peer.head,))]
     effects = follower.step(ev.HeadsFound(LINK, (unknown_peer.head,), (False,)))
     assert is_closed(effects)
@@ -203,7 +198,7 @@ def test_bad_bytes_close_the_link() -> None:
     assert is_closed(follower.step(ev.InvalidFrameReceived(LINK, "bad hash")))
 
 
-# --- R3: cut --------------------------------------------------------------------------------
+# --- R3: truncation -------------------------------------------------------------------------
 
 
 def test_truncation_finishes_before_the_next_report() -> None:
@@ -217,13 +212,13 @@ def test_truncation_finishes_before_the_next_report() -> None:
 
 
 def test_truncate_request_for_an_earlier_report_is_not_divergence() -> None:
-    """Damage was found while the first one was on its way: there were two reports."""
+    """The follower reported twice, because it found damage after its first report."""
     follower = FollowerHarness(3)
     follower.step(ev.LinkOpened(LINK))
     follower.receive(WELCOME, Truncate(LOG[0].head))
     follower.step(ev.LogTruncated(LOG[0].head))
     effects = follower.receive(Truncate(LOG[0].head))
-    assert is_closed(effects), "the next link begins anew"
+    assert is_closed(effects), "the handshake restarts on a new link"
     assert not sent(effects)
 
 
@@ -248,7 +243,7 @@ def test_entries_received_as_committed_are_not_truncated_after_the_link_closes()
     assert is_closed(follower.receive(Truncate(GENESIS), link=LinkId(2)))
 
 
-# --- R7, P4: showing and reading ------------------------------------------------------------
+# --- R7, P4: visibility and reads -----------------------------------------------------------
 
 
 def test_uncommitted_entries_are_not_visible() -> None:
@@ -265,11 +260,11 @@ def test_commit_update_shows_only_durable_and_matched_entries() -> None:
     follower.step(ev.LinkOpened(LINK))
     follower.receive(WELCOME)
     follower.receive(CommitUpdate(Epoch(1), EntryId(9)))
-    assert follower.core.visible_id == 0, "nothing is proven on this link yet"
+    assert follower.core.visible_id == 0, "the log is not matched on this link yet"
     follower.receive(StreamStart(LOG[1].head))
     assert follower.core.visible_id == 2
     follower.receive(frame([LOG[2]]))
-    assert follower.core.visible_id == 2, "on its way to the disk"
+    assert follower.core.visible_id == 2, "the next entry is not durable yet"
     follower.step(ev.Persisted(LOG[2].head))
     assert follower.core.visible_id == 3
 
@@ -350,7 +345,7 @@ def test_a_delay_is_latency_not_throughput_and_delays_batches_only() -> None:
     follower.step(ev.Persisted(LOG[0].head))
     assert follower.core.visible_id == 0
     follower.receive(CommitUpdate(Epoch(1), EntryId(1)))
-    assert follower.core.visible_id == 1, "news are not delayed"
+    assert follower.core.visible_id == 1, "commit updates are not delayed"
     assert persists(follower.step(ev.Ticked(Tick(151)))) == [do.PersistBatches((frame([LOG[1]]),))]
 
 
@@ -428,7 +423,7 @@ def streaming(held: int = 2) -> FollowerHarness:
 
 
 def second_link(held: int = 2) -> FollowerHarness:
-    """A second link that has not said its welcome yet, beside one that streams."""
+    """Return a streaming follower with a second link that has received no `Welcome`."""
     follower = streaming(held)
     follower.step(ev.LinkOpened(OTHER))
     return follower
@@ -539,7 +534,7 @@ def test_a_stream_that_does_not_fit_the_log_ends_its_link() -> None:
 
 
 def test_batches_of_an_ended_stream_are_ignored_without_closing_the_link() -> None:
-    """They were on their way when damage was found and the log was reported anew (R13)."""
+    """The batches were in flight when the follower found damage and reported again."""
     follower = streaming()
     assert LogReport in map(type, sent(follower.step(ev.DamageFound(damage(2, 2)))))
     assert follower.receive(frame(LOG[2:3], committed=EntryId(3))) == []

@@ -1,7 +1,4 @@
-"""What a master stores, counts, answers, tells and refuses (R1-R13).
-
-PURE.
-"""
+"""How a leader stores appends, counts copies, responds and refuses (rules R1 to R13)."""
 
 from __future__ import annotations
 
@@ -144,7 +141,7 @@ def test_a_damaged_secondary_counts_up_to_its_damage_only() -> None:
 
 
 def test_a_damaged_master_counts_nobody_beyond_its_own_damage() -> None:
-    """P2, P4: the master is among those that hold an entry, and shows it."""
+    """An acknowledged entry must be intact and visible on the leader."""
     world = serving_world(1)
     world.append("x")
     world.settle()
@@ -160,7 +157,7 @@ def test_a_damaged_master_counts_nobody_beyond_its_own_damage() -> None:
 
 
 def test_followers_alone_do_not_meet_a_write_concern_if_the_leader_is_damaged() -> None:
-    """P2: two others hold the entry, and still it waits for the master's own disk."""
+    """Two followers hold the entry, but the append still waits for the leader's own copy."""
     world = serving_world(2)
     world.append("x")
     world.settle()
@@ -184,7 +181,7 @@ def test_followers_alone_do_not_meet_a_write_concern_if_the_leader_is_damaged() 
     assert world.outcome(waiting) is None
 
 
-# --- timeouts, hanging up, stop -------------------------------------------------------------
+# --- timeouts, disconnects and shutdown -----------------------------------------------------
 
 
 def test_zero_timeout_returns_pending_once_the_entry_is_durable() -> None:
@@ -193,7 +190,7 @@ def test_zero_timeout_returns_pending_once_the_entry_is_durable() -> None:
     world.cut(2)
     request = world.append("x", timeout=0)
     world.tick()
-    assert world.outcome(request) is None, "not durable yet: no honest answer"
+    assert world.outcome(request) is None, "the entry is not durable yet"
     world.settle()
     assert world.outcome(request) == Pending(EntryId(1), EntryId(1), 3, ("http://m",))
 
@@ -204,7 +201,7 @@ def test_timeout_lists_the_nodes_that_hold_the_entry() -> None:
     request = world.append("x", timeout=100)
     world.settle()
     world.tick(100)
-    assert world.outcome(request) is None, "it may have come when the tick before was over"
+    assert world.outcome(request) is None, "the deadline includes one extra tick"
     world.tick(1)
     assert world.outcome(request) == Pending(EntryId(1), EntryId(1), 3, ("http://m", "http://s1"))
 
@@ -266,17 +263,17 @@ def test_full_disk_refuses_unstored_appends_and_recovers_automatically() -> None
     assert refusal(world.outcome(second)) is RefusalReason.DISK_FULL
     assert refusal(world.outcome(world.append("z"))) is RefusalReason.DISK_FULL
     world.run(1000)
-    assert world.master.disk_error, "it is told for as long as it lasts"
+    assert world.master.disk_error, "the error is reported while it lasts"
     world.nodes[0].disk.is_full = False
     world.run(200)
-    assert not world.master.disk_error, "nobody had to append for that"
+    assert not world.master.disk_error, "the error clears without an append"
     again = world.append("again")
     world.settle()
     assert world.outcome(again) == Stored(EntryId(1), EntryId(1), 3, 3)
     world.check_at_rest()
 
 
-# --- R7: commit news, group commit ----------------------------------------------------------
+# --- R7: commit updates and group commit ----------------------------------------------------
 
 
 def test_batch_is_sent_only_once_written_and_committed_only_once_durable() -> None:
@@ -317,10 +314,10 @@ def test_appends_that_arrive_during_a_write_form_one_batch() -> None:
 def test_cost_of_a_disconnect_does_not_depend_on_the_number_of_waiters(
     keys: tuple[str, ...],
 ) -> None:
-    """Looking for each of them among all makes the cost quadratic (P8)."""
+    """Searching all waiters at each disconnect would make the cost quadratic."""
 
     def hang_up(count: int) -> float:
-        master = World(2).master  # it has not heard its secondaries: all are in line
+        master = World(2).master  # it is not serving yet, so all appends are queued
         requests = list(map(RequestId, range(count)))
         for request in requests:
             master.step(ev.AppendRequested(request, (b'"x"',), 1, None, keys))
@@ -452,7 +449,7 @@ def test_a_master_is_superseded_once() -> None:
 
 
 def test_leader_that_dials_itself_reports_it_and_keeps_leading() -> None:
-    """As with http://localhost:8000 among the secondaries of http://127.0.0.1:8000."""
+    """For example, http://localhost:8000 is listed as a follower of http://127.0.0.1:8000."""
     world = serving_world()
     effects = world.master.step(
         ev.Received(link_of(world), world.master.refusal_for_other_leader())

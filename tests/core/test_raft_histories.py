@@ -1,4 +1,4 @@
-"""Elections, commit and what clients are told, over many seeded histories of `raft_world`."""
+"""Seeded random histories of a `raft_world` cluster, which check elections, commits and reads."""
 
 from __future__ import annotations
 
@@ -12,17 +12,17 @@ from tests.core.test_raft import bootstrap
 
 
 def run_history(world: World, steps: int, *, trims: bool = False, has_topics: bool = False) -> None:
-    """Let clients append and read while nodes end, stand still and are cut off from each other."""
+    """Append and read while nodes crash, pause and are partitioned."""
     rng = world.random
     for number in range(steps):
         world.run(rng.choice((0.0, 0.01, 0.02, 0.05, 0.2, 0.5, 1.0)))
         names = list(world.nodes)
-        # Who stands or reigns has the most to lose.
+        # Prefer candidates and leaders, because their faults matter most.
         chosen = [one for one in names if world.state(one) not in {None, RaftRole.FOLLOWER}]
         name = rng.choice(chosen if chosen and rng.random() < 0.5 else names)
         read(world, name)
         if trims and world.master and world.master.disk.log and rng.random() < 0.2:
-            first = rng.choice(world.master.disk.log)  # as if each began a segment
+            first = rng.choice(world.master.disk.log)  # treat each batch as a segment
             world.deliver(world.master, TrimRequested(EntryId(first.after.last_id + 1)))
         match rng.randrange(18):
             case 0 | 1:
@@ -59,7 +59,7 @@ def run_history(world: World, steps: int, *, trims: bool = False, has_topics: bo
 
 
 def change_membership(world: World, name: str) -> None:
-    """Let a node join, or leave where three stay."""
+    """Add a node, or remove one if at least three remain."""
     if world.master is None:
         return
     names = world.members()
@@ -76,7 +76,7 @@ def change_membership(world: World, name: str) -> None:
 
 
 def damage_disk(world: World, name: str) -> None:
-    """Let a disk lose all, or its end; or all of them theirs."""
+    """Wipe or corrupt one disk, or make every node lose its tail."""
     if world.may_hurt(name) and world.random.random() < 0.3:
         world.black_out()
     elif world.may_hurt(name):
@@ -88,7 +88,7 @@ def damage_disk(world: World, name: str) -> None:
 
 
 def append(world: World, name: str, number: int) -> None:
-    """Send one to three appends, mostly to the master; or one again that had a key."""
+    """Send one to three appends, usually to the leader, or retry one that had a key."""
     rng = world.random
     options = {
         "concern": rng.choice((1, "majority", "all", None)),
@@ -109,7 +109,7 @@ def append(world: World, name: str, number: int) -> None:
 
 
 def append_to_topic(world: World, name: str, number: int) -> None:
-    """Let several writers expect the same of a topic, and others append to it as it comes."""
+    """Send several appends to one topic, most of them with the same precondition."""
     rng = world.random
     topic = rng.choice(("order", "stock", None))
     ids = [entry_id for entry_id, its in world.topics.items() if its == topic]
@@ -125,7 +125,7 @@ def append_to_topic(world: World, name: str, number: int) -> None:
 
 
 def read(world: World, name: str) -> None:
-    """Read somewhere, also from a master that may have a successor."""
+    """Send a read with random requirements to a node, which may be a deposed leader."""
     rng = world.random
     options = {}
     if rng.random() < 0.3:
@@ -140,7 +140,7 @@ def read(world: World, name: str) -> None:
 def check_history(
     seed: int, kind: type[World] = World, *, trims: bool = False, has_topics: bool = False
 ) -> None:
-    """Go through one history, which checks itself."""
+    """Run one seeded history. The world asserts the guarantees as it runs."""
     late = "" if seed % 4 else "bc"[seed % 8 // 4 :]
     world = kind(seed, nodes=3 if seed % 3 else 5, late=late, drift=50 * (seed % 2))
     if not late:
@@ -152,7 +152,7 @@ def check_history(
 
 @pytest.mark.parametrize("seed", range(75))
 def test_acknowledged_or_visible_entries_are_never_lost(seed: int) -> None:
-    """Nor where the log is trimmed, or writers expect the same of a topic: each in every third."""
+    """A third of the histories trim the log, and another third use conditions on topics."""
     check_history(seed, trims=seed % 3 == 1, has_topics=seed % 3 == 2)
 
 

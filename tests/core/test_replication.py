@@ -1,7 +1,4 @@
-"""A master's links: who is linked, proven, cut, silent or refused (R2-R4, R11).
-
-PURE.
-"""
+"""The leader's links: handshake, log matching, truncation and timeouts (rules R2 to R4, R11)."""
 
 from __future__ import annotations
 
@@ -90,7 +87,7 @@ def test_a_quorum_out_of_reach_refuses_before_storing_and_recovers() -> None:
 
 
 def test_stopping_leader_does_not_log_the_loss_of_its_quorum() -> None:
-    """Nodes are stopped together: "read-only" would read as a fault."""
+    """Nodes are often stopped together, and a "read-only" warning would look like a fault."""
     world = serving_world(quorum=True)
     world.step(0, ev.StopRequested())
     world.cut(1)
@@ -110,7 +107,7 @@ def test_a_paused_secondary_is_declared_down_by_ticks() -> None:
 
 
 def test_silent_new_link_times_out_even_if_the_follower_was_already_unhealthy() -> None:
-    """Its host lost power behind the handshake: no word comes, and no end of the connection."""
+    """The follower's host lost power after connecting, so the link stays open and silent."""
     world = World(1)
     world.begin()
     world.master.step(ev.Ticked(Tick(world.master.state.now + 600)))
@@ -118,7 +115,7 @@ def test_silent_new_link_times_out_even_if_the_follower_was_already_unhealthy() 
     assert peer.health.state is Health.UNHEALTHY
     world.master.step(ev.LinkOpened(LinkId(7), peer.index))
     world.master.step(ev.Ticked(Tick(world.master.state.now + 499)))
-    assert peer.link == LinkId(7), "it has as long as any link"
+    assert peer.link == LinkId(7), "a new link gets the full timeout"
     effects = world.master.step(ev.Ticked(Tick(world.master.state.now + 1)))
     assert do.CloseLink(LinkId(7), "the secondary has sent nothing for 5 s") in effects
     assert peer.link is None
@@ -145,7 +142,7 @@ def test_send_result_from_before_a_new_report_is_ignored() -> None:
 
 
 def secondary_with(log: list[Batch], *, commit_id: int) -> World:
-    """Return a serving world whose secondary held `log`; the master holds four entries."""
+    """Return a serving world whose follower held `log`. The leader holds four entries."""
     world = World(1)
     world.hold(0, LOG)
     world.hold(1, log, commit_id=commit_id)
@@ -183,7 +180,7 @@ def test_divergent_committed_entry_stops_the_link_without_truncation(
     world.hold(0, LOG)
     world.hold(1, LOG[:2] + own, commit_id=3 if kind == "note" else 4)
     world.restart(0)
-    world.nodes[1].core = world._new_core(1)  # It shows what is another history (P3).
+    world.nodes[1].core = world._new_core(1)  # It serves a diverged log.
     world.dial_all()
     world.settle()
     assert world.master.replicas.peers[0].display_state is LinkState.DIVERGED
@@ -205,7 +202,7 @@ def test_stream_starts_only_at_a_matched_head() -> None:
 
 @pytest.mark.parametrize("rest", [0, 1, FRAME_BYTES_MIN - 1])
 def test_a_full_window_waits_for_an_acknowledgement(rest: int) -> None:
-    """Also one that is nearly full: what would fit into its rest is not worth a frame."""
+    """A nearly full window waits too, because a small frame is not worth sending."""
     world = serving_world(1, slow_reads=True)
     world.settle()
     for text in "ab":
@@ -224,7 +221,7 @@ def test_a_full_window_waits_for_an_acknowledgement(rest: int) -> None:
 
 @pytest.mark.parametrize("delay_s", [0.0, 0.5, 2.0, 100.0])
 def test_a_window_grows_with_the_delay_of_its_secondary(delay_s: float) -> None:
-    """Else a delay would be a limit of throughput (R12); a bound it has all the same (P10)."""
+    """Otherwise a delay would limit throughput. The window still has an upper bound."""
     world = serving_world(1, slow_reads=True)
     world.settle()
     (link,) = world.wires
@@ -243,7 +240,7 @@ def test_a_window_grows_with_the_delay_of_its_secondary(delay_s: float) -> None:
 
 
 def test_frames_are_read_one_at_a_time() -> None:
-    """Two that begin at the same place would bring everything in them twice."""
+    """Two concurrent reads from the same position would send every batch twice."""
     world = serving_world(1, slow_reads=True)
     world.settle()
     for text in "abc":
@@ -256,7 +253,7 @@ def test_frames_are_read_one_at_a_time() -> None:
     world.check_at_rest()
 
 
-# --- what seldom happens on a link ----------------------------------------------------------
+# --- rare events on a link ------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -270,7 +267,7 @@ def test_frames_are_read_one_at_a_time() -> None:
 def test_followers_own_refusal_does_not_supersede_the_leader(
     kind: RefusalKind, state: LinkState
 ) -> None:
-    """Only a newer epoch does: the others go on with this master."""
+    """Only a newer epoch supersedes a leader, and the other followers continue."""
     world = serving_world()
     (link, _) = world.wires
     world.step(0, ev.Received(link, Refusal(kind, "why")))
@@ -301,7 +298,7 @@ def test_displayed_state_follows_the_link_until_a_refusal() -> None:
 
 
 def test_lookup_for_an_earlier_report_does_not_match_the_next() -> None:
-    """Its log was cut, or is damaged, since then: a stream after what it held would not fit."""
+    """The follower's log has changed since, so a stream from its old head would not fit."""
     world = World(1, slow_reads=True)
     world.hold(0, LOG)
     world.hold(1, LOG[:3])

@@ -1,4 +1,4 @@
-"""Rule 17: a log with one voter, whose directory lost something that a copy has."""
+"""A single voter recovers the entries that its disk lost from its followers."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def corrupt_tail(master: Node) -> None:
 
 
 def older_copy(master: Node) -> None:
-    """Put an older copy of the directory in its place."""
+    """Replace the data directory with an older copy."""
     disk = master.disk
     del disk.log[-2:]
     disk.committed, disk.synced, disk.epoch = disk.head.last_id, len(disk.log), disk.head.epoch
@@ -29,7 +29,7 @@ def older_copy(master: Node) -> None:
 def test_single_voter_adopts_entries_from_a_follower(
     hurt: Callable[[Node], None], nodes: int
 ) -> None:
-    world = World(3, nodes=nodes, late="c")  # all are never level, so nobody else has a vote
+    world = World(3, nodes=nodes, late="c")  # c is down, so no membership is appended
     concern = 2
     world.run_until(lambda: world.master and world.master.core.leader.is_serving)
     for number in range(4):
@@ -41,7 +41,7 @@ def test_single_voter_adopts_entries_from_a_follower(
     hurt(master)
     world.shown["a"] = world.counted["a"] = 0
     if nodes == 3:
-        world.start("c")  # it waits for all once it knows that something is missing
+        world.start("c")  # after a loss, the leader waits for all followers
     world.start("a")
     world.run(5.0)
     world.append("a", b"new", concern=concern)
@@ -61,7 +61,7 @@ class FixedLeaderWorld(World):
 
 
 def hurt(world: World, old: Disk | None) -> bool:
-    """Let the master lose something that a running copy has; say whether that was possible."""
+    """Make the leader lose entries that a running follower has. Return whether it could."""
     master, copies = world.nodes["a"], [one for one in world.nodes.values() if one.name != "a"]
     log = master.disk.log
     is_kept = any(
@@ -75,7 +75,7 @@ def hurt(world: World, old: Disk | None) -> bool:
         world._forget("a")
     else:
         world.lose_end("a", 1)
-    for one in copies:  # as the operator is told
+    for one in copies:  # as the error message advises
         if one.core is None:
             world.start(one.name)
     world.start("a")
@@ -114,7 +114,7 @@ def test_acknowledged_entries_survive_any_loss_of_a_single_voter(
     ("kind", "nodes"), [(World, 2), (FixedLeaderWorld, 2), (FixedLeaderWorld, 3)]
 )
 def test_a_restart_adds_nothing_to_a_log_with_one_voter(kind: type[World], nodes: int) -> None:
-    """Nor does a fixed master ever give the others a vote."""
+    """A fixed leader also never appends a membership."""
     world = kind(1, nodes=nodes)
     world.run_until(lambda: world.master and world.master.core.leader.is_serving)
     world.append("a", b"one", concern="all")

@@ -1,7 +1,4 @@
-"""Small parts of the core by themselves, at the ends that nodes seldom reach.
-
-PURE.
-"""
+"""Unit tests for edge cases of small classes, which whole nodes rarely reach."""
 
 from __future__ import annotations
 
@@ -19,7 +16,7 @@ FIRST, SECOND = RequestId(1), RequestId(2)
 
 
 def two_reads(*, barrier: int | None) -> FreshReads:
-    """Two that wait for entry 5 or for the master's word, until tick 9; one hung up."""
+    """Return two reads that wait for entry 5 or a read index until tick 9; one is abandoned."""
     reads = FreshReads()
     for request in (FIRST, SECOND):
         reads.add(FreshRead(request, EntryId(5), EntryId(5), barrier, Tick(9)))

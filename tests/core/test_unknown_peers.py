@@ -1,7 +1,4 @@
-"""Links to a secondary that no master opened: bounded in number and time (P10, R2, R11).
-
-PURE.
-"""
+"""Inbound links that no leader has welcomed are limited in number and time (rules R2 and R11)."""
 
 from __future__ import annotations
 
@@ -64,7 +61,7 @@ def test_longest_idle_unknown_peer_is_dropped_at_the_limit() -> None:
     assert closed(follower.step(ev.LinkOpened(LinkId(500)))) == [101]
     newer = Welcome(LogId("log"), NodeId("n"), Epoch(2), "http://n", ())
     follower.receive(newer, link=LinkId(500))
-    assert follower.core.state.leader_link == 500, "a master gets through"
+    assert follower.core.state.leader_link == 500, "a leader can still connect"
 
 
 def test_heartbeat_of_an_unknown_peer_does_not_move_the_commit_index() -> None:
@@ -78,7 +75,7 @@ def test_heartbeat_of_an_unknown_peer_does_not_move_the_commit_index() -> None:
 
 
 def test_follower_awaiting_its_welcome_receives_heartbeats() -> None:
-    """Else it would take it for a stranger."""
+    """Otherwise the follower would close the link as idle."""
     world = World(2)
     world.hold(1, LOG)
     world.nodes[1].disk.log_id = LogId("older")

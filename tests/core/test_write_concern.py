@@ -1,7 +1,4 @@
-"""Counting copies, waiting for them, searching the last common batch: against brute force.
-
-PURE.
-"""
+"""Property tests of write concerns, batching, log matching and the failure detector."""
 
 from __future__ import annotations
 
@@ -128,7 +125,7 @@ def _held_by(durable: list[EntryId], copies: int) -> EntryId:
 
 @pytest.mark.parametrize("way", ["done", "abandon", "expired"])
 def test_completed_waiters_leave_no_state(way: str) -> None:
-    """P10: ten thousand answered appends with an hour to go must not be remembered."""
+    """Completed appends must be forgotten, even if their deadlines are an hour away."""
     waiters = AckWaiters()
     waiters.add(waiting(0, 1, 3, None))
     for number in range(1, 10_001):
@@ -174,7 +171,7 @@ def test_a_batch_closes_at_its_target_unless_one_request_alone_is_larger() -> No
 
 
 KEYS = st.text('a\0\x1f"\\/\x7f\xe9\u2028\u20ac\U0001f600', max_size=60)
-"""A letter of each size that UTF-8 or its escape has: a table of all letters takes seconds."""
+"""One character of each encoded size, because building the full alphabet takes seconds."""
 
 
 @given(st.lists(st.tuples(st.text('a\0"', max_size=40), st.none() | KEYS), min_size=1))
@@ -199,7 +196,7 @@ def test_encoded_size_is_an_upper_bound(
 
 
 def test_keys_count_toward_the_size_of_a_batch() -> None:
-    """Else three requests within the limits make one batch beyond that of the format."""
+    """Otherwise three valid requests could form a batch above the format's size limit."""
     keys = tuple(f"{number:05}".ljust(255, "\x01") for number in range(1000))
     messages = (b'""',) * len(keys)
     assert encoded_size(messages, keys) > BATCH_BYTES_TARGET
@@ -226,7 +223,7 @@ def log(after: list[Batch], sizes: list[int], name: str) -> list[Batch]:
 
 
 SIZES = st.lists(st.integers(0, 4), max_size=12)
-"""Batches without entries open an epoch, or bring a list of the nodes."""
+"""Empty batches open an epoch or carry a membership."""
 
 
 @given(common=SIZES, mine=SIZES, theirs=SIZES.filter(bool))
@@ -309,7 +306,7 @@ def test_silence_is_measured_in_ticks_since_the_last_contact(
     assert peer.record_link_loss() is (health is Health.HEALTHY)
 
 
-# --- since when -----------------------------------------------------------------------------------
+# --- acknowledgement times ------------------------------------------------------------------------
 
 
 def test_held_since_is_the_time_of_the_covering_acknowledgement() -> None:

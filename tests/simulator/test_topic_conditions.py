@@ -109,15 +109,15 @@ class FailoverWorld(World):
             options["expect"] = self.conditions.setdefault(text, current)
         super().append(name, text, **options)
 
-    def check_stands(self, node, outcome, event):
+    def check_stored(self, node, outcome, event):
         """Hide the conditions from the base class, which knows only single ids."""
-        super().check_stands(node, outcome, replace(event, expect=None))
+        super().check_stored(node, outcome, replace(event, expect=None))
 
     def check_end(self):
         """Check every conditional entry and refusal against the final log."""
         super().check_end()
         for text in self.conditions:
-            entry_id = self.home_of.get(text)
+            entry_id = self.id_by_message.get(text)
             if entry_id and (unmet := self.unmet_conditions(text, entry_id - 1)):
                 raise_violation(
                     "P6", f"{text!r} is stored at {entry_id}, but topics end at {unmet}"
@@ -152,7 +152,7 @@ def test_conditions_on_several_topics_hold_across_failovers():
     worlds = run_with_failover()
     appends = [(world, text) for world in worlds for text in world.conditions]
     assert all(len(world.masters) > 1 for world in worlds)
-    assert any(text in world.home_of for world, text in appends)
+    assert any(text in world.id_by_message for world, text in appends)
     assert {len(one.topics) for world, text in appends for one in world.refusals(text)} == {1, 2}
 
 

@@ -150,9 +150,8 @@ class Follower:
             case RequestAbandoned():
                 self.reads.abandon(event.request)
             case BytesReceived():
-                if (
-                    event.link == self.state.leader_link
-                ):  # only the leader's traffic affects its health
+                # Only traffic on the leader's link shows that the leader is alive.
+                if event.link == self.state.leader_link:
                     self.health.record_contact(self.state.now)
             case Written() | MembersChanged():
                 pass  # Nothing is acknowledged before it is durable.

@@ -333,9 +333,8 @@ class Handshake:
                 out,
             )
             return
-        stored_commit_id = min(
-            state.commit_index, state.durable_head.last_id
-        )  # the commit index is higher if the tail was lost
+        # The commit index is past the end of the log if the tail was lost.
+        stored_commit_id = min(state.commit_index, state.durable_head.last_id)
         if to.last_id < stored_commit_id and request.first_id <= stored_commit_id:
             detail = (
                 f"cannot truncate the log to entry {to}: entry {stored_commit_id} is known to "

@@ -1,7 +1,4 @@
-"""Conditional appends, and receipts of what is stored.
-
-PURE.
-"""
+"""Conditional appends, and waiting for the acknowledgements of stored entries."""
 
 from __future__ import annotations
 
@@ -100,7 +97,7 @@ def to(world: World, topic: str, text: str = "x", *, expect: int | None = None, 
 
 
 def take_lookups(world: World) -> list[FindTopic]:
-    """Let the master's disk hang for those that look where a topic ends."""
+    """Remove and return the leader's pending topic lookups, as if they hung."""
     reading = world.nodes[0].reading
     taken = [job for job in reading if isinstance(job, FindTopic)]
     for job in taken:
@@ -120,7 +117,7 @@ def test_topic_condition_ignores_entries_of_other_topics() -> None:
         assert outcome(world, to(world, topic, expect=expect)) == stored(entry_id, replayed=False)
     world.append("of no topic")
     world.settle()
-    world.restart(0)  # it reads from its log where they end
+    world.restart(0)  # the leader must look up the topics again
     world.run(20)
     for topic, expect, last_id in [("a", 0, 5), ("a", 4, 5), ("b", 3, 4), ("a", 7, 5), ("c", 7, 0)]:
         refused = outcome(world, to(world, topic, expect=expect))
@@ -175,8 +172,8 @@ def test_failed_topic_lookup_refuses_only_appends_with_that_condition() -> None:
     world.settle()
     world.slow_reads = True
     waits, other = to(world, "a", expect=0, keys=("k",)), to(world, "b", expect=0)
-    requested, other_asked = take_lookups(world)
-    world.nodes[0].reading.append(other_asked)
+    requested, other_lookup = take_lookups(world)
+    world.nodes[0].reading.append(other_lookup)
     problem = "it is being made; nothing was stored"
     world.step(0, ev.TopicFound("a", None, requested.generation, problem))
     refused = world.outcome(waits)
@@ -212,7 +209,7 @@ def test_key_covers_both_message_and_topic() -> None:
         assert (refused.reason, refused.id) == (RefusalReason.KEY_REUSED, 1)
 
 
-# --- receipts -----------------------------------------------------------------------------------
+# --- waiting for acknowledgements ---------------------------------------------------------------
 
 
 def test_acks_of_a_stored_entry_can_be_awaited_later() -> None:
@@ -228,7 +225,7 @@ def test_acks_of_a_stored_entry_can_be_awaited_later() -> None:
     younger = world.append("younger", w=2)
     world.settle()
     assert world.outcome(met) == Stored(EntryId(1), EntryId(1), 2, 3)
-    assert isinstance(world.outcome(younger), Stored), "nobody waits for who asks about old ones"
+    assert isinstance(world.outcome(younger), Stored), "a wait for an old entry blocks no append"
     world.run(10)
     assert world.outcome(late) == Pending(EntryId(2), EntryId(2), 3, ("http://m", "http://s1"))
     assert world.outcome(waits) is None
@@ -238,7 +235,7 @@ def test_acks_of_a_stored_entry_can_be_awaited_later() -> None:
 
 
 def test_acks_of_an_entry_after_damage_are_refused_as_damaged() -> None:
-    """Simulator seed 95288: it may be there, and even repaired already."""
+    """The entry may exist behind the damage, so it must not be reported as unknown."""
     world = serving_world()
     for text in ("x", "y", "z"):
         world.append(text)

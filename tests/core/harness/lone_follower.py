@@ -1,7 +1,4 @@
-"""One secondary on a desk: events in, effects out, and what to look for among them.
-
-PURE.
-"""
+"""A harness for a single follower, with helpers that pick out its effects."""
 
 from __future__ import annotations
 
@@ -31,7 +28,7 @@ LOG = chain(GENESIS, 1, "a", "b", "c", "d")
 
 
 class FollowerHarness:
-    """One secondary, and everything that it wants done since it was looked at last."""
+    """Feeds events to one `Follower` and returns its effects."""
 
     def __init__(
         self, held: int = 0, *, commit_id: int = 0, damage: tuple[Damage, ...] = ()
@@ -64,7 +61,7 @@ class FollowerHarness:
         self.receive(StreamStart(self.core.state.durable_head), link=link)
 
     def store(self, *batches: Batch, committed: int = 0) -> list[do.Effect]:
-        """Let batches come and the disk take all of them; it is idle afterwards."""
+        """Receive and persist `batches`, and return the effects of the last write."""
         commit_update = EntryId(committed)
         self.receive(*(frame([batch], committed=commit_update) for batch in batches))
         effects: list[do.Effect] = []
@@ -90,7 +87,7 @@ def persists(effects: list[do.Effect]) -> list[do.PersistBatches]:
 
 
 def answers(effects: list[do.Effect]) -> list[do.AnswerRead]:
-    """Return the answers to reads, but for how far behind they are (see test_reading)."""
+    """Return the read responses, with their lag removed."""
     return [replace(effect, lag=None) for effect in effects if isinstance(effect, do.AnswerRead)]
 
 
@@ -108,7 +105,7 @@ def read_responses(effects: list[do.Effect]) -> list[do.AnswerRead]:
 
 
 def streaming_follower(stored: int, *, committed: int, now: int = 0) -> FollowerHarness:
-    """Return a secondary that streams and holds so much."""
+    """Return a streaming follower that has stored `stored` entries."""
     follower = FollowerHarness()
     follower.step(ev.Ticked(Tick(now)))
     follower.stream()
@@ -130,5 +127,5 @@ def lag_of(follower: FollowerHarness) -> Tick | None:
 
 
 def leader_heartbeat(committed: int, at: int) -> Heartbeat:
-    """The master's word, and the tick of this node that it had heard before it spoke."""
+    """Return a leader's heartbeat that echoes the follower's tick `at`."""
     return Heartbeat(Epoch(1), committed_id=EntryId(committed), follower_tick=Tick(at))

@@ -1,7 +1,7 @@
-"""A fixed master and its secondaries: real cores, logs in memory, ordered links.
+"""A fixed leader and its followers, with real cores, in-memory logs and ordered links.
 
-PURE. Nothing happens by itself: a test picks one `Action` after the other. The promises are
-checked after each of them. `raft_orders` goes through all orders.
+Nothing happens until the test picks the next `Action`. The guarantees are checked after each one.
+`raft_orders` explores all interleavings.
 """
 
 from __future__ import annotations
@@ -78,7 +78,7 @@ class Read:
 
 @dataclass(frozen=True, slots=True)
 class Action:
-    """One thing that can happen: `kind` at `place` (node 0 is the master)."""
+    """One step that can happen next. `index` names a node (0 is the leader) or a link."""
 
     kind: Literal["disk", "reading", "dial", "down", "up"]
     index: int = 0
@@ -130,7 +130,7 @@ class World:
     """A master (node 0) and its secondaries (nodes 1 ..).
 
     Args:
-        slow_reads: what is read from a log comes back as an action of its own.
+        slow_reads: each read from a log completes in a separate action.
     """
 
     def __init__(
@@ -178,10 +178,10 @@ class World:
         assert isinstance(core, Follower)
         return core
 
-    # --- what a test does -----------------------------------------------------------------
+    # --- operations for tests -------------------------------------------------------------
 
     def hold(self, number: int, log: list[Batch], *, commit_id: int = 0, epoch: int = 1) -> None:
-        """Let a node have followed this master before: to be said before `begin`."""
+        """Fill a node's disk as if it had followed this leader. Call this before `begin`."""
         disk = self.nodes[number].disk
         disk.log, disk.durable = list(log), len(log)
         disk.epoch, disk.owner, disk.log_id = Epoch(epoch), NodeId("m"), LogId("log")
@@ -246,7 +246,7 @@ class World:
         self.step(0, ev.LinkOpened(link, index))
 
     def dials(self) -> list[Action]:
-        """Dials of every secondary that is not linked."""
+        """Return a dial action for each follower that is not connected."""
         linked = {wire.secondary for wire in self.wires.values()}
         missing = set(range(1, len(self.nodes))) - linked
         return [Action("dial", number) for number in sorted(missing)]
@@ -256,7 +256,7 @@ class World:
             self.act(action)
 
     def cut(self, number: int) -> None:
-        """Cut the connection; what is on its way is lost, and both ends hear of it."""
+        """Break a follower's connection. Messages in flight are lost, and both ends notice."""
         for link, wire in list(self.wires.items()):
             if wire.secondary == number:
                 del self.wires[link]
@@ -269,16 +269,18 @@ class World:
             self.step(number, ev.Ticked(self.now))
 
     def settle(self, *, moves_max: int = 3000) -> None:
-        """Let everything on its way arrive; time stands still."""
+        """Run all pending actions without advancing the clock."""
         for _ in range(moves_max):
             action = next(iter(self.internal()), None)
             if action is None:
                 return
             self.act(action)
-        raise AssertionError(f"never comes to rest: {[list(n.log_lines)[-5:] for n in self.nodes]}")
+        raise AssertionError(
+            f"the world never becomes idle: {[list(n.log_lines)[-5:] for n in self.nodes]}"
+        )
 
     def run(self, ticks: int, *, step: int = 10) -> None:
-        """Let time pass; what is not linked is dialled again all the while."""
+        """Advance the clock, and keep redialling the disconnected followers."""
         for _ in range(0, ticks, step):
             self.dial_all()
             self.settle()
@@ -288,7 +290,7 @@ class World:
     # --- actions ----------------------------------------------------------------------------
 
     def internal(self) -> Iterable[Action]:
-        """What happens by itself sooner or later, but for time and dialling."""
+        """Yield the pending disk, read and delivery actions."""
         for number, node in enumerate(self.nodes):
             if node.jobs:
                 yield Action("disk", number)
@@ -317,7 +319,7 @@ class World:
             case "dial":
                 self.dial(index)
 
-    # --- the shell ----------------------------------------------------------------------------
+    # --- performing effects -------------------------------------------------------------------
 
     def step(self, number: int, *events: ev.Event) -> None:
         for event in events:
@@ -355,7 +357,7 @@ class World:
                 case do.LogMessage(_, text):
                     node.log_lines.append(text)
                 case do.Dial():
-                    pass  # a test says when
+                    pass  # the test decides when to dial
                 case do.Trim():
                     pass  # nothing is trimmed here
                 case _:
@@ -365,7 +367,7 @@ class World:
         self._check()
 
     def _close(self, link: LinkId, *, to: int | None) -> None:
-        """One end closed: the other reads what was sent before, then hears of the end."""
+        """Close a link. The other end receives the remaining messages and then `LinkClosed`."""
         wire = self.wires.pop(link)
         if to is None:
             return
@@ -394,7 +396,7 @@ class World:
                 disk.store_epoch(job)
                 self.step(number, ev.EpochStored(job.epoch))
             case do.TruncateLog(to):
-                assert to in disk.ends(), "cut to what is no batch end"
+                assert to in disk.ends(), "the truncation point is not a batch end"
                 disk.log = [b for b in disk.log if b.head.last_id <= to.last_id]
                 disk.durable = len(disk.log)
                 disk.damage = [bad for bad in disk.damage if bad.before.last_id < to.last_id]
@@ -410,7 +412,9 @@ class World:
         if disk.repair(damage, batches):
             self.step(number, ev.DamageRepaired(damage, disk.ends()[-1]))
         else:
-            self.step(number, ev.RepairFailed(damage, "it does not close", has_diverged=True))
+            self.step(
+                number, ev.RepairFailed(damage, "the hash chain does not match", has_diverged=True)
+            )
 
     def _do_read(self, number: int, job: ReadJob) -> None:
         disk = self.nodes[number].disk
@@ -450,7 +454,7 @@ class World:
                         queue.append(frame(run, epoch=job.epoch))
                     queue.append(FetchEnd(run[-1].head if run else after, is_found))
 
-    # --- the promises -------------------------------------------------------------------------
+    # --- guarantees ---------------------------------------------------------------------------
 
     def _answered(self, request: RequestId, outcome: do.AppendOutcome) -> None:
         assert request not in self.outcomes, f"request {request} is answered twice"
@@ -484,18 +488,18 @@ class World:
             self.ever_shown += shown[common:]
 
     def check_at_rest(self) -> None:
-        """Everybody is linked and nothing is on its way: nobody may still wait."""
+        """Assert that all logs are equal and that no request is still waiting."""
         logs = [node.disk.log for node in self.nodes]
         assert all(log == logs[0] for log in logs), [node.disk.head for node in self.nodes]
         for number, node in enumerate(self.nodes):
             assert node.shown == node.disk.durable_head.last_id, f"node {number} shows too little"
-        assert self.master.appends.is_idle, "an append waits for ever"
+        assert self.master.appends.is_idle, "an append waits forever"
         waiting = [read for read in self.reads.values() if read.answer is None]
-        assert not waiting, f"a read waits for ever: {waiting}"
+        assert not waiting, f"a read waits forever: {waiting}"
 
 
 def serving_world(secondaries: int = 2, **settings: bool) -> World:
-    """Return a world in which every secondary is in the stream and the log is empty."""
+    """Return a world with an empty log, in which every follower is streaming."""
     world = World(secondaries, **settings)
     world.begin()
     world.dial_all()
@@ -506,7 +510,7 @@ def serving_world(secondaries: int = 2, **settings: bool) -> World:
 def lagging_master(
     *logs: int, commit_id: int = 0, slow_reads: bool = False, quorum: bool = False
 ) -> World:
-    """Return a world where the master holds `logs[0]` of five batches, and so on."""
+    """Return a world whose nodes hold the given numbers of batches, the leader's first."""
     world = World(len(logs) - 1, slow_reads=slow_reads, quorum=quorum)
     for number, length in enumerate(logs):
         world.hold(number, FIVE[:length], commit_id=min(commit_id, length))
@@ -515,7 +519,7 @@ def lagging_master(
 
 
 def run_with_hung_reads(world: World, *, hung: int, seconds: int) -> None:
-    """Let time pass in which everything goes on but the reads of one node's disk."""
+    """Advance the clock and run all actions, except the log reads of the `hung` node."""
     for _ in range(seconds * 10):
         world.tick(10)
         while action := next(
@@ -525,14 +529,14 @@ def run_with_hung_reads(world: World, *, hung: int, seconds: int) -> None:
 
 
 def outcome_of_an_append(world: World) -> object:
-    """Return what becomes of one in the next seconds."""
+    """Send an append, run for three seconds, and return its outcome."""
     request = world.append("new", w=1)
     world.run(300)
     return world.outcome(request)
 
 
 def refused_for(world: World, reason: RefusalReason | None = None) -> str:
-    """Return why one is refused; for `reason`, where it is given."""
+    """Assert that an append is refused, for `reason` if given, and return the error text."""
     outcome = outcome_of_an_append(world)
     assert isinstance(outcome, Refused), outcome
     assert reason in {None, outcome.reason}
@@ -540,7 +544,7 @@ def refused_for(world: World, reason: RefusalReason | None = None) -> str:
 
 
 class TwoHistories(World):
-    """A world whose nodes may differ, against all promises."""
+    """A world without the consistency checks, for tests in which the logs diverge."""
 
     def _check(self) -> None: ...
 
@@ -559,7 +563,7 @@ def hello(
 
 
 def deliver_first_message(world: World, index: int, message: Message) -> list[do.Effect]:
-    """Let a made-up secondary say its first word; return what the master does for it."""
+    """Open a link to a fake follower, deliver `message`, and return the leader's effects."""
     world.next_link += 1
     link = LinkId(world.next_link)
     world.step(0, ev.LinkOpened(link, PeerIndex(index)))
@@ -569,7 +573,7 @@ def deliver_first_message(world: World, index: int, message: Message) -> list[do
 def undialled_world(
     held: int = 2, *, epoch: int = 1, damaged: bool = False, **settings: bool
 ) -> World:
-    """Return a world in which the master has started and nobody has been dialled."""
+    """Return a world whose leader has started but has not dialled any follower."""
     world = World(2)
     world.hold(0, LOG[:held], epoch=epoch)
     if damaged:
