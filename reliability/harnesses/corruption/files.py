@@ -26,6 +26,7 @@ from reliability.harnesses.corruption.sample_log import (
 )
 from replog.core.errors import StorageError
 from replog.node.status import Role
+from replog.storage.log import Log
 from tests.simulator.disk import SimFilesystem
 from tests.storage.logs import DIRECTORY, QUARANTINE, SEGMENTS, Files, changed, disk_with
 
@@ -103,6 +104,9 @@ def _check_repair(role: Role, files: Files, path: str, offset: int) -> None:
     batch = sample.original.batch_at(path, offset)
     disk = disk_with(files)
     log = open_sample(disk, role).log
+    if path == sample.original.segments[0] and path not in files:
+        _check_refill(disk, log, sample)
+        return
     check_reads(log, sample.original)
     damage = log.damage[0] if log.damage else None
     if damage is None or log.head != batch.before or log.truncations:
@@ -119,6 +123,17 @@ def _check_repair(role: Role, files: Files, path: str, offset: int) -> None:
         repair(log, good_log(is_last=False))
         check_reads(log, sample.original)  # damage in a sealed segment is found only by a read
     expect_intact(disk, log, sample.original)
+
+
+def _check_refill(disk: SimFilesystem, log: Log, sample: SampleDirectory) -> None:
+    """Check that a lost oldest segment is reported as missing, not as damage, and is restored."""
+    original, missing = sample.original, log.missing_range
+    last_id = original.batch_at(original.segments[1], 0).before.last_id
+    if missing is None or missing.last_id != last_id or log.damage or log.head != original.head:
+        raise Violation(f"R13: unexpected head {log.head}, damage {log.damage} or gap {missing}")
+    log.repair(missing, original.files[original.segments[0]])
+    check_reads(log, original)
+    expect_intact(disk, log, original)
 
 
 # --- other files ----------------------------------------------------------------------------
