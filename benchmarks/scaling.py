@@ -32,7 +32,7 @@ from benchmarks.report import table
 from replog.cli.main import app
 from replog.core.append.deduplication import KeyWindow
 from replog.core.types import EntryId
-from replog.mirror.copier import Copier, ServerRequirements
+from replog.mirror.copier import Copier, FsyncRequirements
 from replog.node.directory import open_directory
 from replog.node.status import Role
 from replog.storage.files import PosixFilesystem
@@ -213,7 +213,7 @@ class Workload:
 
         async def copy(port: int) -> None:
             async with replog.AsyncClient(self._node.url) as client:
-                requirements = ServerRequirements(accepts_late_sync=True)
+                requirements = FsyncRequirements(accepts_late_sync=True)
                 servers = [f"nats://{LOGIN}@127.0.0.1:{port}"]
                 copier = Copier(client, servers, STREAM, requirements, Mock())
                 copying = asyncio.create_task(copier.run())

@@ -20,24 +20,25 @@ class LogicalAppend(msgspec.Struct, eq=False, gc=False):
     """Messages that must be stored together and only once, however often they were sent.
 
     Attributes:
-        first: the first attempt in the history.
-        invoked: when the earliest attempt started. Refused attempts count only if all were refused.
-        acknowledged: when an attempt was first acknowledged, or infinity if none was.
+        first_attempt: the first attempt in the history.
+        invoked_at: when the earliest attempt started. Refused attempts count only if all were
+            refused.
+        acknowledged_at: when an attempt was first acknowledged, or infinity if none was.
         retries: the other attempts with the same key.
         log_position: the id of the first message in the reference log, or 0 if it is not there.
     """
 
     messages: list[str]
-    first: AppendRecord
-    invoked: float
-    acknowledged: float
+    first_attempt: AppendRecord
+    invoked_at: float
+    acknowledged_at: float
     is_refused: bool
     retries: tuple[AppendRecord, ...] = ()
     log_position: int = 0
 
     @property
     def attempts(self) -> tuple[AppendRecord, ...]:
-        return self.first, *self.retries
+        return self.first_attempt, *self.retries
 
     @property
     def last_id(self) -> int:
@@ -46,10 +47,10 @@ class LogicalAppend(msgspec.Struct, eq=False, gc=False):
     def add_retry(self, append: AppendRecord) -> None:
         is_refused = append.outcome == "refused"
         if is_refused == self.is_refused:
-            self.invoked = min(self.invoked, append.invoked)
+            self.invoked_at = min(self.invoked_at, append.invoked)
         elif self.is_refused:
-            self.invoked, self.is_refused = append.invoked, False
-        self.acknowledged = min(self.acknowledged, acknowledged_at(append))
+            self.invoked_at, self.is_refused = append.invoked, False
+        self.acknowledged_at = min(self.acknowledged_at, acknowledged_at(append))
         self.retries = (*self.retries, append)
 
 
@@ -63,7 +64,7 @@ class AppendAcknowledgement(msgspec.Struct, frozen=True, eq=False, gc=False):
     """
 
     returned: float
-    invoked: float
+    invoked_at: float
     last_id: int
     node_count: int
     append: AppendRecord
@@ -106,7 +107,7 @@ class AppendIndex:
                     raise HistoryError(
                         f"line {history.line_number(append)}: "
                         f"{quote_message(message)} was also appended on "
-                        f"line {history.line_number(by_message[message].first)}; "
+                        f"line {history.line_number(by_message[message].first_attempt)}; "
                         "only retries with the same "
                         "key may repeat a message"
                     )
@@ -141,8 +142,8 @@ class AppendIndex:
                 append,
             )
             for logical in self.logical_appends
-            if logical.log_position and logical.acknowledged != inf
-            for append in ((logical.first,) if not logical.retries else logical.attempts)
+            if logical.log_position and logical.acknowledged_at != inf
+            for append in ((logical.first_attempt,) if not logical.retries else logical.attempts)
             if append.returned is not None and append.outcome in {"ok", "pending"}
             if append.first_id == logical.log_position  # otherwise it was lost, or is an anomaly
         ]

@@ -25,16 +25,17 @@ def check_appends(
     for logical in appends.logical_appends:
         if len(logical.messages) > 1 and logical.log_position and not _is_contiguous(logical, log):
             text = (
-                f"{_describe(logical)} must be stored as one unit, but the log has only part of "
+                f"{_describe_append(logical)} must be stored as one unit, "
+                "but the log has only part of "
                 f"it at id {logical.log_position}"
             )
-            yield HistoryFinding(FindingKind.TORN, line_number(logical.first), text)
-        elif logical.retries or logical.first.first_id not in {logical.log_position, None}:
+            yield HistoryFinding(FindingKind.TORN, line_number(logical.first_attempt), text)
+        elif logical.retries or logical.first_attempt.first_id not in {logical.log_position, None}:
             yield from _check_reported_ids(logical, log, history, losses)
     yield from _check_real_time_order(appends, line_number, losses.wiped_at(history.nodes[0]))
 
 
-def _describe(logical: LogicalAppend) -> str:
+def _describe_append(logical: LogicalAppend) -> str:
     more = f" and {len(logical.messages) - 1} more" if len(logical.messages) > 1 else ""
     return f"{quote_message(logical.messages[0])}{more}"
 
@@ -56,12 +57,13 @@ def _check_duplicates(
         yield HistoryFinding(FindingKind.DUPLICATE, line, text)
     by_key: dict[str, LogicalAppend] = {}
     for logical in appends.logical_appends:
-        key = logical.first.key
+        key = logical.first_attempt.key
         if key is not None and logical.log_position:
             other = by_key.setdefault(key, logical)
             if other is not logical:
                 text = (
-                    f"key {key!r} is stored with both {_describe(other)} and {_describe(logical)}"
+                    f"key {key!r} is stored with both {_describe_append(other)} and "
+                    f"{_describe_append(logical)}"
                 )
                 yield HistoryFinding(FindingKind.DUPLICATE, line_number(logical.attempts[-1]), text)
 
@@ -94,7 +96,8 @@ def _check_reported_ids(
             continue
         if logical.log_position:
             text = (
-                f"{_describe(logical)} was acknowledged as id {reported_id}, but is stored at id "
+                f"{_describe_append(logical)} was acknowledged as id {reported_id}, "
+                "but is stored at id "
                 f"{logical.log_position}"
             )
             yield HistoryFinding(FindingKind.INCONSISTENT_ID, history.line_number(append), text)
@@ -102,7 +105,8 @@ def _check_reported_ids(
             continue  # the id was provisional, so the append may never have been stored
         elif not log.is_final:
             text = (
-                f"{_describe(logical)} was acknowledged as id {reported_id}, but that id holds "
+                f"{_describe_append(logical)} was acknowledged as id {reported_id}, "
+                "but that id holds "
                 f"{quote_message(log.message_at(reported_id))}"
             )
             yield HistoryFinding(FindingKind.INCONSISTENT_ID, history.line_number(append), text)
@@ -112,7 +116,7 @@ def _check_reported_ids(
                 actual if log.message_at(reported_id) is not None else f"the log ends at {len(log)}"
             )
             text = (
-                f'{_describe(logical)} was acknowledged with "{append.outcome}" as id '
+                f'{_describe_append(logical)} was acknowledged with "{append.outcome}" as id '
                 f"{reported_id}, but {explanation}"
             )
             yield HistoryFinding(FindingKind.LOST, history.line_number(append), text)
@@ -132,14 +136,15 @@ def _check_real_time_order(
     )
     earliest: LogicalAppend | None = None
     for logical in stored:
-        if earliest is not None and earliest.acknowledged < logical.invoked:
+        if earliest is not None and earliest.acknowledged_at < logical.invoked_at:
             text = (
-                f"{_describe(logical)} was sent after {_describe(earliest)} was acknowledged, but "
+                f"{_describe_append(logical)} was sent after {_describe_append(earliest)} was "
+                "acknowledged, but "
                 f"is stored before it (id {logical.log_position} before id "
                 f"{earliest.log_position})"
             )
-            yield HistoryFinding(FindingKind.OUT_OF_ORDER, line_number(logical.first), text)
-        if logical.acknowledged > master_wiped_at and (
-            earliest is None or logical.acknowledged < earliest.acknowledged
+            yield HistoryFinding(FindingKind.OUT_OF_ORDER, line_number(logical.first_attempt), text)
+        if logical.acknowledged_at > master_wiped_at and (
+            earliest is None or logical.acknowledged_at < earliest.acknowledged_at
         ):
             earliest = logical

@@ -141,7 +141,7 @@ class _HighestAcknowledged:
         since = self.since_at(acknowledgement.returned, losses)
         if since != self.since:
             self.since, self.by_node_count = since, {}
-        if acknowledgement.invoked > since:
+        if acknowledgement.invoked_at > since:
             previous = self.by_node_count.get(acknowledgement.node_count)
             if previous is None or previous.last_id < acknowledgement.last_id:
                 self.by_node_count[acknowledgement.node_count] = acknowledgement

@@ -39,17 +39,17 @@ class Observations:
         hashed = [observation for observation in observations if observation.messages is None]
         self._digests = log.digests([_id_range(observation) for observation in hashed])
         for observation in hashed:
-            self._require_known(observation)
+            self._require_known_messages(observation)
         by_message = appends.by_message
         send_times = (
-            logical.invoked
+            logical.invoked_at
             if message is not None and (logical := by_message.get(message))
             else -inf
             for message in log.messages
         )
         self._latest_send_times = [-inf, *accumulate(send_times, max)]
 
-    def _require_known(self, observation: DiskRecord | ReadRecord) -> None:
+    def _require_known_messages(self, observation: DiskRecord | ReadRecord) -> None:
         id_range = _id_range(observation)
         if id_range in self._digests or self._predates_master_wipe(observation):
             return
@@ -126,7 +126,7 @@ class Observations:
                 first_observed_id(observation), observation.messages
             )
             if entry_id is not None:
-                mismatch = self._explain(
+                mismatch = self._explain_mismatch(
                     observation,
                     observation.messages[entry_id - first_observed_id(observation)],
                     entry_id,
@@ -138,7 +138,7 @@ class Observations:
             kind, self._history.line_number(observation), f"{observation.node} {text}"
         )
 
-    def _explain(
+    def _explain_mismatch(
         self, observation: DiskRecord | ReadRecord, message: str, entry_id: int
     ) -> tuple[FindingKind, str] | None:
         stored_message = self._log.message_at(entry_id)
@@ -257,7 +257,7 @@ def _record_acknowledgement(
         floor, since = floors[node], disk_losses.last_loss_at(node, acknowledgement.returned)
         if since != floor.acknowledged_since:
             floor.acknowledged_id, floor.acknowledged_since = 0, since
-        if acknowledgement.invoked > since and acknowledgement.last_id > floor.acknowledged_id:
+        if acknowledgement.invoked_at > since and acknowledgement.last_id > floor.acknowledged_id:
             floor.acknowledged_id = acknowledgement.last_id
 
 

@@ -24,7 +24,7 @@ _RANK_BY_KIND = {kind: rank for rank, kind in enumerate(FindingKind)}
 
 
 @dataclass(frozen=True, slots=True)
-class Verdict:
+class CheckResult:
     """The result of checking a history.
 
     Attributes:
@@ -36,7 +36,7 @@ class Verdict:
     counts: Mapping[str, int]
 
 
-def check_history(source: Iterable[bytes]) -> Verdict:
+def check_history(source: Iterable[bytes]) -> CheckResult:
     """Check the history in the lines of `source`.
 
     Raises:
@@ -66,7 +66,7 @@ def check_history(source: Iterable[bytes]) -> Verdict:
         yield from check_liveness(history, log)
 
     ordered = sorted(findings(), key=lambda finding: (_RANK_BY_KIND[finding.kind], finding.line))
-    return Verdict(tuple(ordered), _count_records(history, len(log)))
+    return CheckResult(tuple(ordered), _count_records(history, len(log)))
 
 
 def _visibility_losses(history: History) -> DataLosses:

@@ -77,10 +77,10 @@ class BodyBudget:
                 self._uploads[upload] = None
                 try:
                     while not has_ended:
-                        self._grow(upload, len(body) - upload.size)
+                        self._charge_upload(upload, len(body) - upload.size)
                         has_ended = await _receive_into(body, receive, size_max)
                 finally:
-                    self._drop(upload)
+                    self._remove_upload(upload)
         except TimeoutError as error:
             raise http_error(
                 "overloaded",
@@ -89,7 +89,7 @@ class BodyBudget:
             ) from error
         self.reserve(len(body))
 
-    def _grow(self, upload: _Upload, extra_bytes: int) -> None:
+    def _charge_upload(self, upload: _Upload, extra_bytes: int) -> None:
         """Charge `extra_bytes` bytes to an upload, evicting slow uploads if the budget is full."""
         now = asyncio.get_running_loop().time()
         if not self._has_capacity(upload, extra_bytes):
@@ -99,7 +99,7 @@ class BodyBudget:
                     break
                 if other is not upload and other.size < SLOW_BYTES_PER_S * age_s:
                     log.warning("dropped a slow upload to free memory for other requests")
-                    self._drop(other)
+                    self._remove_upload(other)
                     other.timeout.reschedule(now)
             if not self._has_capacity(upload, extra_bytes):
                 raise _overloaded_error(self.limit // 2)
@@ -111,7 +111,7 @@ class BodyBudget:
         is_only_upload = self.incomplete_bytes == upload.size
         return is_only_upload or self.incomplete_bytes + extra_bytes <= self.limit // 2
 
-    def _drop(self, upload: _Upload) -> None:
+    def _remove_upload(self, upload: _Upload) -> None:
         if upload in self._uploads:
             del self._uploads[upload]
             self.incomplete_bytes -= upload.size

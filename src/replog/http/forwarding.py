@@ -92,7 +92,7 @@ _PROBLEMS_AFTER_KEY_LOOKUP = frozenset({"precondition-failed", "idempotency-key-
 They prove that no earlier attempt was stored.
 """
 
-_PLAIN_KEY = re.compile(r"[!#-~]+")
+_HEADER_SAFE_KEY = re.compile(r"[!#-~]+")
 """Matches an idempotency key that can be sent in a header without quoting."""
 
 HeaderPairs = Sequence[tuple[bytes, bytes]]
@@ -520,7 +520,7 @@ def _encode_append(
         headers.append((AUTHOR_HEADER, quote(request.author).encode()))
     if keys and keys[0] == keys[-1]:  # one key for the whole batch
         assert keys[0] is not None
-        if _PLAIN_KEY.fullmatch(keys[0]):
+        if _HEADER_SAFE_KEY.fullmatch(keys[0]):
             headers.append((KEY_HEADER.key, keys[0].encode()))
         else:
             query["key"] = keys[0]

@@ -38,8 +38,10 @@ _UNQUOTED_KEY = re.compile(r"[ \t\r\n]*\{[ \t\r\n]*\w")
 _FIRST_WINDOW_CHARS = 4096
 _TOKEN_CHARS_MAX = len(r"\ud83d\ude00") + 1
 
-_STRING = re.compile(rb'"[^"]*"')
-_BRACKET_STEPS = bytes.maketrans(b"[{]}", b"\x01\x01\xff\xff")  # +1 and -1 as signed bytes
+_JSON_STRING = re.compile(rb'"[^"]*"')
+_BRACKET_TO_DEPTH_CHANGE = bytes.maketrans(
+    b"[{]}", b"\x01\x01\xff\xff"
+)  # +1 and -1 as signed bytes
 _NON_STRUCTURAL_BYTES = bytes(byte for byte in range(256) if byte not in b'[]{}"')
 
 
@@ -309,10 +311,10 @@ def _is_too_deep(value: bytes) -> bool:
     """Measure the depth of valid JSON without a loop in Python."""
     if b"\\" in value:
         value = value.replace(b"\\\\", b"").replace(b'\\"', b"")
-    steps = value.translate(_BRACKET_STEPS, _NON_STRUCTURAL_BYTES)
+    steps = value.translate(_BRACKET_TO_DEPTH_CHANGE, _NON_STRUCTURAL_BYTES)
     if steps.count(b"\x01") <= DEPTH_MAX:
         return False
-    steps = _STRING.sub(b"", steps.replace(b'""', b""))
+    steps = _JSON_STRING.sub(b"", steps.replace(b'""', b""))
     inner = steps.replace(b"\x01\xff", b"")  # removes the innermost level, and most of the work
     return 1 + max(accumulate(memoryview(inner).cast("b"), initial=0)) > DEPTH_MAX
 

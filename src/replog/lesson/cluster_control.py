@@ -17,8 +17,8 @@ import msgspec
 from replog.http.local_client import HOST, encode_request, request
 from replog.http.peer_client import NoResponseError, PeerClient
 from replog.lesson.recording import (
-    BURST_MS,
-    ROWS_MAX,
+    BURST_GAP_MS,
+    DISPLAYED_ENTRIES_MAX,
     ClusterPicture,
     Frame,
     Observation,
@@ -35,7 +35,7 @@ INITIAL_MESSAGES: Final = ("salt", "milk", "bread")
 """Appended to an empty log before the first scene."""
 
 
-class Processes(Protocol):
+class ProcessController(Protocol):
     """The supervisor of the node processes."""
 
     def kill(self, url: str) -> None:
@@ -99,7 +99,7 @@ class ClusterControl:
         ports: the port of each node, in display order.
     """
 
-    def __init__(self, ports: Mapping[str, int], processes: Processes) -> None:
+    def __init__(self, ports: Mapping[str, int], processes: ProcessController) -> None:
         self.ports = dict(sorted(ports.items(), key=lambda item: item[1]))
         self.recording = Recording(ports)
         self._processes = processes
@@ -201,14 +201,14 @@ class ClusterControl:
         )
         entry_id = msgspec.convert(response, _AppendResponseBody).log.id if status == 200 else 0
         if entry_id:
-            self.recording.texts[entry_id] = text
+            self.recording.messages_by_id[entry_id] = text
             self.recording.epochs[entry_id] = max(map(self.epoch, self.ports))
             self._record("told", url, id=request_id, text=f"✓ {_format_elapsed(started_at)}")
         elif status == 503:
             self._record("refused", url, id=request_id, text="rejected", other="no")
         else:  # the entry may still be committed
             self._record("refused", url, id=request_id, text="outcome unknown", other="?")
-        await asyncio.sleep(2 * BURST_MS / 1000)  # keep the next action out of this burst
+        await asyncio.sleep(2 * BURST_GAP_MS / 1000)  # keep the next action out of this burst
         return entry_id
 
     async def append_and_drop_response(
@@ -253,7 +253,7 @@ class ClusterControl:
 
     async def _refresh(self) -> list[_ClusterNodeStatus]:
         """Fetch each node's state into the recording, and return the states of the live nodes."""
-        path = f"/cluster?self=1&last={ROWS_MAX}&cut=12"
+        path = f"/cluster?self=1&last={DISPLAYED_ENTRIES_MAX}&cut=12"
         responses = await asyncio.gather(
             *(request(port, "GET", path, within_s=2) for port in self.ports.values())
         )

@@ -24,11 +24,11 @@ CAUSAL_ORDER: Final = (
 )  # fmt: skip
 """The kinds of observations, with each cause before its effects."""
 
-BURST_MS: Final = 120
+BURST_GAP_MS: Final = 120
 """Observations that are further apart than this keep their order in time."""
 
-ROWS_MAX: Final = 8
-REQUESTS_MAX: Final = 3
+DISPLAYED_ENTRIES_MAX: Final = 8
+DISPLAYED_REQUESTS_MAX: Final = 3
 CLIENT: Final = "client"
 NODE_NAMES: Final = "ABCDEFG"
 
@@ -186,12 +186,12 @@ class RecordedNode:
     """The highest id that the node has acknowledged."""
     late_s: int = 0
 
-    def picture(self, texts: Mapping[int, str], epochs: Mapping[int, int]) -> NodePicture:
-        rows = sorted({**self.received, **self.log}.items())[-ROWS_MAX:]
+    def picture(self, messages_by_id: Mapping[int, str], epochs: Mapping[int, int]) -> NodePicture:
+        rows = sorted({**self.received, **self.log}.items())[-DISPLAYED_ENTRIES_MAX:]
         log = (
             EntryPicture(
                 item,
-                text or texts.get(item, ""),
+                text or messages_by_id.get(item, ""),
                 (item in self.log) + (item <= self.committed),
                 self.epochs.get(item) or epochs.get(item, 0),
             )
@@ -225,11 +225,11 @@ class Recording:
         """The (voter, candidate) pairs of the votes that were rejected in this scene."""
         self.frame_times_ms: dict[str, float] = {}
         """The latest time of each kind of frame in this scene, in order of first appearance."""
-        self.texts: dict[int, str] = {}
+        self.messages_by_id: dict[int, str] = {}
         """Acknowledged messages by id. A node may be killed before it logs an entry."""
         self.epochs: dict[int, int] = {}
         """The epochs of committed entries, by id."""
-        self._appending = ""
+        self._message_being_appended = ""
         """The text that is being appended."""
         self._scene_start_ms = 0.0
         self._pending: list[Observation] = []
@@ -242,10 +242,10 @@ class Recording:
         self._pending.append(observation)
 
     def take_frames(self, now_ms: float) -> Iterator[Frame]:
-        """Yield the frames of all pending observations, once the newest is `BURST_MS` old."""
+        """Yield the frames of all pending observations, once the newest is `BURST_GAP_MS` old."""
         if (
             not self._pending
-            or now_ms - max(observation.at_ms for observation in self._pending) < BURST_MS
+            or now_ms - max(observation.at_ms for observation in self._pending) < BURST_GAP_MS
         ):
             return
         observations, self._pending = (
@@ -254,7 +254,7 @@ class Recording:
         )
         burst: list[Observation] = []
         for observation in observations:
-            if burst and observation.at_ms - burst[-1].at_ms > BURST_MS:
+            if burst and observation.at_ms - burst[-1].at_ms > BURST_GAP_MS:
                 yield from self._burst_frames(burst)
                 burst = []
             burst.append(observation)
@@ -319,9 +319,11 @@ class Recording:
 
     def picture(self) -> ClusterPicture:
         return ClusterPicture(
-            tuple(node.picture(self.texts, self.epochs) for node in self.nodes.values()),
+            tuple(node.picture(self.messages_by_id, self.epochs) for node in self.nodes.values()),
             tuple(sorted(self.nodes[url].name for url in self.isolated)),
-            tuple(msgspec.structs.replace(item) for item in self.requests[-REQUESTS_MAX:]),
+            tuple(
+                msgspec.structs.replace(item) for item in self.requests[-DISPLAYED_REQUESTS_MAX:]
+            ),
         )
 
     def _apply(self, observation: Observation) -> Iterator[AnimatedMessage]:
@@ -340,7 +342,7 @@ class Recording:
         other = self.nodes.get(observation.other)
         match observation.kind:
             case "appended":
-                node.log[entry_id], node.epochs[entry_id] = self._appending, node.epoch
+                node.log[entry_id], node.epochs[entry_id] = self._message_being_appended, node.epoch
             case "received" if other is not None and entry_id not in node.log:
                 node.received[entry_id] = other.log.get(entry_id, "")
                 node.epochs[entry_id] = other.epochs.get(entry_id, 0)
@@ -399,7 +401,7 @@ class Recording:
     def _apply_client(self, observation: Observation) -> AnimatedMessage:
         name = self.nodes[observation.node].name
         if observation.kind == "ask":
-            self._appending = observation.other or self._appending
+            self._message_being_appended = observation.other or self._message_being_appended
             label, _, options = observation.text.partition(", ")
             self.requests.append(ClientRequest(observation.id, label, name, options))
             return AnimatedMessage(CLIENT, name, "entry", observation.other or "?")

@@ -45,12 +45,12 @@ class LessonServer:
         room: the URL for viewers, or "" without `--room`.
     """
 
-    def __init__(self, lesson: Lesson, listener: socket.socket, *, plays: bool) -> None:
+    def __init__(self, lesson: Lesson, listener: socket.socket, *, is_presenter: bool) -> None:
         self.room = ""
         self._lesson = lesson
         self._listener = listener
         self._host, self._port = listener.getsockname()
-        self._is_presenter = plays
+        self._is_presenter = is_presenter
         self._page_count = 0
 
     @property

@@ -29,17 +29,17 @@ from replog.notary.errors import NotaryFileError
 from replog.notary.merkle import TreeBuilder
 from replog.storage.files import PosixFilesystem, replace_file
 
-KEY: Final = "key"
-VERIFIER_KEY: Final = "verifier-key"
-CHECKPOINT: Final = "checkpoint"
-ARCHIVE: Final = "checkpoints"
-NEWEST_COSIGNED: Final = f"{ARCHIVE}/cosigned"
+PRIVATE_KEY_FILE: Final = "key"
+VERIFIER_KEY_FILE: Final = "verifier-key"
+CHECKPOINT_FILE: Final = "checkpoint"
+ARCHIVE_DIRECTORY: Final = "checkpoints"
+NEWEST_COSIGNED_FILE: Final = f"{ARCHIVE_DIRECTORY}/cosigned"
 COSIGNED_SUFFIX: Final = "-cosigned"
-ARCHIVED: Final = re.compile(
-    rf"{ARCHIVE}/[0-9]{{4}}-[0-9]{{2}}-[0-9]{{2}}T[0-9]{{2}}(?:-cosigned)?"
+ARCHIVED_PATH_PATTERN: Final = re.compile(
+    rf"{ARCHIVE_DIRECTORY}/[0-9]{{4}}-[0-9]{{2}}-[0-9]{{2}}T[0-9]{{2}}(?:-cosigned)?"
 )
 
-ARCHIVE_INDEX: Final = f"{ARCHIVE}/index"
+ARCHIVE_INDEX: Final = f"{ARCHIVE_DIRECTORY}/index"
 """Not a file: reading this path lists the archived checkpoints, oldest first, one per line."""
 
 FILE_BYTES_MAX: Final = 16 * 1024 * 1024
@@ -62,7 +62,7 @@ class _SecretFilesystem(PosixFilesystem):
 
 
 def archive_path(hour: datetime) -> str:
-    return f"{ARCHIVE}/{hour:%Y-%m-%dT%H}"
+    return f"{ARCHIVE_DIRECTORY}/{hour:%Y-%m-%dT%H}"
 
 
 class NotaryDirectory:
@@ -75,7 +75,7 @@ class NotaryDirectory:
         return join(self.root, name)
 
     @contextmanager
-    def _errors(self, verb: str, name: str) -> Iterator[None]:
+    def _translate_errors(self, verb: str, name: str) -> Iterator[None]:
         try:
             yield
         except OSError as error:
@@ -84,29 +84,31 @@ class NotaryDirectory:
     def read(self, name: str) -> bytes | None:
         """Return a file's contents, or None if it does not exist."""
         if name == ARCHIVE_INDEX:
-            return "".join(f"{path}\n" for path in self.archived()).encode()
+            return "".join(f"{path}\n" for path in self.archived_paths()).encode()
         with (
-            self._errors("read", name),
+            self._translate_errors("read", name),
             suppress(FileNotFoundError, NotADirectoryError),
             open(self.path(name), "rb") as file,
         ):
             return file.read(min(os.fstat(file.fileno()).st_size, FILE_BYTES_MAX))
         return None
 
-    def archived(self) -> list[str]:
+    def archived_paths(self) -> list[str]:
         """Return the paths of the hourly checkpoints, oldest first."""
-        with self._errors("list", ARCHIVE), suppress(FileNotFoundError):
-            paths = (f"{ARCHIVE}/{name}" for name in os.listdir(self.path(ARCHIVE)))
-            return sorted(filter(ARCHIVED.fullmatch, paths))
+        with self._translate_errors("list", ARCHIVE_DIRECTORY), suppress(FileNotFoundError):
+            paths = (
+                f"{ARCHIVE_DIRECTORY}/{name}" for name in os.listdir(self.path(ARCHIVE_DIRECTORY))
+            )
+            return sorted(filter(ARCHIVED_PATH_PATTERN.fullmatch, paths))
         return []
 
     def write(self, name: str, data: bytes) -> None:
         """Replace a file atomically, and return once it is durable."""
         path, public = self.path(name), PublicFilesystem()
-        with self._errors("write", name):
+        with self._translate_errors("write", name):
             if not public.exists(dirname(path)):
                 public.make_directory(dirname(path))
-            replace_file(_SecretFilesystem() if name == KEY else public, path, data)
+            replace_file(_SecretFilesystem() if name == PRIVATE_KEY_FILE else public, path, data)
 
     def write_all(self, files: Mapping[str, bytes]) -> None:
         with ThreadPoolExecutor(PARALLEL_WRITES) as threads:
@@ -127,7 +129,7 @@ class NotaryDirectory:
         filesystem = PublicFilesystem()
         for directory, _, names in os.walk(source.root):
             relative = os.path.relpath(directory, source.root)
-            with self._errors("write", relative):
+            with self._translate_errors("write", relative):
                 target = os.path.normpath(self.path(relative))
                 filesystem.make_directory(target)
                 for name in names:

@@ -45,7 +45,7 @@ def tile_path(level: int, index: int, width: int = TILE_WIDTH) -> str:
     return f"tile/{level}/{path}" + ("" if width == TILE_WIDTH else f".p/{width}")
 
 
-def perfect_root(hashes: Sequence[bytes]) -> bytes:
+def perfect_tree_root(hashes: Sequence[bytes]) -> bytes:
     """Return the root above 1, 2, 4, 8 ... hashes of one level."""
     while len(hashes) > 1:  # `node_hash` is inlined, because this runs once per entry
         pairs = zip(hashes[::2], hashes[1::2], strict=True)
@@ -62,7 +62,7 @@ def _tile_width(size: int, level: int, index: int) -> int:
     return min(TILE_WIDTH, (size >> 8 * level) - TILE_WIDTH * index)
 
 
-def _edge_index(size: int, level: int) -> int:
+def _right_edge_index(size: int, level: int) -> int:
     """Return the index of the level's first tile that is not full."""
     return size >> 8 * level + 8
 
@@ -81,14 +81,14 @@ def read_unverified_tile(read: ReadFile, size: int, level: int, index: int) -> l
     ]
 
 
-def _edge_root(edge: Sequence[Sequence[bytes]]) -> bytes:
+def _root_from_right_edge(edge: Sequence[Sequence[bytes]]) -> bytes:
     """Return the root of a tree from its partial tiles, given lowest level first."""
     root = None
     for hashes in edge:
         stop = len(hashes)
         while stop:
             start = stop & (stop - 1)
-            subtree = perfect_root(hashes[start:stop])
+            subtree = perfect_tree_root(hashes[start:stop])
             root, stop = subtree if root is None else node_hash(subtree, root), start
     return root or EMPTY_ROOT
 
@@ -107,26 +107,29 @@ class Tree:
         self.edge: list[list[bytes]] = [[] for _ in range(LEVELS)]
         paths = []
         for level in range(LEVELS):
-            index = _edge_index(size, level)
+            index = _right_edge_index(size, level)
             if width := _tile_width(size, level, index):
                 self.edge[level] = read_unverified_tile(read, size, level, index)
                 paths.append(tile_path(level, index, width))
-        if _edge_root(self.edge) != root:
+        if _root_from_right_edge(self.edge) != root:
             raise DamagedTileError(f"{' or '.join(paths)} does not match the checkpoint")
 
     def _tile(self, level: int, index: int) -> list[bytes]:
-        is_edge = index == _edge_index(self.size, level)
+        is_edge = index == _right_edge_index(self.size, level)
         return self.edge[level] if is_edge else self._full_tile(level, index)
 
     def _read_full_tile(self, level: int, index: int) -> list[bytes]:
         hashes = read_unverified_tile(self._read, self.size, level, index)
-        if perfect_root(hashes) != self._tile(level + 1, index // TILE_WIDTH)[index % TILE_WIDTH]:
+        if (
+            perfect_tree_root(hashes)
+            != self._tile(level + 1, index // TILE_WIDTH)[index % TILE_WIDTH]
+        ):
             raise DamagedTileError(f"{tile_path(level, index)} does not match the checkpoint")
         return hashes
 
     def verify_tiles_from(self, start: int) -> None:
         """Verify every tile that is needed to prove the leaves from `start` on."""
-        for index in range(start // TILE_WIDTH, _edge_index(self.size, 0)):
+        for index in range(start // TILE_WIDTH, _right_edge_index(self.size, 0)):
             self._tile(0, index)
 
     def leaf(self, index: int) -> bytes:
@@ -143,7 +146,7 @@ class Tree:
             return node_hash(self.hash(start, middle), self.hash(middle, stop))
         level = (count.bit_length() - 1) // 8
         index, offset = divmod(start >> 8 * level, TILE_WIDTH)
-        return perfect_root(self._tile(level, index)[offset : offset + (count >> 8 * level)])
+        return perfect_tree_root(self._tile(level, index)[offset : offset + (count >> 8 * level)])
 
     def inclusion_proof(self, index: int, size: int) -> list[bytes]:
         """Prove that the tree of the first `size` leaves contains a leaf (RFC 6962, 2.1.1)."""
@@ -189,7 +192,7 @@ class TreeBuilder:
 
     @property
     def root(self) -> bytes:
-        return _edge_root(self._edge)
+        return _root_from_right_edge(self._edge)
 
     def extend(self, leaves: Sequence[bytes]) -> None:
         edge, done = self._edge[0], 0
@@ -200,17 +203,17 @@ class TreeBuilder:
             self.size += len(added)
             level = 0
             while len(hashes := self._edge[level]) == TILE_WIDTH:
-                path = tile_path(level, _edge_index(self.size, level) - 1)
+                path = tile_path(level, _right_edge_index(self.size, level) - 1)
                 self.full_tiles[path] = b"".join(hashes)
                 level += 1
-                self._edge[level].append(perfect_root(hashes))
+                self._edge[level].append(perfect_tree_root(hashes))
                 hashes.clear()
 
-    def partial_tiles(self, *, of_all_sizes: bool = False) -> dict[str, bytes]:
-        """Return the partial tiles by path; `of_all_sizes` adds those of every smaller tree."""
+    def partial_tiles(self, *, include_smaller: bool = False) -> dict[str, bytes]:
+        """Return the partial tiles by path; `include_smaller` adds those of every smaller tree."""
         return {
-            tile_path(level, _edge_index(self.size, level), width): b"".join(hashes[:width])
+            tile_path(level, _right_edge_index(self.size, level), width): b"".join(hashes[:width])
             for level, hashes in enumerate(self._edge)
             for width in range(1, len(hashes) + 1)
-            if of_all_sizes or width == len(hashes)
+            if include_smaller or width == len(hashes)
         }

@@ -21,12 +21,12 @@ from replog.notary import verify
 from replog.notary.checkpoints import Checkpoint, base64_line
 from replog.notary.directory import (
     ARCHIVE_INDEX,
-    ARCHIVED,
-    CHECKPOINT,
+    ARCHIVED_PATH_PATTERN,
+    CHECKPOINT_FILE,
     COSIGNED_SUFFIX,
     FILE_BYTES_MAX,
-    NEWEST_COSIGNED,
-    VERIFIER_KEY,
+    NEWEST_COSIGNED_FILE,
+    VERIFIER_KEY_FILE,
     NotaryDirectory,
     archive_path,
 )
@@ -80,14 +80,15 @@ class Prover:
 
     def __init__(self, read: ReadFile, location: str, warn: Callable[[str], None]) -> None:
         self._read, self._location, self._warn = read, location, warn
-        data = read(CHECKPOINT)
+        data = read(CHECKPOINT_FILE)
         if data is None:
-            raise NotaryFileError(f"{location}/{CHECKPOINT} does not exist: is this a notary?")
-        self.newest = Checkpoint.parse(data, f"{location}/{CHECKPOINT}")
-        self._key = read(VERIFIER_KEY)
+            raise NotaryFileError(f"{location}/{CHECKPOINT_FILE} does not exist: is this a notary?")
+        self.newest = Checkpoint.parse(data, f"{location}/{CHECKPOINT_FILE}")
+        self._key = read(VERIFIER_KEY_FILE)
         if not self._has_valid_signature(self.newest):
             raise NotaryFileError(
-                f"{location}/{CHECKPOINT} is not signed by {location}/{VERIFIER_KEY}: one of them "
+                f"{location}/{CHECKPOINT_FILE} is not signed by {location}/{VERIFIER_KEY_FILE}: "
+                "one of them "
                 "is corrupt"
             )
         self.tree = Tree(read, self.newest.size, self.newest.root)
@@ -98,7 +99,7 @@ class Prover:
             return True
         with suppress(ValueError, verify.MismatchError):
             key, lines = self._key.decode(), checkpoint.signature_lines
-            return verify.signing_time(checkpoint.text, lines, key, CHECKPOINT) is not None
+            return verify.signing_time(checkpoint.text, lines, key, CHECKPOINT_FILE) is not None
         return False
 
     def is_signed(self, id: int, leaf: bytes) -> bool:
@@ -129,7 +130,7 @@ class Prover:
 
     def warn_unless_cosigned(self, id: int, checkpoint: Checkpoint) -> None:
         """Warn if the notary has had a witness, because an auditor may require its signature."""
-        if not checkpoint.is_cosigned and self._read(NEWEST_COSIGNED) is not None:
+        if not checkpoint.is_cosigned and self._read(NEWEST_COSIGNED_FILE) is not None:
             self._warn(
                 f"warning: no witness has cosigned entry {id} yet. If the auditor requires a "
                 "cosignature, check the notary's witnesses and try again"
@@ -145,7 +146,7 @@ class Prover:
         """Return the earliest kept checkpoint that contains an entry, preferring cosigned ones."""
         earliest = None
         for path in self._archive_paths(id, leaf):
-            checkpoint = self._archived(path)
+            checkpoint = self._read_archived(path)
             if checkpoint is None or not id <= checkpoint.size <= self.newest.size:
                 continue
             if (
@@ -158,7 +159,7 @@ class Prover:
                 earliest = checkpoint
         return self.newest if earliest is None or self.newest.is_cosigned else earliest
 
-    def _archived(self, path: str) -> Checkpoint | None:
+    def _read_archived(self, path: str) -> Checkpoint | None:
         """Return None if the file is missing or corrupt; a later checkpoint will do."""
         data = self._read(path)
         with suppress(NotaryFileError):
@@ -168,10 +169,10 @@ class Prover:
     def _archive_paths(self, id: int, leaf: bytes) -> Iterator[str]:
         """Yield the archived checkpoints that may contain an entry, oldest first."""
         if (index := self._read(ARCHIVE_INDEX)) is not None:
-            paths = ARCHIVED.findall(index.decode(errors="replace"))
+            paths = ARCHIVED_PATH_PATTERN.findall(index.decode(errors="replace"))
 
             def size_of(path: str) -> int:
-                checkpoint = self._archived(path)
+                checkpoint = self._read_archived(path)
                 return id if checkpoint is None else checkpoint.size
 
             del paths[: bisect_left(paths, id, key=size_of)]
@@ -182,4 +183,4 @@ class Prover:
             for hour in (stored_at + timedelta(hours=n) for n in range(SEARCHED_HOURS_MAX)):
                 if hour <= datetime.now(UTC):
                     yield from (archive_path(hour), archive_path(hour) + COSIGNED_SUFFIX)
-        yield NEWEST_COSIGNED
+        yield NEWEST_COSIGNED_FILE

@@ -143,7 +143,9 @@ async def _build_staged_tiles(
                 ]
             )
     staging.write_full_tiles(builder)
-    staging.write_all(builder.partial_tiles(of_all_sizes=True))  # any of them may have been signed
+    staging.write_all(
+        builder.partial_tiles(include_smaller=True)
+    )  # any of them may have been signed
     return builder.root
 
 

@@ -21,16 +21,18 @@ from replog.http.server.listener import listen, serve
 from replog.http.server.parser import Headers
 from replog.notary.directory import (
     ARCHIVE_INDEX,
-    ARCHIVED,
-    CHECKPOINT,
-    NEWEST_COSIGNED,
-    VERIFIER_KEY,
+    ARCHIVED_PATH_PATTERN,
+    CHECKPOINT_FILE,
+    NEWEST_COSIGNED_FILE,
+    VERIFIER_KEY_FILE,
     NotaryDirectory,
 )
 from replog.notary.errors import NotaryFileError
 
 _TILE: Final = re.compile(r"tile/[0-7]/(?:x[0-9]{3}/){0,6}[0-9]{3}(?:\.p/[0-9]{1,3})?")
-_TEXT_FILES: Final = frozenset({CHECKPOINT, VERIFIER_KEY, NEWEST_COSIGNED, ARCHIVE_INDEX})
+_TEXT_FILES: Final = frozenset(
+    {CHECKPOINT_FILE, VERIFIER_KEY_FILE, NEWEST_COSIGNED_FILE, ARCHIVE_INDEX}
+)
 
 
 class _NotaryApp:
@@ -67,7 +69,9 @@ class _NotaryApp:
             return HTTPStatus.OK, generate_latest(self._metrics)
         if name == "livez":
             return HTTPStatus.OK, b"alive\n"
-        is_public = name in _TEXT_FILES or ARCHIVED.fullmatch(name) or _TILE.fullmatch(name)
+        is_public = (
+            name in _TEXT_FILES or ARCHIVED_PATH_PATTERN.fullmatch(name) or _TILE.fullmatch(name)
+        )
         try:
             data = self._directory.read(name) if is_public else None
         except NotaryFileError:

@@ -90,7 +90,7 @@ class NotaryService:
                 for witness in self._witnesses:
                     if witness in requests and requests[witness].done():
                         requests.pop(witness).result()
-                    if witness not in requests and self._is_due(witness):
+                    if witness not in requests and self._is_cosign_due(witness):
                         requests[witness] = asyncio.create_task(self._cosign(witness))
                 await asyncio.sleep(every_s)
         finally:
@@ -114,7 +114,7 @@ class NotaryService:
             self._report(f"signed up to entry {self._store.newest.size}")
         self._is_up, self._failure = True, ""
 
-    def _is_due(self, witness: Witness) -> bool:
+    def _is_cosign_due(self, witness: Witness) -> bool:
         if witness.cosigned_size < self._store.newest.size:
             return True
         # A fresh timestamp says that the log is idle, which is known only while it is followed.

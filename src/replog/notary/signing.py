@@ -12,10 +12,10 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey,
 from replog.notary.checkpoints import Checkpoint, Signature, base64_line
 from replog.notary.verify import KEY
 
-_PLAIN: Final = b"\x01"
+_PLAIN_SIGNATURE_TYPE: Final = b"\x01"
 """The type of a signature over the checkpoint's text."""
 
-_TIMESTAMPED: Final = b"\x04"
+_TIMESTAMPED_SIGNATURE_TYPE: Final = b"\x04"
 """The type of a signature over the text and a time, as witnesses make them."""
 
 
@@ -31,7 +31,7 @@ class Verifier:
         self._public_key = public_key
         self.plain_id, self.timestamped_id = (
             sha256(name.encode() + b"\n" + kind + public_key).digest()[:4]
-            for kind in (_PLAIN, _TIMESTAMPED)
+            for kind in (_PLAIN_SIGNATURE_TYPE, _TIMESTAMPED_SIGNATURE_TYPE)
         )
 
     @classmethod
@@ -46,7 +46,7 @@ class Verifier:
     @property
     def key(self) -> str:
         """The verifier key, the line that an auditor needs."""
-        encoded = base64_line(_PLAIN + self._public_key).rstrip()
+        encoded = base64_line(_PLAIN_SIGNATURE_TYPE + self._public_key).rstrip()
         return f"{self.name}+{self.plain_id.hex()}+{encoded}"
 
     def timestamp(self, signature: Signature) -> int | None:

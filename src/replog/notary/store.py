@@ -12,11 +12,11 @@ from datetime import UTC, datetime
 
 from replog.notary.checkpoints import Checkpoint, Signature
 from replog.notary.directory import (
-    CHECKPOINT,
+    CHECKPOINT_FILE,
     COSIGNED_SUFFIX,
-    KEY,
-    NEWEST_COSIGNED,
-    VERIFIER_KEY,
+    NEWEST_COSIGNED_FILE,
+    PRIVATE_KEY_FILE,
+    VERIFIER_KEY_FILE,
     NotaryDirectory,
     archive_path,
 )
@@ -36,47 +36,53 @@ class CheckpointStore:
         """Open the directory, or create a key called `name` if it is new."""
         self.directory = directory
         self._warn = warn
-        seed = directory.read(KEY)
+        seed = directory.read(PRIVATE_KEY_FILE)
         if seed is None:
             seed = self._create_key(name)
-        stored = self._read(CHECKPOINT)
+        stored = self._read(CHECKPOINT_FILE)
         if stored is None:
             raise NotaryFileError(
-                f"{directory.path(CHECKPOINT)} is missing: put the newest copy of it there, or "
+                f"{directory.path(CHECKPOINT_FILE)} is missing: put the newest copy of it there, "
+                "or "
                 "start a new directory"
             )
         try:
             self._signer = Signer(seed, stored.origin)
         except ValueError:
             raise NotaryFileError(
-                f"{directory.path(KEY)} is corrupt: it has {len(seed)} bytes instead of 32. "
+                f"{directory.path(PRIVATE_KEY_FILE)} is corrupt: "
+                f"it has {len(seed)} bytes instead of 32. "
                 "Restore it, or start a new directory"
             ) from None
         self.verifier = self._signer.verifier
         if not self.verifier.has_signed(stored):
             raise NotaryFileError(
-                f"{directory.path(CHECKPOINT)} is not signed by {directory.path(KEY)}: one of them "
+                f"{directory.path(CHECKPOINT_FILE)} is not signed by "
+                f"{directory.path(PRIVATE_KEY_FILE)}: one of them "
                 "is corrupt or belongs to another notary. Restore it, or start a new directory"
             )
         # Safety: continuing from an old copy of `checkpoint` could sign a tree that contradicts
         # one that was signed since.
-        archived = map(self._read_verified, [*directory.archived()[-2:], NEWEST_COSIGNED])
+        archived = map(
+            self._read_verified, [*directory.archived_paths()[-2:], NEWEST_COSIGNED_FILE]
+        )
         self.newest = max([stored, *filter(None, archived)], key=lambda item: item.size)
         if self.newest != stored:
             warn(
-                f"{directory.path(CHECKPOINT)} is outdated: continuing from a newer, "
+                f"{directory.path(CHECKPOINT_FILE)} is outdated: continuing from a newer, "
                 "archived checkpoint"
             )
-            directory.write(CHECKPOINT, self.newest.note.encode())
+            directory.write(CHECKPOINT_FILE, self.newest.note.encode())
         key_line = f"{self.verifier.key}\n".encode()
-        if directory.read(VERIFIER_KEY) != key_line:
-            directory.write(VERIFIER_KEY, key_line)
+        if directory.read(VERIFIER_KEY_FILE) != key_line:
+            directory.write(VERIFIER_KEY_FILE, key_line)
 
     def _create_key(self, name: str) -> bytes:
-        stored = self._read(CHECKPOINT)
-        if (stored is not None and stored.size) or self.directory.archived():
+        stored = self._read(CHECKPOINT_FILE)
+        if (stored is not None and stored.size) or self.directory.archived_paths():
             raise NotaryFileError(
-                f"{self.directory.path(KEY)} is missing: restore it, or start a new directory. "
+                f"{self.directory.path(PRIVATE_KEY_FILE)} is missing: restore it, "
+                "or start a new directory. "
                 "Existing proofs stay valid"
             )
         if not name or not name.isprintable() or {"+", " "} & set(name):
@@ -85,8 +91,12 @@ class CheckpointStore:
                 f"got {name!r}"
             )
         signer = Signer.generate(name)
-        self.directory.write(CHECKPOINT, signer.sign(0, EMPTY_ROOT, int(time.time())).note.encode())
-        self.directory.write(KEY, signer.seed)  # last, so that an interrupted run starts over
+        self.directory.write(
+            CHECKPOINT_FILE, signer.sign(0, EMPTY_ROOT, int(time.time())).note.encode()
+        )
+        self.directory.write(
+            PRIVATE_KEY_FILE, signer.seed
+        )  # last, so that an interrupted run starts over
         return signer.seed
 
     def _read(self, name: str) -> Checkpoint | None:
@@ -118,7 +128,7 @@ class CheckpointStore:
         checkpoint = self._signer.sign(size, root, now)
         if size == previous.size:  # the text is the same, so its cosignatures stay valid
             checkpoint = previous.with_signatures(checkpoint.signatures)
-        self.directory.write(CHECKPOINT, checkpoint.note.encode())
+        self.directory.write(CHECKPOINT_FILE, checkpoint.note.encode())
         self.newest = checkpoint
         self._archive_once(archive_path(datetime.fromtimestamp(now, UTC)), checkpoint)
 
@@ -127,7 +137,7 @@ class CheckpointStore:
         hour = archive_path(datetime.fromtimestamp(time.time(), UTC))
         if self.newest.text == checkpoint.text:
             checkpoint = self.newest = self.newest.with_signatures(signatures)
-            self.directory.write(CHECKPOINT, checkpoint.note.encode())
+            self.directory.write(CHECKPOINT_FILE, checkpoint.note.encode())
         cosigned = checkpoint.with_signatures(signatures)
         self._archive_once(hour + COSIGNED_SUFFIX, cosigned)
         for name in (hour, hour + COSIGNED_SUFFIX):
@@ -137,11 +147,11 @@ class CheckpointStore:
                 merged = cosigned.with_signatures(stored.signatures)
                 if len(merged.signatures) > len(stored.signatures):
                     self.directory.write(name, merged.note.encode())
-        stored = self._read_verified(NEWEST_COSIGNED)
+        stored = self._read_verified(NEWEST_COSIGNED_FILE)
         if stored is not None and stored.text == cosigned.text:
             cosigned = stored.with_signatures(cosigned.signatures)
         if stored is None or stored.size <= cosigned.size:
-            self.directory.write(NEWEST_COSIGNED, cosigned.note.encode())
+            self.directory.write(NEWEST_COSIGNED_FILE, cosigned.note.encode())
 
     def _archive_once(self, name: str, checkpoint: Checkpoint) -> None:
         if self.directory.read(name) is None:

@@ -25,7 +25,7 @@ RESPONSE_BYTES_MAX: Final = 256 * 1024
 ATTEMPTS_MAX: Final = 10
 """Anyone may submit checkpoints to a witness, so its size can change between two attempts."""
 
-_SIZE: Final = re.compile(r"[0-9]{1,19}\n?")
+_TREE_SIZE_LINE: Final = re.compile(r"[0-9]{1,19}\n?")
 _REASON_BY_STATUS: Final[dict[int, str]] = {
     HTTPStatus.FORBIDDEN: ": it does not trust this notary's key",
     HTTPStatus.NOT_FOUND: ": it does not know this log; give its operator the verifier key",
@@ -59,7 +59,11 @@ class Witness:
         for _ in range(ATTEMPTS_MAX):
             proof = "".join(map(base64_line, tree.consistency_proof(old_size)))
             status, body = await self._post(f"old {old_size}\n{proof}\n{checkpoint.note}")
-            if status != HTTPStatus.CONFLICT or not _SIZE.fullmatch(body) or int(body) == old_size:
+            if (
+                status != HTTPStatus.CONFLICT
+                or not _TREE_SIZE_LINE.fullmatch(body)
+                or int(body) == old_size
+            ):
                 break
             old_size = int(body)
             if old_size > checkpoint.size:

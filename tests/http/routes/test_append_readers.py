@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from replog.http.json_body import DEPTH_MAX, BodyKind
 from replog.http.limits import Limits
 from replog.http.problems import HttpError
-from replog.http.routes.append_body import PLAIN_BODY, parse_append
+from replog.http.routes.append_body import SIMPLE_BODY_PATTERN, parse_append
 from replog.http.routes.append_readers import (
     BatchBody,
     read_append_fast,
@@ -114,7 +114,7 @@ def test_fast_and_strict_reader_agree_on_a_single_append(body):
             parse_append(body, BodyKind.JSON, b"", (), LIMITS)
     else:
         assert fast == read_append_strict(body, LIMITS)
-    if plain := PLAIN_BODY.fullmatch(body):
+    if plain := SIMPLE_BODY_PATTERN.fullmatch(body):
         assert parse_append(body, BodyKind.JSON, b"", (), LIMITS).messages == (plain[1],)
 
 

@@ -14,7 +14,7 @@ from opentelemetry.proto.collector.logs.v1.logs_service_pb2 import ExportLogsSer
 from replog.http.limits import Limits
 from replog.http.problems import HttpError
 from replog.http.routes import ingest_body, ingest_json
-from replog.http.routes.ingest_body import PROTOBUF, Delivery, inflate, parse_batches
+from replog.http.routes.ingest_body import PROTOBUF_MEDIA_TYPE, Delivery, inflate, parse_batches
 
 JSON = "application/json"
 
@@ -182,7 +182,7 @@ def test_otlp_gives_the_same_records_in_both_encodings():
     }
     message = ParseDict(export(record, {}), ExportLogsServiceRequest())
     message.resource_logs[0].scope_logs[0].log_records[0].span_id = b"\xab" * 8
-    from_protobuf = records(message.SerializeToString(), PROTOBUF, is_otlp=True)
+    from_protobuf = records(message.SerializeToString(), PROTOBUF_MEDIA_TYPE, is_otlp=True)
     text = json.dumps(export({**record, "spanId": "AB" * 8}, {}), indent=1)
     assert records(text.encode(), is_otlp=True) == from_protobuf
     shared = {"scope": "audit", "resource": {"service.name": "shop"}}
@@ -228,4 +228,4 @@ def test_malformed_otlp_is_refused():
         assert refusal_status(batches, json.dumps(request).encode(), is_otlp=True) == 400
     whole = ParseDict(export({"severityNumber": 9}), ExportLogsServiceRequest()).SerializeToString()
     for body in (b"\0\0", b"\x08\x01", b"{}", *(whole[:end] for end in range(1, len(whole)))):
-        assert refusal_status(batches, body, PROTOBUF, is_otlp=True) == 400
+        assert refusal_status(batches, body, PROTOBUF_MEDIA_TYPE, is_otlp=True) == 400

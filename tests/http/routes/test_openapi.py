@@ -17,7 +17,7 @@ from replog.core.state import LinkPhase
 from replog.http.app import create_app
 from replog.http.limits import ClientTimeouts, Limits
 from replog.http.problems import PROBLEMS
-from replog.http.routes.health import STATUSES
+from replog.http.routes.health import STATUSES_BY_ROLE
 from replog.http.routes.openapi import LOG_PATHS, openapi_document
 from replog.node.status import Role
 from tests.http import provoke
@@ -261,13 +261,13 @@ def _references(value):
 def _healths():
     master = FakeNode().health()
     one = master.secondaries[0]
-    for status in STATUSES[Role.MASTER]:
+    for status in STATUSES_BY_ROLE[Role.MASTER]:
         yield Role.MASTER, replace(master, status=status, log_id=None)
     for state in LinkState:
         yield Role.MASTER, replace(master, secondaries=(replace(one, link=state.value),))
     secondary = FakeNode(Role.SECONDARY).health()
     assert secondary.master is not None
-    for status in STATUSES[Role.SECONDARY]:
+    for status in STATUSES_BY_ROLE[Role.SECONDARY]:
         yield Role.SECONDARY, replace(secondary, status=status)
     for phase in LinkPhase:
         told = replace(secondary.master, link=phase.value, url=None, last_contact_s=None)

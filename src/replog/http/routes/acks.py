@@ -28,18 +28,18 @@ from replog.http.problems import (
 )
 from replog.http.responses import JSON_HEADER, NO_STORE, send_response
 from replog.http.routes.append import LOG_MASTER_HEADER_DOC, refusal_to_problem
-from replog.http.routes.append_options import WRITE_CONCERN
+from replog.http.routes.append_options import WRITE_CONCERN_PARAMETER
 from replog.node.node import Node
 from replog.node.status import BatchOfEntry, Holder, Receipt, Role
 
-_ID = integer_parameter("id", "The id of the entry.", minimum=1, location="path")
-_WAIT = seconds_parameter(
+_ID_PARAMETER = integer_parameter("id", "The id of the entry.", minimum=1, location="path")
+_WAIT_PARAMETER = seconds_parameter(
     "wait",
     "The maximum number of seconds to wait for `w` acknowledgements. 0 responds immediately.",
     maximum=3600,
     default=0,
 )
-PARAMETERS = Parameters(_ID, WRITE_CONCERN, _WAIT, FORWARDING_OPT_IN)
+PARAMETERS = Parameters(_ID_PARAMETER, WRITE_CONCERN_PARAMETER, _WAIT_PARAMETER, FORWARDING_OPT_IN)
 
 _PROBLEMS = (
     "bad-write-concern",
@@ -56,7 +56,7 @@ _PROBLEMS = (
     "stopping",
 )
 
-_EXAMPLE = Receipt(
+_EXAMPLE_RESPONSE = Receipt(
     id=EntryId(7),
     required=3,
     is_met=False,
@@ -84,7 +84,7 @@ ACKS_OPERATION = describe_operation(
             "The nodes that have the entry.",
             Receipt,
             LOG_MASTER_HEADER_DOC,
-            {"on one of three": _EXAMPLE},
+            {"on one of three": _EXAMPLE_RESPONSE},
         ),
         *_PROBLEMS,
     ),
@@ -121,9 +121,9 @@ class AcksRoute:
         if must_forward and not self._forwarder.should_forward(scope["headers"]):
             raise HttpError(_ask_the_master_problem(self._node.master_url))
         await discard_body(receive)
-        entry_id = EntryId(_ID.parse_or_raise(id_text))
+        entry_id = EntryId(_ID_PARAMETER.parse_or_raise(id_text))
         params = PARAMETERS.parse(scope["query_string"])
-        concern, wait_s = WRITE_CONCERN(params), _WAIT(params) or 0.0
+        concern, wait_s = WRITE_CONCERN_PARAMETER(params), _WAIT_PARAMETER(params) or 0.0
         if must_forward and await self._forward_to_master(scope, send, wait_s):
             return
         raise_if_trimmed(entry_id, self._node.first_id)

@@ -60,14 +60,14 @@ from replog.http.responses import (
     send_response,
 )
 from replog.http.routes.append_body import (
-    PLAIN_BODY,
+    SIMPLE_BODY_PATTERN,
     AppendRequest,
     parse_append,
     single_append_request,
 )
 from replog.http.routes.append_options import (
     EXPECT_HEADER,
-    EXPECT_IN_QUERY,
+    EXPECT_PARAMETER_DOC,
     KEY_HEADER,
     OPTION_PARAMETERS,
     is_etag_of_another_log,
@@ -135,7 +135,7 @@ class AppendRoute:
             if "append" not in head.route_cache:
                 head.route_cache["append"] = self._parse_head(head)
             cached_head = head.route_cache["append"]
-            plain = PLAIN_BODY.fullmatch(body)
+            plain = SIMPLE_BODY_PATTERN.fullmatch(body)
             if (
                 plain is None
                 or not isinstance(cached_head, AppendHead)
@@ -488,8 +488,8 @@ class AppendedBatch(msgspec.Struct, frozen=True, gc=False, tag_field="status", t
     count: Annotated[int, field_doc("How many entries were appended.")]
 
 
-_Required = Annotated[int, field_doc("The number of nodes that `w` requires.")]
-_Acks = Annotated[
+_RequiredNodesField = Annotated[int, field_doc("The number of nodes that `w` requires.")]
+_AcksField = Annotated[
     tuple[str, ...],
     field_doc("The URLs of the nodes that have the append on disk, starting with the master."),
 ]
@@ -498,15 +498,15 @@ _Acks = Annotated[
 class Pending(Appended, frozen=True, gc=False, tag="pending"):
     """The entry is stored, but not yet on `w` nodes. Replication continues."""
 
-    required: _Required
-    acks: _Acks
+    required: _RequiredNodesField
+    acks: _AcksField
 
 
 class PendingBatch(AppendedBatch, frozen=True, gc=False, tag="pending"):
     """The whole batch is stored, but not yet on `w` nodes. Replication continues."""
 
-    required: _Required
-    acks: _Acks
+    required: _RequiredNodesField
+    acks: _AcksField
 
 
 def append_response(outcome: AppendOutcome, request: AppendRequest, node: Node) -> CompleteResponse:
@@ -701,7 +701,7 @@ APPEND_OPERATION = describe_operation(
     "append and forwards it to the master. Otherwise, send it to the master.",
     parameters=Parameters(
         *(
-            EXPECT_IN_QUERY if parameter.name == "expect" else parameter
+            EXPECT_PARAMETER_DOC if parameter.name == "expect" else parameter
             for parameter in OPTION_PARAMETERS
         ),
         KEY_HEADER,

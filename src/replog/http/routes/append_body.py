@@ -27,9 +27,9 @@ from replog.http.json_body import (
 from replog.http.limits import Limits
 from replog.http.problems import HttpError, http_error
 from replog.http.routes.append_options import (
-    KEY,
+    KEY_PARAMETER,
     OPTION_PARAMETERS,
-    TOPIC,
+    TOPIC_PARAMETER,
     WRITE_CONCERN_SPELLINGS,
     AppendRequestOptions,
     are_plain_topics,
@@ -53,7 +53,7 @@ from replog.storage.format import encode_message, encode_messages
 
 _NO_OPTIONS = AppendRequestOptions()
 
-PLAIN_BODY = re.compile(
+SIMPLE_BODY_PATTERN = re.compile(
     rb'[ \t\r\n]*+\{[ \t\r\n]*+"message"[ \t\r\n]*+:[ \t\r\n]*+'
     rb'("[^"\\\x00-\x1f\x80-\xff]*+")[ \t\r\n]*+\}[ \t\r\n]*+'
 )
@@ -95,11 +95,13 @@ class BatchEntry(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     """One entry of a batch. Options for the whole batch go in the query or the headers."""
 
     message: Annotated[object, _MESSAGE_META]
-    key: Annotated[str | UnsetType, field_doc(KEY.description, **nullable_schema(KEY.schema))] = (
-        UNSET
-    )
+    key: Annotated[
+        str | UnsetType,
+        field_doc(KEY_PARAMETER.description, **nullable_schema(KEY_PARAMETER.schema)),
+    ] = UNSET
     topic: Annotated[
-        str | UnsetType, field_doc(TOPIC.description, **nullable_schema(TOPIC.schema))
+        str | UnsetType,
+        field_doc(TOPIC_PARAMETER.description, **nullable_schema(TOPIC_PARAMETER.schema)),
     ] = UNSET
 
 

@@ -54,7 +54,7 @@ class AppendRequestOptions(msgspec.Struct, frozen=True, gc=False):
 
 
 @dataclass(frozen=True, slots=True)
-class _Option(Generic[_Value]):
+class _AppendOption(Generic[_Value]):
     """An option that may be given in the body, the query or a header.
 
     Attributes:
@@ -164,11 +164,11 @@ def _concern_parameter(name: str, description: str) -> Parameter[WriteConcern]:
     )
 
 
-WRITE_CONCERN = _concern_parameter(
+WRITE_CONCERN_PARAMETER = _concern_parameter(
     "w", "The write concern: how many nodes must have the entry on disk."
 )
 WRITE_CONCERN_SPELLINGS = (
-    WRITE_CONCERN,
+    WRITE_CONCERN_PARAMETER,
     _concern_parameter("write_concern", "An alias of `w`. Use only one spelling."),
     _concern_parameter("writeConcern", "An alias of `w`. Use only one spelling."),
 )
@@ -211,7 +211,7 @@ def _valid_timeout_s(seconds: object) -> float | None:
     return float(min(seconds, TIMEOUT_S_MAX)) + 0.0 if is_valid else None  # -0.0 becomes 0.0
 
 
-_TIMEOUT = Parameter(
+_TIMEOUT_PARAMETER = Parameter(
     "timeout",
     "Seconds to wait for the write concern before responding with 202. 0 responds as soon as the "
     "master has stored the append. By default there is no limit, unless the node configures one.",
@@ -224,13 +224,15 @@ _TIMEOUT = Parameter(
 def _parse_timeout_field(value: object) -> float:
     seconds = _valid_timeout_s(value)
     if seconds is None:
-        valid_values = _TIMEOUT.valid_values.replace("timeout=", "")
+        valid_values = _TIMEOUT_PARAMETER.valid_values.replace("timeout=", "")
         text = f'The field "timeout" is {describe_value(value)}, and must be {valid_values}.'
         raise http_error("bad-field", text, field="timeout")
     return seconds
 
 
-_TIMEOUT_OPTION = _Option(_TIMEOUT, _parse_timeout_field, format_value="{:g}".format)
+_TIMEOUT_OPTION = _AppendOption(
+    _TIMEOUT_PARAMETER, _parse_timeout_field, format_value="{:g}".format
+)
 
 
 # --- idempotency key -----------------------------------------------------------------------
@@ -261,7 +263,7 @@ def why_key_is_invalid(value: object) -> str | None:
 def _parse_key_parameter(text: str) -> str:
     complaint = why_key_is_invalid(text)
     if complaint is not None:
-        raise KEY.invalid_error(f"{complaint}.")
+        raise KEY_PARAMETER.invalid_error(f"{complaint}.")
     return text
 
 
@@ -294,7 +296,7 @@ def _parse_key_header(text: str) -> str:
     return text
 
 
-KEY = Parameter(
+KEY_PARAMETER = Parameter(
     "key",
     "An idempotency key of at most 255 bytes of UTF-8. A retry with the same key is not stored "
     "again, and gets the original response with `Idempotency-Replayed: true`. For a batch, the "
@@ -306,12 +308,12 @@ KEY = Parameter(
 KEY_HEADER = Parameter(
     "Idempotency-Key",
     "The same as the `key` parameter. The value is printable text, optionally in double quotes.",
-    KEY.schema,
+    KEY_PARAMETER.schema,
     _parse_key_header,
     location="header",
 )
 
-_KEY_OPTION = _Option(KEY, _parse_key_field, KEY_HEADER, quote_for_error)
+_KEY_OPTION = _AppendOption(KEY_PARAMETER, _parse_key_field, KEY_HEADER, quote_for_error)
 
 
 # --- condition -----------------------------------------------------------------------------
@@ -348,7 +350,7 @@ def is_etag_of_another_log(condition: bytes, log_id: LogId | None) -> bool:
     return tag is not None and tag[1] != log_id
 
 
-_EXPECT = integer_parameter(
+_EXPECT_PARAMETER = integer_parameter(
     "expect",
     "Append only if the last id of the log equals this value; use 0 for an empty log. Otherwise "
     "nothing is stored and the response is 412. With a topic, the condition is that the topic "
@@ -365,7 +367,7 @@ EXPECT_HEADER = Parameter(
     "header",
 )
 
-_EXPECT_OPTION = _Option(_EXPECT, _parse_expect_field, EXPECT_HEADER)
+_EXPECT_OPTION = _AppendOption(_EXPECT_PARAMETER, _parse_expect_field, EXPECT_HEADER)
 
 
 # --- topic ---------------------------------------------------------------------------------
@@ -406,7 +408,7 @@ def are_plain_topics(names: Collection[str]) -> bool:
 def _parse_topic_parameter(text: str) -> str:
     complaint = why_topic_is_invalid(text)
     if complaint is not None:
-        raise TOPIC.invalid_error(f"{complaint}.")
+        raise TOPIC_PARAMETER.invalid_error(f"{complaint}.")
     return text
 
 
@@ -417,7 +419,7 @@ def _parse_topic_field(value: object) -> str:
     return value
 
 
-TOPIC = Parameter(
+TOPIC_PARAMETER = Parameter(
     "topic",
     "The topic of the entry, or of all entries of a batch, such as `order-17`. Read a topic with "
     "GET /logs?topic=…. A topic is created by its first entry. The name is at most 255 bytes of "
@@ -426,14 +428,15 @@ TOPIC = Parameter(
     _parse_topic_parameter,
 )
 
-_TOPIC_OPTION = _Option(TOPIC, _parse_topic_field, format_value=quote_for_error)
+_TOPIC_OPTION = _AppendOption(TOPIC_PARAMETER, _parse_topic_field, format_value=quote_for_error)
 
 
 # --- conditions on several topics ----------------------------------------------------------
 
-EXPECT_IN_QUERY = Parameter(
-    _EXPECT.name,
-    f"{_EXPECT.description} The form `TOPIC:ID` may be repeated: each value sets that condition on "
+EXPECT_PARAMETER_DOC = Parameter(
+    _EXPECT_PARAMETER.name,
+    f"{_EXPECT_PARAMETER.description} The form `TOPIC:ID` may be repeated: "
+    "each value sets that condition on "
     "one topic, even a topic that this append does not write to.",
     {"type": "array", "items": {"type": "string", "pattern": r"^(.+:)?(0|[1-9][0-9]{0,14})$"}},
     str,
@@ -442,7 +445,7 @@ EXPECT_IN_QUERY = Parameter(
 
 
 def _extract_topic_conditions(query: bytes) -> tuple[TopicConditions, bytes]:
-    """Return the `expect=TOPIC:ID` parameters of a query, and the query without them."""
+    """Return the `expect=TOPIC_PARAMETER:ID` parameters of a query, and the query without them."""
     if b"expect=" not in query or len(query) > QUERY_BYTES_MAX:
         return {}, query
     conditions: dict[str, EntryId] = {}
@@ -455,13 +458,15 @@ def _extract_topic_conditions(query: bytes) -> tuple[TopicConditions, bytes]:
             others.append(parameter)
             continue
         if (complaint := why_topic_is_invalid(topic)) is not None:
-            raise _EXPECT.invalid_error(f"is {quote_for_error(text)}, whose topic {complaint}.")
-        if (last_id := _EXPECT.parse(id_text)) is None:
-            raise _EXPECT.invalid_error(
+            raise _EXPECT_PARAMETER.invalid_error(
+                f"is {quote_for_error(text)}, whose topic {complaint}."
+            )
+        if (last_id := _EXPECT_PARAMETER.parse(id_text)) is None:
+            raise _EXPECT_PARAMETER.invalid_error(
                 f"is {quote_for_error(text)}, and must end in an id, as in order-17:3."
             )
         if topic in conditions:
-            raise _EXPECT.invalid_error(
+            raise _EXPECT_PARAMETER.invalid_error(
                 f"names the topic {quote_for_error(topic)} twice; give it once."
             )
         conditions[topic] = EntryId(last_id)
@@ -470,7 +475,14 @@ def _extract_topic_conditions(query: bytes) -> tuple[TopicConditions, bytes]:
 
 # --- all options together ------------------------------------------------------------------
 
-OPTION_PARAMETERS = (WRITE_CONCERN, _TIMEOUT, KEY, _EXPECT, TOPIC, *WRITE_CONCERN_SPELLINGS[1:])
+OPTION_PARAMETERS = (
+    WRITE_CONCERN_PARAMETER,
+    _TIMEOUT_PARAMETER,
+    KEY_PARAMETER,
+    _EXPECT_PARAMETER,
+    TOPIC_PARAMETER,
+    *WRITE_CONCERN_SPELLINGS[1:],
+)
 """The options that are allowed in the query, and in the JSON body next to the message."""
 
 _QUERY_PARAMETERS = Parameters(*OPTION_PARAMETERS)
@@ -495,7 +507,9 @@ def parse_options(
     params = _QUERY_PARAMETERS.parse(query)
     expect = _EXPECT_OPTION.resolve(fields, params, headers)
     if conditions and expect is not None:
-        raise _EXPECT.invalid_error("is given both as TOPIC:ID and as an id alone; use one form.")
+        raise _EXPECT_PARAMETER.invalid_error(
+            "is given both as TOPIC:ID and as an id alone; use one form."
+        )
     return AppendRequestOptions(
         resolve_concern(fields, params),
         _TIMEOUT_OPTION.resolve(fields, params, headers),

@@ -36,7 +36,7 @@ from replog.storage.entry_metadata import MetadataFields
 from replog.storage.topic_index import EVERY_ENTRY
 from replog.tokens import Right, TokenIdentity
 
-PATH: Final = "/cluster"
+CLUSTER_PATH: Final = "/cluster"
 
 NODE_TIMEOUT_S: Final = 1.0
 UNRESPONSIVE_NODE_TIMEOUT_S: Final = 0.1
@@ -45,26 +45,39 @@ UNRESPONSIVE_NODE_TIMEOUT_S: Final = 0.1
 CONCURRENT_QUERIES_MAX: Final = 8
 """The number of distinct cluster queries that may run at once. Further queries wait."""
 
-CANDIDATE: Final = "candidate"
+CANDIDATE_ROLE: Final = "candidate"
 
 MESSAGE_CHARS_MAX: Final = 1000
 
 
 _METADATA_FIELDS = MetadataFields(topic=True, time=True)
 
-_LAST = integer_parameter(
+_LAST_PARAMETER = integer_parameter(
     "last", "The number of entries to return per node.", maximum=100, default=24
 )
-_FROM = integer_parameter("from", "Return entries from this id instead of the newest.", minimum=1)
-_TRUNCATE_TO = integer_parameter(
+_FROM_PARAMETER = integer_parameter(
+    "from", "Return entries from this id instead of the newest.", minimum=1
+)
+_CUT_PARAMETER = integer_parameter(
     "cut", "Truncate messages to this many characters.", maximum=MESSAGE_CHARS_MAX, default=200
 )
-_AFTER = integer_parameter("after", "Return only events with a higher `seq`.", default=0)
-_AFTER_T = integer_parameter(
+_AFTER_SEQ_PARAMETER = integer_parameter(
+    "after", "Return only events with a higher `seq`.", default=0
+)
+_AFTER_TIME_PARAMETER = integer_parameter(
     "after_t", "Return only the per-second statistics after this Unix time, in seconds.", default=0
 )
-_SELF = enum_parameter("self", "Report only on the node that receives the request.", ("1",))
-_PARAMETERS = Parameters(_LAST, _FROM, _TRUNCATE_TO, _AFTER, _AFTER_T, _SELF)
+_SELF_PARAMETER = enum_parameter(
+    "self", "Report only on the node that receives the request.", ("1",)
+)
+_PARAMETERS = Parameters(
+    _LAST_PARAMETER,
+    _FROM_PARAMETER,
+    _CUT_PARAMETER,
+    _AFTER_SEQ_PARAMETER,
+    _AFTER_TIME_PARAMETER,
+    _SELF_PARAMETER,
+)
 
 
 class ShownEntry(msgspec.Struct, frozen=True, gc=False):
@@ -173,18 +186,18 @@ class ClusterQuery:
         """The path and query that request a single node's own report."""
         params = {"last": self.last, "cut": self.cut, "after": self.after, "after_t": self.after_t}
         range_params = {} if self.first is None else {"from": self.first}
-        return f"{PATH}?{urlencode({**params, **range_params, 'self': 1})}"
+        return f"{CLUSTER_PATH}?{urlencode({**params, **range_params, 'self': 1})}"
 
 
 def parse_cluster_query(params: Mapping[str, str]) -> ClusterQuery:
     """Return the query with its defaults applied. Raise HttpError if a parameter is invalid."""
-    last, cut = _LAST(params), _TRUNCATE_TO(params)
+    last, cut = _LAST_PARAMETER(params), _CUT_PARAMETER(params)
     return ClusterQuery(
         last=24 if last is None else last,
         cut=200 if cut is None else cut,
-        after=_AFTER(params) or 0,
-        after_t=_AFTER_T(params) or 0,
-        first=_FROM(params),
+        after=_AFTER_SEQ_PARAMETER(params) or 0,
+        after_t=_AFTER_TIME_PARAMETER(params) or 0,
+        first=_FROM_PARAMETER(params),
     )
 
 
@@ -194,7 +207,7 @@ def cluster_router(node: Node, peer_client: PeerClient, access: Access) -> APIRo
     reporter = ClusterReporter(node, peer_client)
 
     @router.get(
-        PATH,
+        CLUSTER_PATH,
         responses=describe_responses(describe_json_response("All nodes.", ClusterView)),
         openapi_extra={"parameters": _PARAMETERS.openapi_spec},
         summary="Get the state of all nodes",
@@ -208,7 +221,7 @@ def cluster_router(node: Node, peer_client: PeerClient, access: Access) -> APIRo
         """
         params = _PARAMETERS.parse(request.scope["query_string"])
         query = parse_cluster_query(params)
-        get_view = reporter.view if _SELF(params) is None else reporter.own_view
+        get_view = reporter.view if _SELF_PARAMETER(params) is None else reporter.own_view
         holder = access.holder(dict(request.scope["headers"]))
         return json_response(redact_view(holder, await get_view(query)))
 
@@ -235,8 +248,8 @@ class ClusterReporter:
         """The URL by which the other nodes know this one, if it differs from `node.url`."""
         self._entries: dict[EntryId, ShownEntry] = {}
         """The entries of the last query, cached so that polling does not reread large messages."""
-        self._timed_out: set[str] = set()
-        self._down: set[str] = set()
+        self._timed_out_urls: set[str] = set()
+        self._refusing_urls: set[str] = set()
         self._running_queries: dict[ClusterQuery, asyncio.Task[ClusterView]] = {}
         self._query_slots = asyncio.Semaphore(CONCURRENT_QUERIES_MAX)
 
@@ -261,7 +274,7 @@ class ClusterReporter:
             node_id=health.node_id,
             is_self=True,
             is_up=True,
-            role=CANDIDATE if is_candidate else health.role,
+            role=CANDIDATE_ROLE if is_candidate else health.role,
             status=health.status,
             reasons=health.reasons,
             epoch=health.epoch,
@@ -317,26 +330,27 @@ class ClusterReporter:
             urls = (*urls, own_url)
         merged = merge_views(urls, {**views, own_url: own}, own_url=own_url)
         nodes = tuple(
-            replace(node_view, is_down=node_view.url in self._down) for node_view in merged.nodes
+            replace(node_view, is_down=node_view.url in self._refusing_urls)
+            for node_view in merged.nodes
         )
         return replace(merged, nodes=nodes)
 
     async def _query_node(self, url: str, query: ClusterQuery) -> ClusterView | None:
         """Return the report of the node at `url`, or None if it does not respond."""
-        timeout_s = UNRESPONSIVE_NODE_TIMEOUT_S if url in self._timed_out else NODE_TIMEOUT_S
+        timeout_s = UNRESPONSIVE_NODE_TIMEOUT_S if url in self._timed_out_urls else NODE_TIMEOUT_S
         try:
             async with asyncio.timeout(timeout_s):
                 response = await self._peer_client(self._node.peer_url(url), "GET", query.target)
         except (NoResponseError, TimeoutError) as error:
             if isinstance(error, TimeoutError):
-                self._timed_out.add(url)
+                self._timed_out_urls.add(url)
             if isinstance(error.__cause__, ConnectionRefusedError):
-                self._down.add(url)
+                self._refusing_urls.add(url)
             else:
-                self._down.discard(url)
+                self._refusing_urls.discard(url)
             return None
-        self._timed_out.discard(url)
-        self._down.discard(url)
+        self._timed_out_urls.discard(url)
+        self._refusing_urls.discard(url)
         try:
             return msgspec.json.decode(response.body, type=ClusterView)
         except msgspec.DecodeError:
@@ -351,7 +365,7 @@ class ClusterReporter:
         requested_ids = range(max(first, log_start_id), min(first + query.last - 1, visible_id) + 1)
         missing = [EntryId(item) for item in requested_ids if item not in self._entries]
         try:
-            read = await self._read(missing[0], missing[-1]) if missing else []
+            read = await self._read_entries(missing[0], missing[-1]) if missing else []
         except (ReplogError, OSError):
             return None
         entries_by_id = self._entries | {EntryId(item.id): item for item in read}
@@ -360,7 +374,7 @@ class ClusterReporter:
         self._entries = {EntryId(item): entries_by_id[EntryId(item)] for item in requested_ids}
         return tuple(item.truncated_to(query.cut) for item in self._entries.values())
 
-    async def _read(self, first: EntryId, last: EntryId) -> list[ShownEntry]:
+    async def _read_entries(self, first: EntryId, last: EntryId) -> list[ShownEntry]:
         lines = self._node.topics.entries(EVERY_ENTRY, first, last, _METADATA_FIELDS)
         return [entry async for chunk in lines for entry in _parse_truncated_entries(chunk)]
 

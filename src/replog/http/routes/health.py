@@ -56,7 +56,7 @@ _PER_REQUEST_REASONS = {
     RefusalReason.NOT_READY,
 }
 
-STATUSES: Final = {
+STATUSES_BY_ROLE: Final = {
     Role.MASTER: (
         "ok",
         STARTING,
@@ -98,7 +98,7 @@ def health_schemas() -> dict[str, Schema]:
         assert isinstance(fields, dict)
         fields = dict(fields)
         fields["role"] = {"type": "string", "const": role.value}
-        fields["status"] = {**fields["status"], "enum": list(STATUSES[role])}
+        fields["status"] = {**fields["status"], "enum": list(STATUSES_BY_ROLE[role])}
         if role is Role.MASTER:
             for name in _SECONDARY_ONLY_FIELDS:
                 del fields[name]
@@ -123,34 +123,34 @@ class Readiness(msgspec.Struct, frozen=True, tag_field="status", tag="ready"):
     ] = ()
 
 
-_CAUGHT_UP: Final = enum_parameter(
+_CAUGHT_UP_PARAMETER: Final = enum_parameter(
     "caught_up",
     "Report ready only if the node has caught up with the master at least once since it started.",
     ("1",),
 )
-_READYZ_PARAMETERS: Final = Parameters(_CAUGHT_UP)
+_READYZ_PARAMETERS: Final = Parameters(_CAUGHT_UP_PARAMETER)
 
 # --- delay ---------------------------------------------------------------------------------
 
 DELAY_PATH: Final = "/delay"
 _FORWARD_TIMEOUT_S: Final = 5.0
-_EXAMPLE: Final = '{"seconds": 2.0}'
+_EXAMPLE_BODY: Final = '{"seconds": 2.0}'
 
-_Seconds = Annotated[float, Meta(ge=0, le=DELAY_S_MAX)]
+_DelaySeconds = Annotated[float, Meta(ge=0, le=DELAY_S_MAX)]
 
 
 class Delay(msgspec.Struct, frozen=True):
     """A secondary's injected latency."""
 
-    seconds: _Seconds
+    seconds: _DelaySeconds
 
 
 class DelayChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True, rename={"for_s": "for"}):
     """A new injected delay, and how long it stays in effect."""
 
-    seconds: _Seconds
+    seconds: _DelaySeconds
     for_s: Annotated[
-        _Seconds | UnsetType,
+        _DelaySeconds | UnsetType,
         field_doc(
             "Seconds until the previous delay is restored. If this field is omitted, the new "
             "delay stays until it is changed. Repeating the request restarts the timer.",
@@ -159,13 +159,13 @@ class DelayChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True, renam
     ] = UNSET
 
 
-_NODE = Parameter(
+_NODE_PARAMETER = Parameter(
     "node",
     "With `Replog-Pass-On`, the URL of the secondary to change, as listed by GET /cluster.",
     {"type": "string"},
     str,
 )
-_PARAMETERS = Parameters(_NODE, FORWARDING_OPT_IN)
+_PARAMETERS = Parameters(_NODE_PARAMETER, FORWARDING_OPT_IN)
 
 # --- the routes ----------------------------------------------------------------------------
 
@@ -218,7 +218,7 @@ def health_router(node: Node, forwarder: Forwarder, access: Access) -> APIRouter
     async def readyz(request: Request) -> Response:
         """Returns 503 with `reasons` while the node is not ready. Use it for load balancing."""
         params = _READYZ_PARAMETERS.parse(request.scope["query_string"])
-        reasons = node.readiness(needs_caught_up=_CAUGHT_UP(params) is not None)
+        reasons = node.readiness(needs_caught_up=_CAUGHT_UP_PARAMETER(params) is not None)
         if reasons and not access.is_authenticated(request.scope["headers"]):
             raise http_error("not-ready", "The node is not ready. Send a token to see why.")
         if reasons:
@@ -271,7 +271,7 @@ def _add_delay_routes(router: APIRouter, node: Node, forwarder: Forwarder) -> No
             "no-answer",
         ),
         openapi_extra={
-            **describe_json_body(DelayChange, _EXAMPLE),
+            **describe_json_body(DelayChange, _EXAMPLE_BODY),
             "parameters": _PARAMETERS.openapi_spec,
         },
         summary="Change a secondary's injected delay",
@@ -279,11 +279,11 @@ def _add_delay_routes(router: APIRouter, node: Node, forwarder: Forwarder) -> No
     async def set_delay(request: Request) -> Response:
         """Also limits the wait of entries that are already delayed. A restart resets the delay."""
         headers = request.scope["headers"]
-        url = _NODE(_PARAMETERS.parse(request.scope["query_string"]))
+        url = _NODE_PARAMETER(_PARAMETERS.parse(request.scope["query_string"]))
         if url is not None and not opts_in_to_forwarding(headers):
-            raise _NODE.invalid_error(f"requires the header {FORWARDING_OPT_IN.name}: 1.")
+            raise _NODE_PARAMETER.invalid_error(f"requires the header {FORWARDING_OPT_IN.name}: 1.")
         if url is not None and url not in (node.url, *node.members):
-            raise _NODE.invalid_error(
+            raise _NODE_PARAMETER.invalid_error(
                 f"is {quote_for_error(url)}, and must be one of {', '.join(node.members)}."
             )
         body = await read_small_body(request.receive, headers)
@@ -293,7 +293,7 @@ def _add_delay_routes(router: APIRouter, node: Node, forwarder: Forwarder) -> No
             )
             return to_fastapi_response(forwarded)
         _require_secondary(node)
-        change = parse_json_object(body, DelayChange, _EXAMPLE)
+        change = parse_json_object(body, DelayChange, _EXAMPLE_BODY)
         seconds = change.seconds + 0.0  # -0.0 becomes 0.0
         node.set_delay(seconds, for_s=None if change.for_s is UNSET else change.for_s)
         return json_response(Delay(seconds))

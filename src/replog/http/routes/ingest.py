@@ -1,4 +1,5 @@
-"""`POST /ingest/TOPIC`: store what log shippers and webhook senders send, in their own formats.
+"""`POST /ingest/TOPIC_PARAMETER`: store what log shippers and webhook senders send, in their own
+formats.
 
 Unlike `POST /logs`, this route never reads options from a record. Most senders drop a batch after
 a 4xx and retry after a 503, so every failure that a retry may cure is a 503.
@@ -47,8 +48,14 @@ from replog.http.responses import (
 )
 from replog.http.routes.append import AppendInProgress, AppendRoute, ResponseCallback
 from replog.http.routes.append_body import AppendRequest, expand_batch_key
-from replog.http.routes.append_options import TOPIC
-from replog.http.routes.ingest_body import PROTOBUF, Delivery, IngestBatch, inflate, parse_batches
+from replog.http.routes.append_options import TOPIC_PARAMETER
+from replog.http.routes.ingest_body import (
+    PROTOBUF_MEDIA_TYPE,
+    Delivery,
+    IngestBatch,
+    inflate,
+    parse_batches,
+)
 from replog.http.server.parser import RequestHead
 from replog.node.status import Role, field_doc
 from replog.tokens import Right, TokenIdentity
@@ -64,7 +71,7 @@ INLINE_BYTES_MAX: Final = 32 * 1024
 """Parsing a smaller body of JSON or text costs about as much as handing it to a thread."""
 
 _FIELD_NAME_PATTERN = r'[^"\\\x00-\x1f]+'
-_SPLIT = Parameter(
+_SPLIT_PARAMETER = Parameter(
     "split",
     "The name of a JSON field that holds an array. Each element of that array is stored as one "
     "entry, and the other fields of the object are dropped.",
@@ -72,21 +79,23 @@ _SPLIT = Parameter(
     lambda text: text if re.fullmatch(_FIELD_NAME_PATTERN, text) else None,
     "the name of a JSON member, without quotes or backslashes",
 )
-_DEDUPE = enum_parameter("dedupe", "Stores requests with identical bodies only once.", ("body",))
-_TIMEOUT = Parameter(
+_DEDUPE_PARAMETER = enum_parameter(
+    "dedupe", "Stores requests with identical bodies only once.", ("body",)
+)
+_TIMEOUT_PARAMETER = Parameter(
     "timeout",
     "This parameter is ignored. It is accepted because kube-apiserver adds it.",
     {"type": "string"},
     str,
 )
-_TOPIC = replace(
-    TOPIC,
+_TOPIC_PARAMETER = replace(
+    TOPIC_PARAMETER,
     description=(
         f"The topic of all entries. For OTLP, add `{OTLP_SUFFIX}` to the path after the topic."
     ),
     location="path",
 )
-_PARAMETERS = Parameters(_TOPIC, _SPLIT, _DEDUPE, _TIMEOUT)
+_PARAMETERS = Parameters(_TOPIC_PARAMETER, _SPLIT_PARAMETER, _DEDUPE_PARAMETER, _TIMEOUT_PARAMETER)
 
 
 class Ingested(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -145,7 +154,7 @@ class _IngestProgress:
         elif self.delivery.is_json:
             header, body = JSON_HEADER, b"{}"
         else:
-            header, body = (b"content-type", PROTOBUF.encode()), b""
+            header, body = (b"content-type", PROTOBUF_MEDIA_TYPE.encode()), b""
         return CompleteResponse(200, [header, (b"content-length", b"%d" % len(body))], body)
 
 
@@ -159,7 +168,7 @@ class IngestRoute:
         self._inline_bytes_max = min(INLINE_BYTES_MAX, limits.batch_body_bytes_max)
         # A parser's result is counted only when it is complete, and parsers compete with the
         # event loop for the GIL. Running one at a time bounds both the memory and the delay.
-        self._parser = ThreadPoolExecutor(1, thread_name_prefix="replog-ingest")
+        self._parser_executor = ThreadPoolExecutor(1, thread_name_prefix="replog-ingest")
         self.truncated_records = 0
 
     def begin_without_task(
@@ -209,7 +218,7 @@ class IngestRoute:
         author = self._access.author(delivery.fields)
         if not author.allows(Right.APPEND, delivery.topic):
             raise missing_role_error(author, Right.APPEND)
-        batches = await self._read(receive, delivery)
+        batches = await self._read_batches(receive, delivery)
         progress = _IngestProgress(delivery)
         try:
             while batches:
@@ -225,7 +234,7 @@ class IngestRoute:
                 log.warning("truncated %d oversized records of topic %s", truncated, delivery.topic)
         return progress.success_response()
 
-    async def _read(self, receive: Receive, delivery: Delivery) -> deque[IngestBatch]:
+    async def _read_batches(self, receive: Receive, delivery: Delivery) -> deque[IngestBatch]:
         """Read and parse the body. The caller gives the sizes of the batches back to the budget."""
         budget, size_max = self._appends.body_budget, self._limits.batch_body_bytes_max
         run = asyncio.get_running_loop().run_in_executor
@@ -233,7 +242,7 @@ class IngestRoute:
         if delivery.encoding != "identity":
             size = len(body)
             try:
-                body = await run(self._parser, inflate, body, delivery.encoding, size_max)
+                body = await run(self._parser_executor, inflate, body, delivery.encoding, size_max)
             finally:
                 budget.release(size)
             budget.reserve(len(body))
@@ -241,7 +250,9 @@ class IngestRoute:
             if len(body) <= self._inline_bytes_max and not delivery.is_otlp:
                 batches = parse_batches(body, delivery, self._limits)
             else:
-                batches = await run(self._parser, parse_batches, body, delivery, self._limits)
+                batches = await run(
+                    self._parser_executor, parse_batches, body, delivery, self._limits
+                )
         finally:
             budget.release(len(body))
         budget.reserve(sum(batch.size for batch in batches))
@@ -275,14 +286,14 @@ def _parse_delivery(raw_path: bytes, query: bytes, fields: Mapping[bytes, bytes]
     topic = path.removesuffix(OTLP_SUFFIX)[len(INGEST_PATH) :]
     if not topic:
         detail = f"The path must name a topic, as in {INGEST_PATH}audit."
-        raise http_error("bad-parameter", detail, parameter=_TOPIC.name)
+        raise http_error("bad-parameter", detail, parameter=_TOPIC_PARAMETER.name)
     params = _PARAMETERS.parse(query)
     media_type = fields.get(b"content-type", b"").partition(b";")[0]
     delivery = Delivery(
-        topic=_TOPIC.parse_or_raise(topic),
+        topic=_TOPIC_PARAMETER.parse_or_raise(topic),
         is_otlp=path.endswith(OTLP_SUFFIX),
-        split=_SPLIT(params),
-        dedupes_body=_DEDUPE(params) is not None,
+        split=_SPLIT_PARAMETER(params),
+        dedupes_body=_DEDUPE_PARAMETER(params) is not None,
         media_type=media_type.strip().lower().decode("latin-1"),
         fields=fields,
     )

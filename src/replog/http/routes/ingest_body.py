@@ -36,14 +36,14 @@ from replog.http.routes.ingest_otlp import otlp_records
 from replog.storage.format import encode_message
 
 RECORDS_MAX: Final = 200_000
-PROTOBUF: Final = "application/x-protobuf"
+PROTOBUF_MEDIA_TYPE: Final = "application/x-protobuf"
 DELIVERY_ID_HEADERS: Final = (b"idempotency-key", b"webhook-id", b"x-github-delivery", b"ce-id")
 
 _UNSPECIFIED_MEDIA_TYPES: Final = ("", "application/x-www-form-urlencoded")
 """libcurl labels every body as a form, unless the program sets a content type."""
 
 _GZIP_MAGIC: Final = b"\x1f\x8b\x08"
-_WIDE_CHARSET = re.compile(rb';\s*charset="?utf-?(16|32)', re.IGNORECASE)
+_UTF_16_OR_32_CHARSET = re.compile(rb';\s*charset="?utf-?(16|32)', re.IGNORECASE)
 _LINE = re.compile(rb"[^\n]+")
 _QUOTE: Final = ord('"')
 _decode_string = msgspec.json.Decoder(str).decode
@@ -77,7 +77,7 @@ class Delivery:
         """Refuse a content type or encoding that cannot be read."""
         kind = f"The content type {quote_for_error(self.media_type)} is not supported."
         is_text = self.media_type in _UNSPECIFIED_MEDIA_TYPES or self.media_type.startswith("text/")
-        is_wide = _WIDE_CHARSET.search(self.fields.get(b"content-type", b"")) is not None
+        is_wide = _UTF_16_OR_32_CHARSET.search(self.fields.get(b"content-type", b"")) is not None
         if self.encoding not in ("identity", "gzip", "deflate"):
             detail = (
                 f"The encoding {quote_for_error(self.encoding)} is not supported. "
@@ -90,8 +90,8 @@ class Delivery:
         elif b"origin" in self.fields or b"sec-fetch-site" in self.fields:
             # A page of another site can send text and forms without a CORS preflight.
             detail = "A browser page must send Content-Type: application/json."
-        elif self.is_otlp and self.media_type != PROTOBUF:
-            detail = f"{kind} Send OTLP as {PROTOBUF} or application/json."
+        elif self.is_otlp and self.media_type != PROTOBUF_MEDIA_TYPE:
+            detail = f"{kind} Send OTLP as {PROTOBUF_MEDIA_TYPE} or application/json."
         elif self.is_otlp or is_text or self.is_binary_cloud_event:
             return
         else:

@@ -21,9 +21,9 @@ _DECODED_ELEMENTS_MAX = 400_000
 _VALUE_START = re.compile(rb"[^ \t\r\n]")
 _ELEMENT_START = re.compile(rb"[^ \t\r\n,]")
 _SCALAR = re.compile(rb'"[^"]*"|[^ \t\r\n,"\[\]{}]+|.')
-_BRACKET_OR_RUN = re.compile(rb'(?:[^"\[\]{}]+|"[^"]*"){1,1000}|.')
+_BRACKET_OR_OTHER_TEXT = re.compile(rb'(?:[^"\[\]{}]+|"[^"]*"){1,1000}|.')
 """A run is bounded, because the thread keeps the GIL for as long as one match takes."""
-_DEPTH_STEPS = {ord("["): 1, ord("{"): 1, ord("]"): -1, ord("}"): -1}
+_DEPTH_CHANGE_BY_BRACKET = {ord("["): 1, ord("{"): 1, ord("]"): -1, ord("}"): -1}
 
 _CHUNK_BYTES = 64 * 1024
 _TEXT_ESCAPES = {0xDC00 + byte: rf"\x{byte:x}" for byte in range(128, 256)}
@@ -93,9 +93,9 @@ def _split_by_brackets(text: bytes, value_start: re.Pattern[bytes]) -> Iterator[
     end = 0
     while match := value_start.search(masked, end):
         start, end, depth = match.start(), len(text), 0
-        tokens = _BRACKET_OR_RUN if match[0] in b"[{" else _SCALAR
+        tokens = _BRACKET_OR_OTHER_TEXT if match[0] in b"[{" else _SCALAR
         for token in tokens.finditer(masked, start):
-            depth += _DEPTH_STEPS.get(masked[token.start()], 0)
+            depth += _DEPTH_CHANGE_BY_BRACKET.get(masked[token.start()], 0)
             if depth <= 0:
                 end = token.end()
                 break

@@ -33,11 +33,11 @@ _FIELD_NUMBERS: Final = {
 }  # fmt: skip
 """The numbers of the fields that are read, by their names in JSON (opentelemetry-proto)."""
 _FIELD_NUMBER_MAX: Final = max(_FIELD_NUMBERS.values())
-_RECORD_ATTRIBUTES: Final = 6
+_RECORD_ATTRIBUTES_FIELD_NUMBER: Final = 6
 """`attributes` is the only name that has another number in a log record than elsewhere."""
 
 _VALUE_FIELDS: Final = tuple(name for name in _FIELD_NUMBERS if name.endswith("Value"))
-_NOT_FINITE: Final = {"nan": "NaN", "inf": "Infinity", "-inf": "-Infinity"}
+_NON_FINITE_SPELLINGS: Final = {"nan": "NaN", "inf": "Infinity", "-inf": "-Infinity"}
 _VARINT, _FIXED64, _BYTES, _FIXED32 = 0, 1, 2, 5
 _WIRE_TYPES: Final = {"boolValue": _VARINT, "intValue": _VARINT, "doubleValue": _FIXED64}
 
@@ -218,7 +218,10 @@ def otlp_records(body: bytes, *, is_json: bool) -> Iterator[bytes]:
                         b"null", _encode_any_value(record.submessage("body"), 0)
                     ),
                     "attributes": _raw_unless_empty(
-                        b"{}", _encode_key_values(record.repeated("attributes", _RECORD_ATTRIBUTES))
+                        b"{}",
+                        _encode_key_values(
+                            record.repeated("attributes", _RECORD_ATTRIBUTES_FIELD_NUMBER)
+                        ),
                     ),
                     "trace_id": record.binary("traceId", bytes.hex),
                     "span_id": record.binary("spanId", bytes.hex),
@@ -257,7 +260,7 @@ def _encode_any_value(value: _OtlpMessage, depth: int) -> bytes:
             plain = value.integer(name)
         case "doubleValue":
             number = value.double(name)
-            plain = _NOT_FINITE.get(str(number), number)
+            plain = _NON_FINITE_SPELLINGS.get(str(number), number)
         case "bytesValue":
             plain = value.binary(name, lambda data: b64encode(data).decode())
         case _:

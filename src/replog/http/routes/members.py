@@ -48,7 +48,7 @@ COMMIT_TIMEOUT_S: Final = 1.0
 """If a change takes longer than this to commit, the response is 202."""
 POLL_INTERVAL_S: Final = 0.05
 
-_EXAMPLE = '{"node": "http://127.0.0.1:8003"}'
+_EXAMPLE_BODY = '{"node": "http://127.0.0.1:8003"}'
 
 
 class NodeNamed(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -95,13 +95,13 @@ class MembersView(msgspec.Struct, frozen=True):
     ] = None
 
 
-_NODE = Parameter(
+_NODE_PARAMETER = Parameter(
     "node",
     "The URL or `node_id` of the node to remove.",
     {"type": "string", "minLength": 1},
     str,
 )
-_PARAMETERS = Parameters(_NODE)
+_PARAMETERS = Parameters(_NODE_PARAMETER)
 
 _COMMITTED_RESPONSE = describe_json_response(
     "The change is committed. The body is the new membership.", MembersView
@@ -166,7 +166,7 @@ def _add_change_routes(router: APIRouter, changes: _MembershipChanges) -> None:
             **describe_responses(_COMMITTED_RESPONSE, *_BODY_PROBLEMS, *_CHANGE_PROBLEMS),
             202: _PENDING_RESPONSE,
         },
-        openapi_extra=describe_json_body(NodeNamed, _EXAMPLE),
+        openapi_extra=describe_json_body(NodeNamed, _EXAMPLE_BODY),
         summary="Add a node",
     )
     async def add(request: Request) -> Response:
@@ -176,7 +176,7 @@ def _add_change_routes(router: APIRouter, changes: _MembershipChanges) -> None:
         an empty data directory.
         """
         body = await read_small_body(request.receive, request.scope["headers"])
-        url = _parse_node_url(parse_json_object(body, NodeNamed, _EXAMPLE).node)
+        url = _parse_node_url(parse_json_object(body, NodeNamed, _EXAMPLE_BODY).node)
         return await changes.run_on_master(request, partial(changes.add, url), body)
 
     @router.delete(
@@ -194,7 +194,7 @@ def _add_change_routes(router: APIRouter, changes: _MembershipChanges) -> None:
         """A master that is to be removed transfers leadership first."""
         # There is no body, but this check blocks cross-site requests.
         require_json(request.scope["headers"])
-        name = _NODE(_PARAMETERS.parse(request.scope["query_string"]))
+        name = _NODE_PARAMETER(_PARAMETERS.parse(request.scope["query_string"]))
         if not name:
             text = (
                 "The node parameter is missing. Use DELETE "
@@ -208,13 +208,13 @@ def _add_change_routes(router: APIRouter, changes: _MembershipChanges) -> None:
         responses=describe_responses(
             _COMMITTED_RESPONSE, *_BODY_PROBLEMS, "unknown-node", *_CHANGE_PROBLEMS
         ),
-        openapi_extra=describe_json_body(NodeNamed, _EXAMPLE),
+        openapi_extra=describe_json_body(NodeNamed, _EXAMPLE_BODY),
         summary="Transfer leadership",
     )
     async def transfer_leadership(request: Request) -> Response:
         """Makes the given voter the master. Appends wait briefly during the transfer."""
         body = await read_small_body(request.receive, request.scope["headers"])
-        name = parse_json_object(body, NodeNamed, _EXAMPLE).node
+        name = parse_json_object(body, NodeNamed, _EXAMPLE_BODY).node
         return await changes.run_on_master(request, partial(changes.transfer_to, name), body)
 
 
@@ -483,6 +483,6 @@ def _parse_node_url(text: str) -> str:
     except ValueError:
         raise http_error(
             "bad-field",
-            f"{quote_for_error(text)} is not a valid node URL. Send {_EXAMPLE}.",
+            f"{quote_for_error(text)} is not a valid node URL. Send {_EXAMPLE_BODY}.",
             field="node",
         ) from None

@@ -62,11 +62,11 @@ class MetricsSnapshot(msgspec.Struct, frozen=True):
     outcomes: Mapping[str, int]
     truncated_records: int
     master_changes: int
-    entries: int
+    appended_entries: int
     written_bytes: int
     certificate_expires_s: float | None
-    appends: LatencyHistogram
-    syncs: LatencyHistogram
+    append_latency: LatencyHistogram
+    fsync_latency: LatencyHistogram
 
 
 def metrics_router(
@@ -98,11 +98,11 @@ def metrics_router(
             outcomes=dict(appends.outcomes),
             truncated_records=ingest.truncated_records,
             master_changes=timeline.epoch_changes,
-            entries=timeline.entry_count,
+            appended_entries=timeline.entry_count,
             written_bytes=node.written_bytes,
             certificate_expires_s=None if certificate is None else certificate.expires_s,
-            appends=timeline.append_latencies,
-            syncs=timeline.fsync_latencies,
+            append_latency=timeline.append_latencies,
+            fsync_latency=timeline.fsync_latencies,
         )
         text = await asyncio.to_thread(_render, snapshot)  # `statvfs` can block on a hanging disk.
         return Response(text, media_type=CONTENT_TYPE)
@@ -224,7 +224,7 @@ def _counters(snapshot: MetricsSnapshot) -> Iterator[Metric]:
     masters = "New epochs that this node has seen since it started."
     yield CounterMetricFamily("replog_master_changes", masters, value=snapshot.master_changes)
     entries = "Entries appended to this node's log since it started."
-    yield CounterMetricFamily("replog_appended_entries", entries, value=snapshot.entries)
+    yield CounterMetricFamily("replog_appended_entries", entries, value=snapshot.appended_entries)
     size = "Bytes written to this node's log since it started."
     yield CounterMetricFamily("replog_appended_bytes", size, value=snapshot.written_bytes)
     truncated = "Ingested records that exceeded the message limit."
@@ -238,8 +238,8 @@ def _counters(snapshot: MetricsSnapshot) -> Iterator[Metric]:
         requests.add_metric([outcome], count)
     yield requests
     for name, description, durations in (
-        ("append", "Append latency from request to response, in seconds.", snapshot.appends),
-        ("sync", "The duration of each fsync of the log, in seconds.", snapshot.syncs),
+        ("append", "Append latency from request to response, in seconds.", snapshot.append_latency),
+        ("sync", "The duration of each fsync of the log, in seconds.", snapshot.fsync_latency),
     ):
         buckets = [
             *zip(

@@ -43,7 +43,7 @@ PAGE_HEADERS = {
 }
 """Of every page for people: a browser runs nothing in it, whatever a message or a name holds."""
 
-_ORIGIN = re.compile(r"https?://[\w.:\[\]-]+")
+_VALID_CSP_ORIGIN = re.compile(r"https?://[\w.:\[\]-]+")
 """What may stand in a policy."""
 
 
@@ -82,7 +82,7 @@ def pages_router(node: Node, access: Access) -> APIRouter:
         text, policy = console_page()
         # The page looks for another node when this one dies. Strangers do not learn of the others.
         others = node.members if access.is_open else ()
-        policy = " ".join((policy, *filter(_ORIGIN.fullmatch, others)))
+        policy = " ".join((policy, *filter(_VALID_CSP_ORIGIN.fullmatch, others)))
         headers = {
             "cache-control": "no-store",
             "content-security-policy": policy,
@@ -147,7 +147,7 @@ _AUTHENTICATION = (
     '<pre>TOKEN=...\ncurl -H "Authorization: Bearer $TOKEN" {url}/logs</pre>'
 )
 
-_GROUPS = {
+_ROUTE_GROUPS = {
     "Write and read": {"logs", "topics", "ingest"},
     "Consumers": {"consumers"},
     "Monitor": {"health", "livez", "readyz", "cluster", "metrics"},
@@ -157,7 +157,12 @@ _GROUPS = {
 }
 """The first path segments of each group of routes. The titles follow `replog --help`."""
 
-_EXAMPLES = {"id": "1", "name": "trimmed", "topic": "audit", "node": "http://127.0.0.1:8003"}
+_EXAMPLE_PARAMETER_VALUES = {
+    "id": "1",
+    "name": "trimmed",
+    "topic": "audit",
+    "node": "http://127.0.0.1:8003",
+}
 """What stands in a line for curl in place of a parameter."""
 
 
@@ -182,7 +187,7 @@ def docs_page(document: Mapping[str, object], url: str) -> str:
     return html_page(str(info["title"]), body)
 
 
-class _Route(NamedTuple):
+class _DocumentedRoute(NamedTuple):
     method: str
     path: str
     operation: Mapping[str, object]
@@ -200,14 +205,16 @@ class _Route(NamedTuple):
         return _render_markdown(str(self.operation.get(field, "")))
 
 
-def _routes_by_group(document: Mapping[str, object]) -> dict[str, list[_Route]]:
+def _routes_by_group(document: Mapping[str, object]) -> dict[str, list[_DocumentedRoute]]:
     """Return the routes by the title of their group."""
-    groups: dict[str, list[_Route]] = {title: [] for title in _GROUPS}
-    titles = {segment: title for title, segments in _GROUPS.items() for segment in segments}
+    groups: dict[str, list[_DocumentedRoute]] = {title: [] for title in _ROUTE_GROUPS}
+    titles = {segment: title for title, segments in _ROUTE_GROUPS.items() for segment in segments}
     for path, item in _as_mapping(document["paths"]).items():
         for method, operation in _as_mapping(item).items():
             title = titles.get(path.split("/")[1], "Other routes")
-            groups.setdefault(title, []).append(_Route(method, path, _as_mapping(operation)))
+            groups.setdefault(title, []).append(
+                _DocumentedRoute(method, path, _as_mapping(operation))
+            )
     return groups
 
 
@@ -240,14 +247,14 @@ def _render_operations(document: Mapping[str, object], url: str) -> Iterator[str
 def _curl_example(
     method: str, url: str, operation: Mapping[str, object], document: Mapping[str, object]
 ) -> str:
-    for name, value in _EXAMPLES.items():
+    for name, value in _EXAMPLE_PARAMETER_VALUES.items():
         url = url.replace(f"{{{name}}}", value)
     if method == "get":
         return f"curl {'-N ' if url.endswith('/stream') else ''}{url}"
     if method == "head":
         return f"curl -I {url}"
     if method == "delete":
-        return f"curl -X DELETE '{url}?node={_EXAMPLES['node']}'"
+        return f"curl -X DELETE '{url}?node={_EXAMPLE_PARAMETER_VALUES['node']}'"
     body = _json_body_spec(operation)
     schema = _as_mapping(body.get("schema", {}))
     alternatives = schema.get("oneOf")

@@ -44,7 +44,7 @@ ACCEPT_BYTES_MAX = 1024
 
 _ETAG = re.compile(rb'(?:W/)?("[^"]*")')
 WILDCARD_ETAG = (b"*",)
-_QUALITY = re.compile(r"0(?:\.[0-9]{0,3})?|1(?:\.0{0,3})?")
+_Q_VALUE = re.compile(r"0(?:\.[0-9]{0,3})?|1(?:\.0{0,3})?")
 _TIMESTAMP = re.compile(
     r"([0-9]{4}-[0-9]{2}-[0-9]{2})"
     r"(?:[Tt ]([0-9]{2}:[0-9]{2})(?:(:[0-9]{2})(?:\.([0-9]{1,18}))?)?"
@@ -80,20 +80,20 @@ def _parse_time_ms(text: str) -> int | None:
     return since_epoch // timedelta(milliseconds=1) - (-int(fraction or 0) * 1000 // unit)
 
 
-_ID = integer_parameter("id", "The id of the entry.", minimum=1, location="path")
-_FROM = integer_parameter(
+_ID_PARAMETER = integer_parameter("id", "The id of the entry.", minimum=1, location="path")
+_FROM_PARAMETER = integer_parameter(
     "from",
     "The first id to read. 1 means the oldest available entry. An id past the end of the log "
     "returns an empty list.",
     minimum=1,
     default=1,
 )
-_LIMIT = integer_parameter("limit", "The maximum number of entries to return.")
-_LAST = integer_parameter(
+_LIMIT_PARAMETER = integer_parameter("limit", "The maximum number of entries to return.")
+_LAST_PARAMETER = integer_parameter(
     "last",
     "Return the last N committed entries. Cannot be combined with `from`, `since` or `wait`.",
 )
-_SINCE = Parameter(
+_SINCE_PARAMETER = Parameter(
     "since",
     "Return entries stored at or after this time, by the master's clock. A date such as "
     "2026-11-22 means midnight UTC. Cannot be combined with `from` or `wait`.",
@@ -102,31 +102,31 @@ _SINCE = Parameter(
     "an RFC 3339 time with an offset, such as since=2026-11-22T22:10:00Z, or a date, which means "
     "midnight UTC",
 )
-_UNTIL = replace(
-    _SINCE,
+_UNTIL_PARAMETER = replace(
+    _SINCE_PARAMETER,
     name="until",
     description=(
         "Return entries stored before this time, in the same format as `since`. Cannot be "
         "combined with `wait`."
     ),
-    valid_values=_SINCE.valid_values.replace("since=", "until="),
+    valid_values=_SINCE_PARAMETER.valid_values.replace("since=", "until="),
 )
-_WAIT = seconds_parameter(
+_WAIT_PARAMETER = seconds_parameter(
     "wait",
     "Long polling: the maximum number of seconds to wait for entry `from` to become visible.",
     maximum=300,
 )
-_MIN_ID = integer_parameter(
+_MIN_ID_PARAMETER = integer_parameter(
     "min_id",
     "Wait until this entry is visible on this node. Pass the id from an append's response to read "
     "your own writes on any node.",
 )
-_MAX_LAG_MS = integer_parameter(
+_MAX_LAG_PARAMETER = integer_parameter(
     "max_lag_ms",
     "Bounds staleness: this node must have been caught up with the master within this many "
     "milliseconds.",
 )
-_LEVEL = enum_parameter(
+_LEVEL_PARAMETER = enum_parameter(
     "level",
     "The read consistency level. `committed` returns what this node knows to be committed. "
     "`master` confirms with the master first, which makes the read linearizable.",
@@ -140,7 +140,7 @@ def _topic_filter(text: str) -> str | None:
     return text if is_valid else None
 
 
-TOPIC = Parameter(
+TOPIC_FILTER_PARAMETER = Parameter(
     "topic",
     "Return only the entries of this topic. A pattern such as `order-*` matches all topics with "
     "that prefix. `limit` and `last` count matching entries, and `wait` waits for one. `*` "
@@ -162,11 +162,13 @@ def _search_parameter(name: str, description: str) -> Parameter[str]:
     )
 
 
-_BY = _search_parameter("by", "Return only the entries that the token with this name appended.")
-_CONTAINS = _search_parameter(
+_AUTHOR_PARAMETER = _search_parameter(
+    "by", "Return only the entries that the token with this name appended."
+)
+_CONTAINS_PARAMETER = _search_parameter(
     "contains", "Return only the entries whose message contains this literal text."
 )
-_CASE = enum_parameter(
+_CASE_PARAMETER = enum_parameter(
     "case",
     "Set this to `ignore` to make `contains` case-insensitive.",
     ("match", "ignore"),
@@ -184,7 +186,7 @@ def _parse_metadata_fields(text: str) -> MetadataFields | None:
     return MetadataFields(**dict.fromkeys(names, True)) if is_known else None
 
 
-WITH_FIELDS = Parameter(
+METADATA_PARAMETER = Parameter(
     "with",
     "A comma-separated list of extra fields: `topic`, `time` (when the entry was stored, by the "
     "master's clock), `by` (the name of the token that appended it), or `all`. Fields that an "
@@ -207,33 +209,47 @@ def resolve_filter_and_fields(
     )
 
 
-_TIMEOUT = seconds_parameter(
+_TIMEOUT_PARAMETER = seconds_parameter(
     "timeout",
     "Seconds to wait for `min_id`, `max_lag_ms` and `level` to be satisfied. 0 does not wait.",
     maximum=3600,
     default=CONSISTENCY_TIMEOUT_S,
 )
-_FRESHNESS = (_MIN_ID, _MAX_LAG_MS, _LEVEL, _TIMEOUT)
-_FRESHNESS_NAMES = frozenset(parameter.name for parameter in _FRESHNESS)
-PARAMETERS = Parameters(
-    _FROM,
-    _LIMIT,
-    _LAST,
-    _SINCE,
-    _UNTIL,
-    _WAIT,
-    TOPIC,
-    _BY,
-    _CONTAINS,
-    _CASE,
-    WITH_FIELDS,
-    *_FRESHNESS,
+_CONSISTENCY_PARAMETERS = (
+    _MIN_ID_PARAMETER,
+    _MAX_LAG_PARAMETER,
+    _LEVEL_PARAMETER,
+    _TIMEOUT_PARAMETER,
 )
-ENTRY_PARAMETERS = Parameters(_ID, WITH_FIELDS, *_FRESHNESS)
+_CONSISTENCY_PARAMETER_NAMES = frozenset(parameter.name for parameter in _CONSISTENCY_PARAMETERS)
+PARAMETERS = Parameters(
+    _FROM_PARAMETER,
+    _LIMIT_PARAMETER,
+    _LAST_PARAMETER,
+    _SINCE_PARAMETER,
+    _UNTIL_PARAMETER,
+    _WAIT_PARAMETER,
+    TOPIC_FILTER_PARAMETER,
+    _AUTHOR_PARAMETER,
+    _CONTAINS_PARAMETER,
+    _CASE_PARAMETER,
+    METADATA_PARAMETER,
+    *_CONSISTENCY_PARAMETERS,
+)
+ENTRY_PARAMETERS = Parameters(_ID_PARAMETER, METADATA_PARAMETER, *_CONSISTENCY_PARAMETERS)
 
 _NEXT_LINK_PARAMETERS = tuple(
     parameter.name
-    for parameter in (_UNTIL, _WAIT, TOPIC, _BY, _CONTAINS, _CASE, WITH_FIELDS, *_FRESHNESS)
+    for parameter in (
+        _UNTIL_PARAMETER,
+        _WAIT_PARAMETER,
+        TOPIC_FILTER_PARAMETER,
+        _AUTHOR_PARAMETER,
+        _CONTAINS_PARAMETER,
+        _CASE_PARAMETER,
+        METADATA_PARAMETER,
+        *_CONSISTENCY_PARAMETERS,
+    )
 )
 
 
@@ -328,7 +344,9 @@ def parse_request(path: str, query: bytes) -> ReadRequest:
     """Parse a request for `/logs` or `/logs/{id}`. Raises: HttpError."""
     if path == LOGS_PATH:
         return parse_read(query)
-    return parse_entry(EntryId(_ID.parse_or_raise(path.removeprefix(LOGS_PATH_PREFIX))), query)
+    return parse_entry(
+        EntryId(_ID_PARAMETER.parse_or_raise(path.removeprefix(LOGS_PATH_PREFIX))), query
+    )
 
 
 def parse_entry(entry: EntryId, query: bytes) -> ReadRequest:
@@ -336,7 +354,7 @@ def parse_entry(entry: EntryId, query: bytes) -> ReadRequest:
     if not query:  # the common case
         return ReadRequest(entry, limit=1, is_single_entry=True)
     params = ENTRY_PARAMETERS.parse(query)
-    topic, metadata_fields = resolve_filter_and_fields(None, WITH_FIELDS(params))
+    topic, metadata_fields = resolve_filter_and_fields(None, METADATA_PARAMETER(params))
     return ReadRequest(
         entry,
         limit=1,
@@ -356,35 +374,51 @@ def parse_read(query: bytes) -> ReadRequest:
     if not query:
         return WHOLE_LOG_REQUEST
     params = PARAMETERS.parse(query)
-    first, last, since_ms = _FROM(params), _LAST(params), _SINCE(params)
-    _refuse_combination(params, _LAST, (_FROM, _SINCE, _WAIT))
-    _refuse_combination(params, _SINCE, (_FROM, _WAIT))
-    _refuse_combination(params, _UNTIL, (_WAIT,))
-    _refuse_combination(params, _WAIT, (_BY, _CONTAINS))
-    search = SearchFilter(_BY(params), _CONTAINS(params), ignores_case=_CASE(params) == "ignore")
-    topic, metadata_fields = resolve_filter_and_fields(TOPIC(params), WITH_FIELDS(params))
+    first, last, since_ms = (
+        _FROM_PARAMETER(params),
+        _LAST_PARAMETER(params),
+        _SINCE_PARAMETER(params),
+    )
+    _refuse_combination(
+        params, _LAST_PARAMETER, (_FROM_PARAMETER, _SINCE_PARAMETER, _WAIT_PARAMETER)
+    )
+    _refuse_combination(params, _SINCE_PARAMETER, (_FROM_PARAMETER, _WAIT_PARAMETER))
+    _refuse_combination(params, _UNTIL_PARAMETER, (_WAIT_PARAMETER,))
+    _refuse_combination(params, _WAIT_PARAMETER, (_AUTHOR_PARAMETER, _CONTAINS_PARAMETER))
+    search = SearchFilter(
+        _AUTHOR_PARAMETER(params),
+        _CONTAINS_PARAMETER(params),
+        ignores_case=_CASE_PARAMETER(params) == "ignore",
+    )
+    topic, metadata_fields = resolve_filter_and_fields(
+        TOPIC_FILTER_PARAMETER(params), METADATA_PARAMETER(params)
+    )
     return ReadRequest(
         None if first is None else EntryId(first),
-        _LIMIT(params),
+        _LIMIT_PARAMETER(params),
         last,
         since_ms,
-        _WAIT(params),
+        _WAIT_PARAMETER(params),
         _parse_freshness(params),
         "".join(
             f"&{name}={quote(params[name])}" for name in _NEXT_LINK_PARAMETERS if name in params
         ),
         topic=topic,
         metadata_fields=metadata_fields,
-        until_ms=_UNTIL(params),
+        until_ms=_UNTIL_PARAMETER(params),
         search=search if search.by or search.contains else None,
     )
 
 
 def _parse_freshness(params: Mapping[str, str]) -> ReadConsistency:
-    if _FRESHNESS_NAMES.isdisjoint(params):  # the common case
+    if _CONSISTENCY_PARAMETER_NAMES.isdisjoint(params):  # the common case
         return DEFAULT_CONSISTENCY
-    min_id, max_lag_ms, timeout_s = _MIN_ID(params), _MAX_LAG_MS(params), _TIMEOUT(params)
-    is_linearizable = _LEVEL(params) == "master"
+    min_id, max_lag_ms, timeout_s = (
+        _MIN_ID_PARAMETER(params),
+        _MAX_LAG_PARAMETER(params),
+        _TIMEOUT_PARAMETER(params),
+    )
+    is_linearizable = _LEVEL_PARAMETER(params) == "master"
     if min_id is None and max_lag_ms is None and not is_linearizable:
         return DEFAULT_CONSISTENCY
     return ReadConsistency(
@@ -482,5 +516,5 @@ def _parse_quality(parameters: Iterable[str]) -> float:
         key, _, value = parameter.partition("=")
         if key.strip() == "q":
             value = value.strip()
-            return float(value) if _QUALITY.fullmatch(value) else 0.0
+            return float(value) if _Q_VALUE.fullmatch(value) else 0.0
     return 1.0

@@ -48,8 +48,8 @@ SEGMENTS_PATH: Final = "/segments"
 
 _SINGLE_RANGE = re.compile(r"bytes=([0-9]{0,15})-([0-9]{0,15})", re.IGNORECASE)
 
-_ID = integer_parameter("id", "The first id of the segment.", minimum=1, location="path")
-_RANGE = Parameter(
+_ID_PARAMETER = integer_parameter("id", "The first id of the segment.", minimum=1, location="path")
+_RANGE_HEADER = Parameter(
     "Range",
     "`bytes=1000-` skips the first 1000 bytes. A request for several ranges returns the whole "
     "segment.",
@@ -98,12 +98,12 @@ def segments_router(node: Node) -> APIRouter:
     @router.get(
         SEGMENTS_PATH + "/{id}",
         responses=_SEGMENT_RESPONSES,
-        openapi_extra={"parameters": [_ID.openapi_spec, _RANGE.openapi_spec]},
+        openapi_extra={"parameters": [_ID_PARAMETER.openapi_spec, _RANGE_HEADER.openapi_spec]},
         summary="Download a segment file",
     )
     async def segment(request: Request) -> Response:
         """Returns the committed batches, in the format of docs/internals/storage-format.md."""
-        first_id = EntryId(_ID.parse_or_raise(request.path_params["id"]))
+        first_id = EntryId(_ID_PARAMETER.parse_or_raise(request.path_params["id"]))
         raise_if_trimmed(first_id, node.first_id)
         matches = await _committed_segments(node, first_id)
         if not matches:
@@ -221,12 +221,12 @@ _SEGMENT_CONTENT: Schema = {
         }
     }
 }
-_HEADERS = {"Accept-Ranges": "`bytes`."}
+_RESPONSE_HEADER_DOCS = {"Accept-Ranges": "`bytes`."}
 _SEGMENT_RESPONSES: Responses = {
     **describe_responses(
         {
             "description": "All committed bytes of the segment.",
-            "headers": describe_headers(_HEADERS),
+            "headers": describe_headers(_RESPONSE_HEADER_DOCS),
             "content": _SEGMENT_CONTENT,
         },
         *("not-found", "trimmed", "range-not-satisfiable", "damaged", "stopping"),
@@ -235,7 +235,7 @@ _SEGMENT_RESPONSES: Responses = {
         "description": "The requested byte range.",
         "headers": describe_headers(
             {
-                **_HEADERS,
+                **_RESPONSE_HEADER_DOCS,
                 "Content-Range": ("The range and the total size, as in `bytes 1000-1999/2000`."),
             }
         ),

@@ -35,8 +35,8 @@ from replog.http.problems import HttpError, http_error
 from replog.http.responses import CONNECTION_CLOSE, NO_STORE, SHARED_BODY_KEY, send_response
 from replog.http.routes.read import resolve_start_id
 from replog.http.routes.read_request import (
-    TOPIC,
-    WITH_FIELDS,
+    METADATA_PARAMETER,
+    TOPIC_FILTER_PARAMETER,
     negotiate_media_type,
     resolve_filter_and_fields,
 )
@@ -49,7 +49,7 @@ from replog.storage.topic_index import EVERY_ENTRY, TopicsNotReadyError
 
 log = logging.getLogger("replog.http")
 
-_FROM = integer_parameter(
+_FROM_PARAMETER = integer_parameter(
     "from",
     "The id of the first entry to send. 1 means the oldest available entry, and the id may be "
     "past the end of the log. By default, only entries that become visible after the request are "
@@ -65,7 +65,7 @@ _LAST_EVENT_ID = replace(
     ),
     valid_values="the id of the last entry that was received, or 0 if none was received",
 )
-PARAMETERS = Parameters(_FROM, TOPIC, WITH_FIELDS, _LAST_EVENT_ID)
+PARAMETERS = Parameters(_FROM_PARAMETER, TOPIC_FILTER_PARAMETER, METADATA_PARAMETER, _LAST_EVENT_ID)
 
 _EVENT_ID: Final = re.compile(rb"^id: [0-9]+$", re.MULTILINE)
 
@@ -448,12 +448,17 @@ class StreamRoutes:
         Raises HttpError or ClientDisconnectedError before responding.
         """
         params = PARAMETERS.parse(scope["query_string"])
-        selection = StreamSelection(*resolve_filter_and_fields(TOPIC(params), WITH_FIELDS(params)))
+        selection = StreamSelection(
+            *resolve_filter_and_fields(TOPIC_FILTER_PARAMETER(params), METADATA_PARAMETER(params))
+        )
         accept = b",".join(value for name, value in scope["headers"] if name == b"accept")
         stream_format = _negotiate_format(accept)
         if stream_format is StreamFormat.EVENTS and CURSOR_LOG_KEY in scope:
             send = _with_cursors(send, scope[CURSOR_LOG_KEY])
-        first, last_event_id = _FROM(params), _LAST_EVENT_ID.parse_header(scope["headers"])
+        first, last_event_id = (
+            _FROM_PARAMETER(params),
+            _LAST_EVENT_ID.parse_header(scope["headers"]),
+        )
         await discard_body(receive)
         if last_event_id is not None:
             first = last_event_id + 1
@@ -655,7 +660,7 @@ _NDJSON_SCHEMA: Schema = {
     "contentMediaType": "application/x-ndjson",
 }
 
-_CONTENT: Schema = {
+_RESPONSE_CONTENT: Schema = {
     "text/event-stream": {
         "schema": _SSE_SCHEMA,
         "example": 'retry: 1000\n\nid: 1\ndata: {"id":1,"message":"This is a test log entry."}\n\n'
@@ -677,7 +682,7 @@ STREAM_OPERATION = describe_operation(
     "nothing.",
     parameters=PARAMETERS,
     responses=describe_responses(
-        {**_SUCCESS_RESPONSE, "content": _CONTENT}, *_PROBLEMS, "overloaded", "stopping"
+        {**_SUCCESS_RESPONSE, "content": _RESPONSE_CONTENT}, *_PROBLEMS, "overloaded", "stopping"
     ),
 )
 

@@ -28,29 +28,29 @@ from replog.node.node import Node
 from replog.storage.topic_index import Topic
 
 TOPICS_PATH: Final = "/topics"
-PAGE_MAX: Final = 1000
+PAGE_SIZE_MAX: Final = 1000
 
-_PREFIX = Parameter(
+_PREFIX_PARAMETER = Parameter(
     "prefix", "List only topics with this prefix, such as `order-`.", {"type": "string"}, str
 )
-_AFTER = Parameter(
-    "after", "List only topics whose names sort after this one.", _PREFIX.schema, str
+_AFTER_PARAMETER = Parameter(
+    "after", "List only topics whose names sort after this one.", _PREFIX_PARAMETER.schema, str
 )
-_LIMIT = integer_parameter(
+_LIMIT_PARAMETER = integer_parameter(
     "limit",
     "The maximum number of topics to return.",
     minimum=1,
-    maximum=PAGE_MAX,
-    default=PAGE_MAX,
+    maximum=PAGE_SIZE_MAX,
+    default=PAGE_SIZE_MAX,
 )
-_SORT = enum_parameter(
+_SORT_PARAMETER = enum_parameter(
     "sort",
     "`name` sorts by the UTF-8 bytes of the name. `count` puts the topics with the most entries "
     "first, and ignores `after`.",
     ("name", "count"),
     default="name",
 )
-_PARAMETERS = Parameters(_PREFIX, _AFTER, _LIMIT, _SORT)
+_PARAMETERS = Parameters(_PREFIX_PARAMETER, _AFTER_PARAMETER, _LIMIT_PARAMETER, _SORT_PARAMETER)
 _LINK_HEADER_DOC = {"Link": 'The next page when sorting by name: `<topics?after=…>; rel="next"`.'}
 
 
@@ -73,12 +73,12 @@ def topics_router(node: Node) -> APIRouter:
         """Returns each topic with its number of committed entries and its last id."""
         params = _PARAMETERS.parse(request.scope["query_string"])
         prefix, after, limit = (
-            _PREFIX(params) or "",
-            _AFTER(params) or "",
-            _LIMIT(params) or PAGE_MAX,
+            _PREFIX_PARAMETER(params) or "",
+            _AFTER_PARAMETER(params) or "",
+            _LIMIT_PARAMETER(params) or PAGE_SIZE_MAX,
         )
         try:
-            if _SORT(params) == "count":
+            if _SORT_PARAMETER(params) == "count":
                 return json_response(await node.topics.largest_topics(prefix, count=limit))
             page = await node.topics.list_topics(prefix, after=after, count=limit + 1)
         except StorageError as error:

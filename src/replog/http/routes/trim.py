@@ -33,7 +33,7 @@ TRIM_TIMEOUT_S: Final = 2.0
 """If the trim takes longer than this, the response is 202."""
 POLL_INTERVAL_S: Final = 0.05
 
-_EXAMPLE = '{"to": 25}'
+_EXAMPLE_BODY = '{"to": 25}'
 
 
 class TrimTo(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -67,14 +67,14 @@ def trim_router(node: Node, forwarder: Forwarder) -> APIRouter:
                 "The trim is pending until a majority of the nodes has recorded it.", TrimmedView
             ),
         },
-        openapi_extra=describe_json_body(TrimTo, _EXAMPLE),
+        openapi_extra=describe_json_body(TrimTo, _EXAMPLE_BODY),
         summary="Delete the oldest entries",
     )
     async def trim(request: Request) -> Response:
         """Permanently deletes whole segments on every node. `GET /segments` lists the segments."""
         headers = request.scope["headers"]
         body = await read_small_body(request.receive, headers)
-        keep_from_id = EntryId(parse_json_object(body, TrimTo, _EXAMPLE).to)
+        keep_from_id = EntryId(parse_json_object(body, TrimTo, _EXAMPLE_BODY).to)
         if node.role is not Role.MASTER:
             if node.master_url is None or not can_forward(dict(headers)):
                 raise http_error(
