@@ -17,7 +17,7 @@ from replog.history.records import AppendRecord
 
 
 class LogicalAppend(msgspec.Struct, eq=False, gc=False):
-    """Messages that must be stored together and only once, however often they were sent.
+    """An append and its retries: messages that must be stored together and only once.
 
     Attributes:
         first_attempt: the first attempt in the history.
@@ -78,12 +78,10 @@ def acknowledged_at(append: AppendRecord) -> float:
 
 
 class AppendIndex:
-    """All logical appends of a history: `logical_appends` lists them, and `by_message` finds one by
-    message.
-    """
+    """The appends of a history, grouped with their retries and indexed by message."""
 
     def __init__(self, history: History) -> None:
-        """Raises HistoryError if two appends share a message and are not retries of each other."""
+        """Index the appends. Raise HistoryError if two that are not retries share a message."""
         self.logical_appends: list[LogicalAppend] = []
         self.by_message: dict[str, LogicalAppend] = {}
         by_message, by_key = self.by_message, dict[tuple[str, tuple[str, ...]], LogicalAppend]()
@@ -145,6 +143,6 @@ class AppendIndex:
             if logical.log_position and logical.acknowledged_at != inf
             for append in ((logical.first_attempt,) if not logical.retries else logical.attempts)
             if append.returned is not None and append.outcome in {"ok", "pending"}
-            if append.first_id == logical.log_position  # otherwise it was lost, or is an anomaly
+            if append.first_id == logical.log_position  # a wrong id is reported elsewhere
         ]
         return sorted(acknowledgements, key=attrgetter("returned"))

@@ -18,7 +18,10 @@ from replog.history.reference_log import ReferenceLog
 def check_appends(
     history: History, log: ReferenceLog, appends: AppendIndex, losses: DataLosses
 ) -> Iterator[HistoryFinding]:
-    """Yield the anomalies between append responses and the log. Call `AppendIndex.find` first."""
+    """Yield a finding for each append response that contradicts the log.
+
+    The caller must first call `AppendIndex.locate_in_log`.
+    """
     line_number = history.line_number
     yield from _check_duplicates(log, appends, line_number)
     yield from _check_phantoms(log, appends, line_number)
@@ -125,7 +128,7 @@ def _check_reported_ids(
 def _check_real_time_order(
     appends: AppendIndex, line_number: Callable[[AppendRecord], int], master_wiped_at: float
 ) -> Iterator[HistoryFinding]:
-    """Yield appends that precede, in the log, one that was acknowledged before they started.
+    """Yield a finding for each append stored before one that was acknowledged before it was sent.
 
     Acknowledgements from before `master_wiped_at` are ignored, because those appends may have been
     lost and stored again.

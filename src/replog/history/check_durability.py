@@ -95,7 +95,10 @@ def _check_copy_counts(
     snapshots: dict[str, dict[str, DiskRecord]],
     losses: DataLosses,
 ) -> Iterator[HistoryFinding]:
-    """Report the highest acknowledged append per snapshot and `w`, if too few disks have it."""
+    """Yield findings for acknowledged appends that are on fewer than `w` disks in a snapshot.
+
+    The log is a sequence, so it is enough to check the highest acknowledged append for each `w`.
+    """
     acknowledgements = appends.acknowledgements
     trackers = [
         _HighestAcknowledged(None),
@@ -122,7 +125,7 @@ def _check_copy_counts(
 
 
 class _HighestAcknowledged:
-    """The highest acknowledged append for each number of copies, since one node last lost data.
+    """Tracks the highest acknowledged append per write concern, since a given node last lost data.
 
     With `node=None`, it covers the whole history. An append that started after the loss must be
     fully present on disks that have lost nothing since. An earlier one may have had a copy on the

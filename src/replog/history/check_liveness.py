@@ -99,7 +99,7 @@ def _check_appends(
 
 
 def _is_excused(append: AppendRecord, history: History) -> bool:
-    """Return whether a healthy cluster may refuse it: its key may conflict, or `w` is too high."""
+    """Return whether even a healthy cluster may refuse an append, because of its key or `w`."""
     is_refused_key = append.outcome == "refused" and append.key is not None
     return is_refused_key or append.w > len(history.nodes)
 

@@ -27,7 +27,7 @@ class Observations:
     def __init__(
         self, history: History, log: ReferenceLog, appends: AppendIndex, *, master_wiped_at: float
     ) -> None:
-        """`master_wiped_at` is the last time that the master lost its disk."""
+        """Index the observations. `master_wiped_at` is when the master last lost its disk."""
         self._history, self._log, self._appends, self._master_wiped_at = (
             history,
             log,
@@ -236,7 +236,7 @@ def check_freshness(
 
 
 class _ReadMinimums:
-    """The ids that a node's reads must reach, and the time of the last fault that reset each."""
+    """The lowest last id that a node's next read may return, and the fault that last reset it."""
 
     __slots__ = ("acknowledged_id", "acknowledged_since", "visible_id", "visible_since")
 
@@ -251,7 +251,10 @@ def _record_acknowledgement(
     disk_losses: DataLosses,
     acknowledgement: AppendAcknowledgement,
 ) -> None:
-    """Require the master to serve an acknowledged entry, and every node if `w` covered them all."""
+    """Record that later reads of the master must include an acknowledged entry.
+
+    If the write concern covered all nodes, the same applies to reads of every node.
+    """
     nodes = history.nodes
     for node in nodes if acknowledgement.node_count >= len(nodes) else nodes[:1]:
         floor, since = floors[node], disk_losses.last_loss_at(node, acknowledgement.returned)
@@ -267,7 +270,7 @@ def _record_read(
     visibility_losses: DataLosses,
     read: ReadRecord,
 ) -> None:
-    """Require the read's node and the master to serve its entries, which must be committed."""
+    """Record that later reads of this node and of the master must include a read's entries."""
     assert read.returned is not None, read
     floor, since = floors[read.node], visibility_losses.last_loss_at(read.node, read.returned)
     if since != floor.visible_since:

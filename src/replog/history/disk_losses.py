@@ -20,7 +20,7 @@ class DataLosses:
     Args:
         faults: all faults, in any order. A fault without a node applies to all nodes.
         nodes: all nodes, the master first.
-        powered: the nodes for which a power loss also counts as a loss.
+        power_sensitive: the nodes for which a power loss also counts as a loss.
     """
 
     def __init__(
@@ -81,8 +81,8 @@ class DataLosses:
         return self.last_loss_at(node, at) == inf
 
     def last_loss_at(self, node: str, at: float) -> float:
-        """Return the time of `node`'s latest loss as of `at`. Guarantees apply only after that
-        time.
+        """Return when `node` last lost data, as of time `at`. Guarantees apply only after that
+        loss.
 
         The result is infinity while the disk is corrupt, and minus infinity if there was no loss.
         """

@@ -58,9 +58,7 @@ class HistoryFinding:
 
 
 def summarize_findings(findings: Sequence[HistoryFinding], per_kind_max: int) -> Iterator[str]:
-    """Yield the first `per_kind_max` findings of each kind as text, then a count of the omitted
-    ones.
-    """
+    """Yield the first `per_kind_max` findings of each kind as text, then how many were omitted."""
     counts: Counter[FindingKind] = Counter()
     for finding in findings:
         counts[finding.kind] += 1

@@ -23,10 +23,13 @@ log = logging.getLogger("replog.http")
 SMALL_BODY_BYTES_MAX: Final = 64 * 1024
 
 EVICTION_AGE_S_MIN: Final = 10.0
-"""An upload younger than this is never evicted, because it may have been waiting for others."""
+"""The minimum age at which an upload can be evicted for being slow.
+
+A younger upload may have received little data only because others used the bandwidth.
+"""
 
 SLOW_BYTES_PER_S: Final = 16 * 1024
-"""An upload whose average rate is below this may be evicted."""
+"""The average rate below which an upload counts as slow, and may be evicted."""
 
 
 class ClientDisconnectedError(Exception):
@@ -36,7 +39,7 @@ class ClientDisconnectedError(Exception):
 class BodyBudget:
     """The memory budget for request bodies.
 
-    Invariant: `reserved_bytes` is the total that requests have taken and not given back.
+    Invariant: `reserved_bytes` is the total that requests have reserved and not released.
     `incomplete_bytes` is the part of `reserved_bytes` that belongs to incomplete bodies, which
     `_uploads` lists, oldest first.
     """
@@ -50,7 +53,7 @@ class BodyBudget:
         self._uploads: dict[_Upload, None] = {}
 
     def reserve(self, size: int) -> None:
-        """Count `size` more bytes.
+        """Reserve `size` bytes of the budget.
 
         Raises:
             HttpError: overloaded; nothing was counted.
@@ -68,7 +71,7 @@ class BodyBudget:
 
         Raises:
             HttpError: too-large, overloaded; nothing is counted.
-            ClientDisconnectedError: the client hung up before the end.
+            ClientDisconnectedError: the client disconnected before the body was complete.
         """
         has_ended = False
         try:
@@ -90,7 +93,7 @@ class BodyBudget:
         self.reserve(len(body))
 
     def _charge_upload(self, upload: _Upload, extra_bytes: int) -> None:
-        """Charge `extra_bytes` bytes to an upload, evicting slow uploads if the budget is full."""
+        """Charge `extra_bytes` to an upload, evicting slow uploads if the budget is full."""
         now = asyncio.get_running_loop().time()
         if not self._has_capacity(upload, extra_bytes):
             for other in list(self._uploads):
@@ -130,13 +133,13 @@ class _Upload:
 async def read_body(
     receive: Receive, fields: Mapping[bytes, bytes], size_max: int, *, budget: BodyBudget
 ) -> bytes:
-    """Return the complete body, charged to `budget`. The caller must give back its length.
+    """Return the complete body, charged to `budget`. The caller must release that many bytes.
 
     A leading byte order mark is removed.
 
     Raises:
         HttpError: too-large as soon as that is known, or overloaded; nothing is counted.
-        ClientDisconnectedError: the client hung up before the end.
+        ClientDisconnectedError: the client disconnected before the body was complete.
     """
     if int(fields.get(b"content-length", b"0")) > size_max:
         raise _too_large_error(size_max)
@@ -162,7 +165,7 @@ async def discard_body(receive: Receive) -> None:
     """Discard the request body, so that the next `receive` waits for the client to disconnect.
 
     Raises:
-        ClientDisconnectedError: the client hung up before the end.
+        ClientDisconnectedError: the client disconnected before the body was complete.
     """
     while True:
         event = await receive()

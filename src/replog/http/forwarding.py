@@ -53,24 +53,24 @@ Each one occupies a connection to the master.
 """
 
 MASTER_WAIT_TIMEOUT_S: Final = 5.0
-"""How long a request waits for a master.
+"""How long a request waits for a master to be elected before it fails.
 
 An election takes less than a second, or about two if the old master hangs.
 """
 RESPONSE_GRACE_S: Final = 0.9
-"""The grace period after an append's timeout.
+"""How long after an append's timeout this node still waits for the master's response.
 
-It lets a busy master report, slightly earlier, that the append was not stored.
+The extra time lets a busy master report that it did not store the append.
 """
 CONNECT_MARGIN_S: Final = 0.1
-"""Connecting must finish this long before the deadline.
+"""A connection to the master must be established this long before the request's deadline.
 
 A timeout while connecting is then known to have sent nothing, instead of having an unknown outcome.
 """
 RETRY_INTERVAL_S: Final = 0.05
 BACKOFF_S_MAX: Final = 0.1
 BACKOFF_STEP_S: Final = 0.003
-"""The pause between two tries grows by this much, so it is short during a normal election."""
+"""How much the backoff grows per attempt. Small steps keep it short during a normal election."""
 MASTER_CHECK_INTERVAL_S: Final = 0.05
 """How often to check that the target of a forwarded request is still the master."""
 
@@ -83,11 +83,11 @@ _RESPONSE_HEADERS = frozenset(
 """The end-to-end headers that are forwarded in requests and responses. All others are dropped."""
 
 _NOT_MASTER_PROBLEMS = frozenset({"not-the-master", "ask-the-master", "superseded", "stopping"})
-"""Errors from a node that is not, or is no longer, the master. It has stored nothing."""
+"""Errors from a node that is not, or is no longer, the master. That node has stored nothing."""
 
 _OUTCOME_UNKNOWN: Final = "outcome-unknown"
 _PROBLEMS_AFTER_KEY_LOOKUP = frozenset({"precondition-failed", "idempotency-key-reused"})
-"""Errors that a master returns after looking up the key.
+"""Errors that a master returns only after it has looked up the idempotency key.
 
 They prove that no earlier attempt was stored.
 """
@@ -98,7 +98,7 @@ _HEADER_SAFE_KEY = re.compile(r"[!#-~]+")
 HeaderPairs = Sequence[tuple[bytes, bytes]]
 
 LocalAppend = Callable[[AppendRequest, float | None], Awaitable[CompleteResponse]]
-"""Appends on this node when it is the master, given the timeout, and returns the response."""
+"""A function that appends on this node, as the master, with a timeout and returns the response."""
 
 
 def opts_in_to_forwarding(headers: HeaderPairs) -> bool:
@@ -108,7 +108,7 @@ def opts_in_to_forwarding(headers: HeaderPairs) -> bool:
 
 
 def can_forward(fields: Mapping[bytes, bytes]) -> bool:
-    """Return whether the headers show neither a cross-site nor an already forwarded request."""
+    """Return whether a request may be forwarded: it is neither cross-site nor already forwarded."""
     is_same_site = fields.get(b"sec-fetch-site", b"none") in (b"none", b"same-origin")
     return is_same_site and FORWARDED_HEADER[0] not in fields
 
@@ -272,14 +272,14 @@ class Forwarder:
         except HttpError:
             if local_response is None:
                 raise
-            return local_response  # The append may be stored, so `overloaded` would be untrue.
+            return local_response  # `overloaded` would wrongly say that nothing was stored.
         try:
             if self._node.has_failover:
                 return await self._append_with_retries(
                     request, serve_locally, deadline, local_response
                 )
             url = self._node.master_url
-            assert url is not None, "known when the request was taken"
+            assert url is not None, "`should_forward` checked that the master is known"
             remaining_s = _remaining_s(deadline)
             target, headers, body = _encode_append(request, remaining_s)
             timeout_s = None if remaining_s is None else remaining_s + RESPONSE_GRACE_S
@@ -367,7 +367,7 @@ class Forwarder:
             target += f"?{scope['query_string'].decode('latin-1')}"
         if not node.has_failover:
             url = node.master_url
-            assert url is not None, "known when the request was taken"
+            assert url is not None, "`should_forward` checked that the master is known"
             return await self.forward_once(
                 url, "GET", target, timeout_s=wait_s + MASTER_WAIT_TIMEOUT_S
             )
@@ -459,7 +459,7 @@ class _RetryBudget:
     async def wait_for_next_attempt(self) -> bool:
         """Wait before each attempt except the first. Return False if the budget is used up."""
         now = self._clock()
-        # The last attempt reached a master, so restart the budget.
+        # An attempt that took this long reached a master, so the wait for a master starts over.
         if now - self._last_attempt_at > 2 * BACKOFF_S_MAX:
             self._give_up_at = now + MASTER_WAIT_TIMEOUT_S
         if now >= min(self._give_up_at, self._final_deadline):
@@ -491,7 +491,11 @@ def _without_replayed_header(response: CompleteResponse) -> CompleteResponse:
 
 
 def _remaining_s(deadline: float) -> float | None:
-    """Return the remaining time, rounded up to 10 ms so that the master's head cache can hit."""
+    """Return the seconds until `deadline`, or None if there is no deadline.
+
+    The value is rounded up to 10 ms. Forwarded requests then often have identical request lines,
+    which the master finds in its cache of parsed request heads.
+    """
     if deadline == inf:
         return None
     return max(0, ceil(100 * (deadline - asyncio.get_running_loop().time()))) / 100
@@ -505,7 +509,7 @@ def _encode_append(
     query: dict[str, str | float | list[str] | None] = {
         "w": request.concern,
         "timeout": timeout_s,
-        # An older master refuses the form TOPIC:ID, so it never ignores these conditions.
+        # An older master rejects `expect=TOPIC:ID`, so it cannot silently ignore the conditions.
         "expect": [f"{topic}:{last_id}" for topic, last_id in expect.items()]
         if isinstance(expect, Mapping)
         else expect,

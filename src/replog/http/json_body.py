@@ -149,11 +149,11 @@ powershell_hint = "Windows PowerShell sends UTF-8 with -ContentType '{}; charset
 
 
 class StrictJsonError(ValueError):
-    """The JSON is not strict. The text of the error says why."""
+    """The JSON breaks a rule of this API, for example with a duplicate key, NaN or deep nesting."""
 
 
 class MessageTooLongError(ValueError):
-    """A message exceeds its size limit, and was not read to its end."""
+    """A message exceeds its size limit, so parsing stopped before the end of the message."""
 
 
 def decode_object(body: bytes, *, example: str) -> dict[str, object]:
@@ -171,7 +171,7 @@ def decode_object(body: bytes, *, example: str) -> dict[str, object]:
 
 @contextmanager
 def translate_json_errors(body: bytes, example: str) -> Iterator[None]:
-    """Translate the errors of reading `body` as one object into the problem malformed-json."""
+    """Turn any error from parsing `body` as a JSON object into a `malformed-json` HttpError."""
     if not body:
         raise _malformed_json_error("The body is empty", example)
     try:
@@ -209,7 +209,7 @@ def without_nulls(
 
 
 def refuse_utf_16(name: str, body: bytes) -> None:
-    """Raise the problem `name` if `body` is UTF-16, which can also happen to be valid UTF-8."""
+    """Raise the error type `name` if `body` is UTF-16, even if it also decodes as UTF-8."""
     utf_16 = detect_wide_encoding(body)
     if utf_16 is not None:
         advice = f"Convert it: iconv -f {utf_16} -t UTF-8 FILE"
@@ -269,7 +269,7 @@ def _scan_message(text: str, start: int, bytes_max: int) -> tuple[str, int]:
     size = _FIRST_WINDOW_CHARS
     while True:
         window = text[start : start + size]
-        # A token that the window cuts off is reported at its start, which is close to the end.
+        # An error near the end of the window may only mean that the window cut a token in two.
         trusted_end = len(window) if start + size >= len(text) else size - _TOKEN_CHARS_MAX
         try:
             end = _VALIDATOR.raw_decode(window)[1]
@@ -308,14 +308,14 @@ def compact_text(value: bytes) -> str:
 
 
 def _is_too_deep(value: bytes) -> bool:
-    """Measure the depth of valid JSON without a loop in Python."""
+    """Return whether valid JSON nests deeper than `DEPTH_MAX`, using fast byte operations."""
     if b"\\" in value:
         value = value.replace(b"\\\\", b"").replace(b'\\"', b"")
     steps = value.translate(_BRACKET_TO_DEPTH_CHANGE, _NON_STRUCTURAL_BYTES)
     if steps.count(b"\x01") <= DEPTH_MAX:
         return False
     steps = _JSON_STRING.sub(b"", steps.replace(b'""', b""))
-    inner = steps.replace(b"\x01\xff", b"")  # removes the innermost level, and most of the work
+    inner = steps.replace(b"\x01\xff", b"")  # Dropping the innermost pairs saves most of the work.
     return 1 + max(accumulate(memoryview(inner).cast("b"), initial=0)) > DEPTH_MAX
 
 
@@ -428,4 +428,4 @@ _DECODER = json.JSONDecoder(
 _VALIDATOR = json.JSONDecoder(
     object_pairs_hook=len, parse_constant=_refuse_constant, parse_int=len, parse_float=len
 )
-"""Checks the syntax of a message. `len` discards each value without running Python code."""
+"""A JSON decoder that only checks syntax. Its hooks use `len` to discard values at C speed."""

@@ -12,10 +12,10 @@ from replog.http.problems import http_error
 from replog.storage.format import BATCH_BYTES_MAX
 
 ESCAPED_BYTES_MAX = 6
-r"""The most bytes that one byte of a message takes as JSON: `\u0000`."""
+r"""The most bytes that one byte of a message can need when JSON-escaped, as in `\u0000`."""
 
 BODY_SLACK_BYTES = 64 * 1024
-"""Room in a request's body for the other fields and for white space."""
+"""The bytes that a request body may use for white space and for fields other than the message."""
 
 MESSAGE_BYTES_MAX = (BATCH_BYTES_MAX - BODY_SLACK_BYTES) // ESCAPED_BYTES_MAX
 """The highest message limit that can be set: such a message always fits into a batch."""

@@ -62,7 +62,7 @@ class Entry(msgspec.Struct, frozen=True, gc=False, forbid_unknown_fields=True):
 
 
 class CompleteResponse(msgspec.Struct, frozen=True):
-    """A complete response. `headers` includes its Content-Length."""
+    """An HTTP response whose whole body is in memory. `headers` includes Content-Length."""
 
     status: int
     headers: Headers
@@ -88,8 +88,9 @@ def problem_response(problem: ProblemDetails) -> CompleteResponse:
 
 
 SHARED_BODY_KEY = "replog.is_shared"
-"""A key in `http.response.start` that marks the body as shared between clients, so that the server
-counts each of its parts once, and not for every slow client.
+"""A key in the ASGI message `http.response.start` that marks the body as shared between clients.
+
+The buffer budget then counts each part of the body once, instead of once per slow client.
 """
 
 

@@ -30,9 +30,9 @@ POLL_INTERVAL_S: Final = 0.04
 RESET_POLL_INTERVAL_S: Final = 0.1
 REQUEST_TIMEOUT_S: Final = 20.0
 SEGMENT_TAIL_BYTES: Final = 256 * 1024
-"""How much of a segment is searched for the epochs of the newest entries."""
+"""How many bytes at the end of a segment file are read to find the epochs of the newest entries."""
 INITIAL_MESSAGES: Final = ("salt", "milk", "bread")
-"""Appended to an empty log before the first scene."""
+"""The messages that are appended to an empty log before the first scene."""
 
 
 class ProcessController(Protocol):
@@ -45,7 +45,7 @@ class ProcessController(Protocol):
         """Restart a killed node. Do nothing if it is running."""
 
     def block_peers(self, url: str, others: Iterable[str]) -> None:
-        """Block a node's connections to `secondaries`, and unblock all the rest."""
+        """Block a node's connections to `others`, and unblock all the rest."""
 
 
 class AppendFields(TypedDict, total=False):
@@ -208,7 +208,7 @@ class ClusterControl:
             self._record("refused", url, id=request_id, text="rejected", other="no")
         else:  # the entry may still be committed
             self._record("refused", url, id=request_id, text="outcome unknown", other="?")
-        await asyncio.sleep(2 * BURST_GAP_MS / 1000)  # keep the next action out of this burst
+        await asyncio.sleep(2 * BURST_GAP_MS / 1000)  # so the next action gets its own frames
         return entry_id
 
     async def append_and_drop_response(
@@ -291,7 +291,7 @@ class ClusterControl:
             if node.late_s:
                 await self.delay(url, 0)
         await self._wait_until_reset()
-        master = self.master  # read it now: a late startup log record would reset the role
+        master = self.master  # Read it now: a delayed startup log line would reset its role.
         for text in INITIAL_MESSAGES[self.last_id(master) :]:
             body = {"message": text, "w": "all"}
             await request(self.ports[master], "POST", "/logs", body, within_s=REQUEST_TIMEOUT_S)

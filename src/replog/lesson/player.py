@@ -19,7 +19,7 @@ from replog.lesson.recording import ClusterPicture, Frame, parse_log_line
 from replog.lesson.scenes import SCENES, Scene, UnexpectedOutcomeError
 
 KEEPALIVE_INTERVAL_S: Final = 15.0
-"""A closed page is only noticed when a write to it fails, so idle streams get keepalives."""
+"""How often an idle event stream gets a keepalive. Only a failed write reveals a closed page."""
 
 RESETTING_CAPTION: Final = "Resetting the cluster …"
 TIMEOUT_CAPTION: Final = "The scene took too long. Press R to restart it."
@@ -82,11 +82,12 @@ class Lesson:
         self._pending_frames: list[Frame] = []
         """Recorded frames that belong to a later caption."""
         self._next_pressed: asyncio.Event | None = None
-        """Set when the presenter presses Next; None while the scene is busy."""
+        """The event that the Next button sets, or None while the scene is not waiting for Next."""
         self._is_scene_over = False
         self._scene_task: asyncio.Task[object] | None = None
         self._changed = asyncio.Event()
-        """Set and then replaced on every change, which wakes all pages."""
+        """An event that is set and replaced on every change, which wakes the streams of all pages.
+        """
 
     def handle_log_line(self, line: str) -> None:
         """Record a line of a node's JSON log, if it describes something that the lesson shows."""

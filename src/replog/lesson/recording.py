@@ -25,7 +25,7 @@ CAUSAL_ORDER: Final = (
 """The kinds of observations, with each cause before its effects."""
 
 BURST_GAP_MS: Final = 120
-"""Observations that are further apart than this keep their order in time."""
+"""Events closer together than this form a burst, which is ordered by causality instead of time."""
 
 DISPLAYED_ENTRIES_MAX: Final = 8
 DISPLAYED_REQUESTS_MAX: Final = 3
@@ -67,7 +67,7 @@ class Observation:
 
 
 class _LogRecord(msgspec.Struct):
-    """The fields of a node's JSON log record that the lesson reads. The message is not one."""
+    """The fields of a node's JSON log record that the lesson reads. It ignores the message text."""
 
     time: datetime
     url: str
@@ -213,7 +213,7 @@ class Recording:
             for name, (url, port) in zip(NODE_NAMES, in_order, strict=False)
         }
         self.urls_by_id: dict[str, str] = {}
-        """URLs by node_id."""
+        """The URL of each node, by its node_id."""
         self.isolated: set[str] = set()
         """The URLs of the nodes that a network partition separates from the rest."""
         self.requests: list[ClientRequest] = []
@@ -226,11 +226,11 @@ class Recording:
         self.frame_times_ms: dict[str, float] = {}
         """The latest time of each kind of frame in this scene, in order of first appearance."""
         self.messages_by_id: dict[int, str] = {}
-        """Acknowledged messages by id. A node may be killed before it logs an entry."""
+        """Acknowledged messages by id, for a node that was killed before it logged the entry."""
         self.epochs: dict[int, int] = {}
         """The epochs of committed entries, by id."""
         self._message_being_appended = ""
-        """The text that is being appended."""
+        """The message of the client's latest append."""
         self._scene_start_ms = 0.0
         self._pending: list[Observation] = []
         self._last_picture = self.picture()

@@ -30,7 +30,7 @@ class UnexpectedOutcomeError(Exception):
 
 
 class Scene(NamedTuple):
-    """A title and a script. When the script starts, all nodes are up and have the same log."""
+    """A scene's title and script. At the start, all nodes are up and have the same log."""
 
     title: str
     play: Callable[[Narrator, ClusterControl], Awaitable[None]]

@@ -37,7 +37,7 @@ class Publisher:
     """Publishes to one server and passes its replies to callbacks.
 
     Attributes:
-        is_closed: the connection has on_close, so no more replies will arrive.
+        is_closed: the connection has closed, so no more replies will arrive.
     """
 
     def __init__(

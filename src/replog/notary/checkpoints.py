@@ -29,7 +29,7 @@ class Signature:
 
     @classmethod
     def parse(cls, line: str) -> Self:
-        """Raises: ValueError: the line is not a signature line."""
+        """Parse a signature line of a signed note. Raise ValueError if it is malformed."""
         dash, name, encoded = line.split(" ")
         if dash != "\N{EM DASH}":
             raise ValueError("a signature line must start with an em dash")
@@ -81,7 +81,7 @@ class Checkpoint:
 
     @property
     def text(self) -> str:
-        """The part that is signed."""
+        """The part of the note that is signed: the origin, the tree size and the root hash."""
         return f"{self.origin}\n{self.size}\n{base64_line(self.root)}"
 
     @property

@@ -40,12 +40,15 @@ ARCHIVED_PATH_PATTERN: Final = re.compile(
 )
 
 ARCHIVE_INDEX: Final = f"{ARCHIVE_DIRECTORY}/index"
-"""Not a file: reading this path lists the archived checkpoints, oldest first, one per line."""
+"""A virtual file that lists the archived checkpoints, oldest first, one per line."""
 
 FILE_BYTES_MAX: Final = 16 * 1024 * 1024
 
 PARALLEL_WRITES: Final = 16
-"""The filesystem combines concurrent fsync calls, which matters when catching up on a long log."""
+"""The number of files written at once. The filesystem merges concurrent fsync calls.
+
+That matters when the notary catches up on a long log.
+"""
 
 BUFFERED_TILES_MAX: Final = 256
 

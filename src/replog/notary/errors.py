@@ -1,4 +1,4 @@
-"""The ways in which signing, proving and exporting fail.
+"""The errors of signing, proving and exporting.
 
 PURE. Only `TamperingError` says that the log differs from what was signed. The others mean
 "cannot tell", and must never raise that alarm.
@@ -14,7 +14,7 @@ class TamperingError(ReplogError):
 
 
 class TransientNotaryError(ReplogError):
-    """A node or a witness cannot do its part now; a later attempt may succeed."""
+    """A node or a witness is unavailable or not ready, so a later attempt may succeed."""
 
 
 class NotaryFileError(ReplogError):

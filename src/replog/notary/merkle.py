@@ -36,7 +36,7 @@ def node_hash(left: bytes, right: bytes) -> bytes:
 EMPTY_ROOT: Final = sha256().digest()
 
 GAP_LEAF: Final = leaf_hash(b"")
-"""Takes the position of an entry that was trimmed before the notary read it."""
+"""The placeholder leaf hash for an entry that was trimmed before the notary read it."""
 
 
 def tile_path(level: int, index: int, width: int = TILE_WIDTH) -> str:
@@ -46,7 +46,7 @@ def tile_path(level: int, index: int, width: int = TILE_WIDTH) -> str:
 
 
 def perfect_tree_root(hashes: Sequence[bytes]) -> bytes:
-    """Return the root above 1, 2, 4, 8 ... hashes of one level."""
+    """Return the root hash of a perfect binary tree, given a power-of-two number of leaf hashes."""
     while len(hashes) > 1:  # `node_hash` is inlined, because this runs once per entry
         pairs = zip(hashes[::2], hashes[1::2], strict=True)
         hashes = [sha256(b"\x01%b%b" % pair).digest() for pair in pairs]
@@ -94,7 +94,7 @@ def _root_from_right_edge(edge: Sequence[Sequence[bytes]]) -> bytes:
 
 
 class Tree:
-    """The tree of one checkpoint. Every hash that it returns was verified against that root.
+    """The Merkle tree of one checkpoint. Every hash that it returns is verified against the root.
 
     The partial tiles on the right edge must give the root, and each full tile must give its hash
     in the tile above. The constructor and every method raise `DamagedTileError` otherwise.
@@ -178,7 +178,7 @@ class Tree:
 
 
 class TreeBuilder:
-    """Appends leaves to a tree, holding only its right edge and the tiles not yet taken.
+    """Appends leaves to a Merkle tree, keeping only its right edge and unsaved tiles in memory.
 
     Attributes:
         full_tiles: the contents of the tiles that were filled, by path. The caller stores and

@@ -36,7 +36,10 @@ from replog.notary.merkle import GAP_LEAF, ReadFile, Tree, leaf_hash
 TIMEOUT_S: Final = 30.0
 
 SEARCHED_HOURS_MAX: Final = 48
-"""Limits the search of an archive that cannot be listed, or whose names do not show cosigning."""
+"""How many hourly checkpoints are tried when searching the archive for a cosigned one.
+
+The limit applies if the archive cannot be listed, or if its file names do not show cosigning.
+"""
 
 
 def open_notary(location: str, warn: Callable[[str], None] = lambda _: None) -> Prover:
@@ -50,7 +53,7 @@ def open_notary(location: str, warn: Callable[[str], None] = lambda _: None) -> 
 
 
 def _fetch(url: str) -> bytes | None:
-    """Return a file, or None on 404. Any other failure must not be taken for a missing file."""
+    """Download a file, or return None on 404. Any other failure raises NotaryFileError."""
     body = bytearray()
     try:
         with httpx2.stream("GET", url, timeout=TIMEOUT_S, follow_redirects=True) as response:
@@ -94,8 +97,11 @@ class Prover:
         self.tree = Tree(read, self.newest.size, self.newest.root)
 
     def _has_valid_signature(self, checkpoint: Checkpoint) -> bool:
-        """Catch corruption here, because an auditor could not tell it from forgery."""
-        if self._key is None:  # the notary's version did not publish its key
+        """Return whether the notary's published key verifies `checkpoint`.
+
+        Corruption must be caught here, because an auditor could not distinguish it from forgery.
+        """
+        if self._key is None:  # Older notaries did not publish their key.
             return True
         with suppress(ValueError, verify.MismatchError):
             key, lines = self._key.decode(), checkpoint.signature_lines
@@ -103,7 +109,10 @@ class Prover:
         return False
 
     def is_signed(self, id: int, leaf: bytes) -> bool:
-        """Return False for an entry in a gap. Raises: TamperingError: another entry was signed."""
+        """Return whether entry `id` was signed; False means that it was trimmed before signing.
+
+        Raise TamperingError if a different entry was signed with this id.
+        """
         signed = self.tree.leaf(id - 1)
         if signed not in {GAP_LEAF, leaf_hash(leaf)}:
             raise TamperingError(f"entry {id} is not the one that {self.newest.origin} signed")
@@ -129,7 +138,7 @@ class Prover:
         return self.proof(id, leaf, checkpoint)
 
     def warn_unless_cosigned(self, id: int, checkpoint: Checkpoint) -> None:
-        """Warn if the notary has had a witness, because an auditor may require its signature."""
+        """Warn if `checkpoint` is not cosigned although the notary has used a witness before."""
         if not checkpoint.is_cosigned and self._read(NEWEST_COSIGNED_FILE) is not None:
             self._warn(
                 f"warning: no witness has cosigned entry {id} yet. If the auditor requires a "
@@ -160,7 +169,7 @@ class Prover:
         return self.newest if earliest is None or self.newest.is_cosigned else earliest
 
     def _read_archived(self, path: str) -> Checkpoint | None:
-        """Return None if the file is missing or corrupt; a later checkpoint will do."""
+        """Return an archived checkpoint, or None if its file is missing or corrupt."""
         data = self._read(path)
         with suppress(NotaryFileError):
             return None if data is None else Checkpoint.parse(data, path)

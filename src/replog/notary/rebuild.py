@@ -50,7 +50,7 @@ def _stored_leaves(read: ReadFile, size: int, stop: int) -> Iterator[list[bytes]
 
 
 def gaps_in_tiles(read: ReadFile, size: int) -> Gaps:
-    """Find the gaps of a directory that has no `gaps` file, as far as its tiles exist."""
+    """Return the id ranges of placeholder leaves in the tiles, to replace a lost `gaps` file."""
     gaps: Gaps = []
     for index, leaves in enumerate(_stored_leaves(read, size, size)):
         if leaves and GAP_LEAF in leaves:
@@ -68,7 +68,7 @@ async def rebuild_tiles(
     reader: VerifiedReader,
     listing: SegmentListing,
 ) -> None:
-    """Replace the tiles of `signed`, from a node that has entries up to at least its size.
+    """Rebuild the tiles of the checkpoint `signed` from a node that has all the signed entries.
 
     Raises:
         TamperingError: the node has the whole log, and it does not give the signed root.
@@ -79,8 +79,9 @@ async def rebuild_tiles(
     try:
         root = await _build_staged_tiles(directory, signed, gaps, reader, listing)
         if root != signed.root and not gaps:
-            # The record of a gap may be lost too. A notary that started on a trimmed log has one
-            # that ends at a segment boundary, and a restore may have brought those entries back.
+            # The `gaps` file may have been lost too. A notary that started on a trimmed log has a
+            # gap that ends at a segment boundary, and a restore may have brought those entries
+            # back. Try each boundary as the end of such a gap.
             tree = Tree(staging.read, signed.size, root)
             for count in (segment.first - 1 for segment in listing.segments):
                 if _hash_after_gap(tree, count, 0, tree.size) == signed.root:
@@ -111,7 +112,10 @@ async def _build_staged_tiles(
     reader: VerifiedReader,
     listing: SegmentListing,
 ) -> bytes:
-    """Stage the tiles and return their root. Trimmed entries keep their old leaves."""
+    """Write new tiles to the staging directory, and return their root hash.
+
+    Entries that were trimmed from the log keep their old leaves.
+    """
     directory.remove_tree(STAGING_DIRECTORY)
     staging, builder = NotaryDirectory(directory.path(STAGING_DIRECTORY)), TreeBuilder()
 
@@ -143,9 +147,7 @@ async def _build_staged_tiles(
                 ]
             )
     staging.write_full_tiles(builder)
-    staging.write_all(
-        builder.partial_tiles(include_smaller=True)
-    )  # any of them may have been signed
+    staging.write_all(builder.partial_tiles(include_smaller=True))  # for older checkpoints
     return builder.root
 
 

@@ -36,7 +36,7 @@ _TEXT_FILES: Final = frozenset(
 
 
 class _NotaryApp:
-    """The ASGI application, and what `serve` needs in place of a node."""
+    """The notary's ASGI application. It also acts as the `ServedProcess` of the HTTP server."""
 
     def __init__(self, directory: NotaryDirectory, metrics: CollectorRegistry) -> None:
         self._directory, self._metrics = directory, metrics
@@ -83,7 +83,7 @@ class _NotaryApp:
 def serve_in_thread(
     directory: NotaryDirectory, metrics: CollectorRegistry, host: str, port: int
 ) -> Iterator[None]:
-    """Serve while the block runs. Raises: ConfigurationError: the port cannot be used."""
+    """Serve HTTP while the context is open. Raise ConfigurationError if binding fails."""
     listeners, app = listen(host, port), _NotaryApp(directory, metrics)
     loop = asyncio.new_event_loop()
     server = serve(app, app, stop=app.stopping, listeners=listeners)

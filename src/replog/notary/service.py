@@ -23,7 +23,10 @@ IDLE_COSIGN_INTERVAL_S: Final = 60.0
 
 
 class NotaryService:
-    """Attributes: metrics: may be collected from another thread."""
+    """Runs the notary's signing loop, requests cosignatures from witnesses, and keeps the metrics.
+
+    `metrics` may be collected from another thread.
+    """
 
     def __init__(
         self,
@@ -79,7 +82,10 @@ class NotaryService:
         return not self._witness_errors
 
     async def run_forever(self, every_s: float) -> NoReturn:
-        """Raises: as `Notary.update`, except that transient errors are reported and retried."""
+        """Sign the log every `every_s` seconds, and request cosignatures when they are due.
+
+        Transient errors are reported and retried. The other errors of `Notary.update` are raised.
+        """
         requests: dict[Witness, asyncio.Task[None]] = {}
         try:
             while True:
@@ -117,7 +123,8 @@ class NotaryService:
     def _is_cosign_due(self, witness: Witness) -> bool:
         if witness.cosigned_size < self._store.newest.size:
             return True
-        # A fresh timestamp says that the log is idle, which is known only while it is followed.
+        # A new timestamp on the same tree asserts that the log is idle. The notary knows that only
+        # while it can read the log.
         age_s = time.monotonic() - self._cosigned_at.get(witness, 0.0)
         return self._is_up and age_s >= IDLE_COSIGN_INTERVAL_S
 

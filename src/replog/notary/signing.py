@@ -13,10 +13,10 @@ from replog.notary.checkpoints import Checkpoint, Signature, base64_line
 from replog.notary.verify import KEY
 
 _PLAIN_SIGNATURE_TYPE: Final = b"\x01"
-"""The type of a signature over the checkpoint's text."""
+"""The type byte of a signature over only the checkpoint's text."""
 
 _TIMESTAMPED_SIGNATURE_TYPE: Final = b"\x04"
-"""The type of a signature over the text and a time, as witnesses make them."""
+"""The type byte of a signature over the checkpoint's text and a time, which witnesses also use."""
 
 
 def _timestamped_message(seconds: int, checkpoint: Checkpoint) -> bytes:
@@ -36,7 +36,7 @@ class Verifier:
 
     @classmethod
     def parse(cls, key: str) -> Self:
-        """Raises: ValueError: `key` is not a verifier key."""
+        """Parse a verifier key. Raise ValueError if it is malformed or its checksum is wrong."""
         if match := KEY.search(key):
             verifier = cls(match[1], a2b_base64(match[3])[1:])
             if bytes.fromhex(match[2]) in {verifier.plain_id, verifier.timestamped_id}:
@@ -86,7 +86,7 @@ class Signer:
     """
 
     def __init__(self, seed: bytes, origin: str) -> None:
-        """Raises: ValueError: `seed` is not 32 bytes long."""
+        """Load a private key from its seed. Raise ValueError unless `seed` is 32 bytes long."""
         self.seed = seed
         self._key = Ed25519PrivateKey.from_private_bytes(seed)
         self.verifier = Verifier(origin, self._key.public_key().public_bytes_raw())

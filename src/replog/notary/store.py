@@ -26,7 +26,9 @@ from replog.notary.signing import Signer
 
 
 class CheckpointStore:
-    """Every method raises `NotaryFileError` if a file cannot be read, written or trusted.
+    """Loads, signs and archives the notary's checkpoints.
+
+    Every method raises `NotaryFileError` if a file cannot be read, written or trusted.
 
     Attributes:
         newest: the checkpoint of the largest tree that this key is known to have signed.
@@ -94,9 +96,7 @@ class CheckpointStore:
         self.directory.write(
             CHECKPOINT_FILE, signer.sign(0, EMPTY_ROOT, int(time.time())).note.encode()
         )
-        self.directory.write(
-            PRIVATE_KEY_FILE, signer.seed
-        )  # last, so that an interrupted run starts over
+        self.directory.write(PRIVATE_KEY_FILE, signer.seed)  # Last, so a crash starts over.
         return signer.seed
 
     def _read(self, name: str) -> Checkpoint | None:

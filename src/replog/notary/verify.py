@@ -1,7 +1,7 @@
 """Verify an audit log export, or the proof of one entry. Needs only Python 3.8 or later.
 
 It uses no network. Usage: python3 verify.py KEY PATH [WITNESS_KEY ...]
-Get KEY and this program from a source that you trust, not from whoever sent you the export.
+Get KEY and this program from a source that you trust, not from the sender of the export.
 Exit status: 0 verified (OK), 7 does not match the signature (WRONG), 1 could not be checked.
 """
 
@@ -16,14 +16,14 @@ from contextlib import suppress
 from hashlib import sha256, sha512
 from time import gmtime, strftime
 
-BYTES_MAX = 48 << 20  # of a proof or a line; the largest possible entry fits
+BYTES_MAX = 48 << 20  # the size limit of a proof or a line; the largest possible entry fits
 KEY = re.compile(r"([^\s+]+)\+([0-9a-f]{8})\+([A-Za-z0-9+/]{44})\s*$")
 NUMBER, HASH, NAME = "0|[1-9][0-9]{0,18}", "[A-Za-z0-9+/]{42}[AEIMQUYcgkosw048]=", r"[^\0-\40\s+]+"
 NOTE = rf"({NAME}\n(?:{NUMBER})\n{HASH}\n)\n((?:\u2014 {NAME} [A-Za-z0-9+/]{{7,}}=?=?\n)+)"
 PROOF = rf"c2sp\.org/tlog-proof@v1\nextra ([!-~]+)\nindex ({NUMBER})\n((?:{HASH}\n)*)\n{NOTE}"
 HIDDEN = re.compile(rb'\{"hidden": ?([1-9][0-9]{0,18}), ?"hash": ?"([0-9a-f]{64})"\}')
 CSV_HEADER = "\ufeffid,time,by,topic,message,fingerprint\r\n".encode()
-# Where a spreadsheet may start a cell that it would run as a formula. A leading \n marks the start.
+# Matches a separator before text that a spreadsheet could run as a formula. csv_row prepends a \n.
 FORMULA = re.compile(r'[;\t-\r\x1c-\x1e\x85\u2028\u2029](?=[\0 "]*[=+@-]|(?<=^\n)[\t\r])')
 FORMULA_V1 = re.compile(r"^\n(?=[=+@\t\r-])")  # exports without csv-version.txt escaped only this
 P, ORDER = 2**255 - 19, 2**252 + 27742317777372353535851937790883648493  # Ed25519 (RFC 8032)
@@ -31,7 +31,7 @@ D = -121665 * pow(121666, -1, P) % P
 
 
 class MismatchError(Exception):
-    """The content is not what was signed. ValueError and OSError mean: could not be checked."""
+    """The content is not what was signed. An inconclusive check raises ValueError or OSError."""
 
 
 def point_add(a: tuple[int, int], b: tuple[int, int]) -> tuple[int, int]:
@@ -86,7 +86,7 @@ def require_unconverted(data: bytes, path: str) -> None:
 
 
 def check_proof(path: str, key: str, *witnesses: str) -> tuple[str, int, list[bytes], int, str]:
-    """Return the entry, its index, the hashes that cover all before it, the tree size and time."""
+    """Verify a proof; return its entry, index, left sibling hashes, tree size and signing time."""
     with open(path, "rb") as file:
         data = file.read(BYTES_MAX)
     if b"c2sp" not in data[:64].replace(b"\0", b""):  # UTF-16 adds zero bytes
@@ -117,7 +117,7 @@ def check_proof(path: str, key: str, *witnesses: str) -> tuple[str, int, list[by
 
 
 def extend(lefts: list[bytes], before: int, new: bytes) -> list[bytes]:
-    """Append a subtree that follows `before` others of its size, and merge complete pairs."""
+    """Add the subtree hash `new`, which has index `before` on its level, merging sibling pairs."""
     if before % 2:
         return extend(lefts[:-1], before // 2, sha256(b"\1" + lefts[-1] + new).digest())
     return [*lefts, new]
@@ -132,7 +132,7 @@ def csv_row(leaf: bytes, formula: re.Pattern[str] = FORMULA) -> bytes:
 
 
 def csv_error(row: bytes, found: bytes, path: str) -> Exception:
-    """Tell an edit from a file that was saved again; `found` is where `row` should have been."""
+    """Return the error for a CSV that has `found` instead of `row`: edited, or only reformatted."""
     bare_row, bare_found = (data.translate(None, b"\0\r\n'\"") for data in (row, found))
     has_same_text = bare_found.startswith(bare_row) if row else not bare_found
     if row == CSV_HEADER or has_same_text or not re.match(rb'[0-9]+,"|$', found):
@@ -143,7 +143,7 @@ def csv_error(row: bytes, found: bytes, path: str) -> Exception:
 
 
 def check_export(path: str, key: str, *witnesses: str) -> str:
-    """Check that the first proof's left hashes, extended by every line, give those of the last."""
+    """Verify an export: its lines must extend the Merkle path of the first entry to the last."""
     first, start, lefts, *_ = check_proof(f"{path}/first.tlog-proof", key, *witnesses)
     last, end, expected, size, signed_at = check_proof(f"{path}/last.tlog-proof", key, *witnesses)
     expected = extend(expected, end, sha256(b"\0" + last.encode()).digest())

@@ -23,7 +23,10 @@ TIMEOUT_S: Final = 5.0
 RESPONSE_BYTES_MAX: Final = 256 * 1024
 
 ATTEMPTS_MAX: Final = 10
-"""Anyone may submit checkpoints to a witness, so its size can change between two attempts."""
+"""The attempts per cosignature. The witness's tree size can change between two attempts.
+
+That is because anyone may submit this notary's checkpoints to the witness.
+"""
 
 _TREE_SIZE_LINE: Final = re.compile(r"[0-9]{1,19}\n?")
 _REASON_BY_STATUS: Final[dict[int, str]] = {
@@ -40,7 +43,7 @@ class Witness:
     """
 
     def __init__(self, url: str, key: str) -> None:
-        """Raises: ValueError: the URL or the verifier key is malformed."""
+        """Create a client. Raise ValueError if the URL or the verifier key is malformed."""
         if not url.startswith(("http://", "https://")):
             raise ValueError(f"expected an http or https URL, got {mask_url_credentials(url)!r}")
         self._url, self._verifier = url.rstrip("/"), Verifier.parse(key)

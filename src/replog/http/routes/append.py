@@ -89,7 +89,7 @@ _IF_MATCH_ANY = (EXPECT_HEADER.key, b"*")
 # --- serving an append ---------------------------------------------------------------------
 
 ResponseCallback = Callable[[CompleteResponse], None]
-"""Receives the response to an append. It is called at most once."""
+"""A callback that receives the response to an append. It is called at most once."""
 
 
 class AppendRoute:
@@ -108,7 +108,7 @@ class AppendRoute:
         self.forwarder = forwarder
         self._limits = limits
         self._body_bytes_max = limits.request_body_bytes_max
-        # A body is always longer than its message.
+        # A body within the message limit cannot contain a message that exceeds the limit.
         self._plain_bytes_max = limits.message_bytes_max
         self._default_timeout_s = default_timeout_s
         self.body_budget = BodyBudget(limits.request_bytes_max)
@@ -128,7 +128,7 @@ class AppendRoute:
     def begin_without_task(
         self, head: RequestHead, body: bytes, on_response: ResponseCallback
     ) -> AppendInProgress | None:
-        """Start an append whose body is complete. Return None if `append` must handle it."""
+        """Start an append whose body is complete. Return None if it needs the slower ASGI path."""
         if self.node.role is not Role.MASTER or len(body) > self._body_bytes_max:
             return None
         try:
@@ -273,7 +273,7 @@ class AppendRoute:
     async def append_locally(
         self, request: AppendRequest, timeout_s: float | None
     ) -> CompleteResponse:
-        """Append at this node, which is the master."""
+        """Append on this node, which must be the master, and return the HTTP response."""
         outcome = await self.node.append(
             request.messages,
             concern=request.concern,
@@ -307,7 +307,7 @@ def _authorize_append(request: AppendRequest, author: TokenIdentity) -> AppendRe
         for topic in dict.fromkeys(request.topics or (None,)):
             if not author.allows(Right.APPEND, topic):
                 raise forbidden_topic_error(author, topic)
-        # A 412 reveals the last id of a topic, so a condition needs a right to that topic.
+        # A 412 reveals the last id of a topic, so a condition requires access to that topic.
         for topic in request.expect if isinstance(request.expect, Mapping) else ():
             if not (author.allows(Right.APPEND, topic) or author.allows(Right.READ, topic)):
                 raise missing_role_error(author, Right.READ)
@@ -315,7 +315,7 @@ def _authorize_append(request: AppendRequest, author: TokenIdentity) -> AppendRe
 
 
 class AppendInProgress:
-    """An append in progress. It releases its messages when it finishes."""
+    """An append that is waiting for its response. It frees its messages when it finishes."""
 
     __slots__ = (
         "_deadline",
@@ -360,7 +360,7 @@ class AppendInProgress:
     def begin(self, timeout_s: float | None) -> None:
         """Submit the append to this node, or forward it. The response is delivered later."""
         request, node = self._request, self._route.node
-        assert request is not None, "an append is begun once"
+        assert request is not None, "`begin` must be called only once"
         if timeout_s is not None:
             self._deadline = asyncio.get_running_loop().time() + timeout_s
         if node.role is not Role.MASTER:

@@ -171,7 +171,7 @@ def parse_append(
         fields = read_append_fast(body) or read_append_strict(body, limits)
         text = _extract_message(fields)
     message = encode_text(text, limits)
-    if len(fields) <= 1 and not query:  # nearly every append
+    if len(fields) <= 1 and not query:  # The common case: no options in the body or query.
         options = parse_header_options(headers) if headers else _NO_OPTIONS
     else:
         options = parse_options(fields, query, headers)
@@ -207,10 +207,7 @@ def _read_text(body: bytes) -> str:
 
 
 def _extract_message(fields: Mapping[str, object]) -> str:
-    """Return the message from a parsed body.
-
-    Raise HttpError if a field is unknown or missing.
-    """
+    """Return the message of a parsed body. Raise HttpError if a field is unknown or missing."""
     text = fields.get("message")
     if isinstance(text, str) and len(fields) == 1:
         return text
@@ -345,8 +342,8 @@ def _validate_keys(
 ) -> tuple[str | None, ...]:
     """Validate the keys, and return them in the format of `AppendRequested.keys`.
 
-    Either every entry has a key or none does. On a retry, an entry without a key could not be told
-    apart from another client's entry with the same message.
+    Either every entry has a key or none does. On a retry, an entry without a key could not be
+    distinguished from another client's entry with the same message.
     """
     if entry_keys.count(None) == len(entry_keys):
         if batch_key is None:

@@ -201,7 +201,7 @@ def resolve_concern(fields: Mapping[str, object], params: Mapping[str, str]) -> 
 # --- timeout -------------------------------------------------------------------------------
 
 TIMEOUT_S_MAX = 1e9
-"""About 31 years. Longer timeouts are capped, because they would overflow the tick counter."""
+"""The cap on append timeouts, about 31 years. Longer ones would overflow the tick counter."""
 
 
 def _valid_timeout_s(seconds: object) -> float | None:
@@ -239,7 +239,10 @@ _TIMEOUT_OPTION = _AppendOption(
 
 _QUOTED_KEY = re.compile(r'"((?:[^"\\]|\\["\\])*)"')
 _QUOTED_KEY_MAX = 2 * KEY_BYTES_MAX + 2
-"""Longer headers are rejected before matching, which needs 160 bytes of memory per byte."""
+"""The longest valid quoted key. Longer headers are rejected before the regular expression runs.
+
+Matching needs 160 bytes of memory per byte of the header.
+"""
 _BACKSLASH_ESCAPE = re.compile(r"\\(.)")
 
 

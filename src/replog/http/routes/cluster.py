@@ -40,7 +40,7 @@ CLUSTER_PATH: Final = "/cluster"
 
 NODE_TIMEOUT_S: Final = 1.0
 UNRESPONSIVE_NODE_TIMEOUT_S: Final = 0.1
-"""The timeout for a node that timed out last time, so that it does not slow down every request."""
+"""A shorter timeout for a node that timed out last time, so that it does not slow every request."""
 
 CONCURRENT_QUERIES_MAX: Final = 8
 """The number of distinct cluster queries that may run at once. Further queries wait."""
@@ -183,7 +183,7 @@ class ClusterQuery:
 
     @property
     def target(self) -> str:
-        """The path and query that request a single node's own report."""
+        """The path and query with which to ask another node for its own report only."""
         params = {"last": self.last, "cut": self.cut, "after": self.after, "after_t": self.after_t}
         range_params = {} if self.first is None else {"from": self.first}
         return f"{CLUSTER_PATH}?{urlencode({**params, **range_params, 'self': 1})}"
@@ -263,7 +263,7 @@ class ClusterReporter:
         return await asyncio.shield(running)
 
     async def own_view(self, query: ClusterQuery) -> ClusterView:
-        """Return this node's own report, including its view of the connected nodes."""
+        """Return this node's own report, including its view of its connected peers."""
         entries = await self._visible_entries(query)
         health, timeline = self._node.health(), self._node.timeline
         voting = health.voting
@@ -354,7 +354,7 @@ class ClusterReporter:
         try:
             return msgspec.json.decode(response.body, type=ClusterView)
         except msgspec.DecodeError:
-            return ClusterView(())  # The node is up, but its version has no such report.
+            return ClusterView(())  # The node is up, but too old to return a report.
 
     # --- entries ------------------------------------------------------------------------
 

@@ -65,10 +65,14 @@ log = logging.getLogger("replog.http")
 OTLP_SUFFIX: Final = "/v1/logs"
 
 APPEND_TIMEOUT_S: Final = 8.0
-"""OTLP exporters and GitHub give up after 10 s."""
+"""The timeout of each append. It is below the 10 s after which OTLP exporters and GitHub give up.
+"""
 
 INLINE_BYTES_MAX: Final = 32 * 1024
-"""Parsing a smaller body of JSON or text costs about as much as handing it to a thread."""
+"""JSON and text bodies up to this size are parsed on the event loop, and larger ones in a thread.
+
+Parsing a small body costs about as much as handing it to a thread.
+"""
 
 _FIELD_NAME_PATTERN = r'[^"\\\x00-\x1f]+'
 _SPLIT_PARAMETER = Parameter(
@@ -115,7 +119,7 @@ class Ingested(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class _AppendResponse(msgspec.Struct, frozen=True):
-    """The members of a response to an append that are needed here."""
+    """The fields of an append's response that ingestion needs."""
 
     first: int = 0
     last: int = 0
@@ -125,7 +129,7 @@ class _AppendResponse(msgspec.Struct, frozen=True):
 
 @dataclass(slots=True)
 class _IngestProgress:
-    """The records of one request that are committed so far."""
+    """Counts the records of one ingestion request that have been committed so far."""
 
     delivery: Delivery
     first: int = 0
@@ -134,11 +138,11 @@ class _IngestProgress:
     truncated: int = 0
 
     def add(self, batch: IngestBatch, response: CompleteResponse) -> CompleteResponse | None:
-        """Count an appended batch, or return the response to the request if the append failed."""
+        """Count an appended batch. If the append failed, return the error response instead."""
         result = msgspec.json.decode(response.body, type=_AppendResponse)
         name = problem_name(response)
         if name == "idempotency-key-reused" and self.delivery.is_binary_cloud_event:
-            result = _AppendResponse(result.id, result.id)  # Only the event's headers differ.
+            result = _AppendResponse(result.id, result.id)  # A redelivery with new headers.
         elif response.status != 200:
             return _failure_response(response, name, result.detail, stored_count=self.count)
         self.first, self.last = self.first or result.first, result.last
@@ -174,7 +178,7 @@ class IngestRoute:
     def begin_without_task(
         self, head: RequestHead, body: bytes, on_response: ResponseCallback
     ) -> AppendInProgress | None:
-        """Begin a small request at the master without a task; None leaves it to `__call__`."""
+        """Start a small request on the master. Return None if it needs the slower ASGI path."""
         if self._appends.node.role is not Role.MASTER or len(body) > self._inline_bytes_max:
             return None
         with suppress(HttpError):
@@ -223,7 +227,9 @@ class IngestRoute:
         try:
             while batches:
                 batch = batches.popleft()
-                self._appends.body_budget.release(batch.size)  # It counts as a waiting append now.
+                self._appends.body_budget.release(
+                    batch.size
+                )  # From here on, the batch counts as a waiting append.
                 response = await self._append(batch, delivery, author)
                 if (failure := progress.add(batch, response)) is not None:
                     return failure
@@ -235,7 +241,7 @@ class IngestRoute:
         return progress.success_response()
 
     async def _read_batches(self, receive: Receive, delivery: Delivery) -> deque[IngestBatch]:
-        """Read and parse the body. The caller gives the sizes of the batches back to the budget."""
+        """Read and parse the body. The caller must release each batch from the body budget."""
         budget, size_max = self._appends.body_budget, self._limits.batch_body_bytes_max
         run = asyncio.get_running_loop().run_in_executor
         body = await read_body(receive, delivery.fields, size_max, budget=budget)
@@ -281,8 +287,8 @@ class IngestRoute:
 
 
 def _parse_delivery(raw_path: bytes, query: bytes, fields: Mapping[bytes, bytes]) -> Delivery:
-    """Validate everything but the body. Raises: HttpError."""
-    path = unquote(raw_path, errors="surrogateescape")  # The topic rules refuse surrogates.
+    """Parse a request's path, query and headers. Raise HttpError if they are invalid."""
+    path = unquote(raw_path, errors="surrogateescape")  # Topic validation rejects surrogates.
     topic = path.removesuffix(OTLP_SUFFIX)[len(INGEST_PATH) :]
     if not topic:
         detail = f"The path must name a topic, as in {INGEST_PATH}audit."
@@ -325,7 +331,7 @@ def _failure_response(
     if kind.name == "outcome-unknown":
         detail = "The nodes did not confirm the records in time, but may have stored them. Retry."
     if stored_count:
-        kind = replace(kind, is_retryable=False)  # `retryable` promises that nothing was stored.
+        kind = replace(kind, is_retryable=False)  # `retryable` would mean nothing was stored.
         detail = f"The first {stored_count} records were stored. The next batch failed: {detail}"
     return problem_response(ProblemDetails(_as_503(kind), detail))
 

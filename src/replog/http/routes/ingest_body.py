@@ -40,7 +40,7 @@ PROTOBUF_MEDIA_TYPE: Final = "application/x-protobuf"
 DELIVERY_ID_HEADERS: Final = (b"idempotency-key", b"webhook-id", b"x-github-delivery", b"ce-id")
 
 _UNSPECIFIED_MEDIA_TYPES: Final = ("", "application/x-www-form-urlencoded")
-"""libcurl labels every body as a form, unless the program sets a content type."""
+"""Content types that say nothing about the format. libcurl labels every body a form by default."""
 
 _GZIP_MAGIC: Final = b"\x1f\x8b\x08"
 _UTF_16_OR_32_CHARSET = re.compile(rb';\s*charset="?utf-?(16|32)', re.IGNORECASE)
@@ -51,7 +51,7 @@ _decode_string = msgspec.json.Decoder(str).decode
 
 @dataclass(frozen=True, slots=True)
 class Delivery:
-    """What the path, query and headers of a request say about its body."""
+    """The topic and body format of an ingestion request, taken from its path, query and headers."""
 
     topic: str
     is_otlp: bool
@@ -172,7 +172,7 @@ def _group_into_batches(records: Iterable[bytes], limits: Limits) -> list[Ingest
     for count, record in enumerate(records, 1):
         is_truncated = len(record) > message_bytes_max
         if is_truncated:
-            total += len(record)  # OTLP repeats a resource in each record, so this bounds the work.
+            total += len(record)  # Bounds the work: OTLP copies its resource into each record.
         message = encode_message(
             (_truncated_record(record, limits) if is_truncated else record).decode()
         )
@@ -195,7 +195,10 @@ def _group_into_batches(records: Iterable[bytes], limits: Limits) -> list[Ingest
 
 
 def _truncated_record(record: bytes, limits: Limits) -> bytes:
-    """Describe a record that is too large. Refusing it would make the sender drop its batch."""
+    """Return a placeholder for an oversized record, with its size, hash and first bytes.
+
+    Rejecting the record instead would make the sender drop its whole batch.
+    """
     head = record[: limits.message_bytes_max // 16].decode(errors="ignore")
     digest = sha256(record).hexdigest()
     placeholder = msgspec.json.encode(
@@ -208,7 +211,7 @@ def _truncated_record(record: bytes, limits: Limits) -> bytes:
 
 
 def _assign_keys(batches: list[IngestBatch], body: bytes, delivery: Delivery) -> None:
-    """Give the batches idempotency keys that only the same delivery of the same body has."""
+    """Give each batch an idempotency key derived from the delivery id headers and the body."""
     ids = [delivery.fields.get(name, b"") for name in DELIVERY_ID_HEADERS]
     if not any(ids) and not delivery.dedupes_body:
         return
@@ -216,8 +219,9 @@ def _assign_keys(batches: list[IngestBatch], body: bytes, delivery: Delivery) ->
     request = sha256(msgspec.json.encode([delivery.topic, source, *ids]))
     request.update(body)
     for batch in batches:
-        # The master refuses a known key with other messages, which another `split` or other
-        # limits would cause. A CloudEvent is the same event even if its tracing headers change.
+        # The master rejects a known key with different messages. A change of `split` or of the
+        # limits would cause that, so the key covers the messages too. A binary CloudEvent is
+        # exempt, because it is the same event even if its tracing headers change.
         if not (delivery.is_binary_cloud_event and any(ids)):
             request.update(b"".join(batch.messages))
         batch.key = f"ingest-{request.hexdigest()[:32]}"
@@ -270,7 +274,7 @@ def _split_record(record: bytes, name: str | None) -> Iterable[bytes]:
 
 
 def _field_json(record: bytes, name: str) -> bytes:
-    """Return the JSON text of one member of an object, or no bytes if it is missing."""
+    """Return the JSON text of one field of an object, or empty bytes if the field is missing."""
     return bytes(msgspec.structs.astuple(_field_decoder(name).decode(record))[0])
 
 
@@ -281,7 +285,7 @@ def _field_decoder(name: str) -> msgspec.json.Decoder[msgspec.Struct]:
 
 
 def _to_structured_event(body: bytes, delivery: Delivery, *, is_json: bool) -> bytes:
-    """Convert a CloudEvent from binary mode to structured mode, which keeps its attributes."""
+    """Convert a binary-mode CloudEvent to structured mode, so that its attributes are stored."""
     event: dict[str, object] = {
         name[3:].decode("latin-1"): unquote_to_bytes(value).decode(errors="backslashreplace")
         for name, value in delivery.fields.items()

@@ -16,13 +16,19 @@ from functools import partial
 import msgspec
 
 _DECODED_ELEMENTS_MAX = 400_000
-"""msgspec needs about 50 bytes for each element, and `[0,0,…]` can have millions of them."""
+"""Arrays with more elements than this are split lazily instead of being decoded at once.
+
+msgspec needs about 50 bytes for each element, and `[0,0,…]` can have millions of them.
+"""
 
 _VALUE_START = re.compile(rb"[^ \t\r\n]")
 _ELEMENT_START = re.compile(rb"[^ \t\r\n,]")
 _SCALAR = re.compile(rb'"[^"]*"|[^ \t\r\n,"\[\]{}]+|.')
 _BRACKET_OR_OTHER_TEXT = re.compile(rb'(?:[^"\[\]{}]+|"[^"]*"){1,1000}|.')
-"""A run is bounded, because the thread keeps the GIL for as long as one match takes."""
+"""Matches one bracket, or a stretch of strings and other text between brackets.
+
+The repetition is bounded, because the thread holds the GIL for as long as one match takes.
+"""
 _DEPTH_CHANGE_BY_BRACKET = {ord("["): 1, ord("{"): 1, ord("]"): -1, ord("}"): -1}
 
 _CHUNK_BYTES = 64 * 1024
@@ -64,7 +70,7 @@ def escape_lone_surrogates(text: bytes) -> bytes:
 
 
 def split_values(text: bytes) -> Iterator[bytes]:
-    """Yield the compact values of a sequence, which may or may not have one value on each line."""
+    """Yield each value of concatenated JSON in compact form, whether or not it is one per line."""
     start = 0
     with suppress(msgspec.DecodeError):
         while start < len(text):
@@ -89,7 +95,7 @@ def array_elements(array: bytes) -> Iterator[bytes]:
 
 def _split_by_brackets(text: bytes, value_start: re.Pattern[bytes]) -> Iterator[bytes]:
     """Cut `text` into values by counting brackets. The values are not validated."""
-    masked = text.replace(b"\\\\", b"__").replace(b'\\"', b"__")  # Every quote is a delimiter now.
+    masked = text.replace(b"\\\\", b"__").replace(b'\\"', b"__")  # Hide escaped quotes.
     end = 0
     while match := value_start.search(masked, end):
         start, end, depth = match.start(), len(text), 0

@@ -22,7 +22,7 @@ _DEPTH_MAX: Final = 100
 """How deeply values may nest. The protobuf libraries have the same limit."""
 
 _COPIED_BYTES_MAX: Final = 32 * 1024 * 1024
-"""Each level of nesting copies a value, so its size times its depth is limited as well."""
+"""The limit on a value's size times its depth, because each level of nesting copies the value."""
 
 _FIELD_NUMBERS: Final = {
     "resourceLogs": 1, "resource": 1, "scopeLogs": 2, "scope": 1, "name": 1, "logRecords": 2,
@@ -34,7 +34,7 @@ _FIELD_NUMBERS: Final = {
 """The numbers of the fields that are read, by their names in JSON (opentelemetry-proto)."""
 _FIELD_NUMBER_MAX: Final = max(_FIELD_NUMBERS.values())
 _RECORD_ATTRIBUTES_FIELD_NUMBER: Final = 6
-"""`attributes` is the only name that has another number in a log record than elsewhere."""
+"""The protobuf field number of `attributes` in a log record. In a resource, the number is 1."""
 
 _VALUE_FIELDS: Final = tuple(name for name in _FIELD_NUMBERS if name.endswith("Value"))
 _NON_FINITE_SPELLINGS: Final = {"nan": "NaN", "inf": "Infinity", "-inf": "-Infinity"}
@@ -43,7 +43,7 @@ _WIRE_TYPES: Final = {"boolValue": _VARINT, "intValue": _VARINT, "doubleValue": 
 
 
 class _OtlpMessage(Protocol):
-    """A message in either encoding. A missing field has its default value, as in protobuf."""
+    """An OTLP message in protobuf or JSON. A missing field has its protobuf default value."""
 
     size: int
 
@@ -132,7 +132,10 @@ _REJECTED_SPELLINGS: Final = {
     "scopeLogs": ("scope_logs", "instrumentationLibraryLogs"),
     "logRecords": ("log_records", "logs"),
 }
-"""Names from the .proto files and from drafts of OTLP. Ignoring them would drop records."""
+"""Field names from the .proto files and from OTLP drafts, which are rejected with an error.
+
+Ignoring them like other unknown fields would silently drop records.
+"""
 
 _NULL: Final = msgspec.Raw(b"null")
 _JSON_NAMES: Final = (*_FIELD_NUMBERS, *chain.from_iterable(_REJECTED_SPELLINGS.values()))
@@ -145,7 +148,7 @@ _decode_double = msgspec.json.Decoder(float | str).decode
 
 
 class _JsonMessage:
-    """OTLP/JSON, in which numbers may be strings and binary fields are already text."""
+    """An OTLP message in JSON, where numbers may be strings and binary fields are already text."""
 
     def __init__(self, data: bytes | msgspec.Raw) -> None:
         self._fields = _decode_fields(data)
@@ -202,7 +205,7 @@ def otlp_records(body: bytes, *, is_json: bool) -> Iterator[bytes]:
         _JsonMessage(body or b"{}") if is_json else _ProtobufMessage(memoryview(body))
     )
     if not request.has("resourceLogs") and (compact(body or b"{}") != b"{}" if is_json else body):
-        raise ValueError("it has no resourceLogs")  # Success would hide that records were dropped.
+        raise ValueError("it has no resourceLogs")  # Otherwise records would be dropped silently.
     for resource_logs in request.repeated("resourceLogs"):
         resource = _encode_key_values(resource_logs.submessage("resource").repeated("attributes"))
         for scope_logs in resource_logs.repeated("scopeLogs"):

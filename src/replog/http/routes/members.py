@@ -43,7 +43,7 @@ MASTER_PATH: Final = "/members/master"
 QUERY_TIMEOUT_S: Final = 1.0
 CHANGE_TIMEOUT_S: Final = 10.0
 TRANSFER_TIMEOUT_S: Final = 1.5
-"""Longer than the second after which the core aborts a leadership transfer and resumes appends."""
+"""How long to wait for a leadership transfer. The core aborts a transfer after one second."""
 COMMIT_TIMEOUT_S: Final = 1.0
 """If a change takes longer than this to commit, the response is 202."""
 POLL_INTERVAL_S: Final = 0.05
@@ -192,7 +192,7 @@ def _add_change_routes(router: APIRouter, changes: _MembershipChanges) -> None:
     )
     async def remove(request: Request) -> Response:
         """A master that is to be removed transfers leadership first."""
-        # There is no body, but this check blocks cross-site requests.
+        # The request has no body, but requiring the JSON content type blocks cross-site requests.
         require_json(request.scope["headers"])
         name = _NODE_PARAMETER(_PARAMETERS.parse(request.scope["query_string"]))
         if not name:
@@ -219,7 +219,7 @@ def _add_change_routes(router: APIRouter, changes: _MembershipChanges) -> None:
 
 
 class _MembershipChanges:
-    """Membership changes and leadership transfers. `run_on_master` runs one of them on the master.
+    """Performs membership changes and leadership transfers. `run_on_master` is the entry point.
 
     A change that is unsafe or impossible raises HttpError and changes nothing.
     """

@@ -99,7 +99,7 @@ _OPERATION_IDS = {
     "GET /problems": "list_problems",
     "GET /problems/{name}": "read_problem",
 }
-"""The names of FastAPI's routes in generated clients. Renaming one breaks those clients."""
+"""The OpenAPI `operationId` of each FastAPI route. Changing one breaks generated clients."""
 
 
 _SCHEMA_TYPES = (
@@ -124,7 +124,7 @@ def schemas() -> dict[str, Schema]:
 
 
 def openapi_document(app: FastAPI) -> dict[str, object]:
-    """Return the document of all routes of `app`, those of /logs included."""
+    """Return the OpenAPI document for the routes of `app` and for those that bypass FastAPI."""
     document: dict[str, object] = get_openapi(
         title=app.title, version=app.version, description=DESCRIPTION, routes=app.routes
     )
@@ -160,7 +160,8 @@ _PROBLEM_NAME = Parameter(
     str,
     location="path",
 )
-# This is not a route argument, because FastAPI would then also import pydantic version 1.
+# The route reads `name` from the request instead of declaring it as an argument. An argument would
+# make FastAPI import pydantic version 1 as well.
 
 
 def documentation_router(url: str) -> APIRouter:
@@ -206,7 +207,7 @@ def documentation_router(url: str) -> APIRouter:
     return router
 
 
-@cache  # Building it blocks the event loop for 10 ms.
+@cache  # Building the document blocks the event loop for 10 ms.
 def _cached_document(app: FastAPI) -> dict[str, object]:
     return openapi_document(app)
 

@@ -1,7 +1,7 @@
-"""The pages for people: `GET /`, what `GET /docs` shows, and the console.
+"""The HTML pages of a node: the start page, the API reference at `/docs`, and the console.
 
-NETWORK. Nothing on them comes from another host: they show on a machine without a network. Only the
-console runs a script.
+NETWORK. The pages load nothing from other hosts, so they work offline. Only the console runs a
+script.
 """
 
 from __future__ import annotations
@@ -41,16 +41,16 @@ PAGE_HEADERS = {
     "cache-control": "no-store",
     "content-security-policy": "default-src 'none'; style-src 'unsafe-inline'",
 }
-"""Of every page for people: a browser runs nothing in it, whatever a message or a name holds."""
+"""The headers of static pages. The CSP blocks all scripts, even if a page shows untrusted text."""
 
 _VALID_CSP_ORIGIN = re.compile(r"https?://[\w.:\[\]-]+")
-"""What may stand in a policy."""
+"""Matches an origin that is safe to insert into a Content-Security-Policy header."""
 
 
 def html_page(title: str, body: str) -> str:
-    """Return a whole page around `body`, which is HTML; `title` is text.
+    """Return a complete HTML document. `body` is HTML, and `title` is plain text.
 
-    Links in it are relative, so that they lead on behind a proxy's path prefix.
+    Links in `body` must be relative, so that they also work behind a proxy's path prefix.
     """
     return (
         '<!doctype html>\n<html lang="en"><head><meta charset="utf-8">'
@@ -64,7 +64,7 @@ def html_page(title: str, body: str) -> str:
 
 
 def pages_router(node: Node, access: Access) -> APIRouter:
-    """Return the routes of the first page of `node`, and of the console."""
+    """Return the routes of the start page and the console."""
     router = APIRouter(include_in_schema=False)
 
     @router.get("/")
@@ -80,7 +80,8 @@ def pages_router(node: Node, access: Access) -> APIRouter:
     @router.get("/console")
     async def console() -> Response:
         text, policy = console_page()
-        # The page looks for another node when this one dies. Strangers do not learn of the others.
+        # The console switches to another node if this one fails, so the CSP must allow the other
+        # nodes. This page needs no token, so their URLs are omitted if authentication is enabled.
         others = node.members if access.is_open else ()
         policy = " ".join((policy, *filter(_VALID_CSP_ORIGIN.fullmatch, others)))
         headers = {
@@ -93,7 +94,7 @@ def pages_router(node: Node, access: Access) -> APIRouter:
     return router
 
 
-# --- the first page ------------------------------------------------------------------------
+# --- the start page ------------------------------------------------------------------------
 
 _START_PAGE_LINKS = (
     ("console", "all nodes and their logs, live, in a browser"),
@@ -106,7 +107,7 @@ _START_PAGE_LINKS = (
 
 
 def _status_lines(health: Health) -> list[str]:
-    """Return the node's role and state, a line each, as text."""
+    """Return the node's role and state as lines of plain text."""
     state = [
         f"Role: {health.role}",
         f"State: {health.status}",
@@ -163,14 +164,11 @@ _EXAMPLE_PARAMETER_VALUES = {
     "topic": "audit",
     "node": "http://127.0.0.1:8003",
 }
-"""What stands in a line for curl in place of a parameter."""
+"""The values that replace parameters in the example curl commands."""
 
 
 def docs_page(document: Mapping[str, object], url: str) -> str:
-    """Return the whole page of an OpenAPI `document` as this project writes it.
-
-    Its lines for curl ask the node at `url`.
-    """
+    """Render the OpenAPI `document` as an HTML page, with curl examples that use `url`."""
     info = _as_mapping(document["info"])
     body = "\n".join(
         (
@@ -335,7 +333,7 @@ def _render_schemas(document: Mapping[str, object]) -> Iterator[str]:
 
 
 def _render_type(schema: Mapping[str, object]) -> str:
-    """Return what a value of `schema` is, in a few words with links."""
+    """Return a short HTML description of the type of `schema`, with links to named schemas."""
     if "$ref" in schema:
         return _render_schema_link(schema)
     if "const" in schema:
@@ -363,7 +361,7 @@ def _all_schemas(document: Mapping[str, object]) -> Mapping[str, object]:
 
 
 def _json_body_spec(operation: Mapping[str, object]) -> Mapping[str, object]:
-    """Return how an operation takes JSON; empty where it does not."""
+    """Return the `application/json` entry of an operation's request body, or {} if it has none."""
     content = _as_mapping(_as_mapping(operation.get("requestBody", {})).get("content", {}))
     return _as_mapping(content.get("application/json", {}))
 
@@ -374,7 +372,7 @@ def _render_schema_link(schema: Mapping[str, object]) -> str:
 
 
 def _render_markdown(text: str) -> str:
-    """Return `text` escaped, with `code` between back-ticks and paragraphs kept."""
+    """Convert `text` to HTML. Only `code` spans and paragraph breaks are recognized."""
     parts = escape(text).replace("\n\n", "<p>").split("`")
     return "".join(f"<code>{part}</code>" if i % 2 else part for i, part in enumerate(parts))
 

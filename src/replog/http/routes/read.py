@@ -5,7 +5,7 @@
     request --> wait for consistency --> choose the range --+--> small: one response
                                                             +--> large: stream it from disk
 
-A small read that waits for nothing takes the same steps without a task: see `ReadRoutes.now`.
+A small read that waits for nothing takes the same steps without a task: see `read_without_task`.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ from replog.storage.topic_index import EVERY_ENTRY
 log = logging.getLogger("replog.http")
 
 GZIP_BYTES_MIN: Final = 1024
-"""Smaller bodies are not compressed, because they already fit into one packet."""
+"""The smallest body that is compressed. Smaller bodies already fit into one packet."""
 
 GZIP_INLINE_BYTES_MAX: Final = 32 * 1024
 """Bodies up to this size are compressed on the event loop.
@@ -63,7 +63,7 @@ That takes 0.1 ms, about as long as handing them to a thread.
 """
 
 GZIP_LEVEL: Final = 1
-"""On short messages it takes a sixth of the time of level 6, and the result is a third larger."""
+"""The fastest gzip level. On short messages, level 6 is six times slower and only 25% smaller."""
 
 CONCURRENT_FIRST_CHUNKS_MAX: Final = 2
 """The number of reads that may fetch their first chunk from disk at once.
@@ -73,7 +73,7 @@ A burst of reads would otherwise delay appends, and the first chunks of a thousa
 """
 
 READ_AHEAD_RESPONSES_MAX: Final = 16
-"""The number of streamed responses up to which the next chunk is read ahead.
+"""Read-ahead from disk is disabled while more than this many responses are being streamed.
 
 Read-ahead keeps two chunks in memory per response, which is too much when many clients stall.
 """
@@ -86,10 +86,10 @@ _NO_CACHE = (b"cache-control", b"no-cache")
 _VARY = (b"vary", b"Accept, Accept-Encoding")
 
 WaitUntilVisible = Callable[[EntryId, float], Awaitable[None]]
-"""Returns when the entry is visible, or after the given seconds."""
+"""A function that waits until an entry id is visible, or until a timeout in seconds expires."""
 
 WaitForTopic = Callable[[str, EntryId, float], Awaitable[None]]
-"""Returns when an entry from the id on matches the topic filter, or after the given seconds."""
+"""A function that waits, up to a timeout, for an entry of a topic at or after a given id."""
 
 _BodyChunks = AsyncGenerator[tuple[bytes, bool], None]
 """The chunks of a response body, each with a flag that marks the last one."""
@@ -147,12 +147,13 @@ class _BufferedBody(msgspec.Struct, frozen=True, gc=False):
 
 
 class _MatchRange(NamedTuple):
-    """The ids that a filtered read sends. `last` matches, unless it is below `first`."""
+    """The id range of a filtered read. Entry `last` is a match, unless the range is empty."""
 
     first: EntryId
     last: EntryId
     next_id: EntryId | None
-    """The first match that `limit` cuts off."""
+    """The first matching id beyond `limit`, where the next page starts, or None if there is none.
+    """
 
 
 _NO_MATCH: Final = _MatchRange(EntryId(1), NO_ENTRY, None)
@@ -161,7 +162,7 @@ _NO_MATCH: Final = _MatchRange(EntryId(1), NO_ENTRY, None)
 async def _search_range(
     request: ReadRequest, search: Search, first: EntryId, end: EntryId
 ) -> _MatchRange:
-    """Find the range, starting at a match so that the first piece of the response comes quickly."""
+    """Return the id range of a search. It starts at a match, so the response can start quickly."""
     if request.last:
         start = await search.start_of_last_matches(request.last, first, end)
     else:
@@ -190,7 +191,7 @@ class ReadRoutes:
         self._streamed_responses = 0
 
     def read_without_task(self, head: RequestHead) -> CompleteResponse | None:
-        """Return the response to a GET, or None if it needs `read` for waiting or disk I/O."""
+        """Return the response to a GET from memory, or None if it must wait or read from disk."""
         try:
             request, read_headers = (
                 parse_request(head.path, head.query),
@@ -509,8 +510,7 @@ class ReadRoutes:
         *,
         chunks: AsyncGenerator[bytes, None],
     ) -> None:
-        """Stream the entries. On failure, close the connection so the response cannot look
-        complete.
+        """Stream entries from disk. A failure closes the connection, so the client can detect it.
 
         Args:
             chunks: The entry lines, as described in `_encode_body_chunks`.
@@ -554,7 +554,7 @@ class ReadRoutes:
                 if self._streamed_responses > READ_AHEAD_RESPONSES_MAX:
                     await send({"type": "http.response.body", "body": chunk, "more_body": True})
                 chunk, is_last = await anext(body_chunks)
-        # The response has no end, so the server closes the connection.
+        # Without a final chunk the server closes the connection, so the client sees the failure.
         except ReplogError as error:
             level = logging.INFO if isinstance(error, ReadInterruptedError) else logging.ERROR
             log.log(level, "a read was aborted partway through the response: %s", error)

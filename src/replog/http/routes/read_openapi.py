@@ -1,4 +1,4 @@
-"""The OpenAPI description of `GET` and `HEAD_OPERATION` for `/logs` and `/logs/{id}`."""
+"""The OpenAPI description of `GET` and `HEAD` for `/logs` and `/logs/{id}`."""
 
 from __future__ import annotations
 

@@ -37,7 +37,7 @@ CONSISTENCY_TIMEOUT_S = 10
 """The default time that a read waits for its consistency requirements."""
 
 SEARCH_BYTES_MAX = 1024
-"""Limit of `by` and `contains`, which are repeated in the Link header."""
+"""The size limit of the parameters `by` and `contains`, which the Link header repeats."""
 
 ACCEPT_BYTES_MAX = 1024
 """A longer `Accept` or `Accept-Encoding` header is ignored. Browsers send about 150 bytes."""
@@ -257,7 +257,7 @@ _NEXT_LINK_PARAMETERS = tuple(
 
 
 class ResponseFormat(Enum):
-    """A response format, as its name in an ETag and its media type."""
+    """The format of a read's response. Each value is the name used in ETags, and the media type."""
 
     JSON = ("json", b"application/json")
     LINES = ("lines", b"application/x-ndjson")

@@ -205,7 +205,7 @@ class _SegmentResponse(Response):
             async with aclosing(self._rest):
                 async for chunk in self._rest:
                     await send({"type": "http.response.body", "body": chunk, "more_body": True})
-        # The response has no end, so the server closes the connection.
+        # Without a final chunk the server closes the connection, so the client sees the failure.
         except ReplogError as error:
             log.warning("a segment download was aborted partway through: %s", error)
         else:

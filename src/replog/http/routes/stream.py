@@ -1,7 +1,8 @@
 """`GET` and `HEAD /logs/stream`: stream entries to subscribers as they become visible.
 
 A subscriber is only a position in the log and a sleeping task, so it needs no queue. `Subscribers`
-wakes streams and long polls in rounds.
+wakes streams and long polls in rounds: each round wakes, in small groups, all subscribers that have
+a new entry to receive.
 """
 
 from __future__ import annotations
@@ -73,7 +74,7 @@ INDEX_POLL_INTERVAL_S: Final = 1.0
 """How often a topic subscriber checks whether the topic index has been built."""
 
 RECONNECT_DELAY_MS: Final = 1000
-"""The reconnection delay that browsers are told to use. A node restarts in less time."""
+"""The SSE `retry` value: how long browsers wait before reconnecting. A node restarts faster."""
 
 REFUSED_RECONNECT_DELAY_MS: Final = 5000
 """The reconnection delay after the node has rejected a subscriber."""
@@ -88,29 +89,31 @@ FINAL_EVENT_TIMEOUT_S: Final = 1.0
 """How long to wait for a slow subscriber to accept the final `bye` event."""
 
 IN_FLIGHT_BYTES_MAX: Final = 64 * 1024 * 1024
-"""The budget for chunks in flight to all subscribers.
+"""The memory budget for the chunks that are being sent to all subscribers.
 
-Each gets an equal share, and at least one entry.
+Each subscriber gets an equal share, and at least one entry.
 """
 
 CACHED_READS_MAX: Final = 4
 """The number of recent reads cached for other subscribers. Most subscribers are at the same id."""
 
 WAKE_GROUP_SIZE: Final = 16
-"""The number of subscribers woken together, which block the event loop for less than 0.5 ms."""
+"""The number of subscribers woken at once. One group blocks the event loop for under 0.5 ms."""
 
 PAUSE_FACTOR: Final = 6.0
-"""While an append is pending, a round pauses after each slice for this multiple of its run time."""
+"""While appends are pending, waking pauses after each group for this many times its run time."""
 
 GROUP_PAUSE_S_MAX: Final = 0.003
-"""The longest pause after a slice. It keeps a round of 2,000 subscribers to half a second."""
+"""The longest pause after waking a group. It limits waking 2,000 subscribers to half a second."""
 
 ROUND_PAUSE_S_MAX: Final = 0.1
-"""With no append pending, a round pauses once at its end, for its run time up to this limit."""
+"""The longest pause after waking all subscribers, which applies when no append is pending."""
 
 GROUP_READ_WAIT_S: Final = 0.005
-"""How long a slice waits for a read that it started. Otherwise the following slices would queue up
-behind that read, and then all run at once."""
+"""How long to wait for a read that one group of subscribers started, before waking the next.
+
+Otherwise the following groups would queue up behind that read, and then all run at once.
+"""
 
 
 # --- what is sent ---------------------------------------------------------------------------
@@ -177,7 +180,7 @@ def encode_bye_event(reason: StreamEndReason, next_id: EntryId) -> bytes:
 
 
 class SharedChunk:
-    """Entry lines that subscribers share, and the id at which their streams continue."""
+    """Encoded entries that subscribers share, and the id at which their streams continue."""
 
     __slots__ = ("_events", "_lines", "next_id")
 
@@ -218,7 +221,7 @@ WHOLE_LOG: Final = StreamSelection()
 class Subscribers:
     """Counts the streams and long polls of a node, and schedules their wake-ups.
 
-    A single subscriber gets each entry immediately. Many subscribers are woken one slice at a time,
+    A single subscriber gets each entry immediately. Many subscribers are woken one group at a time,
     with pauses that leave most of the event loop free, and so get new entries a few times per
     second. Waking 1,000 subscribers for every entry would need more than two cores at 100 appends
     per second.
@@ -268,16 +271,13 @@ class Subscribers:
             self.count -= 1
 
     async def wait_until_visible(self, id: EntryId, seconds: float) -> None:
-        """Wait at most `seconds` for entry `id` in a long poll.
-
-        Raise HttpError if overloaded.
-        """
+        """Long poll: wait at most `seconds` for entry `id`. Raise HttpError if overloaded."""
         if id > self._node.commit_watcher.visible_id and seconds > 0:
             with self.occupy_slot():
                 await self.wait(id, seconds)
 
     async def wait_for_topic(self, topic: str, first: EntryId, seconds: float) -> None:
-        """Let a read wait at most `seconds` for an entry from `first` on that matches `topic`.
+        """Long poll: wait at most `seconds` for an entry of `topic` at or after id `first`.
 
         Raises: HttpError, StorageError.
         """
@@ -297,7 +297,7 @@ class Subscribers:
                         await watch.wait(deadline - clock())
 
     async def wait(self, id: EntryId, seconds: float) -> None:
-        """Return in the round in which `id` is visible, after `seconds`, or when the node stops."""
+        """Wait until entry `id` is visible, `seconds` have passed, or the node stops."""
         if self._node.stopping.is_set():
             return
         loop = asyncio.get_running_loop()
@@ -329,7 +329,7 @@ class Subscribers:
             self._rounds_task = asyncio.get_running_loop().create_task(self._wake_in_rounds())
 
     async def _wake_in_rounds(self) -> None:
-        """Run rounds until no waiting subscriber has a visible entry left to receive."""
+        """Keep waking subscribers until none of them has a visible entry left to receive."""
         while True:
             self.shown_id = self._node.commit_watcher.visible_id
             due = [waiter for waiter, id_ in self._waiting.items() if id_ <= self.shown_id]
@@ -339,14 +339,18 @@ class Subscribers:
             await self._wake_in_groups(due)
 
     async def _wake_in_groups(self, due: Sequence[asyncio.Future[None]]) -> None:
-        """Wake a slice at a time. Rest between slices while an append waits, else at the end."""
+        """Wake subscribers one group at a time, with pauses that leave time for other work.
+
+        While an append is pending, there is a pause after each group. Otherwise there is one pause
+        at the end.
+        """
         pause_owed_s = 0.0
         for start in range(0, len(due), WAKE_GROUP_SIZE):
             started_at = time.perf_counter()  # The loop's clock does not advance within a callback.
             self._latest_read = None
             for waiter in due[start : start + WAKE_GROUP_SIZE]:
                 wake(waiter)
-            await asyncio.sleep(0)  # The slice runs, and then everything else that is ready.
+            await asyncio.sleep(0)  # Let this group run, and then all other ready tasks.
             elapsed_s = time.perf_counter() - started_at
             if start + WAKE_GROUP_SIZE < len(due):
                 await self._wait_for_latest_read()
@@ -368,7 +372,7 @@ class Subscribers:
         last: EntryId | None = None,
         ids: list[EntryId] | None = None,
     ) -> SharedChunk:
-        """Return the first selected entries from `first` on. Equal requests share one read.
+        """Return a chunk of the selected entries from id `first`. Identical calls share one read.
 
         Args:
             last: where the range ends; by default at `shown_id`.
@@ -387,7 +391,7 @@ class Subscribers:
         if len(self._cached_reads) > CACHED_READS_MAX:
             del self._cached_reads[next(iter(self._cached_reads))]
         try:
-            return await asyncio.shield(read_task)  # A disconnect must not cancel it for others.
+            return await asyncio.shield(read_task)  # A disconnect must not cancel a shared read.
         except Exception:
             self._cached_reads.pop(key, None)  # The next subscriber tries again.
             raise
@@ -521,7 +525,7 @@ class StreamRoutes:
             log.info("a stream ends at entry %d: %s", next_id, error)
             reason, next_id = StreamEndReason.TRIMMED, error.first_id
         except StorageError as error:
-            log.error(  # noqa: TRY400  # damage is no defect of the program
+            log.error(  # noqa: TRY400  # Corruption is not a bug, so no traceback.
                 "a stream ends at entry %d: %s", next_id, error
             )
             reason = StreamEndReason.DAMAGED
@@ -562,7 +566,7 @@ class StreamRoutes:
     async def _topic_chunks(
         self, next_id: EntryId, stream_format: StreamFormat, selection: StreamSelection, topic: str
     ) -> _StreamChunks:
-        """Yield like `_log_chunks`, but only the entries that match the filter `topic`."""
+        """Yield chunks of entries that match `topic` as they become visible, with the next id."""
         stopping, clock = self._node.stopping, asyncio.get_running_loop().time
         heartbeat_at = clock() + HEARTBEAT_INTERVAL_S
         with self.subscribers.router.watch(topic) as watch:
@@ -570,7 +574,7 @@ class StreamRoutes:
                 wait_s = max(0.0, heartbeat_at - clock())
                 chunk = await self._next_chunk(watch, selection, next_id, wait_s)
                 body, next_id = chunk.body(stream_format), chunk.next_id
-                del chunk  # A stalled client must not hold the other form, too.
+                del chunk  # A stalled client must not keep both encodings in memory.
                 if body or (clock() >= heartbeat_at and not stopping.is_set()):
                     yield body or stream_format.heartbeat, next_id
                     heartbeat_at = clock() + HEARTBEAT_INTERVAL_S
@@ -581,9 +585,7 @@ class StreamRoutes:
     ) -> SharedChunk:
         """Return matching entries from `first` on, or an empty chunk after waiting for some."""
         subscribers, routed_id = self.subscribers, self.subscribers.router.routed_id
-        if (
-            self._node.commit_watcher.visible_id < routed_id
-        ):  # Damage hides entries until it is repaired.
+        if self._node.commit_watcher.visible_id < routed_id:  # Corruption is hiding entries.
             await subscribers.wait(routed_id, wait_s)
         elif first < watch.complete_from:
             try:

@@ -1,7 +1,7 @@
 """Wake only those subscribers whose topic filter a new entry matches.
 
 One task reads the topics of each new batch once, however many subscribers there are. It hands out
-ids only. Subscribers read the entries themselves, and ask the topic index for any range that the
+ids only. Subscribers read the entries themselves, and use the topic index for any range that the
 router does not know, so a failure here costs time but never skips an entry.
 """
 
@@ -23,7 +23,7 @@ from replog.node.node import Node
 log = logging.getLogger("replog.http")
 
 RECENT_IDS_MAX: Final = 256
-"""Ids kept per filter. A subscriber that is further behind gets enough from one index lookup."""
+"""The number of recent ids kept per topic filter. A subscriber further behind uses the index."""
 IDLE_WAIT_S: Final = 3600.0
 
 
@@ -34,7 +34,7 @@ def wake(waiter: asyncio.Future[None]) -> None:
 
 @dataclass(slots=True)
 class TopicWatch:
-    """The recent entries of one topic filter, shared by its subscribers.
+    """The ids of recent entries that match one topic filter, shared by that filter's subscribers.
 
     Invariant: `ids` holds every matching id from `complete_from` to the router's `routed_id`.
     """
@@ -67,7 +67,7 @@ class TopicWatch:
 
 
 class TopicRouter:
-    """Routes the ids of new entries to the watches of one node. It runs while there are any.
+    """Matches new entries against the subscribers' topic filters. It runs only while there are any.
 
     Attributes:
         routed_id: the last entry whose topic has been matched against the watches.

@@ -18,11 +18,12 @@ from replog.http.problems import HttpError, http_error
 
 HEADERS_MAX: Final = 100
 HEAD_BYTES_MAX: Final = 16 * 1024
-"""Bytes of a request line and its headers."""
+"""The size limit of a request head, which is the request line and the headers."""
 
 CACHED_HEADS_MAX: Final = 1024
 CACHED_HEAD_BYTES_MAX: Final = 1024
-"""These two limits keep the cache of parsed heads to a few MB. Most heads have 60 to 200 bytes."""
+"""The largest request head that is cached, so the cache stays at a few MB. Most have under 200 B.
+"""
 
 HEAD_TERMINATOR: Final = b"\r\n\r\n"
 
@@ -67,7 +68,7 @@ class RequestHead(msgspec.Struct, frozen=True):
 
 
 class HeadParser:
-    """Parses and authorizes heads, with a cache because clients often repeat the same head."""
+    """Parses and authorizes request heads, and caches them because clients often repeat them."""
 
     def __init__(self, check: Callable[[RequestHead], None] = lambda _: None) -> None:
         """`check` authorizes a head, and raises HttpError to reject it."""
@@ -212,7 +213,7 @@ CHUNKS_PER_CALL_MAX: Final = 500
 """Chunks decoded per call, in about 0.5 ms. One socket read can contain 50,000 tiny chunks."""
 
 FRAMING_FACTOR: Final = 3
-"""The allowed bytes of framing and trailers per byte of data. Two-byte chunks need 2.5."""
+"""The bytes of chunk framing and trailers allowed per byte of body. Two-byte chunks need 2.5."""
 
 _CHUNK_SIZE_LINE: Final = re.compile(rb"([0-9A-Fa-f]{1,15})(?:[ \t]*;[^\r\n\0]*)?")
 
@@ -287,7 +288,8 @@ class ChunkedDecoder:
                 )
             self._state = _ChunkState.SIZE
         elif line:
-            # A proxy might end the body here (request smuggling).
+            # A proxy might take a bare CR or LF for the end of the body, allowing request
+            # smuggling.
             if b"\r" in line or b"\n" in line:
                 raise http_error("bad-request", "A trailer contains a bare CR or LF.")
         else:
