@@ -67,7 +67,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }} holds {{ $value }} entries that fail verification"
+          summary: "{{ $labels.instance }} has {{ $value }} corrupt entries on its disk"
 
       # The threshold is the same as in etcd's alert etcdHighFsyncDurations.
       - alert: ReplogSlowSync
@@ -91,7 +91,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "The log is not the one that the notary {{ $labels.instance }} has signed"
+          summary: "The log differs from what the notary {{ $labels.instance }} has signed, which may be tampering"
 
       - alert: ReplogNotarySilent
         expr: up{job="notary"} == 0 or replog_notary_up == 0
@@ -99,4 +99,4 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "The notary {{ $labels.instance }} is not signing"
+          summary: "The notary {{ $labels.instance }} is down or cannot read the log, so new entries are not being signed"

@@ -180,7 +180,7 @@ tests:
         alertname: ReplogDamage
         exp_alerts:
           - exp_labels: {job: replog, instance: a, severity: critical}
-            exp_annotations: {summary: a holds 7 entries that fail verification}
+            exp_annotations: {summary: a has 7 corrupt entries on its disk}
 
   - name: a disk of which every fiftieth sync takes over a second, and one that is well
     interval: 1m
@@ -239,11 +239,11 @@ tests:
         exp_alerts:
           - exp_labels: {job: notary, instance: forked, severity: critical}
             exp_annotations:
-              summary: The log is not the one that the notary forked has signed
+              summary: The log differs from what the notary forked has signed, which may be tampering
       - eval_time: 8m
         alertname: ReplogNotarySilent
         exp_alerts:
           - exp_labels: {job: notary, instance: alone, severity: critical}
-            exp_annotations: {summary: The notary alone is not signing}
+            exp_annotations: {summary: "The notary alone is down or cannot read the log, so new entries are not being signed"}
           - exp_labels: {job: notary, instance: down, severity: critical}
-            exp_annotations: {summary: The notary down is not signing}
+            exp_annotations: {summary: "The notary down is down or cannot read the log, so new entries are not being signed"}

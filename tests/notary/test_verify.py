@@ -35,7 +35,7 @@ def test_verifier_is_short_and_runs_on_python_3_8_without_packages():
     ast.parse(source, feature_version=(3, 8))
     command = [sys.executable, "-I", "-S", verify.__file__, KEY, RELEASED / "export"]
     done = subprocess.run(command, capture_output=True, text=True, check=True)
-    assert done.stdout.startswith("OK: entries 1 to 7, 0 only hashed, signed ")
+    assert done.stdout.startswith("OK: entries 1 to 7, of which 0 appear only as hashes, signed ")
 
 
 def test_signature_check_agrees_with_the_library():
@@ -111,7 +111,7 @@ def test_entry_replaced_by_its_hash_is_counted_or_rejected(export, lines, code):
     (export / "entries.csv").write_bytes(table)
     result = invoke("verify", export, "--key", KEY)
     assert result.exit_code == code, result.output
-    assert ("1 only hashed" in result.output) is (code == 0)
+    assert ("of which 1 appear only as hashes" in result.output) is (code == 0)
 
 
 @pytest.mark.parametrize(

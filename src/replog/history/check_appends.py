@@ -65,7 +65,8 @@ def _check_duplicates(
             other = by_key.setdefault(key, logical)
             if other is not logical:
                 text = (
-                    f"key {key!r} is stored with both {_describe_append(other)} and "
+                    f"the idempotency key {key!r} is stored with two different appends, "
+                    f"{_describe_append(other)} and "
                     f"{_describe_append(logical)}"
                 )
                 yield HistoryFinding(FindingKind.DUPLICATE, line_number(logical.attempts[-1]), text)

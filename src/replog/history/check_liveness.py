@@ -81,7 +81,7 @@ def _check_appends(
         outcome = (
             f"the first success came after {waited_s:.3f} s" if first_ok_at < end else "none did"
         )
-        text = f"an append must succeed within {within_s} s, but {outcome}"
+        text = f"an append must succeed within {within_s} s after the faults healed, but {outcome}"
         yield HistoryFinding(FindingKind.NOT_LIVE, line_number(healed), text)
     deadline = healed.at + within_s
     for append in waiting:
@@ -136,7 +136,8 @@ def _check_reads(
     for node, failed_reads in failed.items():
         refused = sum(read.outcome == "refused" for read in failed_reads)
         text = (
-            f"{node} served no read, and {refused} of {len(failed_reads)} were refused; "
+            f"{node} served no read after the recovery deadline, "
+            f"and refused {refused} of {len(failed_reads)} reads; "
             "the first was "
             f"sent {failed_reads[0].invoked - healed.at:.3f} s after the faults healed"
         )

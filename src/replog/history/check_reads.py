@@ -58,7 +58,8 @@ class Observations:
         ids = range(id_range[0], id_range[1] + 1)
         unknown = next(entry_id for entry_id in ids if self._log.message_at(entry_id) is None)
         raise HistoryError(
-            f"line {self._history.line_number(observation)}: sha256 covers id {unknown}, "
+            f"line {self._history.line_number(observation)}: "
+            f"the field `sha256` covers id {unknown}, "
             "but no other "
             "line gives its message; include the messages in a read or disk record"
         )

@@ -141,9 +141,8 @@ def reconstruct_log(history: History, losses: DataLosses) -> ReferenceLog:
     ]
     if hashed:
         del log_messages[max(hashed) :]
-        log_messages.extend(
-            [None] * (min(hashed) - len(log_messages))
-        )  # stored, but with unknown messages
+        # These entries are stored, but their messages are unknown.
+        log_messages.extend([None] * (min(hashed) - len(log_messages)))
     return ReferenceLog(log_messages, is_final=bool(hashed))
 
 

@@ -405,11 +405,11 @@ def _object_with_unique_keys(pairs: list[tuple[str, object]]) -> dict[str, objec
 
 
 def _duplicate_key_error(key: str) -> StrictJsonError:
-    return StrictJsonError(f"The key {quote_for_error(key)} is given twice")
+    return StrictJsonError(f"The key {quote_for_error(key)} is given twice in one JSON object")
 
 
 def _refuse_constant(name: str) -> object:
-    raise StrictJsonError(f"{name} is not JSON")
+    raise StrictJsonError(f"The value {name} is not allowed in JSON")
 
 
 def _parse_integer(digits: str) -> int:

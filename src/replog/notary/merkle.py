@@ -75,7 +75,9 @@ def read_unverified_tile(read: ReadFile, size: int, level: int, index: int) -> l
     if data is None and width < TILE_WIDTH:  # partial tiles are deleted once the tile is full
         data = read(tile_path(level, index))
     if data is None or len(data) < width * HASH_BYTES:
-        raise DamagedTileError(f"{path} is {'missing' if data is None else 'truncated'}")
+        raise DamagedTileError(
+            f"the Merkle tree file {path} is {'missing' if data is None else 'truncated'}"
+        )
     return [
         data[offset : offset + HASH_BYTES] for offset in range(0, width * HASH_BYTES, HASH_BYTES)
     ]
@@ -112,7 +114,9 @@ class Tree:
                 self.edge[level] = read_unverified_tile(read, size, level, index)
                 paths.append(tile_path(level, index, width))
         if _root_from_right_edge(self.edge) != root:
-            raise DamagedTileError(f"{' or '.join(paths)} does not match the checkpoint")
+            raise DamagedTileError(
+                f"the Merkle tree file {' or '.join(paths)} does not match the checkpoint"
+            )
 
     def _tile(self, level: int, index: int) -> list[bytes]:
         is_edge = index == _right_edge_index(self.size, level)
@@ -124,7 +128,9 @@ class Tree:
             perfect_tree_root(hashes)
             != self._tile(level + 1, index // TILE_WIDTH)[index % TILE_WIDTH]
         ):
-            raise DamagedTileError(f"{tile_path(level, index)} does not match the checkpoint")
+            raise DamagedTileError(
+                f"the Merkle tree file {tile_path(level, index)} does not match the checkpoint"
+            )
         return hashes
 
     def verify_tiles_from(self, start: int) -> None:

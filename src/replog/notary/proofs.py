@@ -85,7 +85,10 @@ class Prover:
         self._read, self._location, self._warn = read, location, warn
         data = read(CHECKPOINT_FILE)
         if data is None:
-            raise NotaryFileError(f"{location}/{CHECKPOINT_FILE} does not exist: is this a notary?")
+            raise NotaryFileError(
+                f"{location}/{CHECKPOINT_FILE} does not exist: "
+                "check that --notary names a notary's directory or URL"
+            )
         self.newest = Checkpoint.parse(data, f"{location}/{CHECKPOINT_FILE}")
         self._key = read(VERIFIER_KEY_FILE)
         if not self._has_valid_signature(self.newest):
@@ -127,7 +130,8 @@ class Prover:
         """
         if id > self.newest.size:
             raise NotSignedError(
-                f"entry {id} is not signed yet: the notary has signed up to {self.newest.size}"
+                f"entry {id} is not signed yet: "
+                f"the notary has signed up to entry {self.newest.size}"
             )
         if not self.is_signed(id, leaf):
             raise NotSignedError(

@@ -99,7 +99,7 @@ async def rebuild_tiles(
             )
         else:
             raise TamperingError(
-                f"the first {signed.size} entries do not match the signed root hash"
+                f"the first {signed.size} entries of the log do not match the signed root hash"
             )
     finally:
         directory.remove_tree(STAGING_DIRECTORY)
@@ -138,7 +138,10 @@ async def _build_staged_tiles(
     while builder.size < signed.size:
         payload, batches = await reader.read_batches()
         if not batches:
-            raise TransientNotaryError(f"the node returned entries only up to {builder.size}")
+            raise TransientNotaryError(
+                f"the node stopped returning entries at {builder.size}, "
+                "before the last signed entry"
+            )
         for batch in batches:
             add(
                 [

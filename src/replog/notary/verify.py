@@ -166,7 +166,7 @@ def check_export(path: str, key: str, *witnesses: str) -> str:
                     found = table.read(len(row := csv_row(leaf, formula)))
             if count & (count - 1) or position % count:
                 raise MismatchError(
-                    f"{where}: one hash cannot cover {count} entries at this position"
+                    f"{where}: invalid number of omitted entries for this position: {count}"
                 )
             lefts, position = extend(lefts, position // count, digest), position + count
         rest = table.read(len(row) + 1024)
@@ -175,7 +175,8 @@ def check_export(path: str, key: str, *witnesses: str) -> str:
         raise MismatchError(f"{lines.name}: the entries are not the ones that were signed{hint}")
     if row != found or rest:
         raise csv_error(*((b"", rest) if row == found else (row, found + rest)), table.name)
-    summary = f"entries {start + 1} to {end + 1}, {hashed} only hashed, signed {signed_at}"
+    summary = f"entries {start + 1} to {end + 1}, of which {hashed} appear only as hashes"
+    summary += f", signed {signed_at}"
     return f"{summary}\n{first}\n{last}\nAt that time the log ended with entry {size}."
 
 

@@ -81,7 +81,10 @@ class Witness:
             )
         has_other_root = status == HTTPStatus.CONFLICT and old_size == checkpoint.size
         if has_other_root or (status == HTTPStatus.UNPROCESSABLE_ENTITY and old_size):
-            raise TamperingError(f"the witness {self.name} has cosigned a different tree")
+            raise TamperingError(
+                f"the witness {self.name} has cosigned a different tree, "
+                "which contradicts the log that this notary signed"
+            )
         if status != HTTPStatus.OK:
             reason = _REASON_BY_STATUS.get(status, "")
             raise TransientNotaryError(

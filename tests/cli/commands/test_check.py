@@ -93,7 +93,7 @@ def test_standard_input_is_read():
     ("content", "reason"),
     [
         (None, "{path} cannot be read: No such file or directory"),
-        (b"", "{path}: line 1: is missing; it names the nodes"),
+        (b"", "{path}: line 1: the `nodes` record is missing"),
         (b'{"op":"nodes","nodes":["a"]}\n[]\n', "{path}: line 2: "),
     ],
 )

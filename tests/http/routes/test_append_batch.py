@@ -219,14 +219,14 @@ def test_keys_are_given_to_each_entry_or_to_none():
     """On a retry, another entry with the same message could be mistaken for the keyless one."""
     problem = refused(b'[{"message":"a","key":"k"},{"message":"b"}]').problem
     assert (problem.kind.name, problem.extensions) == ("bad-field", {"field": "key", "line": 2})
-    assert "is missing, and entry 1 has one: give each entry its own, or none" in problem.detail
+    assert "is missing, but entry 1 has one: give a key to every entry or to none" in problem.detail
 
 
 def test_duplicate_key_or_entry_key_with_a_batch_key_is_refused():
     twice = b'[{"message":"a","key":"k"},{"message":"b"},{"message":"a","key":"k"}]'
     problem = refused(twice).problem
     assert (problem.kind.name, problem.extensions) == ("bad-field", {"field": "key", "line": 3})
-    assert 'is "k", which entry 1 has already' in problem.detail
+    assert 'is "k", but entry 1 already has that key' in problem.detail
     beside = refused(b'[{"message":"a"},{"message":"b","key":"k"}]', query=b"key=k").problem
     assert (beside.kind.name, beside.extensions["line"]) == ("bad-field", 2)
     assert "the whole batch also has an idempotency key" in beside.detail

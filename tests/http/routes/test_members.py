@@ -118,7 +118,7 @@ def test_removal_returns_202_until_it_is_committed(master):
 def test_node_that_cannot_join_is_refused_with_the_reason(master, secondary, newcomer):
     assert "cannot reach a node" in refused(ask(master, "POST", node="http://127.0.0.1:1"))
     become(newcomer, NEW, log_id=LogId("another"))
-    assert "a log of its own" in refused(ask(master, "POST", node=newcomer.url))
+    assert "already has a different log" in refused(ask(master, "POST", node=newcomer.url))
     become(newcomer, B)
     assert f"already a member, as {secondary.url}" in refused(
         ask(master, "POST", node=newcomer.url)

@@ -84,7 +84,7 @@ ACKS_OPERATION = describe_operation(
             "The nodes that have the entry.",
             Receipt,
             LOG_MASTER_HEADER_DOC,
-            {"on one of three": _EXAMPLE_RESPONSE},
+            {"stored on one of three nodes": _EXAMPLE_RESPONSE},
         ),
         *_PROBLEMS,
     ),
@@ -92,7 +92,7 @@ ACKS_OPERATION = describe_operation(
 
 HEAD_ACKS_OPERATION = describe_operation(
     "head_acks",
-    "The headers of GET /logs/{id}/acks",
+    "Get only the headers of GET /logs/{id}/acks",
     "Returns 200 if the entry is in the log. With `wait`, it waits like GET.",
     parameters=PARAMETERS,
     responses=describe_responses({"description": "The entry exists."}, *_PROBLEMS, has_body=False),

@@ -465,7 +465,7 @@ def _not_the_master_problem(master_url: str | None) -> ProblemDetails:
     )
     return ProblemDetails(
         PROBLEMS["not-the-master"],
-        f"This node is a secondary and takes no appends: {advice}.",
+        f"This node is a secondary and does not accept appends: {advice}.",
         extensions={"master": master_url},
         headers=((b"allow", b"GET, HEAD"),),
     )

@@ -216,7 +216,7 @@ def _extract_message(fields: Mapping[str, object]) -> str:
             raise http_error(
                 "bad-field",
                 f"The field {quote_for_error(name)} is unknown: "
-                f"an append takes {', '.join(APPEND_FIELDS[:6])}.",
+                f"an append accepts {', '.join(APPEND_FIELDS[:6])}.",
                 field=quote_for_error(name)[1:-1],
             )
     if not isinstance(text, str):
@@ -360,18 +360,19 @@ def _validate_keys(
             )
         if complaint is None and key in lines:
             complaint = (
-                f"is {quote_for_error(key)}, which {batch.item_name} {lines[key]} has already"
+                f"is {quote_for_error(key)}, "
+                f"but {batch.item_name} {lines[key]} already has that key; keys must be unique"
             )
         if complaint is not None:
             raise batch.entry_error("bad-field", line, f'the field "key" {complaint}.', field="key")
         lines[key] = line
     if None in entry_keys:
         detail = (
-            f"is missing, and {batch.item_name} {min(lines.values())} has one: "
-            "give each entry its own"
+            f"is missing, but {batch.item_name} {min(lines.values())} has one: "
+            "give a key to every entry"
         )
         line = entry_keys.index(None) + 1
         raise batch.entry_error(
-            "bad-field", line, f'the field "key" {detail}, or none.', field="key"
+            "bad-field", line, f'the field "key" {detail} or to none.', field="key"
         )
     return tuple(entry_keys)

@@ -208,7 +208,9 @@ def cluster_router(node: Node, peer_client: PeerClient, access: Access) -> APIRo
 
     @router.get(
         CLUSTER_PATH,
-        responses=describe_responses(describe_json_response("All nodes.", ClusterView)),
+        responses=describe_responses(
+            describe_json_response("The state of all nodes.", ClusterView)
+        ),
         openapi_extra={"parameters": _PARAMETERS.openapi_spec},
         summary="Get the state of all nodes",
     )

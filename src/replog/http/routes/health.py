@@ -277,7 +277,7 @@ def _add_delay_routes(router: APIRouter, node: Node, forwarder: Forwarder) -> No
         summary="Change a secondary's injected delay",
     )
     async def set_delay(request: Request) -> Response:
-        """Also limits the wait of entries that are already delayed. A restart resets the delay."""
+        """A shorter delay also applies to entries that are already waiting. A restart resets it."""
         headers = request.scope["headers"]
         url = _NODE_PARAMETER(_PARAMETERS.parse(request.scope["query_string"]))
         if url is not None and not opts_in_to_forwarding(headers):
@@ -303,6 +303,6 @@ def _require_secondary(node: Node) -> None:
     if node.role is Role.MASTER:
         raise http_error(
             "not-a-secondary",
-            "This node is the master, and only a secondary has a delay. Send this to a secondary; "
-            "GET /health lists them.",
+            "This node is the master, and only a secondary has a delay. "
+            "Send the request to one of the secondaries that GET /health lists.",
         )

@@ -81,7 +81,7 @@ _SPLIT_PARAMETER = Parameter(
     "entry, and the other fields of the object are dropped.",
     {"type": "string", "pattern": f"^{_FIELD_NAME_PATTERN}$"},
     lambda text: text if re.fullmatch(_FIELD_NAME_PATTERN, text) else None,
-    "the name of a JSON member, without quotes or backslashes",
+    "the name of a JSON field, without quotes or backslashes",
 )
 _DEDUPE_PARAMETER = enum_parameter(
     "dedupe", "Stores requests with identical bodies only once.", ("body",)
@@ -215,7 +215,7 @@ class IngestRoute:
 
     async def _ingest(self, scope: Scope, receive: Receive) -> CompleteResponse:
         if scope["method"] != "POST":
-            detail = f"{INGEST_PATH}TOPIC takes POST, not {scope['method']}."
+            detail = f"{INGEST_PATH}TOPIC does not support {scope['method']}. It supports POST."
             allow = ((b"allow", b"POST"),)
             raise HttpError(ProblemDetails(PROBLEMS["method-not-allowed"], detail, headers=allow))
         delivery = _parse_delivery(scope["raw_path"], scope["query_string"], dict(scope["headers"]))
@@ -227,9 +227,8 @@ class IngestRoute:
         try:
             while batches:
                 batch = batches.popleft()
-                self._appends.body_budget.release(
-                    batch.size
-                )  # From here on, the batch counts as a waiting append.
+                # From here on, the batch counts as a waiting append.
+                self._appends.body_budget.release(batch.size)
                 response = await self._append(batch, delivery, author)
                 if (failure := progress.add(batch, response)) is not None:
                     return failure
@@ -280,7 +279,9 @@ class IngestRoute:
                 problem = error.problem
         else:
             problem = ProblemDetails(
-                PROBLEMS["not-ready"], "This node cannot forward the request to a master."
+                PROBLEMS["not-ready"],
+                "This node is a secondary and cannot forward the request to a master. "
+                "Retry later, or send it to the master.",
             )
         self._appends.outcomes[problem.kind.name] += 1
         return problem_response(problem)

@@ -167,7 +167,7 @@ class _JsonMessage:
     def repeated(self, name: str, _number: int | None = None, /) -> Iterator[Self]:
         for other in _REJECTED_SPELLINGS.get(name, ()):
             if self.has(other) and not self.has(name):
-                raise ValueError(f"{other} must be named {name}")
+                raise ValueError(f"the field {other} must be named {name}")
         array = bytes(self._get(name, b"[]"))
         if not array.startswith(b"["):
             raise ValueError(f"{name} is not an array")

@@ -133,7 +133,9 @@ def members_router(node: Node, peer_client: PeerClient, forwarder: Forwarder) ->
 
     @router.get(
         MEMBERS_PATH,
-        responses=describe_responses(describe_json_response("All nodes.", MembersView)),
+        responses=describe_responses(
+            describe_json_response("The members of the cluster.", MembersView)
+        ),
         summary="List the members of the cluster",
     )
     async def members(request: Request) -> Response:
@@ -335,7 +337,7 @@ class _MembershipChanges:
             text = f"The node at {url} is already a member, as {existing.url}."
             raise http_error("change-refused", text)
         if health.role == Role.MASTER or health.log_id not in (None, self._node.log_id):
-            text = f"The node at {url} has a log of its own. {advice}, then retry."
+            text = f"The node at {url} already has a different log. {advice}, then retry."
             raise http_error("change-refused", text)
 
 
@@ -402,7 +404,8 @@ def _fixed_master_error(node: Node) -> HttpError:
     where = node.url if node.role is Role.MASTER else node.master_url
     return http_error(
         "fixed-master",
-        f"The master of this log is fixed{f': {where}' if where else ''}. Restart it with "
+        f"Failover is disabled, so the master is fixed{f': {where}' if where else ''}. "
+        "Restart the master with "
         "`--failover on` and at least two secondaries. When all of them have caught up, they "
         "elect the master, and nodes can join and leave.",
     )

@@ -186,7 +186,9 @@ def _secondary_metrics(health: Health) -> Iterator[Metric]:
     from prometheus_client.core import GaugeMetricFamily  # noqa: PLC0415
 
     up = GaugeMetricFamily(
-        "replog_peer_up", "1 if the master is replicating to this secondary.", labels=["peer"]
+        "replog_peer_up",
+        "1 if the master is replicating to this secondary, otherwise 0.",
+        labels=["peer"],
     )
     lag = GaugeMetricFamily(
         "replog_peer_lag_entries",
@@ -221,13 +223,13 @@ def _counters(snapshot: MetricsSnapshot) -> Iterator[Metric]:
         HistogramMetricFamily,
     )
 
-    masters = "New epochs that this node has seen since it started."
+    masters = "Master changes (new epochs) that this node has seen since it started."
     yield CounterMetricFamily("replog_master_changes", masters, value=snapshot.master_changes)
     entries = "Entries appended to this node's log since it started."
     yield CounterMetricFamily("replog_appended_entries", entries, value=snapshot.appended_entries)
     size = "Bytes written to this node's log since it started."
     yield CounterMetricFamily("replog_appended_bytes", size, value=snapshot.written_bytes)
-    truncated = "Ingested records that exceeded the message limit."
+    truncated = "Ingested records that were truncated because they exceeded the message size limit."
     yield CounterMetricFamily(
         "replog_truncated_records", truncated, value=snapshot.truncated_records
     )

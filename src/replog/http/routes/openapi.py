@@ -140,7 +140,11 @@ def openapi_document(app: FastAPI) -> dict[str, object]:
         "schemas": schemas(),
         "securitySchemes": {
             "token": {"type": "http", "scheme": "bearer"},
-            "password": {"type": "http", "scheme": "basic", "description": "Any user name."},
+            "password": {
+                "type": "http",
+                "scheme": "basic",
+                "description": "Send the token as the password, with any user name.",
+            },
         },
         "responses": {
             "MethodNotAllowed": describe_problem_response([PROBLEMS["method-not-allowed"]]),

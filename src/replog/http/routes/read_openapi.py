@@ -35,7 +35,7 @@ _RESPONSE_HEADER_DOCS = {
         "`unreachable` on a secondary that has lost contact with the master, and on a master that "
         "was replaced. The response may then lack acknowledged entries."
     ),
-    "Vary": "`Accept, Accept-Encoding`.",
+    "Vary": "Always `Accept, Accept-Encoding`, because both headers affect the response.",
     "Cache-Control": "`no-cache` if the response has an ETag, otherwise `no-store`.",
     "ETag": (
         "Sent for responses that never change: a single entry, or a full page of `limit` entries. "
@@ -114,7 +114,9 @@ HEAD_OPERATION = describe_operation(
     "Returns only the headers of GET /logs with the same parameters.",
     parameters=PARAMETERS,
     responses=_read_responses(
-        "The headers.", "overloaded", headers={**_RESPONSE_HEADER_DOCS, **_LINK_HEADER_DOC}
+        "The headers that GET would return, without a body.",
+        "overloaded",
+        headers={**_RESPONSE_HEADER_DOCS, **_LINK_HEADER_DOC},
     ),
 )
 
@@ -136,5 +138,9 @@ HEAD_ENTRY_OPERATION = describe_operation(
     "Check whether an entry exists",
     "Returns only the headers of GET /logs/{id}.",
     parameters=ENTRY_PARAMETERS,
-    responses=_read_responses("The headers.", "unknown-id", headers=_RESPONSE_HEADER_DOCS),
+    responses=_read_responses(
+        "The headers that GET would return, without a body.",
+        "unknown-id",
+        headers=_RESPONSE_HEADER_DOCS,
+    ),
 )

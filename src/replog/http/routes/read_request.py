@@ -436,8 +436,8 @@ def _refuse_combination(
         if parameter.name in params and other.name in params:
             raise http_error(
                 "bad-parameter",
-                f"The parameters {parameter.name} and {other.name} do not go together; "
-                "give one of them.",
+                f"The parameters {parameter.name} and {other.name} cannot be combined; "
+                "give only one of them.",
                 parameter=parameter.name,
             )
 

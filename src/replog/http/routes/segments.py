@@ -221,7 +221,9 @@ _SEGMENT_CONTENT: Schema = {
         }
     }
 }
-_RESPONSE_HEADER_DOCS = {"Accept-Ranges": "`bytes`."}
+_RESPONSE_HEADER_DOCS = {
+    "Accept-Ranges": "Always `bytes`, because a download can be resumed with the Range header."
+}
 _SEGMENT_RESPONSES: Responses = {
     **describe_responses(
         {

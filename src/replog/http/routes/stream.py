@@ -522,15 +522,17 @@ class StreamRoutes:
         except ReadInterruptedError:
             pass
         except TrimmedError as error:
-            log.info("a stream ends at entry %d: %s", next_id, error)
+            log.info("closing a subscriber's stream at entry %d: %s", next_id, error)
             reason, next_id = StreamEndReason.TRIMMED, error.first_id
         except StorageError as error:
             log.error(  # noqa: TRY400  # Corruption is not a bug, so no traceback.
-                "a stream ends at entry %d: %s", next_id, error
+                "closing a subscriber's stream at entry %d: %s", next_id, error
             )
             reason = StreamEndReason.DAMAGED
         except TimeoutError:
-            log.info("a stream ends at entry %d: the client reads too slowly", next_id)
+            log.info(
+                "closing a subscriber's stream at entry %d: the client reads too slowly", next_id
+            )
             reason = StreamEndReason.SLOW
         if stream_format is StreamFormat.LINES and reason in {
             StreamEndReason.DAMAGED,
@@ -640,7 +642,7 @@ _SUCCESS_RESPONSE: Schema = {
     "headers": describe_headers(
         {
             "Log-Committed": "The last visible id when the stream started, such as `1042`.",
-            "Vary": "`Accept`.",
+            "Vary": "Always `Accept`, because that header selects the format.",
             "X-Accel-Buffering": "Always `no`, which tells a proxy not to buffer the stream.",
         }
     ),
@@ -690,7 +692,7 @@ STREAM_OPERATION = describe_operation(
 
 HEAD_STREAM_OPERATION = describe_operation(
     "head_stream",
-    "The headers of GET /logs/stream",
+    "Get only the headers of GET /logs/stream",
     "Returns only the headers, without opening a stream.",
     parameters=PARAMETERS,
     responses=describe_responses(_SUCCESS_RESPONSE, *_PROBLEMS, has_body=False),

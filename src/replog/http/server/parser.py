@@ -112,7 +112,9 @@ def parse_head(data: bytes) -> RequestHead:
     if version not in ("1.0", "1.1"):
         raise _bad_request_error(f"The HTTP version {version} is not supported.")
     if method == b"CONNECT":
-        raise _bad_request_error("CONNECT is for proxies.")
+        raise _bad_request_error(
+            "The method CONNECT is not supported, because this node is not a proxy."
+        )
     headers = callbacks.headers
     if len(headers) > HEADERS_MAX:
         raise headers_too_large_error()
