@@ -82,7 +82,7 @@ def main(port: int) -> None:
             page.reload()  # which sorts the topics
             page.press("#message", "Enter")
             take_orders(url, 3)
-            expect(page.locator("#verdict")).to_contain_text("The cluster is healthy")
+            expect(page.locator("#health")).to_contain_text("The cluster is healthy")
             picture(page, "console")
             page.locator("input[type=range]").last.fill("7")  # the step of 3 s
             page.locator("#concern label").last.click()
@@ -94,15 +94,15 @@ def main(port: int) -> None:
         with cluster(port, data_dir, "--lab", "--fresh"):
             page = browser.new_page(viewport=SIZE, color_scheme="light")
             page.goto(f"http://127.0.0.1:{port + 90}/")
-            expect(page.locator("#says")).to_contain_text("same log", timeout=30_000)
+            expect(page.locator("#caption")).to_contain_text("same log", timeout=30_000)
             page.keyboard.press("4")
             page.keyboard.press("s")  # slowly: a vote is long on its way
             for caption in ("if it crashes?", "heartbeats stop", "no master", "requests votes"):
-                expect(page.locator("#says")).to_contain_text(caption, timeout=30_000)
+                expect(page.locator("#caption")).to_contain_text(caption, timeout=30_000)
                 expect(page.locator("[data-do=next][aria-disabled=false]")).to_be_visible()
                 page.keyboard.press(" ")
-            expect(page.locator("#says")).to_contain_text("once per epoch")
-            expect(page.locator(".token.yes")).to_be_visible()
+            expect(page.locator("#caption")).to_contain_text("once per epoch")
+            expect(page.locator(".message.accept")).to_be_visible()
             page.wait_for_timeout(1500)
             picture(page, "lesson-vote")
         browser.close()

@@ -147,7 +147,7 @@ def test_delayed_secondary_is_reported_and_an_append_that_needs_it_waits(
 ) -> None:
     console = Console(browser, cluster.url(S1))  # a secondary, which forwards requests
     page, slow = console.page, name(cluster, S2)
-    console.says("#verdict", "The cluster is healthy")
+    console.says("#health", "The cluster is healthy")
     slider = page.get_by_label(f"Delay of {slow}")
     with page.expect_request("**/delay?*") as asked:
         slider.press("ArrowRight")
@@ -155,9 +155,9 @@ def test_delayed_secondary_is_reported_and_an_append_that_needs_it_waits(
     for _ in range(5):
         slider.press("ArrowRight")
     console.says("#events", f"{slow} is delayed by 2 s")
-    page.select_option("#pace", "4")
+    page.select_option("#append-rate", "4")
     page.click("#append .primary")
-    console.says("#verdict", f"^{slow} is [12] s behind. w=3 waits for it, w=2 does not")
+    console.says("#health", f"^{slow} is [12] s behind. w=3 waits for it, w=2 does not")
     console.says("#concern", r"2 nodes\s+≈ [\d.]+ ms\s+all 3\s+≈ 2\.\d s")
     console.says("#legend", f"{slow} 2\\.\\d s")
     on_their_way = page.locator("#arcs > .dot:not(.ack)")
@@ -170,15 +170,15 @@ def test_delayed_secondary_is_reported_and_an_append_that_needs_it_waits(
     )
     assert state.split()[0] == gap.split()[0] != "0", (state, gap)
     page.click("#append .primary")
-    page.select_option("#pace", "0")
+    page.select_option("#append-rate", "0")
     page.locator("#concern label").last.click()
     page.fill("#message", "needs all")
     page.press("#message", "Enter")
-    console.says("#answer", r"Waiting for 3 of 3(?s:.)*waiting")
-    console.says("#answer", r"Stored as entry \d+, after [23]\.\d s")
+    console.says("#response", r"Waiting for 3 of 3(?s:.)*waiting")
+    console.says("#response", r"Stored as entry \d+, after [23]\.\d s")
     slider.press("Home")
     console.says("#events", f"{slow} is no longer delayed")
-    console.says("#verdict", "The cluster is healthy. 3 nodes have the same .* with hash")
+    console.says("#health", "The cluster is healthy. 3 nodes have the same .* with hash")
     console.close()
 
 
@@ -208,20 +208,20 @@ def test_killed_node_is_shown_as_down_and_its_console_switches_to_another_node(
     stories.append(cluster, "on every disk", w="all")
     console, own = Console(browser, cluster.url(MASTER)), Console(browser, cluster.url(S2))
     lost = name(cluster, S2)
-    console.says("#verdict", "The cluster is healthy")
-    own.says("#verdict", "The cluster is healthy")
+    console.says("#health", "The cluster is healthy")
+    own.says("#health", "The cluster is healthy")
     own.page.focus("#message")
     cluster.kill(S2)
-    console.says("#verdict", f"^{lost} is down. w=3 waits until it is back, w=2 does not")
-    own.says("#verdict", rf"^{lost} is unreachable. The page was last updated at \d\d:\d\d:\d\d")
+    console.says("#health", f"^{lost} is down. w=3 waits until it is back, w=2 does not")
+    own.says("#health", rf"^{lost} is unreachable. The page was last updated at \d\d:\d\d:\d\d")
     link = own.page.get_by_role("link", name="the console of ")
     assert link.get_attribute("href") in {f"{cluster.url(one)}/console" for one in (MASTER, S1)}
     own.page.keyboard.press("Shift+Tab")  # the page stays while an input has the focus
     own.page.wait_for_url(lambda url: not url.startswith(cluster.url(S2)))
-    own.says("#verdict", f"^{lost} is down. w=3 waits until it is back, w=2 does not")
+    own.says("#health", f"^{lost} is down. w=3 waits until it is back, w=2 does not")
     console.says("#concern", r"all 3\s+waits")
     stories.append(cluster, "while one is away", w=2)
-    console.says(".node.away .state", "down, 1 behind")
+    console.says(".node.unreachable .state", "down, 1 behind")
     console.page.reload()
     console.says(f".row > :nth-child({place(cluster, S2)})", r"\d+\s*✓")
     console.says("#events", rf"^[\d:]+\s+{lost} is lagging")
@@ -229,7 +229,7 @@ def test_killed_node_is_shown_as_down_and_its_console_switches_to_another_node(
     head = call("GET", f"{cluster.url(MASTER)}/health").json()["head"]
     for page in (console, own):
         page.says(
-            "#verdict", f"The cluster is healthy. 3 nodes have the same .* with hash {head[:8]}"
+            "#health", f"The cluster is healthy. 3 nodes have the same .* with hash {head[:8]}"
         )
         page.says("#events", rf"{lost} has caught up 1 entry in \d+\.\d s")
         page.close()
@@ -250,10 +250,10 @@ def test_html_in_a_message_is_shown_as_text(cluster: ProcessCluster, browser: Br
     assert page.inner_text("#entry .topic") == f"Topic {message[:100]}"
     page.fill("#find", "<B>BOLD")
     page.press("#find", "Enter")
-    console.says("#bar", "^1 found in the last")
+    console.says("#toolbar", "^1 found in the last")
     page.fill("#message", message)
     assert json.dumps(message) in page.inner_text("#code")
-    assert page.locator("#stage img, #stage script, #append img, pre b, bdi b").count() == 0
+    assert page.locator("#cluster img, #cluster script, #append img, pre b, bdi b").count() == 0
     console.close()
 
 
@@ -295,7 +295,7 @@ def test_topic_filter_follows_new_entries_and_works_by_keyboard(
     button.press("Enter")
     shows("paid", *["ordered"] * 20)
     assert button.get_attribute("aria-pressed") == "true"
-    console.says("#said", "^The log shows the topic order-17$")
+    console.says("#announcer", "^The log shows the topic order-17$")
     append_to(cluster, "order-18", "not shown")
     shipped = append_to(cluster, "order-17", "shipped")
     shows("shipped", "paid", "ordered")
@@ -328,7 +328,7 @@ def test_consumers_show_their_lag_and_failed_entries(
     button = page.get_by_role("button", name="mailer")
     button.press("Enter")
     console.says("#consumers p", f"^Entry {last - 1}: no such address$")
-    console.says("#said", "no such address")
+    console.says("#announcer", "no such address")
     button.press("Enter")
     assert page.inner_text("#consumers p") == ""
     call("DELETE", url)
@@ -346,10 +346,10 @@ def test_a_topic_is_found_by_its_name_and_read_back_to_its_first_entry(
     append_to(cluster, "returns", "new", "newer")
     console = Console(browser, cluster.url(S2))
     page = console.page
-    console.says("#verdict", "The cluster is healthy")
+    console.says("#health", "The cluster is healthy")
     page.fill("#find", '"returns"')
     page.press("#find", "Enter")
-    console.says("#bar", "1 found in the last")
+    console.says("#toolbar", "1 found in the last")
     page.fill("#find", "returns")
     page.press("#find", "Enter")
     wait_until(lambda: lines(page)[:3] == ["newer", "new", "old"], "the topic is shown")
@@ -362,7 +362,7 @@ def test_a_topic_is_found_by_its_name_and_read_back_to_its_first_entry(
     wait_until(is_at_the_first, "the first entry of the topic is shown")
     page.keyboard.press("End")
     page.fill("#find", "")
-    console.says("#bar", "Entries, newest first")
+    console.says("#toolbar", "Entries, newest first")
     console.close()
 
 
@@ -403,13 +403,13 @@ def test_log_can_be_paused_and_navigated_by_keyboard(
     page.focus("#log")
     page.keyboard.press("ArrowDown")
     console.says("#entry", f"Entry {last}, ")
-    console.says("#bar", f"^Paused at entry {last}\\s+Follow")
+    console.says("#toolbar", f"^Paused at entry {last}\\s+Follow")
     stories.append(cluster, "comes meanwhile", w="all")
-    console.says("#bar", f"^Paused at entry {last}, 1 newer above")
+    console.says("#toolbar", f"^Paused at entry {last}, 1 newer above")
     # How far a page goes depends on the log's height, which changes when the topics appear.
     page.keyboard.press("PageDown")
     console.says("#entry", r"^Entry (?s:.)*line [12]\d\b")
-    console.says("#bar", r"^Paused at entry \d+, ([2-9]|\d\d) newer above")
+    console.says("#toolbar", r"^Paused at entry \d+, ([2-9]|\d\d) newer above")
     page.keyboard.press("End")
     console.says("#log", "comes meanwhile")
     assert page.is_hidden("#entry")
@@ -444,11 +444,11 @@ def test_log_on_a_scrolling_page_takes_wheel_and_touch_only_while_paused(
 
     for move in (wheel, swipe):
         page.click("#follow")
-        console.says("#bar", f"Paused at entry {last}")
+        console.says("#toolbar", f"Paused at entry {last}")
         move()
-        console.says("#bar", r"Paused at entry \d+, [1-9]\d* newer above")
+        console.says("#toolbar", r"Paused at entry \d+, [1-9]\d* newer above")
         page.click("#follow")
-        console.says("#bar", "newest first")
+        console.says("#toolbar", "newest first")
     assert scrolled() == 0
     wheel()
     wait_until(lambda: scrolled() == 72, "the wheel scrolls the page")
@@ -466,7 +466,7 @@ def test_each_equivalent_command_performs_the_same_append(
     message, topic = """it's "5 %" of $HOME \\n in Łódź""", """it's "one" $topic"""
     console = Console(browser, cluster.url(S1))
     page = console.page
-    console.says("#verdict", "The cluster is healthy")
+    console.says("#health", "The cluster is healthy")
     page.fill("#message", message)
     page.fill("#topic", topic)
     before = int(call("GET", f"{cluster.url(MASTER)}/health").json()["last_id"])
@@ -480,7 +480,7 @@ def test_each_equivalent_command_performs_the_same_append(
         command = [*run[:-1], run[-1].replace("{}", line)]
         subprocess.run(command, check=True, capture_output=True, env=clean_environment())
     page.press("#message", "Enter")
-    console.says("#answer", f"Stored as entry {before + 4:,}, after")
+    console.says("#response", f"Stored as entry {before + 4:,}, after")
     entries = call("GET", f"{cluster.url(MASTER)}/logs?topic=*&from={before + 1}").json()
     assert [(entry["message"], entry["topic"]) for entry in entries] == [(message, topic)] * 4
     console.close()
@@ -493,7 +493,7 @@ def test_page_uses_little_cpu_under_load_and_sends_no_requests_while_hidden(
     url = own_cluster.url(MASTER)
     console = Console(browser, url)
     page = console.page
-    console.says("#verdict", "The cluster is healthy")
+    console.says("#health", "The cluster is healthy")
     session = page.context.new_cdp_session(page)
     session.send(
         "Performance.enable", {"timeDomain": "threadTicks"}
@@ -513,10 +513,10 @@ def test_page_uses_little_cpu_under_load_and_sends_no_requests_while_hidden(
         assert len(console.requests) - asked <= 4 * elapsed_s + 1
 
     assert_calm()
-    console.says("#bar", r"Each row represents [\d,]+ entries")
+    console.says("#toolbar", r"Each row represents [\d,]+ entries")
     page.fill("#find", "busy")
     page.press("#find", "Enter")
-    console.says("#bar", "Entries of this topic")
+    console.says("#toolbar", "Entries of this topic")
     assert_calm()
     page.evaluate("window.isHidden = true")
     wait_until(lambda: is_quiet(console), "a hidden page asks nothing")
@@ -539,7 +539,7 @@ def test_the_page_fits_every_width_and_is_accessible_in_light_and_in_dark(
 ) -> None:
     console = Console(browser, cluster.url(MASTER))
     page = console.page
-    console.says("#verdict", "The cluster is healthy")
+    console.says("#health", "The cluster is healthy")
     topics = [f"{number} {'long' * 40}" for number in range(12)]
     listed = json.dumps([{"topic": topic, "count": 300, "last_id": 300} for topic in topics])
     page.route("**/topics?*", lambda route: route.fulfill(body=listed))
@@ -552,14 +552,14 @@ def test_the_page_fits_every_width_and_is_accessible_in_light_and_in_dark(
 
     def are_offered() -> bool:
         page.fill("#find", "7")
-        return page.locator("#names option").count() == 12
+        return page.locator("#topic-suggestions option").count() == 12
 
     wait_until(are_offered, "so many topics are offered in the search field")
     wait_until(lambda: page.is_hidden("#topics"), "and there alone")
     page.fill("#find", topics[7])
     page.press("#find", "Enter")
     console.says("#topics", "^7 long")
-    console.says("#bar", "of this topic")
+    console.says("#toolbar", "of this topic")
     page.locator(".row:visible").first.click()
     console.says("#entry", "Entry")
     console.says("#consumers", "1 failed")
@@ -630,7 +630,7 @@ def test_layout_fits_many_nodes_large_ids_and_long_names(
     ):
         views.append(view(nodes, last_id))
         console.page.reload()
-        console.says("#verdict", f"The cluster is healthy. {verdict}")
+        console.says("#health", f"The cluster is healthy. {verdict}")
         if last_id:
             console.says("#log", f"{last_id:,}\\s*order {last_id} paid")
         assert console.page.locator("#nodes .node").count() == nodes
@@ -654,17 +654,17 @@ def test_header_reports_a_node_that_is_catching_up_or_has_a_full_disk(
 
     views = [view("link-lost", now, is_up=False, lag=500, late_ms=9000)]
     console = Console(browser, cluster.url(MASTER), told=lambda: views[-1])
-    console.says("#verdict", "^B is unreachable")
+    console.says("#health", "^B is unreachable")
     for scheme in ("light", "dark"):
         assert_accessible(console.page, scheme)
     views.append(view("link-up", now + 1, lag=400, late_ms=9000))
-    console.says("#verdict", "^B is catching up. 400 entries remaining")
+    console.says("#health", "^B is catching up. 400 entries remaining")
     for scheme in ("light", "dark"):
         assert_accessible(console.page, scheme)
     views.append(view("caught-up", now + 2))
-    console.says("#verdict", "^The cluster is healthy")
+    console.says("#health", "^The cluster is healthy")
     views.append(view("disk-full", now - 3000, status="disk-full"))  # its clock is slow
-    console.says("#verdict", "^B has a full disk")
+    console.says("#health", "^B has a full disk")
     console.says("#events", r"^[\d:]+\s+B has caught up(?s:.)*B has a full disk")
     console.close()
 
@@ -682,12 +682,12 @@ def test_latency_estimates_assume_a_quorum_with_failover(
 
     views = [view("candidate", votes=1)]
     console = Console(browser, cluster.url(MASTER), told=lambda: views[-1])
-    console.says("#verdict", "^Election in progress. A has 1 of 3 votes")
+    console.says("#health", "^Election in progress. A has 1 of 3 votes")
     console.says(".node .facts", r"^epoch 1, 1 vote\s*$")
     views.append(view("master", others[1]))
-    console.says("#verdict", "^C is 3 s behind. w=3 waits for it, w=2 does not")
+    console.says("#health", "^C is 3 s behind. w=3 waits for it, w=2 does not")
     views.append(view("master", *others))
-    console.says("#verdict", "^B and C are 3 s behind. Every append waits for them")
+    console.says("#health", "^B and C are 3 s behind. Every append waits for them")
     console.says("#concern", r"^\s*majority, 2\s+≈ 3.0 s\s+all 3\s+≈ 3.0 s")
     console.close()
 
@@ -703,7 +703,7 @@ def test_master_column_moves_after_a_take_over(tmp_path: Path, browser: Browser)
         console = Console(browser, cluster.url(S2))
         console.says(column(cluster, MASTER), f"^Master\\s+:{cluster.node[MASTER].port}")
         cluster.kill(MASTER)
-        console.says("#verdict", "No master is reachable")
+        console.says("#health", "No master is reachable")
         cluster.stop(S1)
         heir = Node(S1, tmp_path, cluster.node[S1].port, role="master")
         heir.options = ("--secondary", cluster.url(S2), "--secondary", cluster.url(MASTER))
@@ -723,12 +723,12 @@ def test_when_the_master_dies_the_election_and_the_new_master_are_shown(
         cluster.start_all().wait_voting(S1)
         console = Console(browser, cluster.url(S1))
         page, lost = console.page, name(cluster, MASTER)
-        console.says("#verdict", "The cluster is healthy")
+        console.says("#health", "The cluster is healthy")
         assert "new master" not in page.inner_text("#events")
         cluster.kill(MASTER)
-        console.says("#verdict", f"^[ABC] is the new master. {lost} is down. w=3 waits")
-        assert page.get_attribute("#verdict", "class") == "lost"
-        heir = page.inner_text("#verdict")[0]
+        console.says("#health", f"^[ABC] is the new master. {lost} is down. w=3 waits")
+        assert page.get_attribute("#health", "class") == "failure"
+        heir = page.inner_text("#health")[0]
         nodes = {name(cluster, node): node for node in (S1, S2)}
         voter = next(node for letter, node in nodes.items() if letter != heir)
         console.says(column(cluster, nodes[heir]), r"^Master(?s:.)*epoch \d+, 2 votes")
@@ -736,7 +736,7 @@ def test_when_the_master_dies_the_election_and_the_new_master_are_shown(
         console.says(column(cluster, MASTER), "^Secondary(?s:.)*down")
         console.says("#events", f"{heir} is the new master(?s:.)*{heir} requests votes")
         cluster.start(MASTER)
-        console.says("#verdict", "The cluster is healthy")
+        console.says("#health", "The cluster is healthy")
         assert page.inner_text("#events").count("is the new master") == 1
         assert any("/topics?" in url for url in console.requests)
         assert page.is_hidden("#topics"), "the log has none"
@@ -755,22 +755,22 @@ def test_page_asks_for_a_token_and_disables_what_its_roles_forbid(
 
         def show(token: str) -> None:
             console.says("#token", "token")
-            page.fill("#secret", token)
-            page.press("#secret", "Enter")
+            page.fill("#token-input", token)
+            page.press("#token-input", "Enter")
 
         console.says("#token", "This cluster requires a token")
         assert_accessible(page, "light")
         show("none that counts")
         console.says("#token", "This token is not valid")
         show(tokens["monitor"])
-        console.says("#why", "requires a token with the append role")
-        console.says("#bar", "requires a token with the read role")
+        console.says("#append-hint", "requires a token with the append role")
+        console.says("#toolbar", "requires a token with the read role")
         assert page.is_disabled("#append .primary")
         for role, is_off in (("read", True), ("admin", False)):
             page.evaluate("sessionStorage.clear()")
             page.reload()
             show(tokens[role])
-            console.says("#bar", "No entries yet")
+            console.says("#toolbar", "No entries yet")
             assert page.is_disabled("#append .primary") is is_off
         page.press("#message", "Enter")
         console.says("#log", "order 17 paid")
@@ -794,7 +794,7 @@ def test_five_nodes_fit_a_small_screen_and_rows_show_topic_and_time(
     )
     page = console.page
     console.says("#log", r"1\s*order-17\s*two ⏎ lines")
-    sides = page.locator("#sides")
+    sides = page.locator("#scroller")
     assert sides.evaluate("sides => sides.scrollWidth <= sides.clientWidth"), "nothing is cut off"
     page.hover(".row:not([hidden])")
     assert "2025" in str(page.locator(".row:not([hidden])").first.get_attribute("title"))
@@ -810,11 +810,11 @@ def test_search_finds_an_old_match_and_can_be_stopped(tmp_path: Path, browser: B
             append_to(cluster, "hay", *["x"] * 600)
         console = Console(browser, cluster.url(MASTER))
         page = console.page
-        console.says("#verdict", "The cluster is healthy")
+        console.says("#health", "The cluster is healthy")
         page.fill("#find", "needle")
         page.press("#find", "Enter")
         console.says("#log", "the needle")
-        console.says("#bar", "^1 found in the last 3,001 entries")
+        console.says("#toolbar", "^1 found in the last 3,001 entries")
         asked: list[Route] = []
         page.route("**/logs?*contains=*", asked.append)
         page.fill("#find", "nowhere")
@@ -822,7 +822,7 @@ def test_search_finds_an_old_match_and_can_be_stopped(tmp_path: Path, browser: B
         # Playwright calls the handler of a route only within a call of its own.
         wait_until(lambda: page.evaluate("true") and bool(asked), "the search has begun")
         page.click("text=Stop")
-        console.says("#bar", "^No matches in the last .*; scroll down")
+        console.says("#toolbar", "^No matches in the last .*; scroll down")
         console.close()
 
 

@@ -371,10 +371,14 @@ def test_liveness_findings_give_the_operation_and_the_delay():
     made.unanswered_read(S2)
     first = "the first was sent {}.000 s after the faults healed"
     assert found(made) == [
-        (f"not-live: line 6: {S1} served no read after the recovery deadline, "
-        f"and refused 2 of 3 reads; {first.format(11)}"),
-        (f"not-live: line 9: {S2} served no read after the recovery deadline, "
-        f"and refused 0 of 1 reads; {first.format(17)}"),
+        (
+            f"not-live: line 6: {S1} served no read after the recovery deadline, "
+            f"and refused 2 of 3 reads; {first.format(11)}"
+        ),
+        (
+            f"not-live: line 9: {S2} served no read after the recovery deadline, "
+            f"and refused 0 of 1 reads; {first.format(17)}"
+        ),
     ]
 
 

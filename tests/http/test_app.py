@@ -217,7 +217,7 @@ def test_console_is_one_small_response(master):
 
 def test_console_uses_relative_urls_behind_a_path_prefix(master):
     text = call("GET", f"{master.url}/console").text
-    assert not re.search(r"""(?:href=|src=|fetch\(|ask\(|read\()["'`]/""", text)
+    assert not re.search(r"""(?:href=|src=|fetch\w*\()["'`]/""", text)
 
 
 def test_console_allows_only_its_own_script(master):

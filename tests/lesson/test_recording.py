@@ -31,7 +31,7 @@ def test_log_records_are_recognized_by_their_fields_whatever_the_message_says():
     assert parse_record(A, step="acknowledged", entry_id=7, sender=B).kind == "acked"
     vote = parse_record(C, event="vote-granted", candidate="b", epoch=3)
     assert (vote.kind, vote.other) == ("vote", "b")
-    assert parse_record(C, event="vote-rejected", candidate="b", epoch=3).kind == "no"
+    assert parse_record(C, event="vote-rejected", candidate="b", epoch=3).kind == "vote-rejected"
     assert parse_record(C, event="log-truncated", last_id=5).id == 5
     assert parse_record(C, message="votes for b in epoch 3") is None
     assert parse_log_line("Traceback (most recent call last):") is None
@@ -43,11 +43,13 @@ def test_cause_is_shown_before_its_effect_regardless_of_log_order():
     recording.record(Observation(1, "received", B, A, 1))
     recording.record(Observation(2, "stored", B, id=1))
     recording.record(Observation(2, "appended", A, id=1))
-    recording.record(Observation(1, "ask", A, "tea", 1, "tea"))
+    recording.record(Observation(1, "request", A, "tea", 1, "tea"))
     assert [*recording.take_frames(3 + BURST_GAP_MS - 1)] == [], "more may follow"
     frames = [*recording.take_frames(3 + BURST_GAP_MS)]
-    assert kinds(frames) == ["ask", "appended", "received", "stored", "acked"]
-    assert [(flight.start, flight.to) for frame in frames for flight in frame.picture.flights] == [
+    assert kinds(frames) == ["request", "appended", "received", "stored", "acked"]
+    assert [
+        (message.sender, message.receiver) for frame in frames for message in frame.picture.messages
+    ] == [
         (CLIENT, "A"),
         ("A", "B"),
         ("B", "A"),
@@ -59,36 +61,36 @@ def test_cause_is_shown_before_its_effect_regardless_of_log_order():
 def test_an_election_is_shown_vote_by_vote():
     recording = new_recording()
     for url in (A, C):
-        recording.record(Observation(0, "dead", url))
+        recording.record(Observation(0, "crashed", url))
     recording.record(Observation(1000, "elected", B))
-    recording.record(Observation(1001, "stands", B))
-    recording.record(Observation(1002, "no", C, "b"))
-    recording.record(Observation(1003, "up", C, "c"))
+    recording.record(Observation(1001, "election-started", B))
+    recording.record(Observation(1002, "vote-rejected", C, "b"))
+    recording.record(Observation(1003, "started", C, "c"))
     frames = [*recording.take_frames(2000)]
-    assert kinds(frames) == ["dead", "up", "stands", "vote", "elected"]
-    assert [flight.text for flight in frames[3].picture.flights] == ["no"]
+    assert kinds(frames) == ["crashed", "started", "election-started", "vote", "elected"]
+    assert [message.text for message in frames[3].picture.messages] == ["no"]
     assert recording.votes == {}
     assert frames[-1].picture.nodes[1].role == "master"
 
 
 def test_observations_in_different_bursts_keep_their_time_order():
     recording = new_recording()
-    recording.record(Observation(0, "late", B, id=3))
-    recording.record(Observation(BURST_GAP_MS + 1, "dead", C))
-    assert kinds(recording.take_frames(1000)) == ["late", "dead"]
+    recording.record(Observation(0, "delayed", B, id=3))
+    recording.record(Observation(BURST_GAP_MS + 1, "crashed", C))
+    assert kinds(recording.take_frames(1000)) == ["delayed", "crashed"]
 
 
 def test_repeated_pre_vote_rejection_is_shown_once():
     recording = new_recording()
     for at in (0, 500):
-        recording.record(Observation(at, "no", A, "c"))
+        recording.record(Observation(at, "vote-rejected", A, "c"))
     frames = [*recording.take_frames(1000)]
-    assert kinds(frames) == ["tries", "vote"]
+    assert kinds(frames) == ["pre-vote", "vote"]
     assert frames[0].picture.nodes[2].role == "candidate"
     assert [
-        (flight.start, flight.to, flight.text)
+        (message.sender, message.receiver, message.text)
         for frame in frames
-        for flight in frame.picture.flights
+        for message in frame.picture.messages
     ] == [
         ("C", "A", "vote?"),
         ("A", "C", "no"),
@@ -98,7 +100,7 @@ def test_repeated_pre_vote_rejection_is_shown_once():
 def test_observation_from_before_the_scene_is_ignored():
     recording = new_recording()
     first = recording.start_scene(100)
-    recording.record(Observation(99, "up", A, "a"))
+    recording.record(Observation(99, "started", A, "a"))
     assert [*recording.take_frames(1000)] == []
     assert recording.picture() == first
 
@@ -124,7 +126,7 @@ def test_conflicting_entries_show_the_epochs_in_which_they_were_appended():
 
 def test_a_rejected_pre_vote_is_shown_before_an_election_that_follows_immediately():
     recording = new_recording()
-    recording.record(Observation(0, "no", A, "c"))
-    recording.record(Observation(1, "stands", A, epoch=2))
+    recording.record(Observation(0, "vote-rejected", A, "c"))
+    recording.record(Observation(1, "election-started", A, epoch=2))
     recording.record(Observation(2, "vote", C, "a", epoch=2))
-    assert kinds(recording.take_frames(1000)) == ["tries", "vote", "stands", "vote"]
+    assert kinds(recording.take_frames(1000)) == ["pre-vote", "vote", "election-started", "vote"]

@@ -161,7 +161,7 @@ class ClusterControl:
     def kill(self, *urls: str) -> None:
         self._record_action()
         for url in urls:
-            self._record("dead", url)
+            self._record("crashed", url)
             self._processes.kill(url)
 
     def restart(self, *urls: str) -> None:
@@ -177,13 +177,13 @@ class ClusterControl:
             self._processes.block_peers(
                 url, set(self.ports) - isolated if url in isolated else isolated
             )
-        self._record("cut" if urls else "joined", next(iter(self.ports)))
+        self._record("partitioned" if urls else "healed", next(iter(self.ports)))
 
     async def delay(self, url: str, seconds: int) -> None:
         """Set the replication delay of a secondary."""
         await request(self.ports[url], "PUT", "/delay", {"seconds": seconds})
         self._record_action()
-        self._record("late", url, id=seconds)
+        self._record("delayed", url, id=seconds)
 
     # --- client requests --------------------------------------------------------------------------
 
@@ -203,11 +203,11 @@ class ClusterControl:
         if entry_id:
             self.recording.messages_by_id[entry_id] = text
             self.recording.epochs[entry_id] = max(map(self.epoch, self.ports))
-            self._record("told", url, id=request_id, text=f"✓ {_format_elapsed(started_at)}")
+            self._record("response", url, id=request_id, text=f"✓ {_format_elapsed(started_at)}")
         elif status == 503:
-            self._record("refused", url, id=request_id, text="rejected", other="no")
+            self._record("rejected", url, id=request_id, text="rejected", other="no")
         else:  # the entry may still be committed
-            self._record("refused", url, id=request_id, text="outcome unknown", other="?")
+            self._record("rejected", url, id=request_id, text="outcome unknown", other="?")
         await asyncio.sleep(2 * BURST_GAP_MS / 1000)  # so the next action gets its own frames
         return entry_id
 
@@ -225,7 +225,7 @@ class ClusterControl:
             await self.wait_until(lambda: self.recording.nodes[url].committed > previous_last_id)
         finally:
             writer.transport.abort()
-        self._record("lost", url, id=request_id, text="no response")
+        self._record("response-lost", url, id=request_id, text="no response")
 
     async def read(self, url: str, path: str, label: str) -> None:
         """Read from the node `url`, and record the last entry of the response."""
@@ -235,12 +235,12 @@ class ClusterControl:
             response[-1] if isinstance(response, list) else response, _ResponseEntry
         )
         text = f"{entry.message}, {_format_elapsed(started_at)}"
-        self._record("told", url, id=request_id, text=text, other=entry.message)
+        self._record("response", url, id=request_id, text=text, other=entry.message)
 
     def _record_request(self, url: str, label: str, text: str = "") -> int:
         self._request_count += 1
         self._record_action()
-        self._record("ask", url, id=self._request_count, text=label, other=text)
+        self._record("request", url, id=self._request_count, text=label, other=text)
         return self._request_count
 
     def in_background(self, work: Coroutine[object, object, object]) -> None:
@@ -266,7 +266,7 @@ class ClusterControl:
                 self.recording.urls_by_id[row.node_id or ""] = url
                 node.role, node.committed = row.role or "", row.committed_id or 0
                 node.log = {item.id: item.message for item in row.entries or ()}
-                node.received, node.late_s = {}, round(row.delay_s or 0)
+                node.received, node.delay_s = {}, round(row.delay_s or 0)
                 node.epoch, node.epochs = row.epoch or 0, {}
                 node.acked_id = max(node.log, default=0)
                 rows.append(row)
@@ -288,7 +288,7 @@ class ClusterControl:
             self.isolate()
         for url, node in self.recording.nodes.items():
             self._processes.restart(url)
-            if node.late_s:
+            if node.delay_s:
                 await self.delay(url, 0)
         await self._wait_until_reset()
         master = self.master  # Read it now: a delayed startup log line would reset its role.

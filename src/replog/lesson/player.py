@@ -33,7 +33,7 @@ class Step:
         frame_kinds: the kinds of frames that this step accepts. If empty, it accepts all kinds.
     """
 
-    says: str
+    caption: str
     frame_kinds: frozenset[str] = frozenset()
     frames: list[Frame] = field(default_factory=list)
 
@@ -42,14 +42,14 @@ class PlayerState(msgspec.Struct, frozen=True):
     """The caption and the state of the controls.
 
     Attributes:
-        run: changes whenever a step starts to play, including a replay.
+        playback_id: changes whenever a step starts to play, including a replay.
         is_ready: whether the scene is waiting for the presenter to press Next.
     """
 
-    run: int
+    playback_id: int
     scene: int
     step: int
-    says: str
+    caption: str
     is_ready: bool
     is_paused: bool
     is_slow: bool
@@ -59,12 +59,12 @@ class PageUpdate(msgspec.Struct, frozen=True, omit_defaults=True):
     """The changes since the previous update to the same page.
 
     Attributes:
-        begins: the initial picture of the step. It is set only when a step starts to play.
+        initial_picture: set only when a step starts to play.
     """
 
-    now: PlayerState
-    begins: ClusterPicture | None = None
-    moments: Sequence[Frame] = ()
+    state: PlayerState
+    initial_picture: ClusterPicture | None = None
+    frames: Sequence[Frame] = ()
 
 
 class Lesson:
@@ -178,9 +178,9 @@ class Lesson:
                 self._show_step(self._step_index - 1)
             case "back" if self._scene_index > 0:
                 self._start_scene(self._scene_index - 1)
-            case "again" if self._steps and self._steps[-1].says == TIMEOUT_CAPTION:
+            case "replay" if self._steps and self._steps[-1].caption == TIMEOUT_CAPTION:
                 self._start_scene(self._scene_index)
-            case "again":
+            case "replay":
                 self._show_step(self._step_index)
             case "pause":
                 self._is_paused = not self._is_paused
@@ -209,7 +209,7 @@ class Lesson:
         while True:
             changed, state = self._changed, self._state()
             initial_picture = None
-            if previous is None or state.run != previous.run:
+            if previous is None or state.playback_id != previous.playback_id:
                 initial_picture, sent_count = self._initial_picture(), 0
             frames = self._steps[self._step_index].frames[sent_count:] if self._steps else []
             if initial_picture is not None or frames or state != previous:
@@ -225,7 +225,7 @@ class Lesson:
     def _state(self) -> PlayerState:
         is_last = self._step_index >= len(self._steps) - 1
         is_ready = not is_last or self._next_pressed is not None or self._is_scene_over
-        caption = self._steps[self._step_index].says if self._steps else RESETTING_CAPTION
+        caption = self._steps[self._step_index].caption if self._steps else RESETTING_CAPTION
         return PlayerState(
             self._playback_id,
             self._scene_index,
@@ -245,5 +245,5 @@ class Lesson:
         return (
             self._first_picture
             if last is None
-            else msgspec.structs.replace(last.picture, flights=())
+            else msgspec.structs.replace(last.picture, messages=())
         )

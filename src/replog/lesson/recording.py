@@ -18,10 +18,29 @@ import msgspec
 from replog.core.effects import LogEvent
 
 CAUSAL_ORDER: Final = (
-    "cut", "joined", "dead", "up", "late", "ask", "down", "tries", "stands", "vote", "elected",
-    "follows", "gone", "appended", "received", "stored", "acked", "committed", "told", "refused",
-    "lost", "shown",
-)  # fmt: skip
+    "partitioned",
+    "healed",
+    "crashed",
+    "started",
+    "delayed",
+    "request",
+    "stepped-down",
+    "pre-vote",
+    "election-started",
+    "vote",
+    "elected",
+    "master-accepted",
+    "truncated",
+    "appended",
+    "received",
+    "stored",
+    "acked",
+    "committed",
+    "response",
+    "rejected",
+    "response-lost",
+    "visible",
+)
 """The kinds of observations, with each cause before its effects."""
 
 BURST_GAP_MS: Final = 120
@@ -33,16 +52,22 @@ CLIENT: Final = "client"
 NODE_NAMES: Final = "ABCDEFG"
 
 _KIND_BY_EVENT: Final[Mapping[str, str]] = {
-    LogEvent.NODE_OPENED: "up",
-    LogEvent.ELECTION_STARTED: "stands",
+    LogEvent.NODE_OPENED: "started",
+    LogEvent.ELECTION_STARTED: "election-started",
     LogEvent.VOTE_GRANTED: "vote",
-    LogEvent.VOTE_REJECTED: "no",
+    LogEvent.VOTE_REJECTED: "vote-rejected",
     LogEvent.ELECTED: "elected",
-    LogEvent.MASTER_ACCEPTED: "follows",
-    LogEvent.STEPPED_DOWN: "down",
-    LogEvent.LOG_TRUNCATED: "gone",
+    LogEvent.MASTER_ACCEPTED: "master-accepted",
+    LogEvent.STEPPED_DOWN: "stepped-down",
+    LogEvent.LOG_TRUNCATED: "truncated",
 }
-_REPLICATION_STEPS: Final = frozenset({"appended", "received", "stored", "committed", "shown"})
+_KIND_BY_STEP: Final = {
+    "appended": "appended",
+    "received": "received",
+    "stored": "stored",
+    "committed": "committed",
+    "shown": "visible",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +76,7 @@ class Observation:
 
     Attributes:
         at_ms: Unix time.
-        kind: one of `CAUSAL_ORDER`, or `no` for a rejected vote.
+        kind: one of `CAUSAL_ORDER`, or `vote-rejected`, which is ordered like `vote`.
         node: the URL of the node on which it happened, or to which the client sent its request.
         other: the URL or node id of the peer involved. For a client event, the message.
         id: the entry id, the id of the client's request, or the seconds of a delay.
@@ -88,12 +113,14 @@ def parse_log_line(line: str) -> Observation | None:
     except msgspec.DecodeError:
         return None
     at_ms = record.time.timestamp() * 1000
-    if record.step in _REPLICATION_STEPS:
-        return Observation(at_ms, record.step, record.url, record.sender, record.entry_id)
+    if record.step in _KIND_BY_STEP:
+        kind = _KIND_BY_STEP[record.step]
+        return Observation(at_ms, kind, record.url, record.sender, record.entry_id)
     if record.step == "acknowledged" and record.sender:  # logged by the master on receipt
         return Observation(at_ms, "acked", record.url, record.sender, record.entry_id)
-    if (kind := _KIND_BY_EVENT.get(record.event)) is None:
+    if record.event not in _KIND_BY_EVENT:
         return None
+    kind = _KIND_BY_EVENT[record.event]
     other = record.candidate or record.node_id
     return Observation(at_ms, kind, record.url, other, record.last_id, epoch=record.epoch)
 
@@ -101,11 +128,11 @@ def parse_log_line(line: str) -> Observation | None:
 # --- data sent to the page ------------------------------------------------------------------------
 
 
-class AnimatedMessage(msgspec.Struct, frozen=True, rename={"start": "from"}):
+class AnimatedMessage(msgspec.Struct, frozen=True):
     """An animated message between two nodes, or between a node and the client."""
 
-    start: str
-    to: str
+    sender: str
+    receiver: str
     kind: str
     text: str
 
@@ -128,18 +155,18 @@ class NodePicture(msgspec.Struct, frozen=True):
     role: str
     epoch: int
     log: tuple[EntryPicture, ...]
-    late_s: int
+    delay_s: int
 
 
 class ClientRequest(msgspec.Struct):
-    """A request and its response. `state` is `waits` until the request has an outcome."""
+    """A request and its response. `state` is `waiting` until the request has an outcome."""
 
     id: int
     text: str
-    at: str
+    node: str
     options: str = ""
-    answer: str = ""
-    state: str = "waits"
+    response: str = ""
+    state: str = "waiting"
 
 
 class ClusterPicture(msgspec.Struct, frozen=True):
@@ -148,7 +175,7 @@ class ClusterPicture(msgspec.Struct, frozen=True):
     nodes: tuple[NodePicture, ...]
     isolated: tuple[str, ...]
     client: tuple[ClientRequest, ...]
-    flights: tuple[AnimatedMessage, ...] = ()
+    messages: tuple[AnimatedMessage, ...] = ()
 
 
 class Frame(msgspec.Struct, frozen=True):
@@ -184,7 +211,7 @@ class RecordedNode:
     committed: int = 0
     acked_id: int = 0
     """The highest id that the node has acknowledged."""
-    late_s: int = 0
+    delay_s: int = 0
 
     def picture(self, messages_by_id: Mapping[int, str], epochs: Mapping[int, int]) -> NodePicture:
         rows = sorted({**self.received, **self.log}.items())[-DISPLAYED_ENTRIES_MAX:]
@@ -198,7 +225,7 @@ class RecordedNode:
             for item, text in rows
         )
         return NodePicture(
-            self.name, self.port, self.is_up, self.role, self.epoch, tuple(log), self.late_s
+            self.name, self.port, self.is_up, self.role, self.epoch, tuple(log), self.delay_s
         )
 
 
@@ -262,21 +289,27 @@ class Recording:
 
     def _burst_frames(self, burst: Sequence[Observation]) -> Iterator[Frame]:
         # A pre-candidate logs nothing, so its request is inferred from the rejection.
-        candidates = {observation.node for observation in burst if observation.kind == "stands"}
+        candidates = {
+            observation.node for observation in burst if observation.kind == "election-started"
+        }
         pre_votes = [
             Observation(
-                observation.at_ms, "tries", self.urls_by_id[observation.other], observation.node
+                observation.at_ms, "pre-vote", self.urls_by_id[observation.other], observation.node
             )
             for observation in burst
-            if observation.kind == "no" and self.urls_by_id[observation.other] not in candidates
+            if observation.kind == "vote-rejected"
+            and self.urls_by_id[observation.other] not in candidates
         ]
         if pre_votes and candidates:  # a fast election followed: show the failed pre-vote first
             rejected = {item.node for item in pre_votes}
             earlier = [
                 observation
                 for observation in burst
-                if _causal_rank(observation.kind) < _causal_rank("tries")
-                or (observation.kind == "no" and self.urls_by_id[observation.other] in rejected)
+                if _causal_rank(observation.kind) < _causal_rank("pre-vote")
+                or (
+                    observation.kind == "vote-rejected"
+                    and self.urls_by_id[observation.other] in rejected
+                )
             ]
             yield from self._burst_frames(earlier)
             yield from self._burst_frames(
@@ -290,14 +323,14 @@ class Recording:
             observations = list(group)
             # Entries with the same sender and receiver are animated as one message.
             messages = {
-                (item.start, item.to, item.kind): item
+                (item.sender, item.receiver, item.kind): item
                 for observation in observations
                 for item in self._apply(observation)
             }
             picture, at_ms = self.picture(), observations[0].at_ms
             if messages or picture != self._last_picture:
                 self.frame_times_ms[CAUSAL_ORDER[rank]] = at_ms
-                frame_picture = msgspec.structs.replace(picture, flights=tuple(messages.values()))
+                frame_picture = msgspec.structs.replace(picture, messages=tuple(messages.values()))
                 action_ms = max(
                     (item for item in self.action_times_ms if item <= at_ms), default=at_ms
                 )
@@ -330,9 +363,17 @@ class Recording:
         """Update the state, and yield the messages to animate."""
         node = self.nodes[observation.node]
         node.epoch = max(node.epoch, observation.epoch)
-        if observation.kind in {"ask", "told", "refused", "lost"}:
+        if observation.kind in {"request", "response", "rejected", "response-lost"}:
             yield self._apply_client(observation)
-        elif observation.kind in {"stands", "tries", "vote", "no", "elected", "follows", "down"}:
+        elif observation.kind in {
+            "election-started",
+            "pre-vote",
+            "vote",
+            "vote-rejected",
+            "elected",
+            "master-accepted",
+            "stepped-down",
+        }:
             yield from self._apply_election(observation)
         else:
             yield from self._apply_replication(observation)
@@ -357,30 +398,32 @@ class Recording:
                     for item in list(other.received)
                     if item <= entry_id
                 }
-                yield AnimatedMessage(other.name, node.name, "yes", "")
-            case "committed" | "shown":
+                yield AnimatedMessage(other.name, node.name, "accept", "")
+            case "committed" | "visible":
                 node.committed = max(node.committed, entry_id)
-            case "gone":
+            case "truncated":
                 node.log = {item: text for item, text in node.log.items() if item <= entry_id}
                 node.acked_id = min(node.acked_id, entry_id)
-            case "dead":
+            case "crashed":
                 node.is_up, node.received = False, {}
-            case "up":
+            case "started":
                 self.urls_by_id[observation.other] = observation.node
                 node.is_up, node.role = True, "secondary"
-            case "late":
-                node.late_s = entry_id
+            case "delayed":
+                node.delay_s = entry_id
             case _:
                 pass
 
     def _apply_election(self, observation: Observation) -> Iterator[AnimatedMessage]:
         node = self.nodes[observation.node]
-        if observation.kind == "tries":
+        if observation.kind == "pre-vote":
             if node.role == "secondary":
                 node.role = "candidate"
-                yield AnimatedMessage(node.name, self.nodes[observation.other].name, "ask", "vote?")
+                yield AnimatedMessage(
+                    node.name, self.nodes[observation.other].name, "vote-request", "vote?"
+                )
             return
-        if observation.kind in {"vote", "no"}:
+        if observation.kind in {"vote", "vote-rejected"}:
             url = self.urls_by_id[observation.other]
             if observation.kind == "vote":
                 self.votes.setdefault(url, set()).add(observation.node)
@@ -388,28 +431,30 @@ class Recording:
                 return  # the candidate retries; show only the first rejection
             else:
                 self.rejected_votes.add((observation.node, url))
-            response = "yes" if observation.kind == "vote" else "no"
-            yield AnimatedMessage(node.name, self.nodes[url].name, response, response)
+            kind, text = ("accept", "yes") if observation.kind == "vote" else ("reject", "no")
+            yield AnimatedMessage(node.name, self.nodes[url].name, kind, text)
             return
-        node.role = {"stands": "candidate", "elected": "master"}.get(observation.kind, "secondary")
-        if observation.kind == "stands":
+        node.role = {"election-started": "candidate", "elected": "master"}.get(
+            observation.kind, "secondary"
+        )
+        if observation.kind == "election-started":
             for url, other in self.nodes.items():
                 is_reachable = (url in self.isolated) == (observation.node in self.isolated)
                 if other is not node and other.is_up and is_reachable:
-                    yield AnimatedMessage(node.name, other.name, "ask", "vote?")
+                    yield AnimatedMessage(node.name, other.name, "vote-request", "vote?")
 
     def _apply_client(self, observation: Observation) -> AnimatedMessage:
         name = self.nodes[observation.node].name
-        if observation.kind == "ask":
+        if observation.kind == "request":
             self._message_being_appended = observation.other or self._message_being_appended
             label, _, options = observation.text.partition(", ")
             self.requests.append(ClientRequest(observation.id, label, name, options))
             return AnimatedMessage(CLIENT, name, "entry", observation.other or "?")
         request = next(item for item in self.requests if item.id == observation.id)
-        request.answer, request.state = observation.text, observation.kind
-        kind = {"told": "yes", "refused": "no"}.get(observation.kind, "lost")
+        request.response, request.state = observation.text, observation.kind
+        kind = {"response": "accept", "rejected": "reject"}.get(observation.kind, "lost")
         return AnimatedMessage(name, CLIENT, kind, observation.other)
 
 
 def _causal_rank(kind: str) -> int:
-    return CAUSAL_ORDER.index("vote" if kind == "no" else kind)
+    return CAUSAL_ORDER.index("vote" if kind == "vote-rejected" else kind)

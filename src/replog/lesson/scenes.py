@@ -11,8 +11,8 @@ from typing import Final, NamedTuple, Protocol
 
 from replog.lesson.cluster_control import ClusterControl, format_duration
 
-ELECTION_FRAMES: Final = "stands vote elected follows"
-APPEND_FRAMES: Final = "ask appended received stored acked committed told shown"
+ELECTION_FRAMES: Final = "election-started vote elected master-accepted"
+APPEND_FRAMES: Final = "request appended received stored acked committed response visible"
 DELAY_S: Final = 3
 
 
@@ -45,7 +45,7 @@ async def log_replication(narrate: Narrator, cluster: ClusterControl) -> None:
     await narrate(
         "A client sends an entry to the master. "
         f"The master appends it with the current epoch (term), {cluster.epoch(master)}.",
-        "ask appended",
+        "request appended",
     )
     cluster.in_background(cluster.append("coffee", master))
     await narrate("The master replicates the entry to the secondaries.", "received stored")
@@ -97,26 +97,24 @@ async def leader_election(narrate: Narrator, cluster: ClusterControl) -> None:
     failed, others = cluster.master, cluster.secondaries
     old = cluster.name(failed)
     await narrate(f"{old} is the master and sends heartbeats. What happens if it crashes?")
-    await narrate(f"{old} crashes, and its heartbeats stop.", "dead")
+    await narrate(f"{old} crashes, and its heartbeats stop.", "crashed")
     cluster.kill(failed)
     cluster.in_background(cluster.append("pizza", others[0]))
-    await narrate("There is no master, so an append has to wait.", "ask")
+    await narrate("There is no master, so an append has to wait.", "request")
     await cluster.wait_until(lambda: cluster.master not in {"", failed})
     new, epoch = cluster.name(cluster.master), cluster.epoch(cluster.master)
-    timeout = format_duration(
-        (cluster.recording.frame_times_ms["stands"] - cluster.recording.frame_times_ms["dead"])
-        / 1000
-    )
+    times_ms = cluster.recording.frame_times_ms
+    timeout = format_duration((times_ms["election-started"] - times_ms["crashed"]) / 1000)
     await narrate(
         f"{new} is disconnected, so its election timeout expires early, after {timeout}. "
         f"It becomes a candidate, starts epoch {epoch} and requests votes.",
-        "stands",
+        "election-started",
     )
     voters = sorted(map(cluster.name, cluster.recording.votes[cluster.master]))
     await narrate(
         "A node votes once per epoch, and only for a log that is at least as up to date as its "
         f"own. {_join_names(voters)} {'votes' if len(voters) == 1 else 'vote'} for {new}.",
-        "stands vote",
+        "election-started vote",
     )
     await narrate(
         f"With its own vote, {new} has a quorum. It is the master of epoch {epoch}.",
@@ -131,17 +129,17 @@ async def leader_election(narrate: Narrator, cluster: ClusterControl) -> None:
 async def network_partition(narrate: Narrator, cluster: ClusterControl) -> None:
     isolated, others = cluster.master, cluster.secondaries
     old, rest = cluster.name(isolated), _join_names(map(cluster.name, others))
-    await narrate(f"A network partition isolates {old}, the master.", "cut")
+    await narrate(f"A network partition isolates {old}, the master.", "partitioned")
     cluster.isolate(isolated)
     cluster.in_background(cluster.append("apple", isolated))
     await narrate(
         f"{old} has not noticed yet. It appends an entry in epoch {cluster.epoch(isolated)}.",
-        "ask appended",
+        "request appended",
     )
     await cluster.wait_until(
         lambda: (
             cluster.master not in {"", isolated}
-            and {"refused", "down"} <= set(cluster.recording.frame_times_ms)
+            and {"rejected", "stepped-down"} <= set(cluster.recording.frame_times_ms)
         )
     )
     master, frame_order = cluster.master, list(cluster.recording.frame_times_ms)
@@ -151,14 +149,13 @@ async def network_partition(narrate: Narrator, cluster: ClusterControl) -> None:
         f"{rest} get no heartbeats, and an election timeout expires. "
         f"They elect {new} in epoch {epoch}."
     )
-    if frame_order.index("down") < frame_order.index(
-        "stands"
-    ):  # frame order can differ from time order
-        await narrate(step_down, "refused down")
-        await narrate(election, f"refused {ELECTION_FRAMES}")
+    # The captions must follow the order of the frames, which can differ from the order in time.
+    if frame_order.index("stepped-down") < frame_order.index("election-started"):
+        await narrate(step_down, "rejected stepped-down")
+        await narrate(election, f"rejected {ELECTION_FRAMES}")
     else:
         await narrate(election, ELECTION_FRAMES)
-        await narrate(step_down, f"refused down {ELECTION_FRAMES}")
+        await narrate(step_down, f"rejected stepped-down {ELECTION_FRAMES}")
     await narrate(f"{rest} are a quorum, so they can commit an entry.")
     last_id = await cluster.append("peach", master)
     await narrate(
@@ -180,7 +177,7 @@ async def election_restriction(narrate: Narrator, cluster: ClusterControl) -> No
     restarted = others[: n // 2]
     cluster.isolate(outdated)
     await cluster.append("plum", cluster.master, w=n - 1)
-    await cluster.wait_until(lambda: "told" in cluster.recording.frame_times_ms)
+    await cluster.wait_until(lambda: "response" in cluster.recording.frame_times_ms)
     cluster.kill(*others)
     cluster.isolate()
     cluster.restart(*restarted)
@@ -195,13 +192,15 @@ async def election_restriction(narrate: Narrator, cluster: ClusterControl) -> No
     refuse = "refuses" if len(refusing) == 1 else "refuse"
     await narrate(
         f"A partition isolates {name}. The others commit an entry without it.",
-        f"cut {APPEND_FRAMES}",
+        f"partitioned {APPEND_FRAMES}",
     )
-    await narrate("Then all other nodes crash, and the partition heals.", "dead joined down")
+    await narrate(
+        "Then all other nodes crash, and the partition heals.", "crashed healed stepped-down"
+    )
     await narrate(
         f"{_join_names(map(cluster.name, restarted))} {restart}. "
         f"{name} requests votes (a pre-vote).",
-        "up tries",
+        "started pre-vote",
     )
     await narrate(
         f"{_join_names(map(cluster.name, refusing))} {refuse}: "
@@ -274,7 +273,7 @@ async def idempotent_retries(narrate: Narrator, cluster: ClusterControl) -> None
     await narrate(f"A client appends an entry with the idempotency key {key}.", APPEND_FRAMES)
     cluster.in_background(cluster.append_and_drop_response("pasta", master, label=label, key=key))
     await narrate("The entry is committed, but the response is lost.")
-    await narrate("The client cannot know the outcome. It retries with the same key.", "ask")
+    await narrate("The client cannot know the outcome. It retries with the same key.", "request")
     cluster.in_background(cluster.append("pasta", master, label=label, key=key))
     await narrate(f"{name} recognizes the key. It appends nothing and repeats its response.")
 

@@ -27,26 +27,26 @@ class PageSetup(msgspec.Struct, frozen=True):
     """The first event of a page's stream.
 
     Attributes:
-        plays: whether this page controls the lesson.
-        room: the URL for viewers, or "" without `--room`.
-        room_code: that URL as a QR code in a data URI.
+        is_presenter: whether this page controls the lesson.
+        viewer_url: the URL for viewers, or "" without `--room`.
+        viewer_qr_code: that URL as a QR code in a data URI.
     """
 
     scenes: tuple[str, ...]
-    plays: bool
-    room: str
-    room_code: str
+    is_presenter: bool
+    viewer_url: str
+    viewer_qr_code: str
 
 
 class LessonServer:
-    """Serves a lesson on one socket. It accepts commands only if `plays` is true.
+    """Serves a lesson on one socket. It accepts commands only if `is_presenter` is true.
 
     Attributes:
-        room: the URL for viewers, or "" without `--room`.
+        viewer_url: the URL for viewers, or "" without `--room`.
     """
 
     def __init__(self, lesson: Lesson, listener: socket.socket, *, is_presenter: bool) -> None:
-        self.room = ""
+        self.viewer_url = ""
         self._lesson = lesson
         self._listener = listener
         self._host, self._port = listener.getsockname()
@@ -125,11 +125,11 @@ class LessonServer:
             return
         self._page_count += 1
         titles = tuple(scene.title for scene in self._lesson.scenes)
-        qr_code = segno.make_qr(self.room).svg_data_uri(border=2) if self.room else ""
-        setup = PageSetup(titles, self._is_presenter, self.room, qr_code)
+        qr_code = segno.make_qr(self.viewer_url).svg_data_uri(border=2) if self.viewer_url else ""
+        setup = PageSetup(titles, self._is_presenter, self.viewer_url, qr_code)
         try:
             writer.write(_response_head("200 OK", "Content-Type: text/event-stream"))
-            writer.write(b"event: hello\ndata: %b\n\n" % msgspec.json.encode(setup))
+            writer.write(b"event: setup\ndata: %b\n\n" % msgspec.json.encode(setup))
             async with contextlib.aclosing(self._lesson.watch()) as updates:
                 async for update in updates:
                     line = b":" if update is None else b"data: " + msgspec.json.encode(update)

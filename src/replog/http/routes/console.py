@@ -14,12 +14,12 @@ from importlib.resources import files
 
 MODULES = (
     "cluster",
-    "receipt",
+    "acks",
     "consumers",
     "log",
     "topics",
-    "stage",
-    "minutes",
+    "nodes",
+    "activity",
     "append",
     "console",
 )
