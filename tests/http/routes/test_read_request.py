@@ -27,13 +27,13 @@ def _refused(query):
     return problem.kind.name, problem.extensions.get("parameter"), problem.detail
 
 
-def parse_freshness(query):
-    return parse_entry(EntryId(1), query).freshness
+def parse_consistency(query):
+    return parse_entry(EntryId(1), query).consistency
 
 
 def test_empty_query_selects_the_whole_log():
     assert parse_read(b"") is WHOLE_LOG_REQUEST
-    assert parse_freshness(b"") is DEFAULT_CONSISTENCY
+    assert parse_consistency(b"") is DEFAULT_CONSISTENCY
 
 
 def _moment(text):
@@ -135,37 +135,37 @@ def test_seconds_are_json_numbers_for_reads_and_appends(text, value):
     query = f"timeout={text}&min_id=1".encode()
     append = f"timeout={text}".encode()
     if value is None:
-        for refused in (lambda: parse_freshness(query), lambda: parse_options({}, append)):
+        for refused in (lambda: parse_consistency(query), lambda: parse_options({}, append)):
             with pytest.raises(HttpError) as caught:
                 refused()
             assert caught.value.problem.extensions == {"parameter": "timeout"}
     else:
-        assert parse_freshness(query).timeout_s == value
+        assert parse_consistency(query).timeout_s == value
         assert parse_options({}, append).timeout_s == value
 
 
 def test_next_page_link_is_a_valid_request():
     link = parse_read(b"limit=1&min_id=1&timeout=1e%2B2").next_link(2).decode()
     query = link[link.index("?") + 1 : link.index(">")].encode()
-    assert parse_read(query).freshness == ReadConsistency(EntryId(1), timeout_s=100.0)
+    assert parse_read(query).consistency == ReadConsistency(EntryId(1), timeout_s=100.0)
 
 
 def test_read_without_consistency_parameters_does_not_wait():
-    assert parse_read(b"timeout=3").freshness is DEFAULT_CONSISTENCY
-    assert parse_read(b"level=committed").freshness is DEFAULT_CONSISTENCY
+    assert parse_read(b"timeout=3").consistency is DEFAULT_CONSISTENCY
+    assert parse_read(b"level=committed").consistency is DEFAULT_CONSISTENCY
 
 
 def test_consistency_parameters_are_parsed_into_freshness():
-    assert parse_read(b"min_id=7").freshness == ReadConsistency(EntryId(7), timeout_s=10.0)
-    assert parse_read(b"max_lag_ms=1500&timeout=0").freshness == ReadConsistency(
+    assert parse_read(b"min_id=7").consistency == ReadConsistency(EntryId(7), timeout_s=10.0)
+    assert parse_read(b"max_lag_ms=1500&timeout=0").consistency == ReadConsistency(
         max_lag_s=1.5, timeout_s=0.0
     )
-    assert parse_freshness(b"min_id=7&timeout=935.9707244882246").timeout_s == 935.9707244882246
-    assert parse_freshness(b"level=master&timeout=2.5") == ReadConsistency(
+    assert parse_consistency(b"min_id=7&timeout=935.9707244882246").timeout_s == 935.9707244882246
+    assert parse_consistency(b"level=master&timeout=2.5") == ReadConsistency(
         is_linearizable=True, timeout_s=2.5
     )
     with pytest.raises(HttpError, match='"from" is unknown'):
-        parse_freshness(b"from=1")
+        parse_consistency(b"from=1")
 
 
 def test_next_page_link_keeps_the_parameters_that_still_apply():

@@ -225,7 +225,7 @@ class ReadRoutes:
             return
         if request.wait_s is not None:
             await self._wait_until_visible(request.first or self._node.first_id, request.wait_s)
-        point = await self._wait_for_read_point(request.freshness)
+        point = await self._wait_for_read_point(request.consistency)
         last = await self._resolve_last_id(request, point.committed_id)
         first = await self._resolve_first_id(request, last)
         id_range, headers = self._select_range(request, read_headers.format, point, first, last)
@@ -260,7 +260,7 @@ class ReadRoutes:
                 await self._wait_for_topic(
                     topic, request.first or self._node.first_id, request.wait_s
                 )
-            point = await self._wait_for_read_point(request.freshness)
+            point = await self._wait_for_read_point(request.consistency)
             committed = await self._resolve_last_id(request, point.committed_id)
             first = await self._resolve_first_id(replace(request, last=None), committed)
             # Clients send last=0 to learn where the log ends. That must not wait for the index.
@@ -304,26 +304,26 @@ class ReadRoutes:
             return _MatchRange(first, last, None)
         return _MatchRange(first, *await topics.page_bounds(topic, first, last, request.limit))
 
-    async def _wait_for_read_point(self, freshness: ReadConsistency) -> ReadPoint:
+    async def _wait_for_read_point(self, consistency: ReadConsistency) -> ReadPoint:
         """Wait until the read's consistency requirements are met, and return its read point.
 
         Raises:
             HttpError: not-fresh, no-master or too-far-behind.
         """
-        point = await self._node.read_point(freshness)
+        point = await self._node.read_point(consistency)
         if point.is_met:
             return point
         committed = point.committed_id
-        if freshness.min_id > committed:
+        if consistency.min_id > committed:
             raise http_error(
                 "not-fresh",
-                f"Entry {freshness.min_id} did not arrive before the timeout. The last visible "
+                f"Entry {consistency.min_id} did not arrive before the timeout. The last visible "
                 f"entry on this node is {committed}.",
                 committed=committed,
             )
-        lag_s, allowed_s = point.lag_s, freshness.max_lag_s
+        lag_s, allowed_s = point.lag_s, consistency.max_lag_s
         exceeds_max_lag = allowed_s is not None and (lag_s is None or lag_s > allowed_s)
-        if freshness.is_linearizable and not exceeds_max_lag:
+        if consistency.is_linearizable and not exceeds_max_lag:
             raise http_error(
                 "no-master",
                 "This node did not receive the master's confirmation, or the entries that the "
@@ -412,7 +412,7 @@ class ReadRoutes:
             (b"log-committed", b"%d" % committed),
             (b"log-head", f"{head.last_id};{head.hash.hex()}".encode()),
             (b"log-first", b"%d" % self._node.first_id),
-            (b"log-level", b"master" if request.freshness.is_linearizable else b"committed"),
+            (b"log-level", b"master" if request.consistency.is_linearizable else b"committed"),
             _VARY,
         ]
         log_id = self._node.log_id

@@ -311,7 +311,7 @@ class ReadRequest:
     last: int | None = None
     since_ms: int | None = None
     wait_s: float | None = None
-    freshness: ReadConsistency = DEFAULT_CONSISTENCY
+    consistency: ReadConsistency = DEFAULT_CONSISTENCY
     next_link_query: str = ""
     is_single_entry: bool = False
     topic: str | None = None
@@ -327,7 +327,7 @@ class ReadRequest:
     @property
     def can_skip_waiting(self) -> bool:
         others = (self.wait_s, self.since_ms, self.until_ms, self.topic, self.search)
-        return self.freshness is DEFAULT_CONSISTENCY and others == (None, None, None, None, None)
+        return self.consistency is DEFAULT_CONSISTENCY and others == (None, None, None, None, None)
 
     def next_link(self, first: int) -> bytes:
         """Return the `Link` header (RFC 8288) for the page that starts at `first`.
@@ -358,7 +358,7 @@ def parse_entry(entry: EntryId, query: bytes) -> ReadRequest:
     return ReadRequest(
         entry,
         limit=1,
-        freshness=_parse_freshness(params),
+        consistency=_parse_consistency(params),
         is_single_entry=True,
         topic=topic,
         metadata_fields=metadata_fields,
@@ -399,7 +399,7 @@ def parse_read(query: bytes) -> ReadRequest:
         last,
         since_ms,
         _WAIT_PARAMETER(params),
-        _parse_freshness(params),
+        _parse_consistency(params),
         "".join(
             f"&{name}={quote(params[name])}" for name in _NEXT_LINK_PARAMETERS if name in params
         ),
@@ -410,7 +410,7 @@ def parse_read(query: bytes) -> ReadRequest:
     )
 
 
-def _parse_freshness(params: Mapping[str, str]) -> ReadConsistency:
+def _parse_consistency(params: Mapping[str, str]) -> ReadConsistency:
     if _CONSISTENCY_PARAMETER_NAMES.isdisjoint(params):  # the common case
         return DEFAULT_CONSISTENCY
     min_id, max_lag_ms, timeout_s = (
