@@ -1,1 +1,12 @@
-"""Measures a cluster of three local nodes: `python -m benchmarks`, or `make bench`."""
+"""Benchmarks of local nodes. `make bench`, or `python -m benchmarks`, runs these parts:
+
+appends      append throughput and latency
+producer     the throughput of the Python client's `Producer`
+subscribers  the delivery delay of many subscribers
+large_log    reads, restarts and catch-up on a large log
+scaling      how the cost of each read path grows with the log and its batches
+memory       a node's peak memory under many or stalled readers
+checker      the speed of `replog check`
+
+Every other module with a `main` function is a separate program: `python -m benchmarks.NAME`.
+"""

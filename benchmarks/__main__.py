@@ -15,16 +15,17 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
 from benchmarks.appends import MESSAGE, AppendReport, measure_appends
-from benchmarks.following import FollowingReport, measure_following
-from benchmarks.judging import JudgingReport, measure_judging
-from benchmarks.large import LargeReport, measure_large
-from benchmarks.machine import Machine, describe, look_at_machine
+from benchmarks.checker import CheckerReport, measure_checker
+from benchmarks.large_log import LargeReport, measure_large
+from benchmarks.machine import Machine, describe, inspect_machine
 from benchmarks.memory import MemoryReport, measure_memory
-from benchmarks.producing import ProducerReport, measure_producer
+from benchmarks.producer import ProducerReport, measure_producer
 from benchmarks.scaling import PATHS, ScalingReport, measure_scaling
+from benchmarks.subscribers import SubscriberReport, measure_subscribers
 
-PARTS = ("appends", "producer", "following", "large", "scaling", "memory", "judging")
-_ONLY = f"measure these only: {', '.join(PARTS)}"
+PARTS = ("appends", "producer", "subscribers", "large", "scaling", "memory", "checker")
+_ONLY_HELP = f"measure only these parts: {', '.join(PARTS)}"
+_PATHS_HELP = f"measure only these paths in scaling: {', '.join(PATHS)}"
 
 
 @dataclass(slots=True)
@@ -34,11 +35,11 @@ class Report:
     machine: Machine
     appends: AppendReport | None = None
     producer: ProducerReport | None = None
-    following: FollowingReport | None = None
+    subscribers: SubscriberReport | None = None
     large: list[LargeReport] = field(default_factory=list)
     scaling: ScalingReport | None = None
     memory: MemoryReport | None = None
-    judging: JudgingReport | None = None
+    checker: CheckerReport | None = None
     elapsed_s: float = 0.0
 
 
@@ -46,8 +47,8 @@ def main(arguments: Sequence[str] | None = None) -> None:
     options = parse(arguments)
     started = time.perf_counter()
     with tempfile.TemporaryDirectory(prefix="replog-bench-", dir=options.directory) as name:
-        report = Report(look_at_machine(Path(name)))
-        note(options, describe(report.machine))
+        report = Report(inspect_machine(Path(name)))
+        print_part(options, describe(report.machine))
         for part in PARTS:
             if part in options.only:
                 measure(part, report, options, Path(name))
@@ -55,61 +56,63 @@ def main(arguments: Sequence[str] | None = None) -> None:
     if options.json:
         print(json.dumps(asdict(report), indent=2))
     else:
-        print(f"\nin {report.elapsed_s:.0f} s")
+        print(f"\nFinished in {report.elapsed_s:.0f} s")
 
 
 def measure(part: str, report: Report, options: Options, directory: Path) -> None:
-    """Measure one of `PARTS`, in a directory of its own, and put it into `report`."""
+    """Measure one of `PARTS`, in a new subdirectory, and store the result in `report`."""
     rounds = options.rounds
     if part == "large":
         for batch_entries in options.batch_entries:
             large = measure_large(
-                make(directory / f"large-{batch_entries}"),
+                make_directory(directory / f"large-{batch_entries}"),
                 entries=options.entries,
                 batch_entries=batch_entries,
                 rounds=rounds,
                 message=MESSAGE,
             )
-            note(options, large.text())
+            print_part(options, large.text())
             report.large.append(large)
         return
-    own = make(directory / part)
+    part_directory = make_directory(directory / part)
     match part:
         case "appends":
             report.appends = measure_appends(
-                own, clients=options.clients, rounds=rounds, seconds=options.seconds
+                part_directory, clients=options.clients, rounds=rounds, seconds=options.seconds
             )
-            note(options, report.appends.text())
+            print_part(options, report.appends.text())
         case "producer":
             report.producer = measure_producer(
-                own, entries=options.produced, rounds=rounds, message=MESSAGE
+                part_directory, entries=options.producer_entries, rounds=rounds, message=MESSAGE
             )
-            note(options, report.producer.text())
-        case "following":
-            report.following = measure_following(
-                own,
-                followers=options.followers,
-                rate=options.followed_rate,
+            print_part(options, report.producer.text())
+        case "subscribers":
+            report.subscribers = measure_subscribers(
+                part_directory,
+                subscribers=options.subscribers,
+                rate=options.subscribed_rate,
                 rounds=rounds,
                 seconds=2 * options.seconds,
             )
-            note(options, report.following.text())
+            print_part(options, report.subscribers.text())
         case "scaling":
             report.scaling = measure_scaling(
-                own,
+                part_directory,
                 entries=options.scaling_entries,
                 batch_entries=options.scaling_batch_entries,
                 names=options.paths,
             )
-            note(options, report.scaling.text())
+            print_part(options, report.scaling.text())
         case "memory":
             report.memory = measure_memory(
-                own, subscribers=options.followers, entries=options.scaling_entries
+                part_directory, subscribers=options.subscribers, entries=options.scaling_entries
             )
-            note(options, report.memory.text())
+            print_part(options, report.memory.text())
         case _:
-            report.judging = measure_judging(own, operations=options.operations, rounds=rounds)
-            note(options, report.judging.text())
+            report.checker = measure_checker(
+                part_directory, operations=options.operations, rounds=rounds
+            )
+            print_part(options, report.checker.text())
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,9 +123,9 @@ class Options:
     clients: list[int]
     rounds: int
     seconds: float
-    produced: int
-    followers: int
-    followed_rate: float
+    producer_entries: int
+    subscribers: int
+    subscribed_rate: float
     entries: int
     batch_entries: list[int]
     scaling_entries: int
@@ -133,66 +136,54 @@ class Options:
 
 def parse(arguments: Sequence[str] | None) -> Options:
     parser = argparse.ArgumentParser(prog="python -m benchmarks", description=__doc__)
-    parser.add_argument("--json", action="store_true", help="one object on standard output")
-    parser.add_argument("--smoke", action="store_true", help="as little as proves that it works")
-    parser.add_argument("--directory", help="where data goes (default: the temporary folder)")
-    parser.add_argument(
-        "--only", nargs="+", choices=PARTS, default=PARTS, metavar="PART", help=_ONLY
-    )
-    parser.add_argument("--clients", type=int, nargs="+", default=[1, 32, 256])
-    parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--seconds", type=float, default=2.5, help="of one round of appends")
-    parser.add_argument("--produced", type=int, default=400_000, help="of one round of a producer")
-    parser.add_argument("--followers", type=int, default=1_000, help="of one node")
-    parser.add_argument("--followed-rate", type=float, default=100.0, help="appends/s meanwhile")
-    parser.add_argument("--entries", type=int, default=1_000_000, help="of the large log")
-    parser.add_argument("--batch-entries", type=int, nargs="+", default=[1_000, 1])
-    parser.add_argument(
-        "--scaling-entries", type=int, default=30_000, help="entries in the smaller log of scaling"
-    )
-    parser.add_argument(
-        "--scaling-batch-entries", type=int, default=10_000, help="entries in its large batches"
-    )
-    parser.add_argument(
-        "--paths",
-        nargs="+",
-        choices=PATHS,
-        default=PATHS,
-        metavar="PATH",
-        help=f"the paths that scaling measures: {', '.join(PATHS)}",
-    )
-    parser.add_argument("--operations", type=int, default=100_000, help="of the judged history")
-    given = parser.parse_args(arguments)
-    if given.smoke:
-        given.clients, given.rounds, given.seconds = [1, 4], 1, 0.2
-        given.produced, given.entries, given.batch_entries = 2_000, 2_000, [100]
-        given.followers, given.operations = 20, 1_000
-        given.scaling_entries, given.scaling_batch_entries = 100, 50
+    add = parser.add_argument
+    add("--json", action="store_true", help="print the results as one JSON object")
+    add("--smoke", action="store_true", help="use tiny sizes, to check that the program works")
+    add("--directory", help="the parent of the data directories (default: the temporary directory)")
+    add("--only", nargs="+", choices=PARTS, default=PARTS, metavar="PART", help=_ONLY_HELP)
+    add("--clients", type=int, nargs="+", default=[1, 32, 256], help="numbers of appending clients")
+    add("--rounds", type=int, default=3, help="repetitions of each timed measurement")
+    add("--seconds", type=float, default=2.5, help="the duration of one round of appends")
+    add("--producer-entries", type=int, default=400_000, help="entries per round of the producer")
+    add("--subscribers", type=int, default=1_000, help="the number of subscribers of one node")
+    add("--subscribed-rate", type=float, default=100.0, help="appends per second for subscribers")
+    add("--entries", type=int, default=1_000_000, help="entries in the large log")
+    add("--batch-entries", type=int, nargs="+", default=[1_000, 1], help="its batch sizes")
+    add("--scaling-entries", type=int, default=30_000, help="entries in scaling's shorter log")
+    add("--scaling-batch-entries", type=int, default=10_000, help="entries in its large batches")
+    add("--paths", nargs="+", choices=PATHS, default=PATHS, metavar="PATH", help=_PATHS_HELP)
+    add("--operations", type=int, default=100_000, help="operations in the checker's history")
+    parsed = parser.parse_args(arguments)
+    if parsed.smoke:
+        parsed.clients, parsed.rounds, parsed.seconds = [1, 4], 1, 0.2
+        parsed.producer_entries, parsed.entries, parsed.batch_entries = 2_000, 2_000, [100]
+        parsed.subscribers, parsed.operations = 20, 1_000
+        parsed.scaling_entries, parsed.scaling_batch_entries = 100, 50
     return Options(
-        json=given.json,
-        directory=given.directory,
-        only=list(given.only),
-        clients=given.clients,
-        rounds=given.rounds,
-        seconds=given.seconds,
-        produced=given.produced,
-        followers=given.followers,
-        followed_rate=given.followed_rate,
-        entries=given.entries,
-        batch_entries=given.batch_entries,
-        scaling_entries=given.scaling_entries,
-        scaling_batch_entries=given.scaling_batch_entries,
-        paths=list(given.paths),
-        operations=given.operations,
+        json=parsed.json,
+        directory=parsed.directory,
+        only=list(parsed.only),
+        clients=parsed.clients,
+        rounds=parsed.rounds,
+        seconds=parsed.seconds,
+        producer_entries=parsed.producer_entries,
+        subscribers=parsed.subscribers,
+        subscribed_rate=parsed.subscribed_rate,
+        entries=parsed.entries,
+        batch_entries=parsed.batch_entries,
+        scaling_entries=parsed.scaling_entries,
+        scaling_batch_entries=parsed.scaling_batch_entries,
+        paths=list(parsed.paths),
+        operations=parsed.operations,
     )
 
 
-def note(options: Options, text: str) -> None:
-    """Print a part as soon as it is measured, unless the output is to be parsed."""
+def print_part(options: Options, text: str) -> None:
+    """Print a part as soon as it is measured, on standard error if the output is JSON."""
     print(text, file=sys.stderr if options.json else sys.stdout, flush=True)
 
 
-def make(directory: Path) -> Path:
+def make_directory(directory: Path) -> Path:
     directory.mkdir()
     return directory
 

@@ -12,8 +12,8 @@ from pathlib import Path
 import uvloop
 
 from benchmarks.load import Round, append_for
-from benchmarks.nodes import measured_nodes
-from benchmarks.report import Measured, measured, table
+from benchmarks.nodes import benchmark_cluster
+from benchmarks.report import Summary, summarize, table
 from tests.support.cluster import ProcessCluster
 from tests.support.connection import append_request
 
@@ -21,18 +21,18 @@ MESSAGE = 100 * "x"
 
 
 @dataclass(frozen=True, slots=True)
-class Appends:
+class AppendResult:
     """The results for one number of clients."""
 
     clients: int
-    per_second: Measured
-    p50_ms: Measured
-    p99_ms: Measured
+    per_second: Summary
+    p50_ms: Summary
+    p99_ms: Summary
 
 
 @dataclass(frozen=True, slots=True)
 class AppendReport:
-    appends: list[Appends]
+    appends: list[AppendResult]
     entries: int
     memory_mb_before: dict[str, float]
     memory_mb_after: dict[str, float]
@@ -40,19 +40,19 @@ class AppendReport:
     def text(self) -> str:
         rows = [
             [
-                str(line.clients),
-                line.per_second.text(),
-                line.p50_ms.text(2),
-                line.p99_ms.text(2),
+                str(result.clients),
+                result.per_second.text(),
+                result.p50_ms.text(2),
+                result.p99_ms.text(2),
             ]
-            for line in self.appends
+            for result in self.appends
         ]
         header = ["clients", "appends/s", "p50 ms", "p99 ms"]
         appends = table(
             f"Appends of {len(MESSAGE)} bytes, three nodes, w=all, fdatasync on each", header, rows
         )
         return appends + memory_table(
-            f"Resident memory, MB, around these {self.entries:,} appends",
+            f"Resident memory, MB, before and after these {self.entries:,} appends",
             self.memory_mb_before,
             self.memory_mb_after,
         )
@@ -72,12 +72,12 @@ def measure_appends(
 ) -> AppendReport:
     request = append_request(MESSAGE)
     results: dict[int, list[Round]] = {count: [] for count in clients}
-    with measured_nodes(directory) as cluster:
+    with benchmark_cluster(directory) as cluster:
         cluster.start_all()
         port = cluster.master.port
         before = memory_mb(cluster)
 
-        def one_round(count: int, duration_s: float) -> Round:
+        def run_round(count: int, duration_s: float) -> Round:
             result = uvloop.run(
                 append_for("127.0.0.1", port, clients=count, seconds=duration_s, request=request)
             )
@@ -89,19 +89,21 @@ def measure_appends(
             return result
 
         for count in clients:
-            one_round(count, seconds / 4)
+            run_round(count, seconds / 4)
         for _ in range(rounds):
             for count in clients:
-                results[count].append(one_round(count, seconds))
+                results[count].append(run_round(count, seconds))
         after = memory_mb(cluster)
     appends = [
-        Appends(
+        AppendResult(
             clients=count,
-            per_second=measured([result.per_second for result in done]),
-            p50_ms=measured([result.percentile_ms(50) for result in done]),
-            p99_ms=measured([result.percentile_ms(99) for result in done]),
+            per_second=summarize([result.per_second for result in count_rounds]),
+            p50_ms=summarize([result.percentile_ms(50) for result in count_rounds]),
+            p99_ms=summarize([result.percentile_ms(99) for result in count_rounds]),
         )
-        for count, done in results.items()
+        for count, count_rounds in results.items()
     ]
-    entries = sum(len(result.latencies_s) for done in results.values() for result in done)
+    entries = sum(
+        len(result.latencies_s) for count_rounds in results.values() for result in count_rounds
+    )
     return AppendReport(appends, entries, before, after)

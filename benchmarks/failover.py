@@ -1,9 +1,9 @@
 """`python -m benchmarks.failover` measures how long appends pause when the master fails.
 
-One client per node appends entries sequentially, each with its own key, and retries until it gets a
-response. The master is killed, stopped, suspended, or partitioned from the other nodes while
-clients can still reach it. The pause is the longest time between two responses at the other nodes.
-At the end, every entry must be in the log exactly once.
+One client per node appends entries sequentially, each with its own key, and retries until it is
+acknowledged. The master is killed, stopped, suspended, or partitioned from the other nodes while
+clients can still reach it. The pause is the longest time between two acknowledgements at the other
+nodes. At the end, every entry must be in the log exactly once.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from threading import Event, Thread
 
 import httpx2
 
-from benchmarks.nodes import measured_nodes
+from benchmarks.nodes import benchmark_cluster
 from tests.support.cluster import UNUSED_TLS, Node, ProcessCluster, call, verify
 from tests.support.network import Network, Proxy
 from tests.support.routed import route
@@ -30,14 +30,14 @@ from tests.support.waiting import wait_until
 PARTITION = "PARTITION"
 
 
-class Client(Thread):
-    """Appends `name-0`, `name-1` … at one node.
+class Appender(Thread):
+    """A client that appends `name-0`, `name-1` and so on at one node, until `stop` is set.
 
     Attributes:
-        stored: how many appends were answered as stored, the last one at `stored_at`.
-        refused: how many answers said something else.
-        longest_s: the longest time between two appends stored, since it was set to 0; it ended at
-            `went_on_at`.
+        stored: the number of acknowledged appends. The last one was acknowledged at `stored_at`.
+        refused: the number of responses other than 200.
+        longest_pause_s: the longest time between two acknowledgements since this was reset to 0.
+            That pause ended at `resumed_at`.
     """
 
     def __init__(self, name: str, url: str, stop: Event) -> None:
@@ -45,7 +45,7 @@ class Client(Thread):
         self.url = url
         self.stop = stop
         self.stored = self.refused = 0
-        self.longest_s = self.went_on_at = 0.0
+        self.longest_pause_s = self.resumed_at = 0.0
         self.stored_at = time.monotonic()
 
     def run(self) -> None:
@@ -54,14 +54,14 @@ class Client(Thread):
                 text = f"{self.name}-{self.stored}"
                 headers = {"idempotency-key": text, "content-type": "text/plain"}
                 try:
-                    answer = client.post(f"{self.url}/logs", content=text, headers=headers)
+                    response = client.post(f"{self.url}/logs", content=text, headers=headers)
                 except httpx2.TransportError:
                     self.stop.wait(0.02)
                     continue
-                if answer.status_code == 200:
+                if response.status_code == 200:
                     now = time.monotonic()
-                    if now - self.stored_at > self.longest_s:
-                        self.longest_s, self.went_on_at = now - self.stored_at, now
+                    if now - self.stored_at > self.longest_pause_s:
+                        self.longest_pause_s, self.resumed_at = now - self.stored_at, now
                     self.stored_at = now
                     self.stored += 1
                 else:
@@ -69,7 +69,7 @@ class Client(Thread):
                     self.stop.wait(0.02)
 
 
-def master_of(cluster: ProcessCluster) -> Node | None:
+def find_master(cluster: ProcessCluster) -> Node | None:
     """Return the node that accepts appends, or None."""
     for node in cluster.node.values():
         try:
@@ -81,51 +81,56 @@ def master_of(cluster: ProcessCluster) -> Node | None:
     return None
 
 
-def fall(
-    cluster: ProcessCluster, clients: list[Client], how: str, around: Mapping[str, list[Proxy]]
+def fail_master(
+    cluster: ProcessCluster,
+    clients: list[Appender],
+    failure: str,
+    proxies: Mapping[str, list[Proxy]],
 ) -> float:
     """Make the master fail, wait until the others resume, and return the longest pause."""
-    wait_until(lambda: master_of(cluster) is not None, "there is a master")
-    master = master_of(cluster)
-    assert master is not None, "it has just answered"
+    wait_until(lambda: find_master(cluster) is not None, "there is a master")
+    master = find_master(cluster)
+    assert master is not None, "the master has just responded"
     others = [client for client in clients if client.url != master.url]
-    go_on(others)  # including the node that failed last time
+    wait_for_appends(others)  # including the node that failed last time
     for client in others:
-        client.longest_s = 0.0
-    if how == PARTITION:
-        for proxy in around[master.name]:
+        client.longest_pause_s = 0.0
+    if failure == PARTITION:
+        for proxy in proxies[master.name]:
             proxy.hold()
     else:
-        master.send(signal.Signals[f"SIG{how}"])
-    go_on(others)
-    pause = max(client.longest_s for client in others)
-    if how == PARTITION:
-        [left] = [client for client in clients if client.url == master.url]
-        refused = left.refused
-        wait_until(lambda: left.refused > refused, "the old master refuses an append")
-        assert left.stored_at < min(client.went_on_at for client in others), "two masters"
-        for proxy in around[master.name]:
+        master.send(signal.Signals[f"SIG{failure}"])
+    wait_for_appends(others)
+    pause = max(client.longest_pause_s for client in others)
+    if failure == PARTITION:
+        [isolated] = [client for client in clients if client.url == master.url]
+        refused = isolated.refused
+        wait_until(lambda: isolated.refused > refused, "the old master refuses an append")
+        assert isolated.stored_at < min(client.resumed_at for client in others), "two masters"
+        for proxy in proxies[master.name]:
             proxy.pass_all()
-    elif how == "STOP":
+    elif failure == "STOP":
         master.send(signal.SIGCONT)
     else:
         master.wait_ended()
         master.start()
-    wait_until(lambda: is_level(master), "it is a secondary again")
+    wait_until(lambda: is_healthy(master), "the old master is healthy again")
     return pause
 
 
-def go_on(clients: list[Client]) -> None:
-    """Wait until each client has received a few more responses."""
+def wait_for_appends(clients: list[Appender]) -> None:
+    """Wait until each client has stored a few more entries."""
     before = [client.stored for client in clients]
     wait_until(
-        lambda: all(one.stored > was + 5 for one, was in zip(clients, before, strict=True)),
-        "appends go on",
+        lambda: all(
+            client.stored > count + 5 for client, count in zip(clients, before, strict=True)
+        ),
+        "appends continue",
     )
 
 
-def is_level(node: Node) -> bool:
-    """Whether a node follows the master again."""
+def is_healthy(node: Node) -> bool:
+    """Return whether the node responds and reports the status `ok`."""
     try:
         health = call("GET", f"{node.url}/health", timeout_s=2).json()
     except httpx2.TransportError:
@@ -135,42 +140,52 @@ def is_level(node: Node) -> bool:
 
 def main(arguments: Sequence[str] | None = None) -> None:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.failover", description=__doc__)
-    parser.add_argument("--falls", type=int, default=100)
-    parser.add_argument("--by", choices=("KILL", "TERM", "STOP", PARTITION), default="KILL")
-    given = parser.parse_args(arguments)
+    parser.add_argument("--failures", type=int, default=100, help="how often the master fails")
+    parser.add_argument(
+        "--by",
+        dest="failure",
+        choices=("KILL", "TERM", "STOP", PARTITION),
+        default="KILL",
+        help="the signal that the master gets, or a network partition",
+    )
+    options = parser.parse_args(arguments)
     stop = Event()
     with (
         tempfile.TemporaryDirectory(prefix="replog-bench-") as name,
         Network() as network,
-        measured_nodes(Path(name), failover=True) as cluster,
+        benchmark_cluster(Path(name), failover=True) as cluster,
     ):
-        around = route(cluster, network) if given.by == PARTITION else {}
+        proxies = route(cluster, network) if options.failure == PARTITION else {}
         cluster.start_all().wait_voting()
-        clients = [Client(f"c{at}", url, stop) for at, url in enumerate(cluster.urls)]
-        wait_until(lambda: master_of(cluster) is not None, "there is a master")
+        clients = [Appender(f"c{number}", url, stop) for number, url in enumerate(cluster.urls)]
+        wait_until(lambda: find_master(cluster) is not None, "there is a master")
         for client in clients:
             client.start()
-        pauses = sorted(fall(cluster, clients, given.by, around) for _ in range(given.falls))
+        pauses = sorted(
+            fail_master(cluster, clients, options.failure, proxies) for _ in range(options.failures)
+        )
         stop.set()
         for client in clients:
             client.join()
-        check(cluster, clients)
+        check_exactly_once(cluster, clients)
     print(
-        f"{given.by}, {len(pauses)} times: appends went on after "
+        f"{options.failure}, {len(pauses)} times: appends resumed after "
         f"{pauses[len(pauses) // 2]:.2f} s (median), {pauses[ceil(len(pauses) * 0.99) - 1]:.2f} s "
-        f"(99 of 100), {pauses[-1]:.2f} s at the most; "
-        f"{sum(client.stored for client in clients)} entries, 0 lost, 0 twice"
+        f"(p99), {pauses[-1]:.2f} s (maximum); "
+        f"{sum(client.stored for client in clients)} entries, 0 lost, 0 duplicated"
     )
 
 
-def check(cluster: ProcessCluster, clients: list[Client]) -> None:
+def check_exactly_once(cluster: ProcessCluster, clients: list[Appender]) -> None:
     """Check that each acknowledged entry is in the log exactly once."""
     wait_equal(cluster)
     entries = call("GET", f"{cluster.urls[0]}/logs", timeout_s=60).json()
-    counted = Counter(entry["message"] for entry in entries)
-    assert all(count == 1 for count in counted.values()), counted.most_common(3)
-    wanted = {f"{client.name}-{at}" for client in clients for at in range(client.stored)}
-    assert wanted <= counted.keys(), sorted(wanted - counted.keys())[:3]
+    counts = Counter(entry["message"] for entry in entries)
+    assert all(count == 1 for count in counts.values()), counts.most_common(3)
+    acknowledged = {
+        f"{client.name}-{number}" for client in clients for number in range(client.stored)
+    }
+    assert acknowledged <= counts.keys(), sorted(acknowledged - counts.keys())[:3]
     cluster.close()
     verify(cluster)
 

@@ -21,80 +21,80 @@ CLIENTS = 8
 STEP_S = 0.0001
 READ_EVERY = 5
 HASHED_EVERY = 20
-"""One read in so many is of the whole log, as a hash; the others go on where their client was."""
+"""Every nth read records a hash of the whole log. The others resume near their client's last id."""
 
 _LAGS = (0, 2, 4)
-"""How many steps each node is behind: no append at `w` is answered before `w` nodes show it."""
+"""How many steps each node lags. An append is acknowledged only once `w` nodes have it."""
 _STEPS_MAX = CLIENTS - 0.1
 
 
-def made_history(operations: int, *, seed: int = 1) -> Iterator[bytes]:
-    """Yield the lines of a history: four appends to a read, and three disks at the end."""
+def generate_history(operations: int, *, seed: int = 1) -> Iterator[bytes]:
+    """Yield the lines of a history: four appends for each read, and then each node's disk."""
     encode = msgspec.json.Encoder().encode
-    making = _Making(Random(seed))  # noqa: S311 - the same history each time
-    return (encode(line) + b"\n" for line in making.lines(operations))
+    generator = _Generator(Random(seed))  # noqa: S311 - the same history each time
+    return (encode(record) + b"\n" for record in generator.records(operations))
 
 
-class _Making:
-    """The log generated so far, and the visible end on each node."""
+class _Generator:
+    """Generates the records of one history, and tracks the log that they describe."""
 
     def __init__(self, random: Random) -> None:
         self._random = random
         self._log: list[str] = []
-        self._ends = [0]
-        """The length of the log after so many operations."""
+        self._lengths = [0]
+        """The length of the log after each number of operations."""
         self._reads = 0
         self._digests = [sha256() for _ in NODES]
-        self._hashed = [0 for _ in NODES]
-        self._shown = dict[tuple[int, int], int]()
+        self._hashed_ids = [0 for _ in NODES]
+        self._last_read = dict[tuple[int, int], int]()
 
-    def lines(self, operations: int) -> Iterator[HistoryRecord]:
+    def records(self, operations: int) -> Iterator[HistoryRecord]:
         yield NodesRecord(list(NODES))
         for number in range(operations):
             if number % READ_EVERY == READ_EVERY - 1:
                 yield self._read(number)
             else:
                 yield self._append(number)
-            self._ends.append(len(self._log))
+            self._lengths.append(len(self._log))
         for node in NODES:
             yield DiskRecord((operations + CLIENTS) * STEP_S, "end", node, self._log)
 
     def _append(self, number: int) -> AppendRecord:
         random = self._random
         w = random.choice((1, 2, 3))
-        messages = [f"{number}-{place}" for place in range(random.choice((1, 1, 1, 5)))]
-        line = AppendRecord(number % CLIENTS, number * STEP_S, "ok", messages, w)
-        ended = (number + random.uniform(_LAGS[w - 1], _STEPS_MAX)) * STEP_S
-        line.outcome = random.choices(("ok", "pending", "refused", "unknown"), (97, 1, 1, 1))[0]
-        if line.outcome == "unknown":
-            line.given_up = ended
+        messages = [f"{number}-{index}" for index in range(random.choice((1, 1, 1, 5)))]
+        record = AppendRecord(number % CLIENTS, number * STEP_S, "ok", messages, w)
+        ended_at = (number + random.uniform(_LAGS[w - 1], _STEPS_MAX)) * STEP_S
+        record.outcome = random.choices(("ok", "pending", "refused", "unknown"), (97, 1, 1, 1))[0]
+        if record.outcome == "unknown":
+            record.given_up = ended_at
         else:
-            line.returned = ended
-        if line.outcome in {"ok", "pending"}:
-            line.first_id = len(self._log) + 1
-        if line.outcome != "refused":
+            record.returned = ended_at
+        if record.outcome in {"ok", "pending"}:
+            record.first_id = len(self._log) + 1
+        if record.outcome != "refused":
             self._log += messages
-        return line
+        return record
 
     def _read(self, number: int) -> ReadRecord:
         self._reads += 1
-        client, place = number % CLIENTS, self._random.randrange(len(NODES))
-        last = self._ends[max(0, number - _LAGS[place])]
-        line = ReadRecord(client, number * STEP_S, NODES[place], "ok")
-        line.returned = (number + self._random.uniform(0, _STEPS_MAX)) * STEP_S
+        client, node_index = number % CLIENTS, self._random.randrange(len(NODES))
+        last = self._lengths[max(0, number - _LAGS[node_index])]
+        record = ReadRecord(client, number * STEP_S, NODES[node_index], "ok")
+        record.returned = (number + self._random.uniform(0, _STEPS_MAX)) * STEP_S
         if self._reads % HASHED_EVERY == 0:
-            line.last, line.sha256 = last, self._hash(place, last)
-            return line
-        before = self._shown.get((client, place), 0)
-        self._shown[client, place] = last
-        line.first = max(1, before - self._random.randrange(20))
-        line.messages = self._log[line.first - 1 : last]
-        return line
+            record.last, record.sha256 = last, self._hash(node_index, last)
+            return record
+        before = self._last_read.get((client, node_index), 0)
+        self._last_read[client, node_index] = last
+        record.first = max(1, before - self._random.randrange(20))
+        record.messages = self._log[record.first - 1 : last]
+        return record
 
-    def _hash(self, place: int, last: int) -> str:
+    def _hash(self, node_index: int, last: int) -> str:
         """Return the SHA-256 of the entry lines up to `last`, which must not decrease."""
-        digest, encode = self._digests[place], msgspec.json.encode
-        for one in range(self._hashed[place] + 1, last + 1):
-            digest.update(b'{"id":%d,"message":%b}\n' % (one, encode(self._log[one - 1])))
-        self._hashed[place] = last
+        digest, encode = self._digests[node_index], msgspec.json.encode
+        for entry_id in range(self._hashed_ids[node_index] + 1, last + 1):
+            digest.update(b'{"id":%d,"message":%b}\n' % (entry_id, encode(self._log[entry_id - 1])))
+        self._hashed_ids[node_index] = last
         return digest.hexdigest()

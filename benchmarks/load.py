@@ -20,7 +20,7 @@ class HttpExchange:
     def __init__(self, next_request: Callable[[], bytes]) -> None:
         self.next_request = next_request
 
-    def end_of_answer(self, received: bytes) -> int:
+    def response_end(self, received: bytes) -> int:
         """Return the offset at which the response ends, or 0 if it is incomplete."""
         head_stop = received.find(b"\r\n\r\n")
         if head_stop < 0:
@@ -35,8 +35,8 @@ class HttpExchange:
         stop = head_stop + 4 + length
         return stop if stop <= len(received) else 0
 
-    def is_good(self, answer: bytes) -> bool:
-        return answer[9:12] == b"200"
+    def is_success(self, response: bytes) -> bool:
+        return response[9:12] == b"200"
 
 
 @dataclass(slots=True)
@@ -46,7 +46,7 @@ class Round:
     elapsed_s: float = 0.0
     latencies_s: list[float] = field(default_factory=list)
     failures: int = 0
-    """Answers that are not good, and connections that broke."""
+    """The number of error responses and broken connections."""
     first_failure: bytes = b""
 
     @property
@@ -54,8 +54,8 @@ class Round:
         return len(self.latencies_s) / self.elapsed_s
 
     def percentile_ms(self, percent: float) -> float:
-        ranked = sorted(self.latencies_s)
-        return 1000 * ranked[min(len(ranked) - 1, int(len(ranked) * percent / 100))]
+        ascending = sorted(self.latencies_s)
+        return 1000 * ascending[min(len(ascending) - 1, int(len(ascending) * percent / 100))]
 
 
 class _Client(asyncio.Protocol):
@@ -90,16 +90,16 @@ class _Client(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         received = self._received + data if self._received else data
-        stop = self._exchange.end_of_answer(received)
+        stop = self._exchange.response_end(received)
         if not stop:
             self._received = received
             return
-        answer, self._received = received[:stop], received[stop:]
-        if self._exchange.is_good(answer):
+        response, self._received = received[:stop], received[stop:]
+        if self._exchange.is_success(response):
             self._result.latencies_s.append(time.perf_counter() - self._sent_at)
         else:
             self._result.failures += 1
-            self._result.first_failure = self._result.first_failure or answer
+            self._result.first_failure = self._result.first_failure or response
         self._send()
 
     def _send(self) -> None:
@@ -122,36 +122,36 @@ async def closed_loop(
     seconds: float,
     exchange: Callable[[], HttpExchange],
     tls: ssl.SSLContext | None = None,
-    connected: Callable[[], None] = lambda: None,
+    on_connected: Callable[[], None] = lambda: None,
 ) -> Round:
-    """Let `clients` connections make requests for `seconds`; each finishes its last one.
+    """Send requests on `clients` connections for `seconds`, and wait for the last responses.
 
-    The clock starts when all are connected, so that each makes at least one request; then
-    `connected` is called.
+    Once all connections are open, `on_connected` is called and the clock starts, so that each
+    makes at least one request.
     """
     loop = asyncio.get_running_loop()
     result = Round()
-    opened = await asyncio.gather(
+    connections = await asyncio.gather(
         *(
             loop.create_connection(lambda: _Client(exchange(), result), host, port, ssl=tls)
             for _ in range(clients)
         )
     )
-    connected()
+    on_connected()
     start = time.perf_counter()
-    for _, client in opened:
+    for _, client in connections:
         client.begin(end=start + seconds)
-    finished = await asyncio.gather(*(client.ended for _, client in opened))
+    finished = await asyncio.gather(*(client.ended for _, client in connections))
     result.elapsed_s = time.perf_counter() - start
     result.failures += finished.count(False)
-    await asyncio.gather(*(client.closed for _, client in opened))  # wait for the TLS shutdown
+    await asyncio.gather(*(client.closed for _, client in connections))  # wait for the TLS shutdown
     return result
 
 
 async def append_for(
     host: str, port: int, *, clients: int, seconds: float, request: bytes
 ) -> Round:
-    """Let `clients` connections repeat `request` for `seconds`; each finishes its last one."""
+    """Run `closed_loop` with the same HTTP request every time."""
     return await closed_loop(
         host,
         port,
@@ -162,8 +162,8 @@ async def append_for(
 
 
 @dataclass(frozen=True, slots=True)
-class Read:
-    """One `GET`, read to its end and thrown away."""
+class ReadResult:
+    """The timing and size of one complete `GET` response."""
 
     elapsed_s: float
     size: int
@@ -173,7 +173,7 @@ class Read:
         return self.size / 1e6 / self.elapsed_s
 
 
-def read_all(host: str, port: int, path: str = "/logs") -> Read:
+def read_all(host: str, port: int, path: str = "/logs") -> ReadResult:
     """Read a whole JSON array, by default the log, over one connection."""
     buffer = bytearray(1 << 20)
     start = time.perf_counter()
@@ -187,5 +187,5 @@ def read_all(host: str, port: int, path: str = "/logs") -> Read:
             size += received
     elapsed_s = time.perf_counter() - start
     if first != b"HTTP/1.1 200" or not last.endswith((b"]", b"]\r\n0\r\n\r\n")):
-        raise SystemExit(f"GET {path} on port {port} broke off after {size} bytes: {first!r}")
-    return Read(elapsed_s, size)
+        raise SystemExit(f"GET {path} on port {port} failed after {size} bytes: {first!r}")
+    return ReadResult(elapsed_s, size)

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Self
 
-from benchmarks.report import Measured, measured, table
+from benchmarks.report import Summary, summarize, table
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,19 +21,19 @@ class Machine:
     processors: int
     python: str
     filesystem: str
-    """Of the data directories."""
-    sync_ms: Measured
-    """One fdatasync after a write of 4 KiB, where the data directories are."""
+    """The type of the file system that holds the data directories."""
+    sync_ms: Summary
+    """The duration of one fdatasync after a write of 4 KiB on that file system."""
 
 
-def look_at_machine(directory: Path) -> Machine:
+def inspect_machine(directory: Path) -> Machine:
     return Machine(
         system=f"{platform.system()} {'.'.join(platform.release().split('.')[:2])}",
         processor=processor(),
         processors=os.cpu_count() or 0,
         python=platform.python_version(),
         filesystem=filesystem_of(directory),
-        sync_ms=measured(time_syncs(directory / "sync")),
+        sync_ms=summarize(time_syncs(directory / "sync")),
     )
 
 
@@ -50,15 +50,17 @@ def filesystem_of(directory: Path) -> str:
     mounts = Path("/proc/self/mounts")
     if not mounts.exists():
         return ""
-    of = {Path(words[1]): words[2] for words in map(str.split, mounts.read_text().splitlines())}
+    type_by_mount = {
+        Path(words[1]): words[2] for words in map(str.split, mounts.read_text().splitlines())
+    }
     for parent in (directory.resolve(), *directory.resolve().parents):
-        if parent in of:
-            return of[parent]
+        if parent in type_by_mount:
+            return type_by_mount[parent]
     return ""
 
 
 @dataclass(frozen=True, slots=True)
-class Processors:
+class CpuTimes:
     """The CPU time used so far, in seconds of one processor.
 
     Attributes:
@@ -74,16 +76,16 @@ class Processors:
     def now(cls) -> Self:
         own = os.times()
         own_s = own.user + own.system + own.children_user + own.children_system
-        return cls(_all_work_s(), own_s, time.perf_counter())
+        return cls(_system_cpu_s(), own_s, time.perf_counter())
 
     def others_percent_since(self, before: Self) -> float:
         """Return the percentage of CPU capacity that other programs used, or 0 if unknown."""
         others_s = (self.all_s - before.all_s) - (self.own_s - before.own_s)
-        whole_s = (self.at - before.at) * (os.cpu_count() or 1)
-        return max(0.0, 100 * others_s / whole_s)
+        capacity_s = (self.at - before.at) * (os.cpu_count() or 1)
+        return max(0.0, 100 * others_s / capacity_s)
 
 
-def _all_work_s() -> float:
+def _system_cpu_s() -> float:
     path = Path("/proc/stat")
     if not path.exists():
         return 0.0
@@ -96,15 +98,15 @@ def _all_work_s() -> float:
 def time_syncs(path: Path, count: int = 200) -> list[float]:
     """Return the milliseconds of each of `count` syncs after a write."""
     sync = getattr(os, "fdatasync", os.fsync)
-    taken = []
+    durations_ms = []
     with path.open("wb", buffering=0) as file:
         for _ in range(count):
             file.write(bytes(4096))
             started = time.perf_counter()
             sync(file.fileno())
-            taken.append(1000 * (time.perf_counter() - started))
+            durations_ms.append(1000 * (time.perf_counter() - started))
     path.unlink()
-    return taken
+    return durations_ms
 
 
 def describe(machine: Machine) -> str:

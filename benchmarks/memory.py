@@ -16,8 +16,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from benchmarks.appends import MESSAGE
-from benchmarks.large import DEADLINE_S, start
-from benchmarks.nodes import measured_nodes
+from benchmarks.large_log import DEADLINE_S, start
+from benchmarks.nodes import benchmark_cluster
 from benchmarks.report import table
 from benchmarks.scaling import start_filled
 from tests.support.cluster import Node, call
@@ -116,7 +116,7 @@ def measure_memory(directory: Path, *, subscribers: int, entries: int) -> Memory
     for (name, scenario), factor in product(SCENARIOS.items(), (1, 10)):
         with (
             TemporaryDirectory(dir=directory) as data,
-            measured_nodes(Path(data), secondaries=0) as cluster,
+            benchmark_cluster(Path(data), secondaries=0) as cluster,
         ):
             scenario(cluster.master, Size(subscribers, entries, factor))
             status = Path(f"/proc/{cluster.master.pid}/status").read_text()

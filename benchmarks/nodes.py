@@ -6,11 +6,11 @@ from pathlib import Path
 
 from tests.support.cluster import ProcessCluster
 
-IMPORTS = True
-"""Off in a test that runs a benchmark through, and needs none of its figures."""
+IS_COLD_START = True
+"""Tests turn this off to start nodes quickly, because they ignore the measured values."""
 
 
-def measured_nodes(
+def benchmark_cluster(
     directory: Path, *, secondaries: int = 2, failover: bool = False
 ) -> ProcessCluster:
     """Return an unstarted master and secondaries that will launch as they would from a shell.
@@ -18,4 +18,6 @@ def measured_nodes(
     Test nodes are forked from a preloaded process instead. They would distort the results, because
     they start five times faster and their shared memory is counted once per node.
     """
-    return ProcessCluster(directory, secondaries=secondaries, failover=failover, imports=IMPORTS)
+    return ProcessCluster(
+        directory, secondaries=secondaries, failover=failover, imports=IS_COLD_START
+    )

@@ -1,7 +1,4 @@
-"""`python -m benchmarks.notary` measures how fast a notary signs an existing log.
-
-The notary gets its own processor if the machine has at least two.
-"""
+"""`python -m benchmarks.notary` measures how fast a notary signs an existing log."""
 
 from __future__ import annotations
 
@@ -13,13 +10,13 @@ import time
 from pathlib import Path
 
 from benchmarks.appends import MESSAGE
-from benchmarks.large import fill, start
-from benchmarks.nodes import measured_nodes
+from benchmarks.large_log import fill, start
+from benchmarks.nodes import benchmark_cluster
 
 
-def sign(url: str, folder: Path) -> tuple[float, float]:
+def sign(url: str, directory: Path) -> tuple[float, float]:
     """Return the seconds that a notary needs for all entries, and its peak memory in MB."""
-    command = [sys.executable, "-m", "replog", "notary", str(folder), "--url", url, "--once"]
+    command = [sys.executable, "-m", "replog", "notary", str(directory), "--url", url, "--once"]
     started = time.monotonic()
     pid = os.posix_spawn(sys.executable, command, os.environ)
     _, status, usage = os.wait4(pid, 0)
@@ -35,13 +32,13 @@ def main() -> None:
     print("   entries    seconds  entries/s  memory MB")
     for entries in options.entries:
         with (
-            tempfile.TemporaryDirectory() as folder,
-            measured_nodes(Path(folder), secondaries=0) as cluster,
+            tempfile.TemporaryDirectory() as directory,
+            benchmark_cluster(Path(directory), secondaries=0) as cluster,
         ):
             master = cluster.master
             fill(master.data, entries=entries, batch_entries=options.batch_entries, message=MESSAGE)
             start(master, until="/readyz")
-            seconds, memory_mb = sign(master.url, Path(folder) / "notary")
+            seconds, memory_mb = sign(master.url, Path(directory) / "notary")
             rate = entries / seconds
             print(f"{entries:10,}  {seconds:9.1f}  {rate:9,.0f}  {memory_mb:9.0f}", flush=True)
 

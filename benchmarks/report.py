@@ -1,4 +1,4 @@
-"""Formats medians and their spread as tables or JSON.
+"""Summarises repeated measurements, and formats tables.
 
 PURE.
 """
@@ -11,7 +11,7 @@ from statistics import median
 
 
 @dataclass(frozen=True, slots=True)
-class Measured:
+class Summary:
     """The median and spread of one quantity over several rounds."""
 
     median: float
@@ -26,9 +26,9 @@ class Measured:
         return f"{middle} ({self.low:,.{digits}f}-{self.high:,.{digits}f})"
 
 
-def measured(samples: Sequence[float]) -> Measured:
+def summarize(samples: Sequence[float]) -> Summary:
     """Return the median of `samples`, which must not be empty, with its spread."""
-    return Measured(median(samples), min(samples), max(samples), len(samples))
+    return Summary(median(samples), min(samples), max(samples), len(samples))
 
 
 def table(title: str, header: Sequence[str], rows: Sequence[Sequence[str]]) -> str:

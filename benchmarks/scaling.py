@@ -26,8 +26,8 @@ from unittest.mock import Mock
 
 import replog
 from benchmarks.appends import MESSAGE
-from benchmarks.large import DEADLINE_S, fill, last_id, start
-from benchmarks.nodes import measured_nodes
+from benchmarks.large_log import DEADLINE_S, fill, last_id, start
+from benchmarks.nodes import benchmark_cluster
 from benchmarks.report import table
 from replog.cli.main import app
 from replog.core.append.deduplication import KeyWindow
@@ -323,7 +323,7 @@ def measure_log(
     with ExitStack() as cleanup:
         directory.mkdir()
         cleanup.callback(shutil.rmtree, directory)
-        node = cleanup.enter_context(measured_nodes(directory, secondaries=0)).master
+        node = cleanup.enter_context(benchmark_cluster(directory, secondaries=0)).master
         start_filled(node, entries, batch_entries)
         workload, costs = Workload(node, directory, entries, batch_entries), {}
         for name in names:

@@ -34,9 +34,9 @@ from replog.tokens import add_token
 from tests.support.certificates import Authority, EncryptedCluster
 from tests.support.connection import append_request
 
-HERE = Path(__file__).parent.parent
+THIS_CHECKOUT = Path(__file__).parent.parent
 
-_CLUSTER = """
+_CLUSTER_PROGRAM = """
 import json, sys
 import replog
 from replog.testing import LocalCluster
@@ -49,10 +49,10 @@ with LocalCluster(master_options=options, secondary_options=options) as cluster:
     sys.stdout.flush()
     sys.stdin.read()
 """
-"""Runs a cluster of whatever version is on its path, until its input ends; takes its options."""
+"""Runs a cluster of the version on `PYTHONPATH` until end of input. Arguments are node options."""
 
 
-class Version(msgspec.Struct, frozen=True):
+class RunningCluster(msgspec.Struct, frozen=True):
     """A running cluster, with its sources, its master's address and its processes.
 
     Attributes:
@@ -66,10 +66,10 @@ class Version(msgspec.Struct, frozen=True):
     token: str = ""
     ca: str = ""
 
-    def processor_s(self) -> float:
-        """Return the processor time of all threads of all nodes so far.
+    def cpu_s(self) -> float:
+        """Return the CPU time of all threads of all nodes so far.
 
-        The kernel counts it in nanoseconds here, in `stat` only in hundredths of a second.
+        `schedstat` counts nanoseconds, whereas `stat` counts only hundredths of a second.
         """
         threads = [
             thread
@@ -85,47 +85,47 @@ class Turn:
 
     per_second: float
     p50_ms: float
-    processor_us: float
-    """Of all nodes, for one append."""
+    cpu_us: float
+    """The CPU time of all nodes per append."""
 
 
 @contextmanager
-def running(checkout: Path, *options: str) -> Iterator[Version]:
-    """Start three nodes from the sources in `checkout`; they end with the context."""
+def start_cluster(checkout: Path, *options: str) -> Iterator[RunningCluster]:
+    """Start three nodes from the sources in `checkout`, and stop them on exit."""
     environment = dict(os.environ, PYTHONPATH=str(checkout / "src"))
-    with subprocess.Popen(  # noqa: S603 - this very Python, with a program of ours
-        [sys.executable, "-c", _CLUSTER, *options],
+    with subprocess.Popen(  # noqa: S603 - a fixed program in this interpreter
+        [sys.executable, "-c", _CLUSTER_PROGRAM, *options],
         env=environment,
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
-    ) as holder:
-        assert holder.stdin is not None
-        assert holder.stdout is not None
-        line = holder.stdout.readline()
+    ) as launcher:
+        assert launcher.stdin is not None
+        assert launcher.stdout is not None
+        line = launcher.stdout.readline()
         if not line:
             raise SystemExit(f"no cluster could be started from {checkout}")
-        version = msgspec.json.decode(line, type=Version)
+        version = msgspec.json.decode(line, type=RunningCluster)
         try:
             if not Path(version.sources).is_relative_to(checkout):
                 raise SystemExit(f"the nodes run {version.sources}, which is not in {checkout}")
             yield version
         finally:
-            holder.stdin.close()
+            launcher.stdin.close()
 
 
 @contextmanager
-def guarded() -> Iterator[Version]:
+def start_with_tokens() -> Iterator[RunningCluster]:
     """Start three nodes from these sources that require tokens."""
     with TemporaryDirectory() as directory:
         file = str(Path(directory) / "tokens")
         add_token(file, "nodes", "node")
         token = add_token(file, "benchmark", "append")
-        with running(HERE, "--tokens", file) as version:
+        with start_cluster(THIS_CHECKOUT, "--tokens", file) as version:
             yield structs.replace(version, token=token)
 
 
 @contextmanager
-def encrypted() -> Iterator[Version]:
+def start_with_tls() -> Iterator[RunningCluster]:
     """Start three nodes from these sources that use HTTPS with clients and each other."""
     with TemporaryDirectory() as directory:
         authority = Authority(Path(directory))
@@ -136,15 +136,15 @@ def encrypted() -> Iterator[Version]:
             EncryptedCluster(authority, secondaries=2) as cluster,
         ):
             port = int(cluster.urls[0].rpartition(":")[2])
-            yield Version(str(HERE), port, cluster.pids, ca=ca)
+            yield RunningCluster(str(THIS_CHECKOUT), port, cluster.pids, ca=ca)
 
 
-def take_turn(version: Version, *, clients: int, seconds: float) -> Turn:
-    began_at_s: list[float] = []
+def measure_turn(version: RunningCluster, *, clients: int, seconds: float) -> Turn:
+    cpu_before_s: list[float] = []
     request = append_request(MESSAGE)
     if version.token:
-        shown = f"\r\nauthorization: Bearer {version.token}\r\n".encode()
-        request = request.replace(b"\r\n", shown, 1)
+        authorization = f"\r\nauthorization: Bearer {version.token}\r\n".encode()
+        request = request.replace(b"\r\n", authorization, 1)
     result = uvloop.run(
         closed_loop(
             "127.0.0.1",
@@ -153,43 +153,44 @@ def take_turn(version: Version, *, clients: int, seconds: float) -> Turn:
             seconds=seconds,
             exchange=lambda: HttpExchange(lambda: request),
             tls=ssl.create_default_context(cafile=version.ca) if version.ca else None,
-            connected=lambda: began_at_s.append(version.processor_s()),
+            on_connected=lambda: cpu_before_s.append(version.cpu_s()),
         )
     )
     if result.failures or not result.latencies_s:
         raise SystemExit(f"appends failed, the first with {result.first_failure[:500]!r}")
-    spent_s = version.processor_s() - began_at_s[0]
+    spent_s = version.cpu_s() - cpu_before_s[0]
     return Turn(
         result.per_second, result.percentile_ms(50), 1e6 * spent_s / len(result.latencies_s)
     )
 
 
 def compare(
-    other: Version, this: Version, *, clients: int, pairs: int, seconds: float
+    other: RunningCluster, this: RunningCluster, *, clients: int, pairs: int, seconds: float
 ) -> list[tuple[Turn, Turn]]:
     """Measure both versions in alternating order, and return (other, this)."""
     for version in (other, this):
-        take_turn(version, clients=clients, seconds=seconds)
-    done = []
+        measure_turn(version, clients=clients, seconds=seconds)
+    results = []
     for number in range(pairs):
         order = (other, this) if number % 2 else (this, other)
         turns = {
-            version.port: take_turn(version, clients=clients, seconds=seconds) for version in order
+            version.port: measure_turn(version, clients=clients, seconds=seconds)
+            for version in order
         }
-        done.append((turns[other.port], turns[this.port]))
-    return done
+        results.append((turns[other.port], turns[this.port]))
+    return results
 
 
-def row(clients: int, pairs: Sequence[tuple[Turn, Turn]]) -> list[str]:
-    """Return the line of one number of clients: a rate for each version, and three ratios."""
-    others, these = [other for other, _ in pairs], [this for _, this in pairs]
+def result_row(clients: int, pairs: Sequence[tuple[Turn, Turn]]) -> list[str]:
+    """Return the row for one number of clients: the rate of each version, and three ratios."""
+    other_turns, own_turns = [other for other, _ in pairs], [this for _, this in pairs]
     return [
         str(clients),
-        f"{median([turn.per_second for turn in others]):,.0f}",
-        f"{median([turn.per_second for turn in these]):,.0f}",
+        f"{median([turn.per_second for turn in other_turns]):,.0f}",
+        f"{median([turn.per_second for turn in own_turns]):,.0f}",
         _ratio([this.per_second / other.per_second for other, this in pairs]),
         _ratio([this.p50_ms / other.p50_ms for other, this in pairs]),
-        _ratio([this.processor_us / other.processor_us for other, this in pairs]),
+        _ratio([this.cpu_us / other.cpu_us for other, this in pairs]),
     ]
 
 
@@ -202,36 +203,45 @@ def _ratio(ratios: Sequence[float]) -> str:
 
 def main(arguments: Sequence[str] | None = None) -> None:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.versions", description=__doc__)
-    parser.add_argument("checkout", type=Path, help="the other version, as from git worktree add")
+    parser.add_argument("checkout", type=Path, help="a checkout of the other version")
     parser.add_argument("--clients", type=int, nargs="+", default=[1, 8, 32, 256])
     parser.add_argument("--pairs", type=int, default=16)
-    parser.add_argument("--seconds", type=float, default=0.5, help="of one turn")
-    parser.add_argument("--failover", action="store_true", help="on here, off in the other")
-    parser.add_argument("--tokens", action="store_true", help="wanted here, not in the other")
-    parser.add_argument("--tls", action="store_true", help="here, and not in the other")
-    given = parser.parse_args(arguments)
+    parser.add_argument("--seconds", type=float, default=0.5, help="the duration of one turn")
+    parser.add_argument(
+        "--failover", action="store_true", help="enable failover in this version only"
+    )
+    parser.add_argument("--tokens", action="store_true", help="require tokens in this version only")
+    parser.add_argument("--tls", action="store_true", help="use TLS in this version only")
+    flags = parser.parse_args(arguments)
     majority = ("--write-concern", "majority")
-    featured = {
-        "with failover here alone, w=majority": (
-            given.failover, majority, lambda: running(HERE, *majority, "--failover", "new"),
+    variants = {
+        "with failover in this version only, w=majority": (
+            flags.failover, majority,
+            lambda: start_cluster(THIS_CHECKOUT, *majority, "--failover", "new"),
         ),
-        "with tokens here alone, w=all": (given.tokens, (), guarded),
-        "with TLS here alone, w=all": (given.tls, (), encrypted),
+        "with tokens in this version only, w=all": (flags.tokens, (), start_with_tokens),
+        "with TLS in this version only, w=all": (flags.tls, (), start_with_tls),
     }  # fmt: skip
     chosen = {
-        how: (options, start) for how, (is_chosen, options, start) in featured.items() if is_chosen
+        title: (options, start)
+        for title, (is_chosen, options, start) in variants.items()
+        if is_chosen
     }
-    for how, (options, start) in (chosen or {"w=all": ((), lambda: running(HERE))}).items():
-        with running(given.checkout.resolve(), *options) as other, start() as this:
+    for title, (options, start) in (
+        chosen or {"w=all": ((), lambda: start_cluster(THIS_CHECKOUT))}
+    ).items():
+        with start_cluster(flags.checkout.resolve(), *options) as other, start() as this:
             rows = [
-                row(
+                result_row(
                     clients,
-                    compare(other, this, clients=clients, pairs=given.pairs, seconds=given.seconds),
+                    compare(other, this, clients=clients, pairs=flags.pairs, seconds=flags.seconds),
                 )
-                for clients in given.clients
+                for clients in flags.clients
             ]
-        header = ["clients", "other/s", "this/s", "appends ×", "p50 ×", "processor time ×"]
-        print(table(f"This version beside {given.checkout}: {how}, three nodes each", header, rows))
+        header = ["clients", "other/s", "this/s", "appends ×", "p50 ×", "CPU time ×"]
+        print(
+            table(f"This version against {flags.checkout}: {title}, three nodes each", header, rows)
+        )
 
 
 if __name__ == "__main__":

@@ -18,12 +18,12 @@ from pathlib import Path
 import uvloop
 
 from benchmarks.appends import MESSAGE
-from benchmarks.follower_load import FollowerLoad
-from benchmarks.following import append_paced, percentile
-from benchmarks.large import catch_up, fill, start
+from benchmarks.large_log import catch_up, fill, start
 from benchmarks.load import HttpExchange, closed_loop
-from benchmarks.nodes import measured_nodes
-from benchmarks.report import measured, table
+from benchmarks.nodes import benchmark_cluster
+from benchmarks.report import summarize, table
+from benchmarks.subscriber_load import SubscriberLoad
+from benchmarks.subscribers import append_paced, percentile
 from tests.support.cluster import S1, S2, Node, call, wait_live
 from tests.support.connection import append_request
 
@@ -40,7 +40,7 @@ def batches(directory: Path, options: argparse.Namespace) -> Samples:
         "POST /logs HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/x-ndjson\r\n"
         f"content-length: {len(body)}\r\n\r\n{body}"
     ).encode()
-    with measured_nodes(directory) as cluster:
+    with benchmark_cluster(directory) as cluster:
         cluster.start_all()
         for _ in range(options.rounds):
             rate = _per_second(cluster.master, [request], seconds=options.seconds, clients=4)
@@ -51,7 +51,7 @@ def random_reads(directory: Path, options: argparse.Namespace) -> Samples:
     entries = options.entries // 10
     ids = random.Random(1).choices(range(1, entries + 1), k=20_000)  # noqa: S311 - repeatable
     paths = {"reads by id": "/logs/{}", "pages of 100": "/logs?from={}&limit=100"}
-    with measured_nodes(directory, secondaries=0) as cluster:
+    with benchmark_cluster(directory, secondaries=0) as cluster:
         fill(cluster.master.data, entries=entries, batch_entries=BATCH_ENTRIES, message=MESSAGE)
         start(cluster.master, until="/readyz")
         for _, (name, path) in itertools.product(range(options.rounds), paths.items()):
@@ -63,12 +63,12 @@ def random_reads(directory: Path, options: argparse.Namespace) -> Samples:
 
 def stream_delay(directory: Path, options: argparse.Namespace) -> Samples:
     """Measure the time from sending an append until a subscriber of a secondary receives it."""
-    with measured_nodes(directory) as cluster:
+    with benchmark_cluster(directory) as cluster:
         cluster.start_all()
         port = cluster.master.port
         uvloop.run(append_paced(port, rate=100, seconds=options.seconds / 4))
         for _ in range(options.rounds):
-            with FollowerLoad(cluster.node[S1].port, 1) as subscriber:
+            with SubscriberLoad(cluster.node[S1].port, 1) as subscriber:
                 appends = uvloop.run(append_paced(port, rate=100, seconds=2 * options.seconds))
                 (arrivals,) = subscriber.collect(last_id=max(appends.sent_at))
             delays_us = sorted(
@@ -84,7 +84,7 @@ def stream_delay(directory: Path, options: argparse.Namespace) -> Samples:
 
 def stopped_secondary(directory: Path, options: argparse.Namespace) -> Samples:
     requests = [append_request(MESSAGE, query="?w=majority")]
-    with measured_nodes(directory) as cluster:
+    with benchmark_cluster(directory) as cluster:
         cluster.start_all()
         for _ in range(options.rounds):
             rate = _per_second(cluster.master, requests, seconds=options.seconds)
@@ -106,7 +106,7 @@ def long_log(directory: Path, options: argparse.Namespace) -> Samples:
         masters = {}
         for entries in (options.entries // 1_000, options.entries):
             (directory / str(entries)).mkdir()
-            cluster = stack.enter_context(measured_nodes(directory / str(entries)))
+            cluster = stack.enter_context(benchmark_cluster(directory / str(entries)))
             fill(cluster.master.data, entries=entries, batch_entries=BATCH_ENTRIES, message=MESSAGE)
             start(cluster.master, until="/livez")
             for name in (S1, S2):
@@ -161,7 +161,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
         with tempfile.TemporaryDirectory(prefix="replog-workloads-") as directory:
             for description, value in WORKLOADS[name](Path(directory), options):
                 samples[description].append(value)
-        rows = [[description, measured(values).text()] for description, values in samples.items()]
+        rows = [[description, summarize(values).text()] for description, values in samples.items()]
         print(table(name, ["", "median (range)"], rows), flush=True)
 
 

@@ -17,7 +17,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from benchmarks.machine import Processors, look_at_machine
+from benchmarks.machine import CpuTimes, inspect_machine
 from benchmarks.peers import BenchmarkError, programs, report
 from benchmarks.peers.clusters import PEERS, REPLOG, Cluster, Replog
 from benchmarks.peers.load import Sample, measure
@@ -58,13 +58,13 @@ def _run(peers: dict[str, Program], options: argparse.Namespace) -> report.Resul
         temporary = tempfile.TemporaryDirectory(prefix="replog-peers-", dir=options.directory)
         directory = Path(stack.enter_context(temporary)).absolute()
         directory.chmod(0o711)  # PostgreSQL may run as another user
-        machine, cpu_before = look_at_machine(directory), Processors.now()
+        machine, cpu_before = inspect_machine(directory), CpuTimes.now()
         clusters = [_start(Replog(REPLOG, directory / "replog"), stack)]
         clusters += [_start(PEERS[name](peers[name], directory / name), stack) for name in peers]
         os.sync()  # otherwise the files from the setup are flushed during a measurement
         samples = _measure_rounds(clusters, options)
     # The servers' CPU time counts as ours only after they have exited.
-    others_percent = Processors.now().others_percent_since(cpu_before)
+    others_percent = CpuTimes.now().others_percent_since(cpu_before)
     return report.Results(samples, options.rounds, options.seconds, machine, others_percent)
 
 

@@ -4,8 +4,8 @@ from collections import Counter
 
 import pytest
 
-from benchmarks.histories import made_history
-from benchmarks.nodes import measured_nodes
+from benchmarks.histories import generate_history
+from benchmarks.nodes import benchmark_cluster
 from replog.history.checker import check_history
 from replog.history.parser import read_history
 from tests.house.source import ROOT
@@ -13,14 +13,14 @@ from tests.house.source import ROOT
 
 @pytest.mark.parametrize("seed", range(5))
 def test_generated_history_violates_no_guarantee(seed):
-    verdict = check_history(made_history(2_000, seed=seed))
+    verdict = check_history(generate_history(2_000, seed=seed))
     assert verdict.findings == ()
     counts = {name: verdict.counts[name] for name in ("appends", "reads", "disks")}
     assert counts == {"appends": 1_600, "reads": 400, "disks": 3}
 
 
 def test_generated_history_has_every_outcome_and_reads_by_hash():
-    history = read_history(made_history(2_000))
+    history = read_history(generate_history(2_000))
     assert {append.outcome for append in history.appends} == {"ok", "pending", "refused", "unknown"}
     assert {append.w for append in history.appends} == {1, 2, 3}
     assert {read.node for read in history.reads} == set(history.nodes)
@@ -29,12 +29,12 @@ def test_generated_history_has_every_outcome_and_reads_by_hash():
     assert any(read.first > 1 for read in history.reads)
 
 
-def test_measured_nodes_import_everything_themselves(tmp_path):
-    cluster = measured_nodes(tmp_path, secondaries=1)
+def test_benchmark_nodes_import_everything_themselves(tmp_path):
+    cluster = benchmark_cluster(tmp_path, secondaries=1)
     assert [node.imports for node in cluster.node.values()] == [True, True]
 
 
-def test_every_benchmark_starts_its_nodes_with_measured_nodes():
+def test_every_benchmark_starts_its_nodes_with_benchmark_cluster():
     makers = {
         path.relative_to(ROOT).as_posix()
         for path in (ROOT / "benchmarks").rglob("*.py")

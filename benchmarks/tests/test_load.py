@@ -19,11 +19,11 @@ RESPONSES = {
 def test_end_of_a_response_is_found_however_it_is_split(response):
     exchange = HttpExchange(bytes)
     for stop in range(len(response)):
-        assert exchange.end_of_answer(response[:stop]) == 0, response[:stop]
-    assert exchange.end_of_answer(response) == len(response)
-    assert exchange.end_of_answer(response + response[:5]) == len(response)
+        assert exchange.response_end(response[:stop]) == 0, response[:stop]
+    assert exchange.response_end(response) == len(response)
+    assert exchange.response_end(response + response[:5]) == len(response)
 
 
 def test_only_status_200_counts_as_success():
     exchange = HttpExchange(bytes)
-    assert [name for name, one in RESPONSES.items() if not exchange.is_good(one)] == ["pending"]
+    assert [name for name, one in RESPONSES.items() if not exchange.is_success(one)] == ["pending"]

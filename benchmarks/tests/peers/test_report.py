@@ -9,14 +9,14 @@ from benchmarks.peers import BenchmarkError
 from benchmarks.peers.__main__ import ROOT
 from benchmarks.peers.load import Sample
 from benchmarks.peers.report import BEGIN, END, PAGE, README, Results, full_report, summary, write
-from benchmarks.report import measured
+from benchmarks.report import summarize
 
 
 def rounds(*rates):
     return [Sample(rate, p50_ms=1.5, p99_ms=4.0, cpu_us=1800.0) for rate in rates]
 
 
-MACHINE = Machine("Linux 6.1", "a processor", 2, "3.11", "ext4", measured([0.2]))
+MACHINE = Machine("Linux 6.1", "a processor", 2, "3.11", "ext4", summarize([0.2]))
 RESULTS = Results(
     samples={
         1: {"replog": rounds(50, 50, 50), "A": rounds(100, 100, 100), "B": rounds(80, 80, 80)},

@@ -24,22 +24,22 @@ REQUEST = b"GET /logs/stream HTTP/1.1\r\nhost: localhost\r\n\r\n"
 DEADLINE_S = 30.0
 
 _ID = re.compile(rb"^id: (\d+)\n(?!\n)", re.MULTILINE)
-"""Of an entry: the beginning of a stream has an id without data."""
+"""Matches the id of an entry, but not the id without data that starts a stream."""
 
 
 @dataclass(frozen=True, slots=True)
 class Arrival:
-    """Entries that arrived together."""
+    """The ids that arrived in one read, and its time on the monotonic clock."""
 
     at: float
     ids: tuple[int, ...]
 
 
-class _Follower(asyncio.Protocol):
+class _Subscriber(asyncio.Protocol):
     def __init__(self) -> None:
         self.arrivals: list[Arrival] = []
-        self.follows: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._rest = b""
+        self.subscribed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._partial_event = b""
 
     @property
     def last_id(self) -> int:
@@ -50,53 +50,53 @@ class _Follower(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         at = time.monotonic()
-        data = self._rest + data
+        data = self._partial_event + data
         stop = data.rfind(b"\n\n") + 2
         if stop == 1:
-            self._rest = data
+            self._partial_event = data
             return
-        self._rest = data[stop:]
-        if not self.follows.done() and b"retry:" in data:
-            self.follows.set_result(None)
+        self._partial_event = data[stop:]
+        if not self.subscribed.done() and b"retry:" in data:
+            self.subscribed.set_result(None)
         ids = tuple(map(int, _ID.findall(data, 0, stop)))
         if ids:
             self.arrivals.append(Arrival(at, ids))
 
 
-async def _follow(port: int, count: int, pipe: Pipe) -> None:
+async def _subscribe(port: int, count: int, pipe: Pipe) -> None:
     loop = asyncio.get_running_loop()
-    followers: list[_Follower] = []
+    subscribers: list[_Subscriber] = []
     for _ in range(count):
-        _, follower = await loop.create_connection(_Follower, "127.0.0.1", port)
-        followers.append(follower)
+        _, subscriber = await loop.create_connection(_Subscriber, "127.0.0.1", port)
+        subscribers.append(subscriber)
     async with asyncio.timeout(DEADLINE_S):
-        await asyncio.gather(*(follower.follows for follower in followers))
+        await asyncio.gather(*(subscriber.subscribed for subscriber in subscribers))
     pipe.send(None)
     last_id = cast(int, await loop.run_in_executor(None, pipe.recv))
     end = loop.time() + DEADLINE_S
     while loop.time() < end and any(  # noqa: ASYNC110
-        one.last_id < last_id for one in followers
+        subscriber.last_id < last_id for subscriber in subscribers
     ):
         await asyncio.sleep(0.05)
     await asyncio.sleep(0.2)  # allow time for duplicates to arrive
-    pipe.send([follower.arrivals for follower in followers])
+    pipe.send([subscriber.arrivals for subscriber in subscribers])
 
 
 def _run(port: int, count: int, pipe: Pipe) -> None:
-    uvloop.run(_follow(port, count, pipe))
+    uvloop.run(_subscribe(port, count, pipe))
 
 
-class FollowerLoad:
+class SubscriberLoad:
     """Runs `count` subscribers of the node at `port` while the context is open."""
 
     def __init__(self, port: int, count: int) -> None:
         context = multiprocessing.get_context("spawn")
-        self._pipe, self._theirs = context.Pipe()
-        self._process = context.Process(target=_run, args=(port, count, self._theirs))
+        self._pipe, self._child_pipe = context.Pipe()
+        self._process = context.Process(target=_run, args=(port, count, self._child_pipe))
 
     def __enter__(self) -> Self:
         self._process.start()
-        self._theirs.close()  # so that its end is seen here
+        self._child_pipe.close()  # so that `recv` fails if the child exits
         self._pipe.recv()
         return self
 
@@ -110,6 +110,6 @@ class FollowerLoad:
         self._process.join()
 
     def collect(self, *, last_id: int) -> list[list[Arrival]]:
-        """Return what each subscriber received, once all have reached `last_id` or failed."""
+        """Return what each subscriber received, once all have reached `last_id` or timed out."""
         self._pipe.send(last_id)
         return cast(list[list[Arrival]], self._pipe.recv())

@@ -16,8 +16,8 @@ from pathlib import Path
 
 from benchmarks.appends import memory_mb, memory_table
 from benchmarks.load import read_all
-from benchmarks.nodes import measured_nodes
-from benchmarks.report import Measured, measured, table
+from benchmarks.nodes import benchmark_cluster
+from benchmarks.report import Summary, summarize, table
 from replog.core.messages import Batches
 from replog.core.topics import add_topics
 from replog.core.types import EntryId, Epoch, LogId
@@ -44,17 +44,17 @@ class LargeReport:
     batch_entries: int
     log_mb: float
     fill_s: float
-    read_mb_per_second: Measured
-    read_secondary_mb_per_second: Measured
-    catch_up_mb_per_second: Measured
-    restart_master_s: Measured
-    restart_secondary_s: Measured
+    read_mb_per_second: Summary
+    read_secondary_mb_per_second: Summary
+    catch_up_mb_per_second: Summary
+    restart_master_s: Summary
+    restart_secondary_s: Summary
     memory_mb_before: dict[str, float]
     memory_mb_after: dict[str, float]
 
     def text(self) -> str:
         rows = [
-            ["GET /logs at the master, MB/s of answer", self.read_mb_per_second.text()],
+            ["GET /logs at the master, MB/s of response", self.read_mb_per_second.text()],
             ["GET /logs at a secondary, MB/s", self.read_secondary_mb_per_second.text()],
             ["catch-up of an empty secondary, MB/s of log", self.catch_up_mb_per_second.text()],
             ["restart of the master, s until /readyz", self.restart_master_s.text(2)],
@@ -63,7 +63,7 @@ class LargeReport:
         kind = "one entry" if self.batch_entries == 1 else f"{self.batch_entries:,} entries"
         title = f"A log of {self.entries:,} entries in batches of {kind}, {self.log_mb:,.0f} MB"
         memory = memory_table(
-            "Resident memory, MB, before and after all of this",
+            "Resident memory, MB, with an empty log and after the reads",
             self.memory_mb_before,
             self.memory_mb_after,
         )
@@ -132,8 +132,8 @@ def _get(node: Node, path: str) -> tuple[int, bytes]:
     connection = http.client.HTTPConnection("127.0.0.1", node.port, timeout=10)
     try:
         connection.request("GET", path)
-        answer = connection.getresponse()
-        return answer.status, answer.read()
+        response = connection.getresponse()
+        return response.status, response.read()
     except OSError:
         return 0, b""
     finally:
@@ -141,42 +141,42 @@ def _get(node: Node, path: str) -> tuple[int, bytes]:
 
 
 def start(node: Node, *, until: str) -> float:
-    """Start a node; return the seconds until `until` answers 200."""
+    """Start a node, and return the seconds until the path `until` responds with 200."""
     started = time.perf_counter()
     node.start()
     while _get(node, until)[0] != 200:
         if not node.is_running or time.perf_counter() - started > DEADLINE_S:
-            raise SystemExit(f"{node.name} did not come up\n{node.said()[-4000:]}")
+            raise SystemExit(f"{node.name} did not start\n{node.said()[-4000:]}")
         time.sleep(0.005)
     return time.perf_counter() - started
 
 
 def last_id(node: Node) -> int:
-    shown = _get(node, "/health")[1]
+    health = _get(node, "/health")[1]
     marker = b'"last_id":'
-    at = shown.find(marker)
-    return int(shown[at + len(marker) :].split(b",", 1)[0]) if at >= 0 else 0
+    at = health.find(marker)
+    return int(health[at + len(marker) :].split(b",", 1)[0]) if at >= 0 else 0
 
 
-def catch_up(node: Node, *, entries: int, look_every_s: float = 0.005) -> float:
+def catch_up(node: Node, *, entries: int, poll_interval_s: float = 0.005) -> float:
     """Start a node on an empty directory, and return the fraction of the log copied per second.
 
-    Timing starts when the first entries arrive, which excludes the master's reconnect backoff (R1).
+    Timing starts when the first entries arrive, which excludes the master's reconnect backoff.
     If the whole log arrives between two polls, the time since the previous poll is used.
     """
     start(node, until="/livez")
     deadline = time.perf_counter() + DEADLINE_S
-    first = reached = 0
+    first = copied = 0
     started = before = time.perf_counter()
-    is_started = False
-    while reached < entries:
-        time.sleep(look_every_s)
-        reached, now = last_id(node), time.perf_counter()
+    has_begun = False
+    while copied < entries:
+        time.sleep(poll_interval_s)
+        copied, now = last_id(node), time.perf_counter()
         if now > deadline:
             raise SystemExit(f"{node.name} did not catch up\n{node.said()[-4000:]}")
-        if reached and not is_started:
-            is_started = True
-            first, started = (reached, now) if reached < entries else (0, before)
+        if copied and not has_begun:
+            has_begun = True
+            first, started = (copied, now) if copied < entries else (0, before)
         before = now
     elapsed_s = max(time.perf_counter() - started, 0.005)
     return (entries - first) / entries / elapsed_s
@@ -185,9 +185,9 @@ def catch_up(node: Node, *, entries: int, look_every_s: float = 0.005) -> float:
 def measure_large(
     directory: Path, *, entries: int, batch_entries: int, rounds: int, message: str
 ) -> LargeReport:
-    with measured_nodes(directory) as cluster:
+    with benchmark_cluster(directory) as cluster:
         master, first, second = (cluster.node[name] for name in (MASTER, S1, S2))
-        empty = memory_of_empty_nodes(cluster)
+        memory_before = memory_of_empty_nodes(cluster)
         cluster.empty(MASTER)
         fill_started = time.perf_counter()
         fill(master.data, entries=entries, batch_entries=batch_entries, message=message)
@@ -218,14 +218,14 @@ def measure_large(
         batch_entries=batch_entries,
         log_mb=log_mb,
         fill_s=fill_s,
-        read_mb_per_second=measured([read.megabytes_per_second for read in reads]),
-        read_secondary_mb_per_second=measured(
+        read_mb_per_second=summarize([read.megabytes_per_second for read in reads]),
+        read_secondary_mb_per_second=summarize(
             [read.megabytes_per_second for read in reads_secondary]
         ),
-        catch_up_mb_per_second=measured(catch_ups),
-        restart_master_s=measured(restarts_master),
-        restart_secondary_s=measured(restarts_secondary),
-        memory_mb_before=empty,
+        catch_up_mb_per_second=summarize(catch_ups),
+        restart_master_s=summarize(restarts_master),
+        restart_secondary_s=summarize(restarts_secondary),
+        memory_mb_before=memory_before,
         memory_mb_after=after,
     )
 

@@ -1,6 +1,6 @@
 """Entries per second through a `Producer` of the Python client, at `w=all`.
 
-NETWORK. What the client costs is measured too: it shares the machine with the nodes.
+The client's CPU time is reported too, because it shares the machine with the nodes.
 """
 
 from __future__ import annotations
@@ -9,14 +9,14 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
-from benchmarks.nodes import measured_nodes
-from benchmarks.report import Measured, measured, table
+from benchmarks.nodes import benchmark_cluster
+from benchmarks.report import Summary, summarize, table
 from replog.client import Client, Producer
 
 
 @dataclass(frozen=True, slots=True)
 class ProducerReport:
-    """The results for one round size.
+    """The results for rounds of `entries` entries.
 
     Attributes:
         client_cpu_us: The producing process's CPU time per entry.
@@ -24,48 +24,48 @@ class ProducerReport:
 
     entries: int
     message_bytes: int
-    per_second: Measured
-    client_cpu_us: Measured
+    per_second: Summary
+    client_cpu_us: Summary
 
     def text(self) -> str:
         rows = [
             ["entries/s", self.per_second.text()],
-            ["CPU of the client, µs an entry", self.client_cpu_us.text(2)],
+            ["CPU of the client, µs per entry", self.client_cpu_us.text(2)],
         ]
         title = (
-            f"A producer, {self.entries:,} entries of {self.message_bytes} bytes a round, "
+            f"A producer, {self.entries:,} entries of {self.message_bytes} bytes per round, "
             "three nodes, w=all, fdatasync on each"
         )
         return table(title, ["", "median (spread)"], rows)
 
 
 @dataclass(frozen=True, slots=True)
-class Produced:
-    """One round. The CPU time is that of this process, which is otherwise idle."""
+class ProducerRound:
+    """The duration of one round. The CPU time is that of this process, which is otherwise idle."""
 
     elapsed_s: float
     cpu_s: float
 
 
 def measure_producer(directory: Path, *, entries: int, rounds: int, message: str) -> ProducerReport:
-    with measured_nodes(directory) as cluster:
+    with benchmark_cluster(directory) as cluster:
         cluster.start_all()
         with Client([cluster.url(node) for node in cluster.nodes]) as client:
             client.append(message, w="all")  # connect and discover the master first
             produce(client, entries // 4, message)
-            done = [produce(client, entries, message) for _ in range(rounds)]
+            results = [produce(client, entries, message) for _ in range(rounds)]
     return ProducerReport(
         entries=entries,
         message_bytes=len(message.encode()),
-        per_second=measured([entries / one.elapsed_s for one in done]),
-        client_cpu_us=measured([1e6 * one.cpu_s / entries for one in done]),
+        per_second=summarize([entries / result.elapsed_s for result in results]),
+        client_cpu_us=summarize([1e6 * result.cpu_s / entries for result in results]),
     )
 
 
-def produce(client: Client, entries: int, message: str) -> Produced:
+def produce(client: Client, entries: int, message: str) -> ProducerRound:
     """Append, and wait until the last entry is stored on all nodes."""
-    started, cpu = time.perf_counter(), time.process_time()
+    started, cpu_before = time.perf_counter(), time.process_time()
     with Producer(client, w="all") as producer:
         for _ in range(entries):
             producer.append(message)
-    return Produced(time.perf_counter() - started, time.process_time() - cpu)
+    return ProducerRound(time.perf_counter() - started, time.process_time() - cpu_before)
