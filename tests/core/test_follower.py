@@ -440,7 +440,7 @@ def test_invalid_frame_is_reported_to_its_sender_and_closes_the_link() -> None:
 def test_sender_verifies_its_bytes_after_a_bad_bytes_refusal() -> None:
     follower = streaming()
     effects = follower.receive(Refusal(RefusalKind.BAD_BYTES, "rot"))
-    assert do.VerifySent(LINK) in effects
+    assert do.VerifySentBatches(LINK) in effects
     assert log_lines(effects) == ["the master refused this node: rot"]
     assert log_lines(follower.receive(Refusal(RefusalKind.OTHER_LOG, "rot"))) == []
 
@@ -567,7 +567,7 @@ def test_delayed_store_does_not_log_a_full_disk_again() -> None:
     follower = FollowerHarness(2)
     follower.step(ev.LinkOpened(LINK))
     follower.receive(WELCOME)
-    follower.step(ev.StoreDelayed("no space"))
+    follower.step(ev.DiskWriteDelayed("no space"))
     assert follower.core.is_disk_full
     follower.step(ev.EpochStored(Epoch(1)))
     assert not follower.core.is_disk_full

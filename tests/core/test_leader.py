@@ -371,7 +371,7 @@ def test_sender_verifies_its_bytes_after_a_bad_bytes_refusal() -> None:
     world = serving_world()
     link = link_of(world)
     effects = world.master.step(ev.Received(link, Refusal(RefusalKind.BAD_BYTES, "rot")))
-    assert do.VerifySent(link) in effects
+    assert do.VerifySentBatches(link) in effects
     assert is_closed(effects)
     assert any("rejected the batches that it was sent: rot" in text for text in log_lines(effects))
 
@@ -406,7 +406,7 @@ def test_unmatched_follower_is_neither_counted_nor_streamed_to(message: Message)
 
 def test_failure_to_store_the_epoch_is_reported() -> None:
     world = serving_world()
-    world.master.step(ev.StoreDelayed("no space"))
+    world.master.step(ev.DiskWriteDelayed("no space"))
     assert any("no space" in text for text in log_lines(world.master.step(ev.Ticked(Tick(9_000)))))
 
 

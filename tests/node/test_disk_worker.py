@@ -16,13 +16,13 @@ from replog.core.effects import (
 from replog.core.events import (
     DamageFound,
     DamageRepaired,
+    DiskWriteDelayed,
     LogTruncated,
     MembersChanged,
     Persisted,
     PersistFailed,
     PersistRefused,
     RepairFailed,
-    StoreDelayed,
     TruncateRefused,
     Written,
 )
@@ -178,7 +178,7 @@ async def test_truncation_waits_for_disk_space(bench):
     await until(lambda: bench.disk.refused >= 2, "it is tried again")
     assert bench.directory.log.head == bench.heads[2]
     await until(lambda: len(bench.events) >= 2, "it is told each time")
-    assert set(kinds(bench.events)) == {StoreDelayed}
+    assert set(kinds(bench.events)) == {DiskWriteDelayed}
     bench.disk.refuses = ()
     await until(lambda: bench.events[-1] == LogTruncated(bench.heads[0]), "there is space")
 
@@ -200,7 +200,7 @@ async def test_truncation_is_refused_while_the_segment_cannot_be_opened(bench):
     """Nothing changed, so the core reports its log and receives the truncation again."""
     bench.disk.opens_none = True
     bench.writer.submit(TruncateLog(bench.heads[0]))
-    await until(lambda: kinds(bench.events) == [StoreDelayed, TruncateRefused], "it is refused")
+    await until(lambda: kinds(bench.events) == [DiskWriteDelayed, TruncateRefused], "it is refused")
     bench.disk.opens_none = False
     bench.writer.submit(TruncateLog(bench.heads[0]))
     await until(lambda: bench.events[-1] == LogTruncated(bench.heads[0]), "it can be read")

@@ -185,7 +185,7 @@ class StoredNode(Node):
                 self.directory.log.store_commit_mark(committed)
             case effects.StoreTailLoss() | effects.StoreMembers() | effects.Repair():
                 self.jobs.append(effect)
-            case effects.VerifySent():
+            case effects.VerifySentBatches():
                 self.read_jobs.append(effect)
             case _:
                 super()._do(effect)
@@ -233,7 +233,7 @@ class StoredNode(Node):
                 return [events.KeysConfirmed(request, *found, number)]
             case effects.FindTopic(topic, last_id, number):
                 return [events.TopicFound(topic, last_id_of_topic(log, topic, last_id), number)]
-            case effects.VerifySent():
+            case effects.VerifySentBatches():
                 self._verify(log)
                 return []
             case effects.AnswerFetch():

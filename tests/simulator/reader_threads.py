@@ -18,7 +18,7 @@ from replog.core.effects import (
     FindTopic,
     LoadKeys,
     SendBatches,
-    VerifySent,
+    VerifySentBatches,
 )
 from replog.core.errors import DamagedLogError, TrimmedError
 from replog.core.events import (
@@ -47,7 +47,7 @@ ReadEffect = (
     | AnswerProbe
     | AnswerFetch
     | SendBatches
-    | VerifySent
+    | VerifySentBatches
 )
 
 
@@ -120,7 +120,7 @@ class SimReader:
                 case FindTopic(topic, last_id, number):
                     found = last_id_of_topic(self._log, topic, last_id)
                     self._node.deliver(TopicFound(topic, found, number))
-                case VerifySent():
+                case VerifySentBatches():
                     self._log.reverify(list(map(EntryId, range(1, self._log.head.last_id + 1))))
                     self.report_damage()
         except DamagedLogError as error:

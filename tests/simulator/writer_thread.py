@@ -33,6 +33,7 @@ from replog.core.errors import (
 from replog.core.events import (
     DamageFound,
     DamageRepaired,
+    DiskWriteDelayed,
     EpochStored,
     Event,
     LogTruncated,
@@ -41,7 +42,6 @@ from replog.core.events import (
     PersistFailed,
     PersistRefused,
     RepairFailed,
-    StoreDelayed,
     TruncateRefused,
     Written,
 )
@@ -196,7 +196,7 @@ class SimWriter:
     def _do_store(self, effect: StoreEffect) -> Job:
         while not self._try_change(partial(self._store, effect)):
             if isinstance(effect, StoreEpoch | StoreLogId):
-                self._node.deliver(StoreDelayed("no space"))
+                self._node.deliver(DiskWriteDelayed("no space"))
             yield seconds(1.0)
         if isinstance(effect, StoreEpoch):
             yield self._world.event_time()
@@ -222,7 +222,7 @@ class SimWriter:
                     effect.to, is_uncommitted=effect.is_uncommitted
                 )
             ):
-                self._node.deliver(StoreDelayed("no space"))
+                self._node.deliver(DiskWriteDelayed("no space"))
                 yield seconds(1.0)
         except DamagedLogError:
             self._world.count("truncation refused because of earlier damage")

@@ -21,13 +21,14 @@ from replog.core.effects import (
     Send,
     StoreCommitId,
     Trim,
-    VerifySent,
+    VerifySentBatches,
 )
 from replog.core.events import (
     BytesReceived,
     DamageFound,
     DamageRepaired,
     DelayChanged,
+    DiskWriteDelayed,
     EpochStored,
     Event,
     HeadsFound,
@@ -46,7 +47,6 @@ from replog.core.events import (
     RepairFailed,
     RequestAbandoned,
     StopRequested,
-    StoreDelayed,
     Ticked,
     TruncateRefused,
     Written,
@@ -171,7 +171,7 @@ class Follower:
                 self._handshake.handle_link_closed(event.link, event.reason, out)
             case InvalidFrameReceived():
                 self._handle_invalid_frame(event, out)
-            case StoreDelayed():
+            case DiskWriteDelayed():
                 self.is_disk_full = True  # the caller has already logged the disk error
             case EpochStored():
                 self.is_disk_full = False
@@ -302,7 +302,7 @@ class Follower:
                 pass  # this is the end of a fetch that was abandoned
             case Refusal():
                 if message.kind is RefusalKind.BAD_BYTES:
-                    out.append(VerifySent(link))
+                    out.append(VerifySentBatches(link))
                 self._handshake.log_refusal(message, out)
             case _:
                 self._handshake.close_link(

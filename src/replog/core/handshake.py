@@ -51,7 +51,7 @@ HANDSHAKE_TIMEOUT = ticks(10.0)
 """How long an inbound connection may stay idle before a leader sends `Welcome` on it."""
 
 FETCH_IDLE_TIMEOUT = ticks(600.0)
-"""The longer idle timeout after a probe or fetch, as a restore stores data between requests."""
+"""The idle timeout for a peer that has probed or fetched, such as a running `replog restore`."""
 
 HANDSHAKES_MAX = 64
 """How many inbound connections may await a `Welcome`. The next to time out is evicted."""
@@ -67,7 +67,7 @@ class Handshake:
         self._state = state
         self._health = health
         self._idle_deadlines: dict[LinkId, Tick] = {}
-        """When each inbound connection that has not received `Welcome` is closed as idle."""
+        """The idle deadline of each inbound connection on which no leader has sent `Welcome`."""
         self._is_epoch_stored = True
         self._is_truncating = False
         self._report_count = 0

@@ -17,7 +17,7 @@ from replog.core.messages import ReadIndexRequest, ReadIndexResponse
 from replog.core.state import LinkPhase, RaftState
 from replog.core.types import NO_ENTRY, EntryId, Tick, earliest_deadline, ticks
 
-READ_INDEX_AFTER = ticks(0.05)
+READ_INDEX_REQUEST_DELAY = ticks(0.05)
 """How long a read waits for a commit update before the follower requests a read index.
 
 This is much longer than a sync, so that a busy cluster sends no such requests.
@@ -198,15 +198,15 @@ class FollowerReads:
     def _serve_plain_reads(self, out: list[Effect]) -> None:
         """Serve the reads for which everything committed before their arrival is now visible.
 
-        A commit update waits for the leader's sync. If that takes longer than `READ_INDEX_AFTER`,
-        the follower requests a read index instead.
+        A commit update waits for the leader's sync. If that takes longer than
+        `READ_INDEX_REQUEST_DELAY`, the follower requests a read index instead.
         """
         if self.caught_up_at is not None:
             for request in self._plain_reads.pop_arrived_before(self.caught_up_at):
                 self._respond(request, out)
         oldest, now = self._plain_reads.oldest_arrival, self._state.now
         is_due = oldest is not None and now >= max(
-            Tick(oldest + READ_INDEX_AFTER), self._next_request_at
+            Tick(oldest + READ_INDEX_REQUEST_DELAY), self._next_request_at
         )
         if (
             is_due
@@ -214,7 +214,7 @@ class FollowerReads:
             and self._commit_sample is None
             and self._request_sent_at is None
         ):
-            self._next_request_at = Tick(now + READ_INDEX_AFTER)
+            self._next_request_at = Tick(now + READ_INDEX_REQUEST_DELAY)
             self._request_read_index(out)
 
     def _fail_read_index_waiters(self, out: list[Effect]) -> None:
@@ -383,7 +383,7 @@ class FreshReads:
                 yield request
 
     def lower_targets(self, intact_id: EntryId) -> None:
-        """Make each read wait at most for `intact_id`, unless its client requires a later id."""
+        """Stop reads from waiting for ids after `intact_id`, unless their clients require them."""
         for read in self.waiting.values():
             read.target_id, read.was_leaderless = (
                 max(read.required_id, min(read.target_id, intact_id)),

@@ -20,7 +20,7 @@ RepairEvent = LogStartChanged | DamageRepaired | RepairFailed
 REPAIR_RETRY_AFTER = ticks(5.0)
 """How long to wait after every connected node has failed to supply a range."""
 
-NEXT_FETCH_AFTER = ticks(0.2)
+REPAIR_FETCH_PAUSE = ticks(0.2)
 """The pause between two repair fetches, which leaves time for other work."""
 
 
@@ -38,8 +38,8 @@ class LogRepair:
         is_fetching: that fetch has not received its `FetchEnd` yet.
         fetched_batches: the batches received for the range, in order.
         is_storing: a `Repair` effect is outstanding.
-        is_open_ended: the peer has no batch that ends where the range does, so the fetch has no
-            upper bound. The response shows whether the logs diverge there.
+        is_fetch_unbounded: the peer has no batch that ends where the range does, so the fetch has
+            no upper bound. The response shows whether the logs diverge there.
     """
 
     damage: list[Damage] = field(default_factory=list)
@@ -48,7 +48,7 @@ class LogRepair:
     is_fetching: bool = False
     fetched_batches: list[Batches] = field(default_factory=list)
     is_storing: bool = False
-    is_open_ended: bool = False
+    is_fetch_unbounded: bool = False
     last_error: str = ""
     _target_range: Damage | None = None
     _is_restoring_log_start: bool = False
@@ -118,14 +118,16 @@ class LogRepair:
         self.fetch_link = self._untried_links.pop(0)
         self._target_range, self._is_restoring_log_start = target, not self.damage
         self._fetch_after = None if self._is_restoring_log_start else target.before
-        self.is_open_ended = False
+        self.is_fetch_unbounded = False
         self.fetched_batches.clear()
         self._fetch(self.fetch_link, target, out)
 
     def _fetch(self, link: LinkId, target: Damage, out: list[Effect]) -> None:
         self.is_fetching, self._has_received_batches = True, False
         out.append(
-            Send(link, Fetch(self._fetch_after, None if self.is_open_ended else target.last_id))
+            Send(
+                link, Fetch(self._fetch_after, None if self.is_fetch_unbounded else target.last_id)
+            )
         )
 
     def handle_fetch_response(
@@ -141,7 +143,7 @@ class LogRepair:
         ):
             return False
         end = message.head if isinstance(message, Batches) else message.after
-        if end.last_id > target.last_id and not self.is_open_ended:
+        if end.last_id > target.last_id and not self.is_fetch_unbounded:
             return False
         if isinstance(message, Batches):
             if self._fetch_after not in {None, message.after}:
@@ -153,21 +155,21 @@ class LogRepair:
             self.is_fetching, self.is_storing = False, True
             out.append(Repair(target, tuple(self.fetched_batches)))
             self.fetched_batches.clear()
-        elif self._has_received_batches or self._can_fetch_open_ended(message):
-            self.is_open_ended = not self._has_received_batches
+        elif self._has_received_batches or self._can_fetch_unbounded(message):
+            self.is_fetch_unbounded = not self._has_received_batches
             self._fetch(link, target, out)
         else:
             self._back_off(now, "no connected node can supply the damaged range; retrying", out)
         return True
 
-    def _can_fetch_open_ended(self, end: FetchEnd) -> bool:
-        return end.is_found and not self.is_open_ended and not self._is_restoring_log_start
+    def _can_fetch_unbounded(self, end: FetchEnd) -> bool:
+        return end.is_found and not self.is_fetch_unbounded and not self._is_restoring_log_start
 
     def _back_off(self, now: Tick, reason: str, out: list[Effect]) -> None:
         """Schedule a retry of a failed fetch, and log the reason once all nodes have failed."""
         self.is_fetching = self.is_storing = False
         self._retry_at = Tick(
-            now + (NEXT_FETCH_AFTER if self._untried_links else REPAIR_RETRY_AFTER)
+            now + (REPAIR_FETCH_PAUSE if self._untried_links else REPAIR_RETRY_AFTER)
         )
         if not (self._is_restoring_log_start or self._untried_links or reason == self.last_error):
             self.last_error = reason
@@ -179,7 +181,7 @@ class LogRepair:
         `committed_id` is the end of that serving leader's log. The leader could not supply the
         range, so the entries after the range were never committed.
         """
-        fetch_failed = self.is_open_ended and link == self.fetch_link and not self.is_fetching
+        fetch_failed = self.is_fetch_unbounded and link == self.fetch_link and not self.is_fetching
         if not fetch_failed or self.is_storing or self._target_range not in self.damage[:1]:
             return None
         last_id = self.damage[0].last_id
@@ -198,7 +200,7 @@ class LogRepair:
             self._back_off(now, event.reason, out)
         else:
             self.is_storing = False
-            self._retry_at = Tick(now + NEXT_FETCH_AFTER)
+            self._retry_at = Tick(now + REPAIR_FETCH_PAUSE)
         return True
 
     def handle_repaired(self, damage: Damage) -> None:

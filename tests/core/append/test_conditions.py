@@ -23,7 +23,7 @@ def await_acks(
     world.next_request += 1
     request = RequestId(world.next_request)
     wait = None if timeout is None else Tick(timeout)
-    world.step(0, ev.AcksAwaited(request, EntryId(entry_id), w, wait))
+    world.step(0, ev.AckWaitRequested(request, EntryId(entry_id), w, wait))
     return request
 
 

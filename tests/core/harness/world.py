@@ -45,7 +45,7 @@ ReadJob = (
     | do.SendBatches
     | do.AnswerProbe
     | do.AnswerFetch
-    | do.VerifySent
+    | do.VerifySentBatches
 )
 
 
@@ -423,7 +423,7 @@ class World:
             return
         wire = self.wires.get(job.link)
         match job:
-            case do.VerifySent():
+            case do.VerifySentBatches():
                 self.step(number, *disk.found_damage())
             case do.FindHeads(link, heads):
                 ends = disk.ends()

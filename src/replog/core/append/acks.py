@@ -89,7 +89,9 @@ class AckTracker:
         state = self._state
         # With other voters, a commit may never come. An append can then time out as soon as it is
         # written, even if it is not durable yet.
-        durable = state.durable_head.last_id if state.commits_alone else state.written_head.last_id
+        durable = (
+            state.durable_head.last_id if state.can_commit_alone else state.written_head.last_id
+        )
         committed = state.committed_id
         for append in self._waiters.pop_expired(state.now, durable=durable, committed=committed):
             self.respond_pending(append, out)
@@ -101,10 +103,10 @@ class AckTracker:
         *,
         reason_if_not_durable: InDoubtReason = InDoubtReason.DISK_FAILED,
     ) -> None:
-        """Respond that the append has not met its write concern, and whether it is in doubt."""
+        """Tell the client that its append is pending, and whether it could still be lost."""
         holders = self._replicas.urls_with_entry(append.last_id)
         in_doubt_reason = InDoubtReason.DEPOSED if self._leader.deposed_refusal() else None
-        if not self._state.commits_alone and append.last_id > self._state.committed_id:
+        if not self._state.can_commit_alone and append.last_id > self._state.committed_id:
             in_doubt_reason = in_doubt_reason or InDoubtReason.NOT_COMMITTED
         if append.last_id > self._state.durable_head.last_id:
             in_doubt_reason = reason_if_not_durable

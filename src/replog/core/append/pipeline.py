@@ -24,7 +24,7 @@ from replog.core.append.refusals import (
     unknown_id_refusal,
 )
 from replog.core.append.request import Append
-from replog.core.consumers import NO_CHANGES
+from replog.core.consumers import NO_CONSUMER_CHANGES
 from replog.core.effects import (
     AnswerAppend,
     ConfirmKeys,
@@ -37,7 +37,7 @@ from replog.core.effects import (
     Refused,
 )
 from replog.core.events import (
-    AcksAwaited,
+    AckWaitRequested,
     AppendRequested,
     KeysConfirmed,
     KeysLoaded,
@@ -180,7 +180,7 @@ class AppendPipeline:
             out.append(AnswerAppend(request, refused))
             self._release_keys(append, out)
 
-    def handle_acks_awaited(self, event: AcksAwaited, out: list[Effect]) -> None:
+    def handle_ack_wait(self, event: AckWaitRequested, out: list[Effect]) -> None:
         """Make a client wait until a stored entry meets its write concern."""
         refused = self._leader.deposed_refusal()  # the new leader's log is unknown here
         missing_id = self._state.repair.missing_through_id
@@ -201,7 +201,7 @@ class AppendPipeline:
         return copies_needed(concern, nodes=self._leader.node_count, voters=voters)
 
     def _required_copies_or_refuse(
-        self, event: AppendRequested | AcksAwaited, refused: Refused | None, out: list[Effect]
+        self, event: AppendRequested | AckWaitRequested, refused: Refused | None, out: list[Effect]
     ) -> int | None:
         """Return how many nodes the request requires, or refuse it and return None."""
         copies = self.required_copies(event.concern)
@@ -407,8 +407,8 @@ class AppendPipeline:
             if not batcher.queue:
                 return
         state.is_persisting = True
-        if not state.has_first_batch:
-            state.has_first_batch = True
+        if not state.has_batch_in_epoch:
+            state.has_batch_in_epoch = True
             self._replicas.rematch_followers_ahead(out)
         first_id = EntryId(state.durable_head.last_id + 1)
         messages, offsets = batcher.form_batch(first_id, self._log_start_id), self._leader.offsets
@@ -422,7 +422,7 @@ class AppendPipeline:
             authors=batcher.authors,
             consumers=offsets.take_changes(state.now, has_entries=True)
             if offsets.pending
-            else NO_CHANGES,
+            else NO_CONSUMER_CHANGES,
         )
         out.append(persist)
 

@@ -16,7 +16,7 @@ from replog.core.messages import Damage
 from replog.core.repair import describe_damage
 from replog.core.types import EntryId
 
-_STILL_STARTING = "the master is still comparing its log with those of the secondaries"
+_STILL_STARTING_TEXT = "the master is still comparing its log with those of the secondaries"
 
 
 def precondition_refusal(
@@ -66,7 +66,7 @@ def unknown_id_refusal(
     if not is_serving and id > last_id:
         return Refused(
             RefusalReason.NOT_READY,
-            f"{_STILL_STARTING}, which may have entry {id}; retry the request",
+            f"{_STILL_STARTING_TEXT}, which may have entry {id}; retry the request",
         )
     detail = f"entry {id} is not in the log, which ends at {last_id}"
     return Refused(RefusalReason.UNKNOWN_ID, detail)
@@ -88,7 +88,7 @@ def timeout_refusal(*, is_serving: bool, has_keys: bool) -> Refused:
     """Return the refusal for an append that timed out before it was given ids."""
     cause = "the master's disk is still writing earlier appends"
     if not is_serving:
-        cause = _STILL_STARTING
+        cause = _STILL_STARTING_TEXT
     earlier = ", though an earlier attempt with its key may have been" if has_keys else ""
     detail = f"the append timed out because {cause}; nothing was stored{earlier}: send it again"
     return Refused(RefusalReason.NOT_READY, detail)
