@@ -7,6 +7,7 @@ from base64 import b64encode
 from contextlib import closing, suppress
 from dataclasses import dataclass
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from unittest.mock import patch
 
 import pytest
 from standardwebhooks import Webhook, WebhookVerificationError
@@ -14,6 +15,7 @@ from standardwebhooks import Webhook, WebhookVerificationError
 from replog import Client, Entry
 from replog.cli import webhook
 from replog.testing import free_ports
+from tests.cli.runner import invoke
 from tests.support.cluster import ProcessCluster, replog
 from tests.support.waiting import DEADLINE_S
 
@@ -122,6 +124,12 @@ def test_redirect_is_retried_with_the_same_id_and_not_followed(client, receiver)
     first, second = receiver.deliveries
     assert (second.path, second.headers["webhook-id"]) == ("/hook", first.headers["webhook-id"])
     assert "webhook-signature" not in first.headers
+
+
+def test_entry_is_retried_forever_by_default(client, receiver):
+    with patch.object(Client, "consume") as consumed:
+        invoke("consume", "patient", "--post", receiver.url, "--url", client.urls[0])
+    assert consumed.call_args.kwargs["tries"] is None
 
 
 def test_tries_marks_an_entry_as_failed_with_the_status(client, receiver):

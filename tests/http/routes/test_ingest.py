@@ -118,6 +118,13 @@ def test_inflated_body_counts_against_the_budget_while_the_node_keeps_serving():
         assert first.result().status == 200
 
 
+def test_timeout_parameter_is_ignored_and_requests_are_counted():
+    with Served() as served:
+        assert post(served, b"{}", "/ingest/t?timeout=30s").status == 200
+        assert post(served, b"{").status == 400
+        assert +served.app.log_routes.appends.outcomes == {"ok": 1, "malformed-json": 1}
+
+
 def test_otlp_response_is_empty_in_the_encoding_of_the_request(master):
     for media_type, body in (("application/json", b"{}"), ("application/x-protobuf", b"")):
         response = post(master, body, "/ingest/t/v1/logs", {"Content-Type": media_type})
