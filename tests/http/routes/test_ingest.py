@@ -125,6 +125,21 @@ def test_timeout_parameter_is_ignored_and_requests_are_counted():
         assert +served.app.log_routes.appends.outcomes == {"ok": 1, "malformed-json": 1}
 
 
+@pytest.mark.parametrize("body", [b"{}{}", b'{}\n"\\ud83d"'])
+def test_small_body_that_is_slow_to_parse_is_parsed_in_the_thread(body):
+    threads = []
+
+    def record_thread(*arguments, **options):
+        batches = parse_batches(*arguments, **options)
+        threads.append(threading.current_thread().name)
+        return batches
+
+    with Served() as served, patch("replog.http.routes.ingest.parse_batches", record_thread):
+        assert post(served, body).status == 200
+        assert len(stored(served)) == 2
+    assert [name.startswith("replog-ingest") for name in threads] == [True]
+
+
 def test_otlp_response_is_empty_in_the_encoding_of_the_request(master):
     for media_type, body in (("application/json", b"{}"), ("application/x-protobuf", b"")):
         response = post(master, body, "/ingest/t/v1/logs", {"Content-Type": media_type})

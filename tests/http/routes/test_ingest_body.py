@@ -74,6 +74,7 @@ def random_value(rng, depth=0):
 
 def test_scanner_finds_the_values_that_the_standard_library_wrote(monkeypatch):
     monkeypatch.setattr(ingest_json, "_DECODED_ELEMENTS_MAX", 0)
+    monkeypatch.setattr(ingest_json, "_CHUNK_BYTES", 3)
     rng = random.Random(1)
     for _ in range(300):
         values = [random_value(rng) for _ in range(rng.randrange(6))]

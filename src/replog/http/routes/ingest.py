@@ -1,5 +1,4 @@
-"""`POST /ingest/TOPIC_PARAMETER`: store what log shippers and webhook senders send, in their own
-formats.
+"""`POST /ingest/TOPIC`: store what log shippers and webhook senders send, in their own formats.
 
 Unlike `POST /logs`, this route never reads options from a record. Most senders drop a batch after
 a 4xx and retry after a 503, so every failure that a retry may cure is a 503.
@@ -69,7 +68,7 @@ APPEND_TIMEOUT_S: Final = 8.0
 """
 
 INLINE_BYTES_MAX: Final = 32 * 1024
-"""JSON and text bodies up to this size are parsed on the event loop, and larger ones in a thread.
+"""JSON and text bodies up to this size are parsed on the event loop, unless they prove slow.
 
 Parsing a small body costs about as much as handing it to a thread.
 """
@@ -179,14 +178,14 @@ class IngestRoute:
         self, head: RequestHead, body: bytes, on_response: ResponseCallback
     ) -> AppendInProgress | None:
         """Start a small request on the master. Return None if it needs the slower ASGI path."""
-        if self._appends.node.role is not Role.MASTER or len(body) > self._inline_bytes_max:
+        if self._appends.node.role is not Role.MASTER:
             return None
         with suppress(HttpError):
             delivery = _parse_delivery(head.raw_path, head.query, head.fields)
-            if delivery.is_otlp or delivery.encoding != "identity":
+            if delivery.encoding != "identity":
                 return None
-            batches = parse_batches(body.removeprefix(BYTE_ORDER_MARK), delivery, self._limits)
-            if len(batches) == 1 and not (batch := batches[0]).truncated:
+            batches = self._parse_inline(body.removeprefix(BYTE_ORDER_MARK), delivery)
+            if batches and len(batches) == 1 and not (batch := batches[0]).truncated:
                 progress = _IngestProgress(delivery)
                 return self._appends.begin_parsed(
                     _append_request(batch, delivery),
@@ -252,9 +251,7 @@ class IngestRoute:
                 budget.release(size)
             budget.reserve(len(body))
         try:
-            if len(body) <= self._inline_bytes_max and not delivery.is_otlp:
-                batches = parse_batches(body, delivery, self._limits)
-            else:
+            if (batches := self._parse_inline(body, delivery)) is None:
                 batches = await run(
                     self._parser_executor, parse_batches, body, delivery, self._limits
                 )
@@ -262,6 +259,13 @@ class IngestRoute:
             budget.release(len(body))
         budget.reserve(sum(batch.size for batch in batches))
         return deque(batches)
+
+    def _parse_inline(self, body: bytes, delivery: Delivery) -> list[IngestBatch] | None:
+        """Parse a body on the event loop, or return None if the thread must parse or refuse it."""
+        if len(body) <= self._inline_bytes_max and not delivery.is_otlp:
+            with suppress(HttpError):
+                return parse_batches(body, delivery, self._limits, is_inline=True)
+        return None
 
     async def _append(
         self, batch: IngestBatch, delivery: Delivery, author: TokenIdentity

@@ -44,7 +44,6 @@ _UNSPECIFIED_MEDIA_TYPES: Final = ("", "application/x-www-form-urlencoded")
 
 _GZIP_MAGIC: Final = b"\x1f\x8b\x08"
 _UTF_16_OR_32_CHARSET = re.compile(rb';\s*charset="?utf-?(16|32)', re.IGNORECASE)
-_LINE = re.compile(rb"[^\n]+")
 _QUOTE: Final = ord('"')
 _decode_string = msgspec.json.Decoder(str).decode
 
@@ -135,13 +134,19 @@ def _inflate_deflate(body: bytes, size_max: int) -> bytes:
     return inflated
 
 
-def parse_batches(body: bytes, delivery: Delivery, limits: Limits) -> list[IngestBatch]:
-    """Parse the whole body into batches that each fit the limits of an append."""
+def parse_batches(
+    body: bytes, delivery: Delivery, limits: Limits, *, is_inline: bool = False
+) -> list[IngestBatch]:
+    """Parse the whole body into batches that each fit the limits of an append.
+
+    Args:
+        is_inline: also refuse valid JSON that is slow to parse. The caller retries in a thread.
+    """
     if body.startswith(_GZIP_MAGIC) and not delivery.is_binary_cloud_event:
         detail = "The body is gzip data. Compress it once, and send Content-Encoding: gzip."
         raise http_error("malformed-text", detail)
     try:
-        batches = _parse_with_surrogate_fallback(body, delivery, limits)
+        batches = _parse_with_surrogate_fallback(body, delivery, limits, is_inline=is_inline)
     except (ValueError, RecursionError, msgspec.DecodeError) as error:
         cause = "it is nested too deeply" if isinstance(error, RecursionError) else str(error)[:200]
         detail = f"The body is not valid {'OTLP' if delivery.is_otlp else 'JSON'}: {cause}."
@@ -152,15 +157,14 @@ def parse_batches(body: bytes, delivery: Delivery, limits: Limits) -> list[Inges
 
 
 def _parse_with_surrogate_fallback(
-    body: bytes, delivery: Delivery, limits: Limits
+    body: bytes, delivery: Delivery, limits: Limits, *, is_inline: bool
 ) -> list[IngestBatch]:
     try:
-        return _group_into_batches(_extract_records(body, delivery), limits)
+        return _group_into_batches(_extract_records(body, delivery, is_inline=is_inline), limits)
     except msgspec.DecodeError:
         # JavaScript writes a lone surrogate when it cuts a string inside an emoji. That is valid
         # JSON, but msgspec refuses it, and the sender would drop its whole batch.
-        escaped = escape_lone_surrogates(body)
-        if escaped == body:
+        if is_inline or (escaped := escape_lone_surrogates(body)) == body:
             raise
     return _group_into_batches(_extract_records(escaped, delivery), limits)
 
@@ -227,7 +231,9 @@ def _assign_keys(batches: list[IngestBatch], body: bytes, delivery: Delivery) ->
         batch.key = f"ingest-{request.hexdigest()[:32]}"
 
 
-def _extract_records(body: bytes, delivery: Delivery) -> Iterable[bytes]:
+def _extract_records(
+    body: bytes, delivery: Delivery, *, is_inline: bool = False
+) -> Iterable[bytes]:
     """Return the text of each record as valid UTF-8."""
     if delivery.is_otlp and not delivery.is_json:
         return otlp_records(body, is_json=False)
@@ -240,8 +246,8 @@ def _extract_records(body: bytes, delivery: Delivery) -> Iterable[bytes]:
     if delivery.is_otlp:
         return otlp_records(body, is_json=True)
     if is_json:
-        return _json_records(body, delivery.split)
-    return filter(None, (line[0].removesuffix(b"\r") for line in _LINE.finditer(body)))
+        return _json_records(body, delivery.split, is_inline=is_inline)
+    return filter(None, (line.removesuffix(b"\n").removesuffix(b"\r") for line in BytesIO(body)))
 
 
 def _is_one_document(body: bytes) -> bool:
@@ -251,9 +257,9 @@ def _is_one_document(body: bytes) -> bool:
         return False
 
 
-def _json_records(body: bytes, split: str | None) -> Iterator[bytes]:
+def _json_records(body: bytes, split: str | None, *, is_inline: bool) -> Iterator[bytes]:
     may_split = split is not None or b'"EventList"' in body
-    for value in split_values(body):
+    for value in split_values(body, is_inline=is_inline):
         records: Iterable[bytes] = array_elements(value) if value[0] == ord("[") else (value,)
         if may_split:
             records = chain.from_iterable(_split_record(record, split) for record in records)

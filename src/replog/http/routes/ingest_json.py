@@ -24,7 +24,7 @@ msgspec needs about 50 bytes for each element, and `[0,0,…]` can have millions
 _VALUE_START = re.compile(rb"[^ \t\r\n]")
 _ELEMENT_START = re.compile(rb"[^ \t\r\n,]")
 _SCALAR = re.compile(rb'"[^"]*"|[^ \t\r\n,"\[\]{}]+|.')
-_BRACKET_OR_OTHER_TEXT = re.compile(rb'(?:[^"\[\]{}]+|"[^"]*"){1,1000}|.')
+_BRACKET_OR_OTHER_TEXT = re.compile(rb'(?:[^"\[\]{}]{1,100}|"[^"]*"){1,1000}|.')
 """Matches one bracket, or a stretch of strings and other text between brackets.
 
 The repetition is bounded, because the thread holds the GIL for as long as one match takes.
@@ -69,8 +69,13 @@ def escape_lone_surrogates(text: bytes) -> bytes:
     return bytes(result) + text[start:]
 
 
-def split_values(text: bytes) -> Iterator[bytes]:
-    """Yield each value of concatenated JSON in compact form, whether or not it is one per line."""
+def split_values(text: bytes, *, is_inline: bool = False) -> Iterator[bytes]:
+    """Yield each value of concatenated JSON in compact form, whether or not it is one per line.
+
+    Args:
+        is_inline: raise `DecodeError` instead of counting brackets, which is too slow for the
+            event loop.
+    """
     start = 0
     with suppress(msgspec.DecodeError):
         while start < len(text):
@@ -83,6 +88,8 @@ def split_values(text: bytes) -> Iterator[bytes]:
     try:
         yield compact(rest)
     except msgspec.DecodeError:
+        if is_inline:
+            raise
         yield from map(compact, _split_by_brackets(rest, _VALUE_START))
 
 
@@ -95,7 +102,10 @@ def array_elements(array: bytes) -> Iterator[bytes]:
 
 def _split_by_brackets(text: bytes, value_start: re.Pattern[bytes]) -> Iterator[bytes]:
     """Cut `text` into values by counting brackets. The values are not validated."""
-    masked = text.replace(b"\\\\", b"__").replace(b'\\"', b"__")  # Hide escaped quotes.
+    masked = bytearray()  # Has no escaped quotes. Other threads can take the GIL between chunks.
+    for offset in range(0, len(text), _CHUNK_BYTES):
+        chunk = masked[-1:] + text[offset : offset + _CHUNK_BYTES]  # An escape can span two chunks.
+        masked[-1:] = chunk.replace(b"\\\\", b"__").replace(b'\\"', b"__")
     end = 0
     while match := value_start.search(masked, end):
         start, end, depth = match.start(), len(text), 0
