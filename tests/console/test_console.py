@@ -26,7 +26,7 @@ from replog.http.routes.cluster import ClusterView, NodeView, ShownEntry
 from replog.node.status import Happening
 from replog.testing import free_ports
 from replog.tokens import Right, add_token
-from tests.deploy.test_proxies import NGINX_ALONE
+from tests.deploy.test_proxies import NGINX_MAIN_CONFIG
 from tests.support import stories
 from tests.support.cluster import (
     MASTER,
@@ -844,7 +844,7 @@ def test_event_source_of_the_guide_resumes_after_a_restart_of_the_node(tmp_path,
             location = / {{ default_type text/html; return 200 "<link rel=icon href=data:,>"; }}
             {locations.replace("TOKEN", token)}
         }}"""
-        (tmp_path / "nginx.conf").write_text(NGINX_ALONE.format(site=site))
+        (tmp_path / "nginx.conf").write_text(NGINX_MAIN_CONFIG.format(site=site))
         printed, responses = [], []
         page.on("console", lambda line: line.type == "log" and printed.append(line.text))
         page.on("response", lambda response: responses.append(response.url))

@@ -18,9 +18,9 @@ from tests.support.launching import ROOT
 from tests.support.namespaces import Network
 from tests.support.waiting import DEADLINE_S
 
-STAND_INS = ("apt-get", "git", "scp", "systemctl")
+FAKE_PROGRAMS = ("apt-get", "git", "scp", "systemctl")
 # The machines start without CA certificates, because hashing them takes two seconds each.
-SET_UP = """
+SETUP_SCRIPT = """
 set -e
 read pid rest </proc/self/stat
 hostname {name}
@@ -41,14 +41,14 @@ class Machines:
         self._network = Network(names)
         self._names = names
         self._pids: dict[str, int] = {}
-        self._open = ExitStack()
+        self._cleanup = ExitStack()
 
     def __enter__(self) -> Self:
         with ExitStack() as stack:
             stack.enter_context(self._network)
             programs = self._directory / "programs"
             programs.mkdir()
-            for name in STAND_INS:
+            for name in FAKE_PROGRAMS:
                 program = programs / name
                 program.write_text(
                     f'#!/bin/sh\nexec {sys.executable} -m tests.deploy.stand_in {name} "$@"\n'
@@ -56,7 +56,7 @@ class Machines:
                 program.chmod(0o755)
             for name in self._names:
                 self._start(name, stack)
-            self._open = stack.pop_all()
+            self._cleanup = stack.pop_all()
         return self
 
     def __exit__(
@@ -65,7 +65,7 @@ class Machines:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        self._open.close()
+        self._cleanup.close()
 
     def files(self, name: str) -> Path:
         """Return where the machine's own folders are, seen from outside."""
@@ -81,9 +81,9 @@ class Machines:
         subprocess.run(["cp", "-a", "/etc", files], check=True)
         hosts = [f"{self.address(one)} {one}\n" for one in self._names]
         (files / "etc" / "hosts").write_text("127.0.0.1 localhost\n" + "".join(hosts))
-        apart = ["unshare", "--mount", "--uts", "--pid", "--fork", "--kill-child"]
-        command = ["nsenter", f"--net={self._network.namespace(name)}", *apart, "sh", "-c"]
-        text = SET_UP.format(name=name, files=files)
+        unshare = ["unshare", "--mount", "--uts", "--pid", "--fork", "--kill-child"]
+        command = ["nsenter", f"--net={self._network.namespace(name)}", *unshare, "sh", "-c"]
+        text = SETUP_SCRIPT.format(name=name, files=files)
         machine = subprocess.Popen([*command, text], stdout=subprocess.PIPE, text=True)
         stack.enter_context(machine)
         stack.callback(machine.kill)  # and with it every process of the machine

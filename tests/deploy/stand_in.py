@@ -22,32 +22,32 @@ UNITS = (Path("/etc/systemd/system"), Path("/lib/systemd/system"))
 PIDS = Path("/etc/pids")
 
 
-def git(*words: str) -> None:
-    if words[-1] == "pull":
+def git(*arguments: str) -> None:
+    if arguments[-1] == "pull":
         return
-    clone = Path(words[-1])
+    clone = Path(arguments[-1])
     (clone / "requirements").mkdir(parents=True)
     (clone / "requirements" / "setup.sh").touch()
     for name in ("src", "deploy", ".venv"):
         (clone / name).symlink_to(ROOT / name)
 
 
-def scp(*words: str) -> None:
-    *files, target = words
+def scp(*arguments: str) -> None:
+    *files, target = arguments
     host, _, directory = target.removeprefix("root@").partition(":")
     for file in files:
         shutil.copy(file, f"{os.environ['MACHINES']}/{host}{directory}")
 
 
-def systemctl(command: str, *words: str) -> None:
+def systemctl(command: str, *arguments: str) -> None:
     if command == "enable":
-        assert words[0] == "--now"
-        start(words[1])
+        assert arguments[0] == "--now"
+        start(arguments[1])
     elif command in {"start", "stop", "restart"}:
         if command != "start":
-            stop(words[0])
+            stop(arguments[0])
         if command != "stop":
-            start(words[0])
+            start(arguments[0])
     else:
         raise SystemExit(f"no stand-in for systemctl {command}")
 
@@ -67,20 +67,20 @@ def start(unit: str) -> None:
         unit += ".service"
     settings = settings_of(unit)
     environment = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin"}
-    given = list(settings.get("Environment", ()))
+    assignments = list(settings.get("Environment", ()))
     for file in settings.get("EnvironmentFile", ()):
-        given += [line for line in Path(file).read_text().splitlines() if "=" in line[1:]]
-    for line in given:
+        assignments += [line for line in Path(file).read_text().splitlines() if "=" in line[1:]]
+    for line in assignments:
         name, _, value = line.partition("=")
         if not name.startswith("#"):
             environment[name] = value.strip('"')
     for directory in settings.get("StateDirectory", ()):
         Path("/var/lib", directory).mkdir(exist_ok=True)
     [command] = settings["ExecStart"]
-    words = [word for word in shlex.split(command) if word != "$ARGS"]
+    arguments = [word for word in shlex.split(command) if word != "$ARGS"]
     with Path("/var/lib", f"{unit}.log").open("ab") as log:
         process = subprocess.Popen(
-            words, env=environment, cwd="/", stdout=log, stderr=log, start_new_session=True
+            arguments, env=environment, cwd="/", stdout=log, stderr=log, start_new_session=True
         )
     if settings.get("Type") == ["oneshot"]:
         raise SystemExit(process.wait())
@@ -94,15 +94,15 @@ def stop(unit: str) -> None:
         return
     pid = int(file.read_text())
     os.kill(pid, signal.SIGTERM)
-    state = Path(f"/proc/{pid}/stat")
-    while state.read_text().rpartition(")")[2].split()[0] != "Z":  # no init is here to reap it
+    stat_file = Path(f"/proc/{pid}/stat")
+    while stat_file.read_text().rpartition(")")[2].split()[0] != "Z":  # no init is here to reap it
         time.sleep(0.05)
 
 
 def main() -> None:
-    name, *words = sys.argv[1:]
+    name, *arguments = sys.argv[1:]
     if name != "apt-get":
-        {"git": git, "scp": scp, "systemctl": systemctl}[name](*words)
+        {"git": git, "scp": scp, "systemctl": systemctl}[name](*arguments)
 
 
 if __name__ == "__main__":

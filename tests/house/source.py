@@ -14,7 +14,7 @@ def name_of(path):
     return path.relative_to(ROOT).as_posix()
 
 
-NOT_OURS = re.compile(
+IGNORED_NAMES = re.compile(
     r"\.git|\.venv.*|\..*_cache|\.hypothesis|__pycache__|replog-data|results|build|dist"
 )
 
@@ -22,11 +22,11 @@ NOT_OURS = re.compile(
 @cache
 def project_files():
     """Return the files of the repository without using git, which may not be installed."""
-    found = []
+    paths = []
     for directory, names, files in os.walk(ROOT):
-        names[:] = [name for name in names if not NOT_OURS.fullmatch(name)]
-        found += (Path(directory, file) for file in files if not NOT_OURS.fullmatch(file))
-    return tuple(sorted(found))
+        names[:] = [name for name in names if not IGNORED_NAMES.fullmatch(name)]
+        paths += (Path(directory, file) for file in files if not IGNORED_NAMES.fullmatch(file))
+    return tuple(sorted(paths))
 
 
 @cache
@@ -38,8 +38,8 @@ def modules():
 @cache
 def source_modules():
     """Return the package's non-empty modules."""
-    inside = (path for path in modules() if path.is_relative_to(SOURCE))
-    return tuple(path for path in inside if path.read_text().strip())
+    in_source = (path for path in modules() if path.is_relative_to(SOURCE))
+    return tuple(path for path in in_source if path.read_text().strip())
 
 
 def tree_of(path):

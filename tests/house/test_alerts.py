@@ -20,26 +20,26 @@ def test_alert_rules_pass_their_promtool_tests():
 def test_dashboard_filters_by_cluster_even_when_all_nodes_are_down(tmp_path):
     """Targets have labels of their own, such as a pod."""
     panels = json.loads((ROOT / "deploy" / "dashboard.json").read_text())["panels"]
-    asked = {panel["title"]: panel["targets"][0]["expr"] for panel in panels}
-    figures = {"up": 1, "replog_is_master": 1, "replog_committed_id": 7}
+    queries = {panel["title"]: panel["targets"][0]["expr"] for panel in panels}
+    metrics = {"up": 1, "replog_is_master": 1, "replog_committed_id": 7}
     series = [
         {"series": f'{name}{{job="replog",cluster="{cluster}",pod="{pod}"}}', "values": str(value)}
-        for name, value in figures.items()
+        for name, value in metrics.items()
         for cluster, pod in (("one", "a"), ("two", "b"), ("two", "c"))
     ]
 
-    def shows(title, cluster, *values):
-        expr = asked[title].replace("$job", "replog").replace("$cluster", cluster)
+    def case(title, cluster, *values):
+        expr = queries[title].replace("$job", "replog").replace("$cluster", cluster)
         samples = [{"labels": "{}", "value": value} for value in values]
         return {"expr": f"sum({expr})", "eval_time": "0m", "exp_samples": samples}
 
     tests = [
-        shows("Reachable nodes", "two", 2),
-        shows("Reachable nodes", ".*", 3),
-        shows("Reachable nodes", "gone", 0),
-        shows("Master", "one", 1),
-        shows("Last committed entry", "two", 7),
-        shows("Last committed entry", "gone"),
+        case("Reachable nodes", "two", 2),
+        case("Reachable nodes", ".*", 3),
+        case("Reachable nodes", "gone", 0),
+        case("Master", "one", 1),
+        case("Last committed entry", "two", 7),
+        case("Last committed entry", "gone"),
     ]
     path = tmp_path / "dashboard.json"  # which is YAML, too
     path.write_text(json.dumps({"tests": [{"input_series": series, "promql_expr_test": tests}]}))
@@ -47,7 +47,7 @@ def test_dashboard_filters_by_cluster_even_when_all_nodes_are_down(tmp_path):
         ["promtool", "test", "rules", str(path)], capture_output=True, text=True, check=False
     )
     assert done.returncode == 0, done.stdout + done.stderr
-    for title, expr in asked.items():
+    for title, expr in queries.items():
         assert expr.count("$job") == expr.count("$cluster") > 0, title
 
 

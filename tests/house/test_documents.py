@@ -25,11 +25,11 @@ SHELL_LINE = re.compile(
 
 
 @pytest.mark.parametrize("setting", ALL_SETTINGS, ids=lambda setting: setting.name)
-def test_every_setting_has_a_row_with_its_default_and_what_it_takes(setting):
+def test_every_setting_has_a_row_with_its_default_and_accepted_values(setting):
     text = CONFIGURATION.read_text()
     [row] = [line for line in text.splitlines() if line.startswith(f"| `{setting.name}` |")]
-    _, default, takes, _ = row.split(" | ")
-    assert takes == setting.expects
+    _, default, accepted_values, _ = row.split(" | ")
+    assert accepted_values == setting.expects
     if setting.default not in {None, ()}:
         assert default == str(setting.default).lower()
 
@@ -41,8 +41,8 @@ def test_documented_settings_match_the_settings_table():
 
 def test_documented_commands_and_options_match_the_cli():
     text = COMMAND_LINE.read_text()
-    section_form = re.compile(r"^## `replog (\w+)`\n(.*?)(?=^## |\Z)", re.DOTALL | re.MULTILINE)
-    sections = dict(section_form.findall(text))
+    section_pattern = re.compile(r"^## `replog (\w+)`\n(.*?)(?=^## |\Z)", re.DOTALL | re.MULTILINE)
+    sections = dict(section_pattern.findall(text))
     common = options_in(text.partition("\n## `replog ")[0])
     group = typer.main.get_group(app)
     assert list(sections) == list(group.commands)

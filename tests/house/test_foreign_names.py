@@ -35,14 +35,14 @@ DOCUMENTED_MODULES = {
 
 DOCUMENTED_PRIVATE = {"os._exit"}
 
-TELLING = ast.Import | ast.ImportFrom | ast.Attribute | ast.Call
+RELEVANT_NODES = ast.Import | ast.ImportFrom | ast.Attribute | ast.Call
 
 
 def test_source_uses_no_private_or_undocumented_names_of_dependencies():
-    found = {
-        name_of(path): names for path in source_modules() if (names := [*strangers(tree_of(path))])
+    violations = {
+        name_of(path): names for path in source_modules() if (names := [*undocumented_names(tree_of(path))])
     }
-    assert found == {}
+    assert violations == {}
 
 
 @pytest.mark.parametrize(
@@ -57,14 +57,14 @@ def test_source_uses_no_private_or_undocumented_names_of_dependencies():
         ("getattr(transport, '_sock')", "_sock"),
     ],
 )
-def test_a_planted_name_is_found(planted, name):
-    assert [*strangers(ast.parse(planted))] == [name]
+def test_check_detects_a_planted_undocumented_name(planted, name):
+    assert [*undocumented_names(ast.parse(planted))] == [name]
 
 
-def strangers(tree):
+def undocumented_names(tree):
     """Yield the private and undocumented names that a module takes from others."""
     imported = {}
-    nodes = [node for node in walk(tree) if isinstance(node, TELLING)]
+    nodes = [node for node in walk(tree) if isinstance(node, RELEVANT_NODES)]
     for node in nodes:
         if isinstance(node, ast.Import):
             for alias in node.names:
@@ -83,9 +83,9 @@ def strangers(tree):
             elif _is_private(node.attr) and node.attr not in _our_private_names():
                 yield node.attr
         elif isinstance(node, ast.Call) and _name(node.func) in {"getattr", "setattr"}:
-            asked = node.args[1]
-            if isinstance(asked, ast.Constant) and _is_private(str(asked.value)):
-                yield str(asked.value)
+            attribute = node.args[1]
+            if isinstance(attribute, ast.Constant) and _is_private(str(attribute.value)):
+                yield str(attribute.value)
 
 
 def _name(node):

@@ -12,10 +12,10 @@ import pytest
 from replog.config import load_settings
 from tests.house.source import ROOT
 
-OLD = """#!/bin/sh
+OLD_PYTHON = """#!/bin/sh
 case "$1" in --version) echo "Python 3.9.2" ;; *) exit 1 ;; esac
 """
-NO_VENV = """#!/bin/sh
+PYTHON_WITHOUT_VENV = """#!/bin/sh
 case "$*" in
   --version) echo "Python 3.11.2" ;;
   *ensurepip*) exit 1 ;;
@@ -23,7 +23,7 @@ esac
 """
 
 
-def set_up(tmp_path, python, **variables):
+def run_setup(tmp_path, python, **variables):
     """Run the setup with `python` as the only interpreter, and return its last lines."""
     programs = tmp_path / "bin"
     programs.mkdir()
@@ -45,34 +45,34 @@ def set_up(tmp_path, python, **variables):
     return done.stderr.splitlines()
 
 
-@pytest.mark.parametrize(("python", "found"), [(None, "no python3"), (OLD, "Python 3.9.2")])
+@pytest.mark.parametrize(("python", "found"), [(None, "no python3"), (OLD_PYTHON, "Python 3.9.2")])
 def test_missing_or_old_python_prints_an_install_command(tmp_path, python, found):
-    complaint, line = set_up(tmp_path, python)
-    assert complaint.startswith(f"make setup: Python 3.11 or newer is needed, found: {found}. ")
+    error, line = run_setup(tmp_path, python)
+    assert error.startswith(f"make setup: Python 3.11 or newer is needed, found: {found}. ")
     assert line == "    sudo apt-get install -y python3 python3-venv"
 
 
 def test_missing_venv_module_prints_an_install_command(tmp_path):
-    assert set_up(tmp_path, NO_VENV) == [
+    assert run_setup(tmp_path, PYTHON_WITHOUT_VENV) == [
         "make setup: Python 3.11.2 is here without its venv module. Install it with:",
         "    sudo apt-get install -y python3-venv",
     ]
 
 
 def test_unsuitable_chosen_python_is_named(tmp_path):
-    assert set_up(tmp_path, OLD, PYTHON="python3") == [
+    assert run_setup(tmp_path, OLD_PYTHON, PYTHON="python3") == [
         "make setup: PYTHON=python3 is no Python 3.11 or newer with its venv module"
     ]
 
 
-FOUND = "Found 1 known vulnerability in 1 package\nName Version ID\nh11 0.16.0 CVE-2026-1"
+AUDIT_FINDING = "Found 1 known vulnerability in 1 package\nName Version ID\nh11 0.16.0 CVE-2026-1"
 
 
 @pytest.mark.parametrize(
     ("status", "told", "said"),
     [
         (0, "No known vulnerabilities found", "no known vulnerability in requirements/runtime.txt"),
-        (1, FOUND, f"warning: {FOUND}"),
+        (1, AUDIT_FINDING, f"warning: {AUDIT_FINDING}"),
         (
             1,
             "Traceback …\nConnectionError: refused",
@@ -80,16 +80,16 @@ FOUND = "Found 1 known vulnerability in 1 package\nName Version ID\nh11 0.16.0 C
         ),
     ],
 )
-def test_dependency_audit_findings_are_only_warnings(tmp_path, status, told, said):
+def test_dependency_audit_findings_are_only_warnings(tmp_path, status, audit_output, expected):
     (tmp_path / "requirements").mkdir()
     script = shutil.copy(ROOT / "requirements" / "audit.sh", tmp_path / "requirements")
     program = tmp_path / ".venv-audit" / "bin" / "pip-audit"
     program.parent.mkdir(parents=True)
-    program.write_text(f"#!/bin/sh\ncat <<'END'\n{told}\nEND\nexit {status}\n")
+    program.write_text(f"#!/bin/sh\ncat <<'END'\n{audit_output}\nEND\nexit {status}\n")
     program.chmod(0o755)
     done = subprocess.run(["sh", script], capture_output=True, text=True, check=False, timeout=30)
     assert done.returncode == 0
-    assert done.stdout.startswith(said)
+    assert done.stdout.startswith(expected)
 
 
 BOUNDED = re.compile(r"[a-z0-9-]+>=[0-9.]+")
@@ -110,20 +110,20 @@ def test_the_command_of_the_image_is_the_one_that_pip_installs():
 
 
 @pytest.mark.parametrize("given", [None, "", "9000", "tcp://10.96.0.10:8000"])
-def test_health_check_uses_the_configured_port(monkeypatch, given):
+def test_health_check_uses_the_configured_port(monkeypatch, port_variable):
     environment = {"REPLOG_ROLE": "secondary", "REPLOG_DATA_DIR": "data"}
     monkeypatch.delenv("REPLOG_PORT", raising=False)
-    if given is not None:
-        environment["REPLOG_PORT"] = given
-        monkeypatch.setenv("REPLOG_PORT", given)
-    asked = []
+    if port_variable is not None:
+        environment["REPLOG_PORT"] = port_variable
+        monkeypatch.setenv("REPLOG_PORT", port_variable)
+    ports = []
 
     def connect(_host, port, **_options):
-        asked.append(port)
+        ports.append(port)
         raise ConnectionRefusedError
 
     monkeypatch.setattr(http.client, "HTTPConnection", connect)
     [check] = re.findall(r'^  CMD (\["python".*)$', (ROOT / "Dockerfile").read_text(), re.MULTILINE)
     with pytest.raises(ConnectionRefusedError):
         exec(json.loads(check)[-1], {})
-    assert asked == [load_settings(flags={}, environment=environment).port]
+    assert ports == [load_settings(flags={}, environment=environment).port]

@@ -11,27 +11,27 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-PLACE = os.environ["HINDERED"]
+FAULT = os.environ["HINDERED"]
 
 
-def signalled() -> None:
+def send_sigint() -> None:
     os.write(1, b"signalled\n")
     os.kill(os.getpid(), signal.SIGINT)
 
 
-class Dropped:
+class SignalInFinalizer:
     """Python discards exceptions that are raised in a finalizer."""
 
     def __del__(self) -> None:
-        signalled()
+        send_sigint()
 
 
-def before(act: Callable[[], object], call: Callable[..., Any]) -> Callable[..., Any]:
-    def first(*arguments: object, **keywords: object) -> object:
-        act()
-        return call(*arguments, **keywords)
+def run_before(action: Callable[[], object], function: Callable[..., Any]) -> Callable[..., Any]:
+    def wrapper(*arguments: object, **keywords: object) -> object:
+        action()
+        return function(*arguments, **keywords)
 
-    return first
+    return wrapper
 
 
 def never_returns(*_: object) -> None:
@@ -39,15 +39,15 @@ def never_returns(*_: object) -> None:
     time.sleep(600)
 
 
-if PLACE == "the event loop begins":  # an exception here leaves the loop half initialized
-    signal.set_wakeup_fd = before(signalled, signal.set_wakeup_fd)
+if FAULT == "the event loop begins":  # an exception here leaves the loop half initialized
+    signal.set_wakeup_fd = run_before(send_sigint, signal.set_wakeup_fd)
 
 from replog.__main__ import main  # noqa: E402
 from replog.storage.log import Log  # noqa: E402
 
-if PLACE == "something is dropped":
-    Log.open = before(Dropped, Log.open)
-elif PLACE == "a read":
+if FAULT == "something is dropped":
+    Log.open = run_before(SignalInFinalizer, Log.open)
+elif FAULT == "a read":
     Log.end_of_batch = never_returns
 
 if __name__ == "__main__":

@@ -23,8 +23,8 @@ from tests.support.waiting import wait_until
 
 ROLES = ("read", "append", "consume", "monitor", "admin", "node")
 ALL = frozenset(ROLES)
-EVERYBODY = {*ALL, None}
-ASKED = {
+PUBLIC = {*ALL, None}
+ALLOWED_ROLES = {
     "GET /": ALL,
     "GET /logs": ALL - {"append", "consume", "monitor"},
     "GET /logs/1": ALL - {"append", "consume", "monitor"},
@@ -53,13 +53,13 @@ ASKED = {
     "DELETE /members": {"admin", "node"},
     "PUT /members/master": {"admin", "node"},
     "GET /replication": {"node"},
-    "GET /livez": EVERYBODY,
-    "GET /readyz": EVERYBODY,
-    "GET /console": EVERYBODY,
-    "GET /docs": EVERYBODY,
-    "GET /openapi.json": EVERYBODY,
-    "GET /problems": EVERYBODY,
-    "GET /problems/damaged": EVERYBODY,
+    "GET /livez": PUBLIC,
+    "GET /readyz": PUBLIC,
+    "GET /console": PUBLIC,
+    "GET /docs": PUBLIC,
+    "GET /openapi.json": PUBLIC,
+    "GET /problems": PUBLIC,
+    "GET /problems/damaged": PUBLIC,
 }
 """The roles that may make each request. None means no token."""
 
@@ -69,7 +69,7 @@ PAUSE_S = 0.01
 """The pause between background appends."""
 
 
-class Guarded:
+class AuthenticatedCluster:
     """Two nodes that require tokens, and one token for each role."""
 
     def __init__(self, directory: Path) -> None:
@@ -86,97 +86,97 @@ class Guarded:
 
 
 @pytest.fixture(scope="module")
-def guarded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Guarded]:
-    guarded = Guarded(tmp_path_factory.mktemp("guarded"))
-    with guarded.cluster:
-        guarded.cluster.start_all()
-        yield guarded
+def secured(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AuthenticatedCluster]:
+    secured = AuthenticatedCluster(tmp_path_factory.mktemp("guarded"))
+    with secured.cluster:
+        secured.cluster.start_all()
+        yield secured
 
 
 def status_of(
-    url: str, asked: str, authorization: str | None, headers: Mapping[str, str] = JSON
+    url: str, route: str, authorization: str | None, headers: Mapping[str, str] = JSON
 ) -> int:
-    method, path = asked.split()
+    method, path = route.split()
     body = b"{}" if method in {"POST", "PUT", "DELETE"} else None  # requests no change
-    shown = {} if authorization is None else {"Authorization": authorization}
+    auth_header = {} if authorization is None else {"Authorization": authorization}
     connection = HTTPConnection(url.removeprefix("http://"), timeout=30)
     try:
-        connection.request(method, path, body, {**headers, **shown})
+        connection.request(method, path, body, {**headers, **auth_header})
         return connection.getresponse().status
     finally:
         connection.close()
 
 
-def test_every_node_enforces_the_rights_of_each_role(guarded: Guarded) -> None:
-    for url, asked, role in product(guarded.cluster.urls, ASKED, (None, *ROLES)):
-        status = status_of(url, asked, None if role is None else f"Bearer {guarded.tokens[role]}")
+def test_every_node_enforces_the_rights_of_each_role(secured: AuthenticatedCluster) -> None:
+    for url, route, role in product(secured.cluster.urls, ALLOWED_ROLES, (None, *ROLES)):
+        status = status_of(url, route, None if role is None else f"Bearer {secured.tokens[role]}")
         refused = 401 if role is None else 403
-        assert (status != refused) is (role in ASKED[asked]), (url, asked, role, status)
-        assert status not in {401, 403} or role not in ASKED[asked]
+        assert (status != refused) is (role in ALLOWED_ROLES[route]), (url, route, role, status)
+        assert status not in {401, 403} or role not in ALLOWED_ROLES[route]
 
 
-def test_console_reveals_no_other_node_without_a_token(guarded: Guarded) -> None:
-    asked, other = guarded.cluster.urls
-    page = call("GET", f"{asked}/console")
+def test_console_reveals_no_other_node_without_a_token(secured: AuthenticatedCluster) -> None:
+    url, other = secured.cluster.urls
+    page = call("GET", f"{url}/console")
     assert other not in f"{page.headers}{page.text}"
 
 
-def test_cluster_view_includes_messages_only_with_the_read_right(guarded: Guarded) -> None:
-    url = guarded.cluster.urls[0]
-    with Client(url, token=guarded.tokens["append"]) as client:
+def test_cluster_view_includes_messages_only_with_the_read_right(secured: AuthenticatedCluster) -> None:
+    url = secured.cluster.urls[0]
+    with Client(url, token=secured.tokens["append"]) as client:
         client.append("a secret", w="all")
-    for role, token in guarded.tokens.items():
-        told = httpx2.get(f"{url}/cluster", headers={"Authorization": f"Bearer {token}"})
-        assert ("a secret" in told.text) is (role in {"read", "admin", "node"}), role
-        assert role in told.json()["rights"]
+    for role, token in secured.tokens.items():
+        response = httpx2.get(f"{url}/cluster", headers={"Authorization": f"Bearer {token}"})
+        assert ("a secret" in response.text) is (role in {"read", "admin", "node"}), role
+        assert role in response.json()["rights"]
 
 
 @pytest.mark.parametrize("role", ["monitor", "append"])
-def test_no_response_leaks_entry_data_without_the_read_right(guarded: Guarded, role: str) -> None:
-    with Client(guarded.cluster.urls, token=guarded.tokens["append"]) as client:
+def test_no_response_leaks_entry_data_without_the_read_right(secured: AuthenticatedCluster, role: str) -> None:
+    with Client(secured.cluster.urls, token=secured.tokens["append"]) as client:
         stored = client.append(
             "what nobody is to see", topic="a topic that nobody is to see", w="all"
         )
-    headers = {"Authorization": f"Bearer {guarded.tokens['append']}"}
+    headers = {"Authorization": f"Bearer {secured.tokens['append']}"}
     failed = {"handled_id": stored.id, "failed": {stored.id: "KeyError: 'what nobody is to see'"}}
-    told = httpx2.put(f"{guarded.cluster.urls[0]}/consumers/damaged", json=failed, headers=headers)
-    assert told.status_code == 200, told.text
+    response = httpx2.put(f"{secured.cluster.urls[0]}/consumers/damaged", json=failed, headers=headers)
+    assert response.status_code == 200, response.text
 
-    asked = [one.split()[1] for one, roles in ASKED.items() if one[:3] == "GET" and role in roles]
-    asked += ["/cluster?self=1", "/cluster?from=1&last=100", "/cluster?last=100&cut=1000"]
-    for url, path in product(guarded.cluster.urls, asked):
-        told = call("GET", url.replace("//", f"//:{guarded.tokens[role]}@") + path)
-        assert "nobody is to see" not in told.text, path
+    paths = [one.split()[1] for one, roles in ALLOWED_ROLES.items() if one[:3] == "GET" and role in roles]
+    paths += ["/cluster?self=1", "/cluster?from=1&last=100", "/cluster?last=100&cut=1000"]
+    for url, path in product(secured.cluster.urls, paths):
+        response = call("GET", url.replace("//", f"//:{secured.tokens[role]}@") + path)
+        assert "nobody is to see" not in response.text, path
 
 
-def test_every_route_is_covered_by_the_role_table(guarded: Guarded) -> None:
-    paths = call("GET", f"{guarded.cluster.urls[0]}/openapi.json").json()["paths"]
-    known = {asked.partition("?")[0] for asked in ASKED}
+def test_every_route_is_covered_by_the_role_table(secured: AuthenticatedCluster) -> None:
+    paths = call("GET", f"{secured.cluster.urls[0]}/openapi.json").json()["paths"]
+    covered = {route.partition("?")[0] for route in ALLOWED_ROLES}
     for path, methods in paths.items():
-        named = path.replace("{id}", "1").replace("{name}", "damaged").replace("{file}", "")
-        named = named.replace("{topic}", "damaged")
-        assert {f"{method.upper()} {named}" for method in methods if method != "head"} <= known
+        concrete_path = path.replace("{id}", "1").replace("{name}", "damaged").replace("{file}", "")
+        concrete_path = concrete_path.replace("{topic}", "damaged")
+        assert {f"{method.upper()} {concrete_path}" for method in methods if method != "head"} <= covered
 
 
-def test_token_works_as_a_basic_password_and_invalid_tokens_are_refused(guarded: Guarded) -> None:
-    url, token = guarded.cluster.urls[0], guarded.tokens["read"]
+def test_token_works_as_a_basic_password_and_invalid_tokens_are_refused(secured: AuthenticatedCluster) -> None:
+    url, token = secured.cluster.urls[0], secured.tokens["read"]
     basic = b64encode(f"me:{token}".encode()).decode()
     assert status_of(url, "GET /logs", f"Basic {basic}") == 200
     for wrong in ("Bearer x", f"Bearer {token}x", "Basic !", f"Digest {token}", token):
         assert status_of(url, "GET /logs", wrong) == 401, wrong
 
 
-def test_cross_site_request_cannot_write_with_browser_credentials(guarded: Guarded) -> None:
-    basic = b64encode(b":" + guarded.tokens["admin"].encode()).decode()
-    foreign = {"Content-Type": "text/plain", "Origin": "http://other.example"}
-    for asked in ASKED:
-        if asked.startswith(("POST", "PUT", "DELETE")):
-            url = guarded.cluster.urls[0]
-            assert status_of(url, asked, f"Basic {basic}", foreign) == 415, asked
+def test_cross_site_request_cannot_write_with_browser_credentials(secured: AuthenticatedCluster) -> None:
+    basic = b64encode(b":" + secured.tokens["admin"].encode()).decode()
+    cross_site_headers = {"Content-Type": "text/plain", "Origin": "http://other.example"}
+    for route in ALLOWED_ROLES:
+        if route.startswith(("POST", "PUT", "DELETE")):
+            url = secured.cluster.urls[0]
+            assert status_of(url, route, f"Basic {basic}", cross_site_headers) == 415, route
 
 
-def test_a_refused_token_is_logged_once_a_minute_for_each_address(guarded: Guarded) -> None:
-    wrong, node = "a-token-that-is-none", guarded.cluster.node[S1]
+def test_a_refused_token_is_logged_once_a_minute_for_each_address(secured: AuthenticatedCluster) -> None:
+    wrong, node = "a-token-that-is-none", secured.cluster.node[S1]
     for address in ("127.0.0.2", "127.0.0.2", "127.0.0.3"):
         connection = HTTPConnection("127.0.0.1", node.port, source_address=(address, 0))
         connection.request("GET", "/logs", headers={"Authorization": f"Bearer {wrong}"})
@@ -190,85 +190,85 @@ def test_a_refused_token_is_logged_once_a_minute_for_each_address(guarded: Guard
 
 
 @pytest.mark.parametrize("is_guarded", [False, True])
-def test_doctor_says_which_nodes_are_open_to_a_network(tmp_path: Path, is_guarded: bool) -> None:
+def test_doctor_says_which_nodes_are_open_to_a_network(tmp_path: Path, has_tokens: bool) -> None:
     token = add_token(str(tmp_path / "tokens"), "me", "monitor")
     options = ["--advertise-url", "http://a.example:8000"]
-    options += ["--tokens", str(tmp_path / "tokens")] if is_guarded else []
+    options += ["--tokens", str(tmp_path / "tokens")] if has_tokens else []
     with ProcessCluster(tmp_path, secondaries=0, master_options=options) as cluster:
         [url] = cluster.start_all().urls
         wait_until(lambda: answers(f"{url}/readyz"), "the node is ready", explain=cluster.explain)
-        told = invoke("doctor", "--url", url, env={"REPLOG_TOKEN": token})
-    assert told.exit_code == 0, told.output
-    assert ("anyone who can reach it has full access" in told.stdout) is not is_guarded
+        result = invoke("doctor", "--url", url, env={"REPLOG_TOKEN": token})
+    assert result.exit_code == 0, result.output
+    assert ("anyone who can reach it has full access" in result.stdout) is not has_tokens
 
 
 def test_client_sends_its_token_and_reports_the_missing_role(
-    guarded: Guarded, monkeypatch: pytest.MonkeyPatch
+    secured: AuthenticatedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    url = guarded.cluster.urls[0]
-    tries: list[ClientError] = []
-    with Client(url, token=guarded.tokens["append"], on_retry=tries.append) as client:
+    url = secured.cluster.urls[0]
+    retries: list[ClientError] = []
+    with Client(url, token=secured.tokens["append"], on_retry=retries.append) as client:
         stored = client.append("by token")
         with pytest.raises(NotAllowedError) as refused:
             client.get(stored.id)
     assert refused.value.role == "read"
-    assert not tries, "each node is asked once"
-    monkeypatch.setenv("REPLOG_TOKEN", guarded.tokens["read"])
+    assert not retries, "each node is asked once"
+    monkeypatch.setenv("REPLOG_TOKEN", secured.tokens["read"])
     with Client(url) as client:
         assert client.get(stored.id).message == "by token"
 
 
-def test_backup_requires_a_read_token(guarded: Guarded, tmp_path: Path) -> None:
-    url = guarded.cluster.urls[1]
+def test_backup_requires_a_read_token(secured: AuthenticatedCluster, tmp_path: Path) -> None:
+    url = secured.cluster.urls[1]
     for role, status in ((None, 1), ("append", 1), ("read", 0)):
-        settings = {} if role is None else {"REPLOG_TOKEN": guarded.tokens[role]}
+        settings = {} if role is None else {"REPLOG_TOKEN": secured.tokens[role]}
         done = invoke("backup", tmp_path / "backup", "--url", url, env=settings)
         assert done.exit_code == status, done.stderr
 
 
 @contextmanager
-def appending(*urls: str, token: str, **how: str) -> Iterator[Callable[[], None]]:
+def appending(*urls: str, token: str, **options: str) -> Iterator[Callable[[], None]]:
     """Append continuously on a thread. The yielded function waits for more appends."""
     stop, appended = threading.Event(), list[int]()
 
     def append() -> None:
         with Client(urls, token=token) as client:
             while not stop.wait(PAUSE_S):
-                appended.append(client.append("goes on", **how).id)
+                appended.append(client.append("goes on", **options).id)
 
-    def go_on() -> None:
+    def wait_for_appends() -> None:
         before = len(appended)
         wait_until(lambda: len(appended) > before + 5, "appends go on")
 
     thread = threading.Thread(target=append)
     thread.start()
     try:
-        yield go_on
+        yield wait_for_appends
     finally:
         stop.set()
         thread.join()
     assert appended == list(range(appended[0], appended[-1] + 1))
 
 
-def test_tokens_are_rotated_without_interrupting_appends(guarded: Guarded) -> None:
+def test_tokens_are_rotated_without_interrupting_appends(secured: AuthenticatedCluster) -> None:
     """The node token is rotated too: add the new one last, move it first, remove the old."""
-    url, follows = guarded.cluster.urls
-    old = add_token(str(guarded.file), "old", "read")
-    guarded.reload()
-    wait_until(lambda: status_of(follows, "GET /logs", f"Bearer {old}") == 200, "it counts")
+    url, secondary_url = secured.cluster.urls
+    old = add_token(str(secured.file), "old", "read")
+    secured.reload()
+    wait_until(lambda: status_of(secondary_url, "GET /logs", f"Bearer {old}") == 200, "it counts")
     headers = {"Authorization": f"Bearer {old}"}
     with (
-        opened(lambda: Stream(guarded.cluster.node[S1].port, headers=headers)) as follower,
-        appending(url, token=guarded.tokens["append"], w="all") as go_on,
+        opened(lambda: Stream(secured.cluster.node[S1].port, headers=headers)) as subscriber,
+        appending(url, token=secured.tokens["append"], w="all") as wait_for_appends,
     ):
-        add_token(str(guarded.file), "new-node", "node")
-        *others, new = guarded.file.read_text().splitlines()
+        add_token(str(secured.file), "new-node", "node")
+        *others, new = secured.file.read_text().splitlines()
         kept = [line for line in others if not line.startswith(("node ", "old "))]
         for lines in ([*others, new], [new, *others], [new, *kept]):
-            guarded.file.write_text("\n".join(lines) + "\n")
-            guarded.reload()
-            go_on()
-        follower.rest()  # the stream of the removed token ends
+            secured.file.write_text("\n".join(lines) + "\n")
+            secured.reload()
+            wait_for_appends()
+        subscriber.rest()  # the stream of the removed token ends
     assert status_of(url, "GET /logs", f"Bearer {old}") == 401
 
 
@@ -278,20 +278,20 @@ def test_tokens_are_enabled_node_by_node_without_interrupting_appends(tmp_path: 
     file = tmp_path / "tokens"
     add_token(str(file), "nodes", "node")
     token = add_token(str(file), "me", "append")
-    wanted = file.read_text()
-    file.write_text(f"open\n{wanted}")
+    token_lines = file.read_text()
+    file.write_text(f"open\n{token_lines}")
     with ProcessCluster(tmp_path, failover=True) as cluster:
         cluster.start_all().wait_voting()
-        with appending(*cluster.urls, token=token) as go_on:
+        with appending(*cluster.urls, token=token) as wait_for_appends:
             for name in reversed(cluster.nodes):  # the master last
-                go_on()
+                wait_for_appends()
                 cluster.stop(name)
                 cluster.node[name].options += ("--tokens", str(file))
                 cluster.start(name)
                 wait_live(cluster, name)
-            go_on()
+            wait_for_appends()
             assert status_of(cluster.urls[1], "GET /logs", None) == 200
-            file.write_text(wanted)
+            file.write_text(token_lines)
             for url in cluster.urls:
                 wait_until(lambda url=url: status_of(url, "GET /logs", None) == 401, "it is closed")  # type: ignore[misc]
-            go_on()
+            wait_for_appends()

@@ -54,9 +54,9 @@ class Prometheus:
         self._api = f"http://{HOST}:{port}/api/v1"
         rules = re.sub(r"for: \w+", "for: 1s", ALERTS.read_text())
         (directory / "alerts.yaml").write_text(re.sub(r"\[\w+", f"[{RANGE}", rules))
-        often = {"scrape_interval": "500ms", "evaluation_interval": "500ms"}
+        intervals = {"scrape_interval": "500ms", "evaluation_interval": "500ms"}
         config = directory / "prometheus.yaml"
-        config.write_text(yaml.safe_dump({"global": often, **jobs}))
+        config.write_text(yaml.safe_dump({"global": intervals, **jobs}))
         self.log = directory / "log"
         with self.log.open("wb") as log:
             self.process = subprocess.Popen(
@@ -80,31 +80,31 @@ class Prometheus:
 
     def _is_ready(self) -> bool:
         try:
-            return bool(self._ask("rules")["groups"])
+            return bool(self._get("rules")["groups"])
         except OSError:
             return False
 
-    def _ask(self, path: str, **query: str) -> dict[str, list[dict[str, object]]]:
-        with urllib.request.urlopen(f"{self._api}/{path}?{urllib.parse.urlencode(query)}") as told:
-            return json.load(told)["data"]
+    def _get(self, path: str, **query: str) -> dict[str, list[dict[str, object]]]:
+        with urllib.request.urlopen(f"{self._api}/{path}?{urllib.parse.urlencode(query)}") as response:
+            return json.load(response)["data"]
 
-    def finds(self, query: str) -> bool:
-        return bool(self._ask("query", query=query)["result"])
+    def has_results(self, query: str) -> bool:
+        return bool(self._get("query", query=query)["result"])
 
-    def fires(self, alert: str, of: str | None) -> bool:
+    def fires(self, alert: str, target: str | None) -> bool:
         """Return whether an alert is firing.
 
         Args:
             of: The `instance` or `peer` label, or None for a cluster-wide alert.
         """
         return any(
-            labels["alertname"] == alert and of in {labels.get("instance"), labels.get("peer")}
-            for one in self._ask("alerts")["alerts"]
+            labels["alertname"] == alert and target in {labels.get("instance"), labels.get("peer")}
+            for one in self._get("alerts")["alerts"]
             if one["state"] == "firing" and isinstance(labels := one["labels"], dict)
         )
 
 
-class Stage:
+class MonitoredNodes:
     """Three nodes that require tokens, and a standalone node that uses HTTPS."""
 
     def __init__(self, directory: Path, disk: SmallDisk) -> None:
@@ -112,17 +112,17 @@ class Stage:
         self.tokens = directory / "tokens"
         add_token(str(self.tokens), "nodes", "node")
         self._token = add_token(str(self.tokens), "test", "append")
-        guarded = ["--tokens", str(self.tokens)]
+        token_options = ["--tokens", str(self.tokens)]
         self.cluster = ProcessCluster(
-            directory, master_options=guarded, secondary_options={S1: guarded, S2: guarded}
+            directory, master_options=token_options, secondary_options={S1: token_options, S2: token_options}
         )
         self.slow_disk = SlowDisk(self.cluster.node[S1], directory / "slow")
         self.authority = Authority(directory)
         self.authority.certify("IP:127.0.0.1", days=10)
-        certified = [f"--tls-{name}={directory / name}.pem" for name in ("cert", "key")]
+        tls_options = [f"--tls-{name}={directory / name}.pem" for name in ("cert", "key")]
         [port] = free_ports(1)
         self.encrypted = Node(
-            "encrypted", directory, port, role="master", options=[*guarded, *certified]
+            "encrypted", directory, port, role="master", options=[*token_options, *tls_options]
         )
 
     def instance(self, name: str) -> str:
@@ -135,10 +135,10 @@ class Stage:
 
     def jobs(self, directory: Path) -> dict[str, object]:
         """Return what docs/operations/monitoring.md tells Prometheus, for these nodes."""
-        [told] = re.findall(
+        [snippet] = re.findall(
             r"^    rule_files:.*\n(?:    .*\n)+", OPERATIONS.read_text(), re.MULTILINE
         )
-        config = yaml.safe_load(told)
+        config = yaml.safe_load(snippet)
         [job] = config["scrape_configs"]
         token = directory / "monitor.token"
         token.write_text(add_token(str(self.tokens), "prometheus", "monitor"))
@@ -153,121 +153,121 @@ class Stage:
 
 
 @pytest.fixture(scope="module")
-def stage(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stage]:
+def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MonitoredNodes]:
     need(ROOT_USER)
     directory = tmp_path_factory.mktemp("watched")
     with small_disk(directory / S2, size="100g") as disk:
-        stage = Stage(directory, disk)
-        with stage.cluster:
-            stage.cluster.start_all()
-            stage.encrypted.start()
+        nodes = MonitoredNodes(directory, disk)
+        with nodes.cluster:
+            nodes.cluster.start_all()
+            nodes.encrypted.start()
             try:
-                yield stage
+                yield nodes
             finally:
-                stage.encrypted.end(signal.SIGTERM)
+                nodes.encrypted.end(signal.SIGTERM)
 
 
 @pytest.fixture(scope="module")
-def prometheus(stage: Stage, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Prometheus]:
+def prometheus(nodes: MonitoredNodes, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Prometheus]:
     directory = tmp_path_factory.mktemp("watching")
-    with Prometheus(directory / "prometheus", stage.jobs(directory)) as prometheus:
+    with Prometheus(directory / "prometheus", nodes.jobs(directory)) as prometheus:
         yield prometheus
 
 
 # --- faults, each undone after its `yield` --------------------------------------------------------
 
-Trouble = Callable[[Stage], Iterator[tuple[str, str | None]]]
+Fault = Callable[[MonitoredNodes], Iterator[tuple[str, str | None]]]
 """Yields each expected alert with its instance or peer."""
 
 
-def a_node_is_down(stage: Stage) -> Iterator[tuple[str, str | None]]:
-    stage.cluster.kill(S1)
-    yield "ReplogNodeDown", stage.instance(S1)
-    yield "ReplogCopyStuck", stage.cluster.url(S1)
-    stage.cluster.start(S1)
+def a_node_is_down(nodes: MonitoredNodes) -> Iterator[tuple[str, str | None]]:
+    nodes.cluster.kill(S1)
+    yield "ReplogNodeDown", nodes.instance(S1)
+    yield "ReplogCopyStuck", nodes.cluster.url(S1)
+    nodes.cluster.start(S1)
 
 
-def a_copy_takes_nothing(stage: Stage) -> Iterator[tuple[str, str | None]]:
-    wait_live(stage.cluster, S1)
-    stage.cluster.stop(S1)
-    stage.cluster.start(S1, delay_s=3600)
-    yield "ReplogCopyStuck", stage.cluster.url(S1)
-    stage.cluster.stop(S1)
-    stage.cluster.start(S1)
+def a_secondary_is_stuck(nodes: MonitoredNodes) -> Iterator[tuple[str, str | None]]:
+    wait_live(nodes.cluster, S1)
+    nodes.cluster.stop(S1)
+    nodes.cluster.start(S1, delay_s=3600)
+    yield "ReplogCopyStuck", nodes.cluster.url(S1)
+    nodes.cluster.stop(S1)
+    nodes.cluster.start(S1)
 
 
-def the_master_is_down(stage: Stage) -> Iterator[tuple[str, str | None]]:
-    stage.cluster.stop(MASTER)
+def the_master_is_down(nodes: MonitoredNodes) -> Iterator[tuple[str, str | None]]:
+    nodes.cluster.stop(MASTER)
     yield "ReplogNoMaster", None
-    stage.cluster.start(MASTER)
+    nodes.cluster.start(MASTER)
 
 
-def a_disk_is_nearly_full(stage: Stage) -> Iterator[tuple[str, str | None]]:
-    stage.disk.resize("64m")
-    yield "ReplogDiskFills", stage.instance(S2)
-    stage.disk.resize("100g")
+def a_disk_is_nearly_full(nodes: MonitoredNodes) -> Iterator[tuple[str, str | None]]:
+    nodes.disk.resize("64m")
+    yield "ReplogDiskFills", nodes.instance(S2)
+    nodes.disk.resize("100g")
 
 
-def a_bit_rots(stage: Stage) -> Iterator[tuple[str, str | None]]:
-    stage.cluster.stop(MASTER)
-    stage.cluster.stop(S2)
-    path = stage.cluster.node[S2].segment_files()[0]
+def a_segment_is_corrupt(nodes: MonitoredNodes) -> Iterator[tuple[str, str | None]]:
+    nodes.cluster.stop(MASTER)
+    nodes.cluster.stop(S2)
+    path = nodes.cluster.node[S2].segment_files()[0]
     content = bytearray(path.read_bytes())
     content[len(content) // 2] ^= 1
     path.write_bytes(content)
-    stage.cluster.start(S2)
-    yield "ReplogDamage", stage.instance(S2)
-    stage.cluster.start(MASTER)
+    nodes.cluster.start(S2)
+    yield "ReplogDamage", nodes.instance(S2)
+    nodes.cluster.start(MASTER)
 
 
-def a_disk_is_slow(stage: Stage) -> Iterator[tuple[str, str | None]]:
-    stage.slow_disk.take(0.7)
-    yield "ReplogSlowSync", stage.instance(S1)
-    stage.slow_disk.take(0)
+def a_disk_is_slow(nodes: MonitoredNodes) -> Iterator[tuple[str, str | None]]:
+    nodes.slow_disk.take(0.7)
+    yield "ReplogSlowSync", nodes.instance(S1)
+    nodes.slow_disk.take(0)
 
 
-def a_certificate_ends(stage: Stage) -> Iterator[tuple[str, str | None]]:
-    yield "ReplogCertificateEnds", f"{HOST}:{stage.encrypted.port}"
-    stage.authority.certify("IP:127.0.0.1", days=30)
-    stage.encrypted.send(signal.SIGHUP)
+def a_certificate_expires_soon(nodes: MonitoredNodes) -> Iterator[tuple[str, str | None]]:
+    yield "ReplogCertificateEnds", f"{HOST}:{nodes.encrypted.port}"
+    nodes.authority.certify("IP:127.0.0.1", days=30)
+    nodes.encrypted.send(signal.SIGHUP)
 
 
 @pytest.mark.parametrize(
     "trouble",
     [
-        a_certificate_ends,
+        a_certificate_expires_soon,
         a_node_is_down,
-        a_copy_takes_nothing,
+        a_secondary_is_stuck,
         the_master_is_down,
         a_disk_is_nearly_full,
-        a_bit_rots,
+        a_segment_is_corrupt,
         a_disk_is_slow,
     ],
 )
-def test_an_alert_fires_and_clears(stage: Stage, prometheus: Prometheus, trouble: Trouble) -> None:
-    stage.append()
-    story, fired = trouble(stage), []
+def test_an_alert_fires_and_clears(nodes: MonitoredNodes, prometheus: Prometheus, fault: Fault) -> None:
+    nodes.append()
+    expected_alerts, fired = fault(nodes), []
 
     def fires() -> bool:
-        stage.append()
+        nodes.append()
         return prometheus.fires(*fired[-1])
 
     try:
-        for one in story:
+        for one in expected_alerts:
             fired.append(one)
-            wait_until(fires, f"{one} fires", explain=stage.cluster.explain)
+            wait_until(fires, f"{one} fires", explain=nodes.cluster.explain)
     finally:
-        for _ in story:
+        for _ in expected_alerts:
             pass  # exhausting the generator undoes the fault
-    wait_live(stage.cluster, MASTER)
+    wait_live(nodes.cluster, MASTER)
     wait_until(
         lambda: not any(prometheus.fires(*one) for one in fired),
         f"{fired} clear",
-        explain=stage.cluster.explain,
+        explain=nodes.cluster.explain,
     )
 
 
-def test_every_query_of_the_dashboard_returns_data(stage: Stage, prometheus: Prometheus) -> None:
+def test_every_query_of_the_dashboard_returns_data(nodes: MonitoredNodes, prometheus: Prometheus) -> None:
     queries = [
         target["expr"]
         .replace("$job", "replog")
@@ -277,6 +277,6 @@ def test_every_query_of_the_dashboard_returns_data(stage: Stage, prometheus: Pro
         for target in panel["targets"]
     ]
     assert queries
-    stage.append()
+    nodes.append()
     for query in queries:
-        wait_until(lambda query=query: prometheus.finds(query), query)  # type: ignore[misc]
+        wait_until(lambda query=query: prometheus.has_results(query), query)  # type: ignore[misc]

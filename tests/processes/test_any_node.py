@@ -14,13 +14,13 @@ from tests.support.cluster import ProcessCluster, call, verify
 from tests.support.commands import running
 from tests.support.waiting import DEADLINE_S, wait_until
 
-GOES_ON_FOR = 10
+APPENDS_PER_PHASE = 10
 """Appends of each client after the kill."""
 
 PAUSE_S = 0.01
 """The pause between appends, which keeps the load low."""
 
-LONGEST_S = 8.0
+APPEND_LATENCY_S_MAX = 8.0
 """Twice the election time after a master hangs. A longer wait means a missed failover."""
 
 
@@ -32,17 +32,17 @@ class Appender(threading.Thread):
         self.url = url
         self.ids: dict[str, int] = {}
         self.longest_s = 0.0
-        self.is_to_end = threading.Event()
+        self.stop_requested = threading.Event()
         self.failure: ClientError | None = None
 
     def run(self) -> None:
         try:
             with Client(self.url) as client:
-                while not self.is_to_end.wait(PAUSE_S):
+                while not self.stop_requested.wait(PAUSE_S):
                     message = f"{self.name} {len(self.ids)}"
-                    began = time.monotonic()
+                    started_at = time.monotonic()
                     self.ids[message] = client.append(message).id
-                    self.longest_s = max(self.longest_s, time.monotonic() - began)
+                    self.longest_s = max(self.longest_s, time.monotonic() - started_at)
         except ClientError as error:
             self.failure = error
 
@@ -71,44 +71,44 @@ def test_appends_through_any_single_url_survive_failover_and_are_stored_once(
 ) -> None:
     with ProcessCluster(tmp_path, failover=True) as cluster:
         cluster.start_all().wait_voting()
-        fallen = master_of(cluster)
+        old_master = master_of(cluster)
         appenders = [Appender(node, cluster.url(node)) for node in cluster.nodes]
         for appender in appenders:
             appender.start()
-        command = ("append", "-", "--timeout", "0.1", "--url", cluster.url(fallen))
-        with running(*command) as lines:
-            assert lines.stdin is not None
-            assert lines.stdout is not None
-            lines.stdin.write("before\n")
-            lines.stdin.flush()
-            ids = [int(lines.stdout.readline())]
+        command = ("append", "-", "--timeout", "0.1", "--url", cluster.url(old_master))
+        with running(*command) as process:
+            assert process.stdin is not None
+            assert process.stdout is not None
+            process.stdin.write("before\n")
+            process.stdin.flush()
+            ids = [int(process.stdout.readline())]
             for appender in appenders:
-                appender.wait_for(GOES_ON_FOR, cluster)
-            cluster.kill(fallen)
-            stdout, stderr = lines.communicate("after\n", timeout=DEADLINE_S)
-            assert lines.returncode == 0, stderr
-        answered = {"before": ids[0], "after": int(stdout)}
-        for node in set(cluster.nodes) - {fallen}:  # without the library
-            answer = call("POST", f"{cluster.url(node)}/logs", body=f'{{"message":"{node}"}}')
-            answered[node] = answer.json()["log"]["id"]
-            receipt = f"{cluster.url(node)}/logs/{answered[node]}/acks?w=majority&wait=20"
+                appender.wait_for(APPENDS_PER_PHASE, cluster)
+            cluster.kill(old_master)
+            stdout, stderr = process.communicate("after\n", timeout=DEADLINE_S)
+            assert process.returncode == 0, stderr
+        acknowledged = {"before": ids[0], "after": int(stdout)}
+        for node in set(cluster.nodes) - {old_master}:  # without the library
+            response = call("POST", f"{cluster.url(node)}/logs", body=f'{{"message":"{node}"}}')
+            acknowledged[node] = response.json()["log"]["id"]
+            receipt = f"{cluster.url(node)}/logs/{acknowledged[node]}/acks?w=majority&wait=20"
             assert call("GET", receipt).json()["met"]
         for appender in appenders:
-            appender.wait_for(len(appender.ids) + GOES_ON_FOR, cluster)
-        cluster.start(fallen)
+            appender.wait_for(len(appender.ids) + APPENDS_PER_PHASE, cluster)
+        cluster.start(old_master)
         for appender in appenders:
-            appender.is_to_end.set()
+            appender.stop_requested.set()
             appender.join()
-            assert appender.longest_s < LONGEST_S, cluster.explain()
-            answered |= appender.ids
+            assert appender.longest_s < APPEND_LATENCY_S_MAX, cluster.explain()
+            acknowledged |= appender.ids
         with Client(cluster.urls) as client:
-            client.wait_for(max(answered.values()), w="all", timeout=30)
+            client.wait_for(max(acknowledged.values()), w="all", timeout=30)
             entries = list(client.read())
-        assert Counter(entry.message for entry in entries) == Counter(answered.keys()), (
+        assert Counter(entry.message for entry in entries) == Counter(acknowledged.keys()), (
             "lost or doubled"
         )
-        assert all(answered[entry.message] == entry.id for entry in entries)
-        last = master_of(cluster)  # stop it last, or an election would add a batch
-        for node in sorted(cluster.nodes, key=last.__eq__):
+        assert all(acknowledged[entry.message] == entry.id for entry in entries)
+        new_master = master_of(cluster)  # stop it last, or an election would add a batch
+        for node in sorted(cluster.nodes, key=new_master.__eq__):
             cluster.stop(node)
         verify(cluster)

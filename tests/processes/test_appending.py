@@ -43,8 +43,8 @@ def test_retried_batches_are_stored_once_and_atomically_under_kill_9(
     """Clients send their batches again and again, while the master dies and returns."""
     with ProcessCluster(tmp_path, secondaries=1) as cluster:
         cluster.start_all()
-        firsts: dict[str, int] = {}
-        lost: list[httpx2.TransportError] = []
+        first_ids: dict[str, int] = {}
+        transport_errors: list[httpx2.TransportError] = []
         stop = threading.Event()
 
         def write(name: str) -> None:
@@ -52,26 +52,26 @@ def test_retried_batches_are_stored_once_and_atomically_under_kill_9(
             while not stop.is_set():
                 number += 1
                 key = f"{name} {number}"
-                body = json.dumps([{"message": f"{key} {place}"} for place in range(100)])
-                while key not in firsts:
+                body = json.dumps([{"message": f"{key} {index}"} for index in range(100)])
+                while key not in first_ids:
                     try:
-                        answer = post(cluster, body, key, query="?w=2")
+                        response = post(cluster, body, key, query="?w=2")
                     except httpx2.TransportError as error:
-                        lost.append(error)
+                        transport_errors.append(error)
                         wait_live(cluster, MASTER)
                         continue
-                    if answer.status_code == 200:
-                        firsts[key] = answer.json()["first"]
+                    if response.status_code == 200:
+                        first_ids[key] = response.json()["first"]
                     else:
-                        assert answer.status_code == 503, answer.text
+                        assert response.status_code == 503, response.text
 
         with ThreadPoolExecutor(8) as threads:
-            writing = [threads.submit(write, f"writer {number}") for number in range(8)]
+            writers = [threads.submit(write, f"writer {number}") for number in range(8)]
             try:
                 for _ in range(3):
-                    enough = len(firsts) + 15
+                    target_count = len(first_ids) + 15
                     wait_until(
-                        lambda enough=enough: len(firsts) >= enough,  # type: ignore[misc]
+                        lambda target_count=target_count: len(first_ids) >= target_count,  # type: ignore[misc]
                         "batches are stored",
                         explain=cluster.explain,
                     )
@@ -80,15 +80,15 @@ def test_retried_batches_are_stored_once_and_atomically_under_kill_9(
                     wait_live(cluster, MASTER)
             finally:
                 stop.set()
-            for one in writing:
+            for one in writers:
                 one.result(DEADLINE_S)
         messages = stories.messages(cluster, MASTER)
-        assert len(messages) == 100 * len(firsts)
-        for key, first in firsts.items():
-            expected = [f"{key} {place}" for place in range(100)]
+        assert len(messages) == 100 * len(first_ids)
+        for key, first in first_ids.items():
+            expected = [f"{key} {index}" for index in range(100)]
             assert messages[first - 1 : first + 99] == expected
         # A request that failed to connect cannot have been stored.
-        assert not all(isinstance(error, httpx2.ConnectError) for error in lost), "no answer lost"
+        assert not all(isinstance(error, httpx2.ConnectError) for error in transport_errors), "no answer lost"
 
 
 def test_receipt_waits_for_a_stopped_secondary_to_return(
@@ -101,7 +101,7 @@ def test_receipt_waits_for_a_stopped_secondary_to_return(
     assert (unmet["met"], unmet["required"], len(unmet["acks"])) == (False, 3, 2)
     with ThreadPoolExecutor(1) as threads:
         waiting = threads.submit(call, "GET", f"{url}?w=all&wait={DEADLINE_S}")
-        began = time.time()
+        restarted_at = time.time()
         cluster.start(S2)
         receipt = waiting.result(DEADLINE_S).json()
     assert receipt["met"]
@@ -110,8 +110,8 @@ def test_receipt_waits_for_a_stopped_secondary_to_return(
     assert len({one["node_id"] for one in receipt["acks"]}) == 3
     assert all(one["last_id"] == 1 for one in receipt["acks"])
     since = [datetime.fromisoformat(one["since"]).timestamp() for one in receipt["acks"]]
-    assert max(since[:2]) < began + TICK_S
-    assert began - TICK_S < since[2] < time.time() + TICK_S
-    elsewhere = call("GET", f"{cluster.url(S1)}/logs/1/acks")
-    assert elsewhere.status_code == 421
-    assert elsewhere.json()["master"] == cluster.url(MASTER)
+    assert max(since[:2]) < restarted_at + TICK_S
+    assert restarted_at - TICK_S < since[2] < time.time() + TICK_S
+    from_secondary = call("GET", f"{cluster.url(S1)}/logs/1/acks")
+    assert from_secondary.status_code == 421
+    assert from_secondary.json()["master"] == cluster.url(MASTER)

@@ -37,25 +37,25 @@ def test_backup_restores_to_an_entry_after_all_nodes_are_lost(
         if failover:
             cluster.wait_voting()
         with Load(cluster.url(MASTER), prefix="order", clients=2, batch=5) as load:
-            ends = [0]
+            backup_ids = [0]
             for node in (S1, MASTER, S2):
-                wait_until(lambda: load.count > ends[-1] + 50, "appends go on")
-                ends.append(back_up(folder, cluster.url(node)))
-        assert ends == sorted(set(ends))
+                wait_until(lambda: load.count > backup_ids[-1] + 50, "appends go on")
+                backup_ids.append(back_up(folder, cluster.url(node)))
+        assert backup_ids == sorted(set(backup_ids))
         before = entries(cluster, MASTER)
-        point = ends[2] + 7  # in the middle of a batch, or at its end
+        target_id = backup_ids[2] + 7  # in the middle of a batch, or at its end
         for node in cluster.nodes:
             cluster.kill(node)
         for node in (MASTER, S1):
             cluster.empty(node)
         assert invoke("verify", folder).exit_code == 0
 
-        done = invoke("restore", "--from", folder, "--to-id", str(point), cluster.master.data)
+        done = invoke("restore", "--from", folder, "--to-id", str(target_id), cluster.master.data)
         assert done.exit_code == 0, done.stderr
         last_id = int(done.stdout)
-        assert ends[2] <= last_id <= point
-        assert (f"entries {last_id + 1} to {point} are left out" in done.stderr) is (
-            last_id < point
+        assert backup_ids[2] <= last_id <= target_id
+        assert (f"entries {last_id + 1} to {target_id} are left out" in done.stderr) is (
+            last_id < target_id
         )
         for node in (S2, S1, MASTER):  # S2 still has the old log
             cluster.start(node)
@@ -85,5 +85,5 @@ def test_backup_restores_to_an_entry_after_all_nodes_are_lost(
 def is_refused(cluster: ProcessCluster, node: str) -> bool:
     """Return whether the master has deliberately closed the link to a node."""
     health = call("GET", f"{cluster.url(MASTER)}/health").json()
-    seen = {one["url"]: one["problem"] for one in health["secondaries"]}  # empty until it leads
-    return seen.get(cluster.url(node)) is not None
+    problems = {one["url"]: one["problem"] for one in health["secondaries"]}  # empty until it leads
+    return problems.get(cluster.url(node)) is not None

@@ -28,8 +28,8 @@ from tests.support.connection import append_request
 from tests.support.load import Load
 from tests.support.waiting import DEADLINE_S, wait_until
 
-LARGEST = 1 << 20
-BODY = 16 << 20
+MESSAGE_BYTES_MAX = 1 << 20
+BODY_BYTES_MAX = 16 << 20
 
 
 @pytest.mark.slow
@@ -37,28 +37,28 @@ def test_the_largest_messages_and_batches_reach_every_node_and_memory_stays_boun
     cluster: ProcessCluster,
 ) -> None:
     """The second batch consists almost entirely of keys, which maximizes its storage overhead."""
-    told = {}
-    for message in ("é" * (LARGEST // 2), '"\n\0\u2028😀\\', "\0" * LARGEST):
-        told[stories.append(cluster, message, w="all")] = message
-    assert stories.try_append(cluster, "x" * (LARGEST + 1)).status_code == 413
+    acknowledged = {}
+    for message in ("é" * (MESSAGE_BYTES_MAX // 2), '"\n\0\u2028😀\\', "\0" * MESSAGE_BYTES_MAX):
+        acknowledged[stories.append(cluster, message, w="all")] = message
+    assert stories.try_append(cluster, "x" * (MESSAGE_BYTES_MAX + 1)).status_code == 413
     with Load(
         cluster.url(MASTER), prefix="m", clients=8, query="?w=all", total=24,
-        padding=(LARGEST - 16) * "x",
+        padding=(MESSAGE_BYTES_MAX - 16) * "x",
     ) as load:  # fmt: skip
         load.wait()
     assert load.count == 24, load.acknowledged.statuses
     for node in cluster.nodes:
         assert cluster.node[node].memory_bytes() < 120 << 20, node
-    told |= sorted(load.acknowledged.messages.items())
+    acknowledged |= sorted(load.acknowledged.messages.items())
 
     largest = [{"message": f"{number:06}" + "x" * 1640} for number in range(10_000)]
-    growing = [{"message": f"{n}", "key": f"{n:05}" + "k" * 240} for n in range(10_000)]
-    for batch in (largest, growing):
+    key_heavy = [{"message": f"{n}", "key": f"{n:05}" + "k" * 240} for n in range(10_000)]
+    for batch in (largest, key_heavy):
         body = "\n".join(json.dumps(entry, separators=(",", ":")) for entry in batch)
         if batch is largest:
-            body = body.ljust(BODY)
-            assert len(body) == BODY
-        answer = httpx2.post(
+            body = body.ljust(BODY_BYTES_MAX)
+            assert len(body) == BODY_BYTES_MAX
+        response = httpx2.post(
             f"{cluster.url(MASTER)}/logs?w=all",
             content=body,
             headers={"content-type": "application/x-ndjson"},
@@ -66,9 +66,9 @@ def test_the_largest_messages_and_batches_reach_every_node_and_memory_stays_boun
             trust_env=False,
             verify=UNUSED_TLS,
         )
-        assert (answer.json()["first"], answer.json()["count"]) == (len(told) + 1, 10_000)
-        told |= dict(enumerate((entry["message"] for entry in batch), len(told) + 1))
-    assert stories.messages(cluster, S1) == list(told.values())
+        assert (response.json()["first"], response.json()["count"]) == (len(acknowledged) + 1, 10_000)
+        acknowledged |= dict(enumerate((entry["message"] for entry in batch), len(acknowledged) + 1))
+    assert stories.messages(cluster, S1) == list(acknowledged.values())
     assert invoke("verify", cluster.node[S2].data).exit_code == 0
 
 
@@ -93,8 +93,8 @@ def test_stalled_readers_use_bounded_memory_and_block_nobody(tmp_path: Path) -> 
             stories.append(cluster, f"beside {target}", w="all")
             for _ in range(5):  # gives the node time to read ahead
                 call("GET", f"{url}/logs")
-                grown = cluster.master.memory_bytes() - before
-                assert grown < 80 << 20, f"{grown / 1e6:.0f} MB for readers of 16 MB each"
+                growth = cluster.master.memory_bytes() - before
+                assert growth < 80 << 20, f"{growth / 1e6:.0f} MB for readers of 16 MB each"
         cluster.stop(MASTER)
 
 
@@ -127,5 +127,5 @@ def test_disconnected_waiting_clients_release_their_resources(tmp_path: Path) ->
             wait_until(lambda: len(list(fds.iterdir())) < 100, "their connections are closed")
         assert stories.append(cluster, "next", w=2) == count + 1
         cluster.start(S2)
-        shown = stories.messages(cluster, MASTER)
-        stories.check_history(cluster, dict(enumerate(shown, 1)))
+        messages = stories.messages(cluster, MASTER)
+        stories.check_history(cluster, dict(enumerate(messages, 1)))

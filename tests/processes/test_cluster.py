@@ -13,39 +13,39 @@ from tests.support.waiting import DEADLINE_S, wait_until
 
 Row = dict[str, object]
 
-PASSING = {"self", "heard_ms_ago", "late_ms"}
+VARYING_FIELDS = {"self", "heard_ms_ago", "late_ms"}
 """Fields that vary over time or between nodes."""
 
 
-def look(cluster: ProcessCluster, node: str, query: str = "") -> dict[str, list[Row]]:
-    answer = call("GET", f"{cluster.url(node)}/cluster{query}")
-    assert answer.status_code == 200, answer.text
-    found: dict[str, list[Row]] = answer.json()
-    return found
+def cluster_view(cluster: ProcessCluster, node: str, query: str = "") -> dict[str, list[Row]]:
+    response = call("GET", f"{cluster.url(node)}/cluster{query}")
+    assert response.status_code == 200, response.text
+    view: dict[str, list[Row]] = response.json()
+    return view
 
 
-def row(cluster: ProcessCluster, node: str, asked: str = MASTER) -> Row:
+def row(cluster: ProcessCluster, node: str, via: str = MASTER) -> Row:
     """Return the row for `node`."""
-    place = cluster.nodes.index(node)
-    return look(cluster, asked)["nodes"][place]
+    index = cluster.nodes.index(node)
+    return cluster_view(cluster, via)["nodes"][index]
 
 
-def events(cluster: ProcessCluster, node: str, asked: str = MASTER) -> list[object]:
-    found = look(cluster, asked)["events"]
-    return [event["kind"] for event in found if event["node"] == cluster.url(node)]
+def events(cluster: ProcessCluster, node: str, via: str = MASTER) -> list[object]:
+    all_events = cluster_view(cluster, via)["events"]
+    return [event["kind"] for event in all_events if event["node"] == cluster.url(node)]
 
 
-def lasting(cluster: ProcessCluster, asked: str) -> object:
+def stable_fields(cluster: ProcessCluster, via: str) -> object:
     """Return the fields that every node must report identically."""
-    told = look(cluster, asked, "?last=3&cut=4&after_t=999999999999")
-    assert [one["self"] for one in told["nodes"]] == [node == asked for node in cluster.nodes]
-    nodes = [{name: one[name] for name in one.keys() - PASSING} for one in told["nodes"]]
-    return nodes, told["events"]
+    view = cluster_view(cluster, via, "?last=3&cut=4&after_t=999999999999")
+    assert [one["self"] for one in view["nodes"]] == [node == via for node in cluster.nodes]
+    nodes = [{name: one[name] for name in one.keys() - VARYING_FIELDS} for one in view["nodes"]]
+    return nodes, view["events"]
 
 
-def assert_same_from_all(cluster: ProcessCluster, *asked: str) -> None:
+def assert_views_agree(cluster: ProcessCluster, *nodes: str) -> None:
     def is_same() -> bool:
-        first, *others = [lasting(cluster, node) for node in asked]
+        first, *others = [stable_fields(cluster, node) for node in nodes]
         return all(other == first for other in others)
 
     wait_until(is_same, "all nodes tell the same", explain=cluster.explain)
@@ -60,23 +60,23 @@ def test_every_node_reports_slow_secondaries_and_killed_nodes_alike(
     for number in range(2, 5):
         assert stories.append(cluster, f"entry {number}", w=2) == number
     wait_until(lambda: "behind" in events(cluster, S1), "it is behind", explain=cluster.explain)
-    slow = row(cluster, S1, asked=S2)
+    slow = row(cluster, S1, via=S2)
     assert (slow["lag"], slow["last_id"], slow["delay_s"]) == (3, 1, 600)
     assert isinstance(slow["late_ms"], int)
     assert slow["late_ms"] > 1000
     assert row(cluster, S2)["late_ms"] == row(cluster, S2)["lag"] == 0
-    assert_same_from_all(cluster, *cluster.nodes)
+    assert_views_agree(cluster, *cluster.nodes)
     stories.set_delay(cluster, S1, 0)
     wait_until(lambda: "caught-up" in events(cluster, S1), "it caught up", explain=cluster.explain)
-    [caught_up] = [one for one in look(cluster, S1)["events"] if one["kind"] == "caught-up"]
+    [caught_up] = [one for one in cluster_view(cluster, S1)["events"] if one["kind"] == "caught-up"]
     assert caught_up["entries"] == 3
     assert events(cluster, S2) == ["link-up"]
-    [*_, last] = look(cluster, S1, "?last=2&cut=5")["nodes"]
+    [*_, last] = cluster_view(cluster, S1, "?last=2&cut=5")["nodes"]
     assert [{**entry, "time": entry["time"][:2]} for entry in last["entries"]] == [
         {"id": 3, "message": "entry", "is_cut": True, "topic": None, "time": "20"},
         {"id": 4, "message": "entry", "is_cut": True, "topic": None, "time": "20"},
     ]
-    seconds = look(cluster, S2)["seconds"]
+    seconds = cluster_view(cluster, S2)["seconds"]
     assert sum(int(str(one["appends"])) for one in seconds) == 4
     assert any(cluster.url(S2) in str(one["copy_ms"]) for one in seconds)
     _append_and_delay_through(cluster, S1)
@@ -88,41 +88,41 @@ def _kill_and_start(cluster: ProcessCluster) -> None:
     last_id = stories.last_id(cluster, MASTER)
     cluster.kill(S2)
     wait_until(lambda: "link-lost" in events(cluster, S2), "its end is told")
-    for asked in (MASTER, S1):
-        lost = row(cluster, S2, asked)
+    for via in (MASTER, S1):
+        lost = row(cluster, S2, via)
         assert (lost["is_up"], lost["role"], lost["last_id"]) == (False, "secondary", last_id)
         assert lost["entries"] is None
-    assert_same_from_all(cluster, MASTER, S1)
+    assert_views_agree(cluster, MASTER, S1)
     cluster.kill(MASTER)
-    lost = row(cluster, MASTER, asked=S1)
+    lost = row(cluster, MASTER, via=S1)
     assert (lost["is_up"], lost["role"]) == (False, "master")
-    wait_until(lambda: "link-lost" in events(cluster, MASTER, asked=S1), "S1 tells it itself")
+    wait_until(lambda: "link-lost" in events(cluster, MASTER, via=S1), "S1 tells it itself")
     cluster.start(S2)
     cluster.start(MASTER)
     for node in (S2, MASTER):
         wait_live(cluster, node)
-    wait_until(lambda: "link-up" in events(cluster, S2, asked=S2), "all is as before")
-    assert_same_from_all(cluster, *cluster.nodes)
+    wait_until(lambda: "link-up" in events(cluster, S2, via=S2), "all is as before")
+    assert_views_agree(cluster, *cluster.nodes)
 
 
 def _append_and_delay_through(cluster: ProcessCluster, node: str) -> None:
     """Append and set a delay through one node, as the console does."""
     entry_id = stories.last_id(cluster, MASTER) + 1
 
-    def ask(method: str, target: str, body: str | None = None) -> httpx2.Response:
+    def request(method: str, target: str, body: str | None = None) -> httpx2.Response:
         with httpx2.Client(timeout=DEADLINE_S, trust_env=False, verify=UNUSED_TLS) as client:
             headers = {"replog-pass-on": "1", "content-type": "application/json"}
             return client.request(method, cluster.url(node) + target, content=body, headers=headers)
 
-    appended = ask("POST", "/logs?w=all", '{"message":"through another node"}')
+    appended = request("POST", "/logs?w=all", '{"message":"through another node"}')
     assert appended.json() == {
         "status": "success",
         "log": {"id": entry_id, "message": "through another node"},
     }
     assert appended.headers["log-acks"] == "3/3"
-    assert len(ask("GET", f"/logs/{entry_id}/acks").json()["acks"]) == 3
-    answer = ask("PUT", f"/delay?node={cluster.url(S2)}", '{"seconds":600,"for":0.5}')
-    assert answer.json() == {"seconds": 600}
+    assert len(request("GET", f"/logs/{entry_id}/acks").json()["acks"]) == 3
+    response = request("PUT", f"/delay?node={cluster.url(S2)}", '{"seconds":600,"for":0.5}')
+    assert response.json() == {"seconds": 600}
     stories.append(cluster, "held no longer than that", w="all")
     wait_until(lambda: events(cluster, S2) == ["link-up", "delay", "delay"], "both are told")
     assert row(cluster, S2)["delay_s"] == 0
@@ -136,8 +136,8 @@ def test_nodes_find_each_other_when_advertised_urls_are_unreachable(tmp_path: Pa
         cluster.node[S1].options += ("--advertise-url", unused)
         cluster.start_all()
         stories.wait_linked(cluster)
-        for asked in (MASTER, S1, S1):
-            nodes = look(cluster, asked)["nodes"]
+        for via in (MASTER, S1, S1):
+            nodes = cluster_view(cluster, via)["nodes"]
             assert [one["url"] for one in nodes] == [for_clients, cluster.url(S1)]
             assert [one["is_up"] for one in nodes] == [True, True]
-            assert [one["self"] for one in nodes] == [asked == MASTER, asked == S1]
+            assert [one["self"] for one in nodes] == [via == MASTER, via == S1]

@@ -30,27 +30,27 @@ def cluster(tmp_path_factory):
     secondaries = {S1: options, S2: options}
     with ProcessCluster(
         directory, failover=True, master_options=options, secondary_options=secondaries
-    ) as made:
-        made.start_all()
-        made.tokens = tokens
-        yield made
+    ) as started:
+        started.start_all()
+        started.tokens = tokens
+        yield started
 
 
 @pytest.fixture
 def client(cluster):
-    with Client(cluster.urls, token=cluster.tokens["admin"]) as made:
-        yield made
+    with Client(cluster.urls, token=cluster.tokens["admin"]) as connected:
+        yield connected
 
 
 @pytest.fixture
 def name(client):
     """The name of a new consumer, and of a topic with the entries a, b and c."""
-    made = f"t{next(NUMBERS)}."
-    client.append_many(list("abc"), topic=made, w="majority")
-    return made
+    consumer_name = f"t{next(NUMBERS)}."
+    client.append_many(list("abc"), topic=consumer_name, w="majority")
+    return consumer_name
 
 
-def state(client, name):
+def consumer_state(client, name):
     return next((one for one in client.consumers() if one.name == name), None)
 
 
@@ -86,13 +86,13 @@ def generator_handler(entry):
 def test_invalid_argument_is_refused_before_the_consumer_exists(client, options, cause):
     with pytest.raises((TypeError, ValueError), match=cause):
         client.consume("refused", **{"handle": print, "until_now": True, **options})
-    assert state(client, "refused") is None
+    assert consumer_state(client, "refused") is None
 
 
 def test_handler_that_returns_a_coroutine_is_refused_at_the_first_entry(client, name):
     with pytest.raises(TypeError, match="awaitable"):
         client.consume(name, lambda entry: async_handler(entry), until_now=True)  # noqa: PLW0108
-    assert state(client, name).handled_id == 0
+    assert consumer_state(client, name).handled_id == 0
 
 
 def test_limited_token_consumes_its_prefix_through_a_secondary_and_owns_the_consumer(cluster, name):
@@ -130,15 +130,15 @@ def test_failed_entries_are_retried_and_dismissed_while_the_consumer_runs(client
             raise BaseException("\ud83d")  # noqa: TRY002 - not even an Exception, nor UTF-8
 
     with running(client, name, handle, tries=1):
-        wait_until(lambda: len(getattr(state(client, name), "failed", ())) == 3, "all have failed")
-        first, second, third = state(client, name).failed
+        wait_until(lambda: len(getattr(consumer_state(client, name), "failed", ())) == 3, "all have failed")
+        first, second, third = consumer_state(client, name).failed
         client.dismiss_failed(name, first)
         client.retry_failed(name, second)
-        wait_until(lambda: state(client, name).failed.keys() == {third}, "the retry succeeds")
+        wait_until(lambda: consumer_state(client, name).failed.keys() == {third}, "the retry succeeds")
     assert seen == list("abcb")
     client.set_consumer(name, "start")
     client.consume(name, handle, topic=name, until_now=True)
-    assert (seen[4:], state(client, name).failed) == (list("abc"), {})
+    assert (seen[4:], consumer_state(client, name).failed) == (list("abc"), {})
 
 
 def test_deleting_the_consumer_stops_it(client, name):
@@ -148,29 +148,29 @@ def test_deleting_the_consumer_stops_it(client, name):
         client.delete_consumer(name)
         with pytest.raises(RequestError, match="was deleted"):
             call.result(DEADLINE_S)
-    assert state(client, name) is None
+    assert consumer_state(client, name) is None
 
 
 def test_closing_the_client_commits_the_running_entry_and_releases(cluster, client, name):
-    own, seen = Client(cluster.urls, token=cluster.tokens["admin"]), []
+    own_client, seen = Client(cluster.urls, token=cluster.tokens["admin"]), []
     with pytest.raises(ClosedError):
-        own.consume(name, lambda entry: (seen.append(entry.id), own.close()), topic=name)
-    assert ([state(client, name).handled_id], state(client, name).holder) == (seen, None)
+        own_client.consume(name, lambda entry: (seen.append(entry.id), own_client.close()), topic=name)
+    assert ([consumer_state(client, name).handled_id], consumer_state(client, name).holder) == (seen, None)
 
 
 def test_offset_is_committed_while_a_handler_blocks_the_event_loop(cluster, client, name):
     async def handle(entry):
         if entry.message == "b":
-            wait_until(lambda: state(client, name).handled_id == entry.id - 1, "a is committed")
+            wait_until(lambda: consumer_state(client, name).handled_id == entry.id - 1, "a is committed")
             stop.set()
 
     async def main():
-        async with AsyncClient(cluster.urls, token=cluster.tokens["admin"]) as own:
-            await own.consume(name, handle, topic=name, stop=stop)
+        async with AsyncClient(cluster.urls, token=cluster.tokens["admin"]) as own_client:
+            await own_client.consume(name, handle, topic=name, stop=stop)
 
     stop = asyncio.Event()
     asyncio.run(main())
-    assert (state(client, name).lag, state(client, name).holder) == (1, None)
+    assert (consumer_state(client, name).lag, consumer_state(client, name).holder) == (1, None)
 
 
 @pytest.mark.parametrize("workers", [1, 2])
@@ -186,10 +186,10 @@ def test_cancelled_consumer_keeps_the_lease_during_cleanup_and_then_releases(
                 await asyncio.Event().wait()
             finally:
                 await asyncio.sleep(0.3)  # Longer than the consumer's polling interval.
-                holders.append(state(client, name).holder)
+                holders.append(consumer_state(client, name).holder)
 
-        async with AsyncClient(cluster.urls, token=cluster.tokens["admin"]) as own:
-            task = asyncio.create_task(own.consume(name, handle, topic=name, workers=workers))
+        async with AsyncClient(cluster.urls, token=cluster.tokens["admin"]) as own_client:
+            task = asyncio.create_task(own_client.consume(name, handle, topic=name, workers=workers))
             await started.wait()
             task.cancel()
             await asyncio.wait([task])
@@ -198,10 +198,10 @@ def test_cancelled_consumer_keeps_the_lease_during_cleanup_and_then_releases(
 
     [holder] = asyncio.run(main())
     assert holder is not None
-    assert (state(client, name).holder, state(client, name).failed) == (None, {})
+    assert (consumer_state(client, name).holder, consumer_state(client, name).failed) == (None, {})
 
 
-FORKS = """
+FORKING_CONSUMER = """
 import os, sys
 from replog import Client
 
@@ -227,14 +227,14 @@ def run(cluster, *arguments):
 
 
 def test_forked_child_that_exits_leaves_the_lease_alone(cluster, name):
-    assert run(cluster, "-c", FORKS, cluster.urls[0], name).stdout == "[True]\n" * 3
+    assert run(cluster, "-c", FORKING_CONSUMER, cluster.urls[0], name).stdout == "[True]\n" * 3
 
 
 def test_sigterm_lets_the_command_finish_then_commits_and_releases(cluster, client, name):
     script = 'kill $PPID; echo "$(cat) $REPLOG_BY"'
     done = run(cluster, "-m", "replog", "consume", name, "--topic", name, "--", "sh", "-c", script)
     assert (done.returncode, done.stdout) == (143, "a admin\n")
-    assert (state(client, name).lag, state(client, name).holder) == (2, None)
+    assert (consumer_state(client, name).lag, consumer_state(client, name).holder) == (2, None)
 
 
 def test_command_that_ctrl_c_kills_is_not_marked_as_failed(cluster, client, name, tmp_path):
@@ -244,7 +244,7 @@ def test_command_that_ctrl_c_kills_is_not_marked_as_failed(cluster, client, name
     options = ["--topic", name, "--tries", "1"]
     done = run(cluster, "-m", "replog", "consume", name, *options, "--", str(script))
     assert (done.returncode, "killed by signal 2" in done.stderr) == (130, True)
-    assert (state(client, name).lag, state(client, name).failed) == (3, {})
+    assert (consumer_state(client, name).lag, consumer_state(client, name).failed) == (3, {})
 
 
 def test_members_prints_one_node_per_line_as_jsonl(cluster):

@@ -36,7 +36,7 @@ def certificate_of(node: Node) -> str | None:
         return None
 
 
-def take_again(node: Node) -> None:
+def reload_certificate(node: Node) -> None:
     """Make a node reload its certificate, and wait until it presents the new one."""
     before = certificate_of(node)
     node.send(signal.SIGHUP)
@@ -54,8 +54,8 @@ def assert_not_trusted(url: str, ca: Path | None, fault: str = "") -> None:
 def test_clients_verify_the_certificate_and_rotation_keeps_streams_open(
     authority: Authority, tmp_path: Path
 ) -> None:
-    with ProcessCluster(tmp_path, secondaries=0, master_options=authority.options) as alone:
-        node = alone.master
+    with ProcessCluster(tmp_path, secondaries=0, master_options=authority.options) as cluster:
+        node = cluster.master
         node.start()
         wait_until(lambda: certificate_of(node) is not None, "it listens", explain=node.said)
         url = node.url.replace("http:", "https:")
@@ -70,10 +70,10 @@ def test_clients_verify_the_certificate_and_rotation_keeps_streams_open(
                 ("DNS:other.example", 30, "IP address mismatch"),
             ):
                 authority.certify(name, days=days)
-                take_again(node)
+                reload_certificate(node)
                 assert_not_trusted(url, authority.file, fault)
             authority.certify("IP:127.0.0.1")
-            take_again(node)
+            reload_certificate(node)
             (authority.directory / "key.pem").write_text("no key")
             node.send(signal.SIGHUP)
             wait_until(lambda: "remains in use" in node.said(), "the fault is logged")
@@ -86,7 +86,7 @@ def test_clients_verify_the_certificate_and_rotation_keeps_streams_open(
                 urlopen(f"{node.url}/logs", body, timeout=30)
             assert refused.value.code == 400
             assert "accepts only HTTPS" in json.load(refused.value)["detail"]
-        alone.stop(MASTER)
+        cluster.stop(MASTER)
 
 
 def test_failover_cluster_reconnects_after_enabling_tls(

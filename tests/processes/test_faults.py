@@ -43,15 +43,15 @@ def failing_fdatasync(pid: int, directory: Path) -> Iterator[None]:
             strace.send_signal(signal.SIGINT)
 
 
-def last_words(cluster: ProcessCluster, node: str, *, before: int) -> list[str]:
+def log_lines_since(cluster: ProcessCluster, node: str, *, before: int) -> list[str]:
     """Return the lines that the node wrote since it had written `before` characters."""
     return cluster.node[node].said()[before:].splitlines()
 
 
-def assert_one_line_names_the_sync(words: list[str]) -> None:
-    assert "Traceback" not in "\n".join(words)
-    named = [line for line in words if re.search(r"fdatasync|sync", line, re.IGNORECASE)]
-    assert len(named) == 1, words
+def assert_one_line_names_the_sync(lines: list[str]) -> None:
+    assert "Traceback" not in "\n".join(lines)
+    sync_lines = [line for line in lines if re.search(r"fdatasync|sync", line, re.IGNORECASE)]
+    assert len(sync_lines) == 1, lines
 
 
 # --- fdatasync fails ------------------------------------------------------------------------
@@ -60,50 +60,50 @@ def assert_one_line_names_the_sync(words: list[str]) -> None:
 def test_node_exits_without_acknowledging_when_fdatasync_fails(
     cluster: ProcessCluster, tmp_path: Path
 ) -> None:
-    told = {stories.append(cluster, "before", w="all"): "before"}
+    expected = {stories.append(cluster, "before", w="all"): "before"}
     before = len(cluster.node[S1].said())
     with failing_fdatasync(cluster.node[S1].pid, tmp_path):
-        told[stories.append(cluster, "two are enough", w=2)] = "two are enough"
+        expected[stories.append(cluster, "two are enough", w=2)] = "two are enough"
         assert cluster.node[S1].wait_ended() not in {0, -signal.SIGKILL}
     holders = stories.append_to_some(cluster, "not on three", nodes=2)
     assert holders == [cluster.url(MASTER), cluster.url(S2)]
-    assert_one_line_names_the_sync(last_words(cluster, S1, before=before))
+    assert_one_line_names_the_sync(log_lines_since(cluster, S1, before=before))
     cluster.start(S1)
-    stories.check_history(cluster, told | {3: "not on three"})
+    stories.check_history(cluster, expected | {3: "not on three"})
 
     before = len(cluster.master.said())
     with failing_fdatasync(cluster.master.pid, tmp_path):
         try:
-            answer = stories.try_append(cluster, "on a failing disk", w=1)
+            response = stories.try_append(cluster, "on a failing disk", w=1)
         except httpx2.TransportError:
             pass  # the connection broke, so the outcome is unknown
         else:
-            assert answer.status_code == 500, answer.text
-            problem = answer.json()
+            assert response.status_code == 500, response.text
+            problem = response.json()
             assert (problem["type"], problem["id"]) == ("/problems/outcome-unknown", 4)
         assert cluster.master.wait_ended() not in {0, -signal.SIGKILL}
-    assert_one_line_names_the_sync(last_words(cluster, MASTER, before=before))
+    assert_one_line_names_the_sync(log_lines_since(cluster, MASTER, before=before))
     cluster.start(MASTER)
     wait_live(cluster, MASTER)
-    following = stories.append(cluster, "after", w="all")
-    assert following in {4, 5}
-    stories.check_history(cluster, told | {following: "after"})
+    next_id = stories.append(cluster, "after", w="all")
+    assert next_id in {4, 5}
+    stories.check_history(cluster, expected | {next_id: "after"})
 
 
 # --- the disk is full -----------------------------------------------------------------------
 
 
-def wait_said_in_order(cluster: ProcessCluster, node: str, first: str, last: str) -> None:
+def wait_logged_in_order(cluster: ProcessCluster, node: str, first: str, last: str) -> None:
     """Wait until the node has logged `first` and, more recently, `last`."""
 
-    def is_said() -> bool:
-        said = cluster.node[node].said()
-        return 0 <= said.find(first) < said.rfind(first) + 1 <= said.rfind(last)
+    def is_logged() -> bool:
+        output = cluster.node[node].said()
+        return 0 <= output.find(first) < output.rfind(first) + 1 <= output.rfind(last)
 
-    wait_until(is_said, f"{node} says {first!r}, then {last!r}", explain=cluster.explain)
+    wait_until(is_logged, f"{node} says {first!r}, then {last!r}", explain=cluster.explain)
 
 
-def write_much(cluster: ProcessCluster, prefix: str) -> Acknowledged:
+def append_beyond_capacity(cluster: ProcessCluster, prefix: str) -> Acknowledged:
     """Append more than there is space for on a full disk."""
     url, padding = cluster.url(MASTER), " " + 4000 * "x"
     with Load(url, prefix=prefix, clients=8, query="?w=1", total=320, padding=padding) as load:
@@ -114,47 +114,47 @@ def write_much(cluster: ProcessCluster, prefix: str) -> Acknowledged:
 def test_full_disk_refuses_appends_and_recovers_automatically(tmp_path: Path) -> None:
     need(ROOT)
     with (
-        small_disk(tmp_path / MASTER, size="8m") as masters,
+        small_disk(tmp_path / MASTER, size="8m") as master_disk,
         small_disk(tmp_path / S1, size="8m") as disk,
         ProcessCluster(tmp_path) as cluster,
     ):
         disk.fill(leave=1 << 19)
         cluster.start_all()
-        told = _hold_up_who_counts_it(cluster, disk)
+        expected = check_full_secondary_disk(cluster, disk)
         pid = cluster.master.pid
-        masters.fill(leave=1 << 19)
-        acknowledged = write_much(cluster, "fill")
+        master_disk.fill(leave=1 << 19)
+        acknowledged = append_beyond_capacity(cluster, "fill")
         assert acknowledged.statuses.keys() - {200} in ({503}, {507}), acknowledged.statuses
-        told |= acknowledged.messages
-        assert len(stories.messages(cluster, MASTER)) == len(told), "something refused is stored"
+        expected |= acknowledged.messages
+        assert len(stories.messages(cluster, MASTER)) == len(expected), "something refused is stored"
         wait_beats(cluster, MASTER)
-        masters.free()
+        master_disk.free()
         wait_until(
             lambda: stories.try_append(cluster, "there is space", w=3).status_code == 200,
             "appends are accepted again",
             explain=cluster.explain,
         )
-        told[len(told) + 1] = "there is space"
+        expected[len(expected) + 1] = "there is space"
         assert cluster.master.pid == pid
         assert cluster.master.is_running
-        wait_said_in_order(cluster, MASTER, "read-only: ", "appends are accepted again")
-        stories.check_history(cluster, told)
+        wait_logged_in_order(cluster, MASTER, "read-only: ", "appends are accepted again")
+        stories.check_history(cluster, expected)
 
 
-def _hold_up_who_counts_it(cluster: ProcessCluster, disk: SmallDisk) -> dict[int, str]:
+def check_full_secondary_disk(cluster: ProcessCluster, disk: SmallDisk) -> dict[int, str]:
     """Fill the disk of S1 and check that appends which do not need S1 continue."""
-    told = write_much(cluster, "others").messages
-    assert len(told) == 320
-    shown = stories.messages(cluster, S1)
-    assert len(shown) < 320
-    assert shown == stories.messages(cluster, MASTER)[: len(shown)]
+    expected = append_beyond_capacity(cluster, "others").messages
+    assert len(expected) == 320
+    visible = stories.messages(cluster, S1)
+    assert len(visible) < 320
+    assert visible == stories.messages(cluster, MASTER)[: len(visible)]
     with stories.WaitingAppend(cluster, "on all three", w=3) as waiting:
         wait_until(lambda: len(stories.messages(cluster, S2)) == 321, "S2 shows it")
         assert not waiting.is_answered
         disk.free()
     assert waiting.status == 200
-    wait_said_in_order(cluster, S1, "the disk is full: ", "the disk accepts writes again")
-    return told | {321: "on all three"}
+    wait_logged_in_order(cluster, S1, "the disk is full: ", "the disk accepts writes again")
+    return expected | {321: "on all three"}
 
 
 # --- the disk is slow -----------------------------------------------------------------------
@@ -165,21 +165,21 @@ def test_slow_sync_blocks_only_appends_that_need_that_node(
 ) -> None:
     with ProcessCluster(tmp_path) as cluster:
         disk = SlowDisk(cluster.node[S1], tmp_path / "slow")
-        masters = SlowDisk(cluster.master, tmp_path / "slow master")
+        master_disk = SlowDisk(cluster.master, tmp_path / "slow master")
         cluster.start_all()
-        told = {stories.append(cluster, "before", w="all"): "before"}
-        with held(cluster, disk, "on all three", w=3):
-            told[stories.append(cluster, "on two", w=2)] = "on two"
+        expected = {stories.append(cluster, "before", w="all"): "before"}
+        with blocked_sync(cluster, disk, "on all three", w=3):
+            expected[stories.append(cluster, "on two", w=2)] = "on two"
             assert stories.messages(cluster, S1)[:1] == ["before"]
-        stories.check_history(cluster, told)
-        shown = stories.messages(cluster, MASTER)
-        with held(cluster, masters, "on its way", w=1):
-            assert [stories.messages(cluster, node) for node in cluster.nodes] == 3 * [shown]
-        stories.check_history(cluster, told | {len(shown) + 1: "on its way"})
+        stories.check_history(cluster, expected)
+        visible = stories.messages(cluster, MASTER)
+        with blocked_sync(cluster, master_disk, "on its way", w=1):
+            assert [stories.messages(cluster, node) for node in cluster.nodes] == 3 * [visible]
+        stories.check_history(cluster, expected | {len(visible) + 1: "on its way"})
 
 
 @contextmanager
-def held(cluster: ProcessCluster, disk: SlowDisk, message: str, *, w: int) -> Iterator[None]:
+def blocked_sync(cluster: ProcessCluster, disk: SlowDisk, message: str, *, w: int) -> Iterator[None]:
     """Block a sync during the `with` block while heartbeats continue. `message` waits for it."""
     disk.hold()
     with stories.WaitingAppend(cluster, message, w=w) as waiting:

@@ -22,7 +22,7 @@ from tests.support.following import Following, Stream, opened
 from tests.support.load import Load
 from tests.support.waiting import DEADLINE_S, wait_until
 
-EACH = 4
+SUBSCRIBERS_PER_NODE = 4
 """Subscribers per node."""
 
 
@@ -31,37 +31,37 @@ def test_subscribers_get_each_entry_once_and_reconnect_only_for_their_own_node(
 ) -> None:
     with ProcessCluster(tmp_path, secondaries=1) as cluster, ExitStack() as stack:
         cluster.start_all()
-        following = {
-            node: [stack.enter_context(Following(cluster.node[node].port)) for _ in range(EACH)]
+        by_node = {
+            node: [stack.enter_context(Following(cluster.node[node].port)) for _ in range(SUBSCRIBERS_PER_NODE)]
             for node in cluster.nodes
         }
-        everybody = [one for followings in following.values() for one in followings]
-        told: dict[int, str] = {}
-        ends = [(MASTER, signal.SIGKILL), (S1, signal.SIGTERM), (S1, signal.SIGKILL)]
-        for round_, (node, end) in enumerate([*ends, (MASTER, signal.SIGTERM)]):
-            before = max(one.last_id for one in everybody)
+        subscribers = [one for of_node in by_node.values() for one in of_node]
+        acknowledged: dict[int, str] = {}
+        stops = [(MASTER, signal.SIGKILL), (S1, signal.SIGTERM), (S1, signal.SIGKILL)]
+        for round_, (node, stop_signal) in enumerate([*stops, (MASTER, signal.SIGTERM)]):
+            before = max(one.last_id for one in subscribers)
             url = cluster.url(MASTER)
             with Load(url, prefix=f"round {round_}", clients=4, query="?w=1") as load:
                 wait_until(
-                    lambda before=before: min(one.last_id for one in everybody) > before + 20,  # type: ignore[misc]
+                    lambda before=before: min(one.last_id for one in subscribers) > before + 20,  # type: ignore[misc]
                     "all follow",
                     explain=cluster.explain,
                 )
-                cluster.node[node].end(end)
+                cluster.node[node].end(stop_signal)
                 cluster.start(node)
                 wait_live(cluster, node)
-            told |= load.acknowledged.messages
-        told[stories.append(cluster, "the end", w="all")] = "the end"
-        for one in everybody:
+            acknowledged |= load.acknowledged.messages
+        acknowledged[stories.append(cluster, "the end", w="all")] = "the end"
+        for one in subscribers:
             wait_until(
-                lambda one=one: one.failure is not None or one.last_id >= max(told),  # type: ignore[misc]
+                lambda one=one: one.failure is not None or one.last_id >= max(acknowledged),  # type: ignore[misc]
                 "it has all",
                 explain=cluster.explain,
             )
             assert one.failure is None, one.failure
         log = list(enumerate(stories.messages(cluster, MASTER), 1))
-        assert told.items() <= dict(log).items()
-        for one in everybody:
+        assert acknowledged.items() <= dict(log).items()
+        for one in subscribers:
             assert one.entries == log
             assert (one.connections, one.byes) == (3, ["stopping"])
 

@@ -35,16 +35,16 @@ def test_linearizable_read_sees_every_earlier_acknowledged_append(
     cluster: ProcessCluster,
 ) -> None:
     stories.set_delay(cluster, S1, 600)
-    written = stories.append(cluster, "held", w=1)
-    early = read(cluster, S1, f"min_id={written}&timeout=0")
-    assert (early.status_code, early.json()["committed"]) == (504, written - 1)
+    entry_id = stories.append(cluster, "held", w=1)
+    early = read(cluster, S1, f"min_id={entry_id}&timeout=0")
+    assert (early.status_code, early.json()["committed"]) == (504, entry_id - 1)
     stories.set_delay(cluster, S1, 0.5)
     for number in range(2):
-        written = stories.append(cluster, f"entry {number}", w=1)
-        answer = read(cluster, S1, "level=master&last=1")
-        assert answer.status_code == 200, answer.text
-        assert answer.json() == [{"id": written, "message": f"entry {number}"}]
-        assert answer.headers["log-level"] == "master"
+        entry_id = stories.append(cluster, f"entry {number}", w=1)
+        response = read(cluster, S1, "level=master&last=1")
+        assert response.status_code == 200, response.text
+        assert response.json() == [{"id": entry_id, "message": f"entry {number}"}]
+        assert response.headers["log-level"] == "master"
     assert read(cluster, MASTER, "level=master").status_code == 200
 
 
@@ -65,8 +65,8 @@ def test_linearizable_read_fails_without_a_master(cluster: ProcessCluster) -> No
     late = read(cluster, S1, "max_lag_ms=1")
     assert (late.status_code, late.json()["type"]) == (503, "/problems/too-far-behind")
     assert late.json()["lag_ms"] > 1
-    shown = read(cluster, S1, f"min_id={last_id}&last=1").json()
-    assert shown == [{"id": last_id, "message": "first"}]
+    entries = read(cluster, S1, f"min_id={last_id}&last=1").json()
+    assert entries == [{"id": last_id, "message": "first"}]
     assert read(cluster, S1, "").headers["log-master"] == "unreachable"
     cluster.start(MASTER)
     wait_live(cluster, MASTER)

@@ -19,9 +19,9 @@ def identity(node: Node) -> dict:
 
 def last_hash(node: Node) -> str:
     """Return the hash that the last line of the node's log ends with."""
-    found = re.search(rb'"hash":"([0-9a-f]{64})"}}\n\Z', node.segment_files()[-1].read_bytes())
-    assert found is not None
-    return found[1].decode()
+    match = re.search(rb'"hash":"([0-9a-f]{64})"}}\n\Z', node.segment_files()[-1].read_bytes())
+    assert match is not None
+    return match[1].decode()
 
 
 def health(cluster: ProcessCluster, node: str = MASTER) -> dict:
@@ -41,7 +41,7 @@ def test_health_fields_are_accurate_for_both_roles_lag_and_lost_quorum(
             assert stories.append(cluster, f"entry {number}", w=2) == number
         wait_until(lambda: stories.last_id(cluster, S1) == 3, "S1 shows all")
         wait_until(lambda: health(cluster)["secondaries"][1]["health"] == "UNHEALTHY", "no S2")
-        every_member_is_what_it_says(cluster)
+        check_every_health_field(cluster)
 
         stories.set_delay(cluster, S1, 600)
         wait_until(lambda: health(cluster)["secondaries"][0]["delay_s"] == 600, "it is told")
@@ -52,14 +52,14 @@ def test_health_fields_are_accurate_for_both_roles_lag_and_lost_quorum(
         cluster.kill(S1)
         wait_until(lambda: health(cluster)["status"] == "no-quorum", "the quorum is missed")
         assert health(cluster)["quorum"] == {"required": 2, "reachable": 1}
-        answer = call("GET", f"{cluster.url(MASTER)}/readyz")
-        assert answer.status_code == 503
-        [reason] = answer.json()["reasons"]
+        response = call("GET", f"{cluster.url(MASTER)}/readyz")
+        assert response.status_code == 503
+        [reason] = response.json()["reasons"]
         assert cluster.url(S1) in reason
         assert call("GET", f"{cluster.url(MASTER)}/livez").status_code == 200
 
 
-def every_member_is_what_it_says(cluster: ProcessCluster) -> None:
+def check_every_health_field(cluster: ProcessCluster) -> None:
     master, s1 = (identity(cluster.node[node]) for node in (MASTER, S1))
     shared = {
         "status": "ok", "log_id": master["log_id"], "epoch": master["epoch"],
@@ -67,10 +67,10 @@ def every_member_is_what_it_says(cluster: ProcessCluster) -> None:
         "head": last_hash(cluster.master), "voting": None, "missing_id": 0, "trim_paused": None,
         "damage": [], "reasons": [], "version": __version__, "settings": ANY, "tokens_error": None,
     }  # fmt: skip
-    told, of_s1 = health(cluster), health(cluster, S1)
-    one, other = told.pop("secondaries")
-    its_master = of_s1.pop("master")
-    assert told == {
+    of_master, of_s1 = health(cluster), health(cluster, S1)
+    s1_row, s2_row = of_master.pop("secondaries")
+    master_row = of_s1.pop("master")
+    assert of_master == {
         **shared, "role": "master", "node_id": master["node_id"],
         "quorum": {"required": 2, "reachable": 2},
     }  # fmt: skip
@@ -79,15 +79,15 @@ def every_member_is_what_it_says(cluster: ProcessCluster) -> None:
         "quorum": {"required": None, "reachable": 2}, "secondaries": [], "delay_s": 0.0,
         "members": [cluster.url(node) for node in (MASTER, S1, S2)],
     }  # fmt: skip
-    assert one.pop("last_contact_s") >= 0
-    assert its_master.pop("last_contact_s") >= 0
+    assert s1_row.pop("last_contact_s") >= 0
+    assert master_row.pop("last_contact_s") >= 0
     linked = {"health": "HEALTHY", "link": "streaming"}
-    assert its_master == {"url": cluster.url(MASTER), "node_id": master["node_id"], **linked}
-    assert one == {
+    assert master_row == {"url": cluster.url(MASTER), "node_id": master["node_id"], **linked}
+    assert s1_row == {
         "url": cluster.url(S1), "node_id": s1["node_id"], **linked,
         "last_id": 3, "lag": 0, "delay_s": 0.0, "problem": None, "unreached": [],
     }  # fmt: skip
-    assert other == {
+    assert s2_row == {
         "url": cluster.url(S2), "node_id": None, "health": "UNHEALTHY", "link": "down",
         "last_id": None, "lag": None, "last_contact_s": None, "delay_s": None,
         "problem": "connection refused: nothing listens there", "unreached": [],

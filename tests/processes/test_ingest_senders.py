@@ -49,7 +49,7 @@ def entries(urls, topic):
     return json.loads(request(f"{urls[-1]}/logs?topic={topic}&with=by,json"))
 
 
-def shipped(urls, topic, count, explain=str):
+def wait_for_records(urls, topic, count, explain=str):
     wait_until(lambda: len(entries(urls, topic)) >= count, "the records arrive", explain=explain)
     found = entries(urls, topic)
     assert {entry["by"] for entry in found} == {"shipper"}
@@ -80,7 +80,7 @@ def test_python_logging_record_arrives_through_the_opentelemetry_sdk(urls):
     script = settings("sh", urls) + 'exec "$0" -c "$1"'
     command = ["sh", "-c", script, sys.executable, settings("python", urls)]
     subprocess.run(command, env=ENVIRONMENT, check=True, timeout=DEADLINE_S)
-    [record] = shipped(urls, "app", 1)
+    [record] = wait_for_records(urls, "app", 1)
     assert (record["body"], record["severity"]) == ("order 17 is late", "WARNING")
     assert (record["scope"], record["attributes"]["user"]) == ("orders", "u1")
     assert record["resource"]["service.name"] == "shop"
@@ -99,7 +99,7 @@ def test_syslog_ng_ships_every_line(urls, tmp_path):
     files = [f"--{name}={tmp_path}/{name}" for name in ("persist-file", "pidfile", "control")]
     command = ["syslog-ng", "-F", "-e", "--no-caps", "-f", tmp_path / "conf", *files]
     with running(tmp_path, *command) as output:
-        assert [record["MESSAGE"] for record in shipped(urls, "syslog", 200, output)] == lines
+        assert [record["MESSAGE"] for record in wait_for_records(urls, "syslog", 200, output)] == lines
 
 
 @needs("prometheus-alertmanager")
@@ -118,7 +118,7 @@ def test_alertmanager_notification_is_split_into_alerts(urls, tmp_path):
 
     with running(tmp_path, "prometheus-alertmanager", *flags) as output:
         wait_until(accepts_alerts, "Alertmanager listens", explain=output)
-        stored = shipped(urls, "alerts", 2, output)
+        stored = wait_for_records(urls, "alerts", 2, output)
     assert sorted(alert["labels"]["alertname"] for alert in stored) == ["a", "b"]
 
 
@@ -132,7 +132,7 @@ def test_documented_request_of_fluent_bit_is_stored(urls):
     headers = {"Authorization": f"Basic {credentials}", "Content-Type": "application/x-ndjson"}
     post = urllib.request.Request(urls[0] + output["uri"], body, headers)
     OPENER.open(post, timeout=DEADLINE_S).close()
-    assert shipped(urls, "containers", 2) == records
+    assert wait_for_records(urls, "containers", 2) == records
 
 
 def test_limited_token_ingests_only_into_its_topics(urls):
@@ -150,7 +150,7 @@ def test_redelivered_cloud_event_is_stored_once_even_with_a_new_trace(urls):
         request(f"{url}/ingest/events", b"{}", "shipper", ce_traceparent=trace, **event)
         for url, trace in zip(urls, "aab", strict=True)
     }
-    assert len(responses) == len(shipped(urls, "events", 1)) == 1
+    assert len(responses) == len(wait_for_records(urls, "events", 1)) == 1
 
 
 def test_truncated_record_is_counted_in_the_metrics(urls):

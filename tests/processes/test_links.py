@@ -21,22 +21,22 @@ def test_late_bytes_are_ignored_and_a_late_link_does_not_delay_shutdown(
         proxy = network.proxy(cluster.node[S1].port)
         cluster.master.options = ("--secondary", proxy.url, "--secondary", cluster.url(S2))
         cluster.start_all()
-        told = {stories.append(cluster, "before", w="all"): "before"}
+        acknowledged = {stories.append(cluster, "before", w="all"): "before"}
         old = proxy.passages[-1]
         for number in range(5):
             message = f"late {number}"
             if number == 1:
                 old.hold()
-            told[stories.append(cluster, message, w=1)] = message
+            acknowledged[stories.append(cluster, message, w=1)] = message
         # Four batches of more than 300 bytes each.
         wait_until(lambda: old.onward.held > 1200, "the batches are held back")
         old.hang_up_dialler()
         stories.wait_equal(cluster)
         assert proxy.passages[-1] is not old
-        told[stories.append(cluster, "on the new link", w="all")] = "on the new link"
+        acknowledged[stories.append(cluster, "on the new link", w="all")] = "on the new link"
         old.release()  # the secondary has already stored these batches
-        told[stories.append(cluster, "after the late bytes", w="all")] = "after the late bytes"
-        stories.check_history(cluster, told)
+        acknowledged[stories.append(cluster, "after the late bytes", w="all")] = "after the late bytes"
+        stories.check_history(cluster, acknowledged)
 
         proxy.holds_new = True
         proxy.passages[-1].hang_up_dialler()

@@ -22,10 +22,10 @@ def test_appends_resume_after_restore_take_over_and_accept_loss(tmp_path: Path) 
         cluster.empty(MASTER)
         cluster.stop(S2)
         command = ("restore", "--from", cluster.url(S1), cluster.master.data)
-        alone = replog(*command)
-        assert (alone.returncode, alone.stdout) == (1, "")
-        assert cluster.url(S2) in alone.stderr
-        assert "--force" in alone.stderr
+        without_s2 = replog(*command)
+        assert (without_s2.returncode, without_s2.stdout) == (1, "")
+        assert cluster.url(S2) in without_s2.stderr
+        assert "--force" in without_s2.stderr
         cluster.start(S2)
         wait_live(cluster, S2)
         done = replog(*command)
@@ -36,14 +36,14 @@ def test_appends_resume_after_restore_take_over_and_accept_loss(tmp_path: Path) 
 
         cluster.kill(MASTER)
         cluster.stop(S1)
-        heir = Node(S1, tmp_path, cluster.node[S1].port, role="master")
-        heir.options = ("--secondary", cluster.url(S2))
-        heir.start()
-        assert heir.wait_ended() == 1
-        assert "--take-over" in heir.said().splitlines()[-1]
-        assert "Traceback" not in heir.said()
-        cluster.node[MASTER] = heir
-        heir.start("--take-over")
+        new_master = Node(S1, tmp_path, cluster.node[S1].port, role="master")
+        new_master.options = ("--secondary", cluster.url(S2))
+        new_master.start()
+        assert new_master.wait_ended() == 1
+        assert "--take-over" in new_master.said().splitlines()[-1]
+        assert "Traceback" not in new_master.said()
+        cluster.node[MASTER] = new_master
+        new_master.start("--take-over")
         wait_live(cluster, MASTER)
         assert stories.append(cluster, "after the take-over", w="all") == 5
         messages += ["after the restore", "after the take-over"]
@@ -51,17 +51,17 @@ def test_appends_resume_after_restore_take_over_and_accept_loss(tmp_path: Path) 
 
         for node in (S2, MASTER):
             cluster.stop(node)
-        [segment] = heir.segment_files()
+        [segment] = new_master.segment_files()
         segment.write_bytes(segment.read_bytes().replace(b'"three"', b'"eerht"'))
-        heir.start()
+        new_master.start()
         wait_live(cluster, MASTER)
         refused = stories.try_append(cluster, "must not be stored", w=1, timeout=1)
         assert refused.status_code == 503
         assert "--accept-loss" in refused.json()["detail"]
         cluster.stop(MASTER)
-        heir.start("--accept-loss")
+        new_master.start("--accept-loss")
         wait_live(cluster, MASTER)
         assert stories.append(cluster, "after the loss", w=1) == 3
         assert stories.messages(cluster, MASTER) == ["one", "two", "after the loss"]
-        [kept] = (heir.data / "quarantine").iterdir()
-        assert b'"eerht"' in kept.read_bytes()
+        [quarantined] = (new_master.data / "quarantine").iterdir()
+        assert b'"eerht"' in quarantined.read_bytes()

@@ -21,10 +21,10 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProcessCluster
         yield cluster.start_all()
 
 
-def figures(url: str) -> dict[tuple[str, tuple[str, ...]], float]:
-    with urllib.request.urlopen(f"{url}/metrics") as answer:
-        assert answer.headers["content-type"] == "text/plain; version=0.0.4; charset=utf-8"
-        text = answer.read().decode()
+def scrape(url: str) -> dict[tuple[str, tuple[str, ...]], float]:
+    with urllib.request.urlopen(f"{url}/metrics") as response:
+        assert response.headers["content-type"] == "text/plain; version=0.0.4; charset=utf-8"
+        text = response.read().decode()
     return {
         (sample.name.removeprefix("replog_"), tuple(sample.labels.values())): sample.value
         for family in text_string_to_metric_families(text)
@@ -42,30 +42,30 @@ def test_metrics_reflect_appends_refusals_and_replication(cluster: ProcessCluste
             client.append("too late", expect=3)
         except ProblemError as error:
             refused = error.problem.name
-    counted = "append_duration_seconds_count", ()
-    wait_until(lambda: figures(master)[counted] == 10, "the second is over")
-    told = figures(master)
-    assert told["is_master", ()] == told["has_master", ()] == told["ready", ()] == 1
-    assert told["last_id", ()] == told["committed_id", ()] == 10
-    assert told["requests_total", ("ok",)] == 10
-    assert told["requests_total", (refused,)] == 1
-    assert told["appended_entries_total", ()] == 10
-    assert told["appended_bytes_total", ()] == told["log_bytes", ()] > 1000
-    assert 0 < told["append_duration_seconds_sum", ()] < 60
-    assert told["append_duration_seconds_bucket", ("+Inf",)] == 10
-    assert told["sync_duration_seconds_count", ()] >= 10
-    assert told["peer_up", (secondary,)] == 1
-    assert told["peer_lag_entries", (secondary,)] == 0
-    assert told["process_resident_memory_bytes", ()] > 1_000_000
-    copy = figures(secondary)
-    assert copy["is_master", ()] == 0
-    assert copy["has_master", ()] == 1
-    assert copy["last_id", ()] == 10
+    count_key = "append_duration_seconds_count", ()
+    wait_until(lambda: scrape(master)[count_key] == 10, "the second is over")
+    of_master = scrape(master)
+    assert of_master["is_master", ()] == of_master["has_master", ()] == of_master["ready", ()] == 1
+    assert of_master["last_id", ()] == of_master["committed_id", ()] == 10
+    assert of_master["requests_total", ("ok",)] == 10
+    assert of_master["requests_total", (refused,)] == 1
+    assert of_master["appended_entries_total", ()] == 10
+    assert of_master["appended_bytes_total", ()] == of_master["log_bytes", ()] > 1000
+    assert 0 < of_master["append_duration_seconds_sum", ()] < 60
+    assert of_master["append_duration_seconds_bucket", ("+Inf",)] == 10
+    assert of_master["sync_duration_seconds_count", ()] >= 10
+    assert of_master["peer_up", (secondary,)] == 1
+    assert of_master["peer_lag_entries", (secondary,)] == 0
+    assert of_master["process_resident_memory_bytes", ()] > 1_000_000
+    of_secondary = scrape(secondary)
+    assert of_secondary["is_master", ()] == 0
+    assert of_secondary["has_master", ()] == 1
+    assert of_secondary["last_id", ()] == 10
 
 
 @needs("promtool")
 def test_metrics_pass_the_promtool_check(cluster: ProcessCluster) -> None:
-    with urllib.request.urlopen(f"{cluster.urls[0]}/metrics") as answer:
+    with urllib.request.urlopen(f"{cluster.urls[0]}/metrics") as response:
         command = ["promtool", "check", "metrics"]
-        checked = subprocess.run(command, input=answer.read(), capture_output=True, check=False)
+        checked = subprocess.run(command, input=response.read(), capture_output=True, check=False)
     assert (checked.returncode, checked.stdout, checked.stderr) == (0, b"", b"")

@@ -14,21 +14,21 @@ from tests.support.waiting import wait_until
 JSON_LINES = ("--log-format", "json")
 
 
-def told(cluster: ProcessCluster, node: str) -> list[tuple[str, str]]:
+def log_records(cluster: ProcessCluster, node: str) -> list[tuple[str, str]]:
     """Return what the node said, over all its starts, as (level, text)."""
     lines = [json.loads(line) for line in cluster.node[node].said().splitlines()]
     return [(line["level"], line["message"]) for line in lines]
 
 
-def wait_told(cluster: ProcessCluster, node: str, level: str, start: str, *, times: int = 1) -> str:
+def wait_logged(cluster: ProcessCluster, node: str, level: str, prefix: str, *, times: int = 1) -> str:
     """Wait for `times` log lines with this level and prefix, and return the last."""
 
-    def found() -> list[str]:
-        lines = told(cluster, node)
-        return [text for at, text in lines if at == level and text.startswith(start)]
+    def matching() -> list[str]:
+        lines = log_records(cluster, node)
+        return [text for record_level, text in lines if record_level == level and text.startswith(prefix)]
 
-    wait_until(lambda: len(found()) >= times, f"{node} says {start!r}", explain=cluster.explain)
-    return found()[-1]
+    wait_until(lambda: len(matching()) >= times, f"{node} says {prefix!r}", explain=cluster.explain)
+    return matching()[-1]
 
 
 def json_cluster(directory: Path, *master_options: str) -> ProcessCluster:
@@ -42,32 +42,32 @@ def json_cluster(directory: Path, *master_options: str) -> ProcessCluster:
 @pytest.mark.slow
 def test_link_and_health_changes_are_logged_on_both_sides(tmp_path: Path) -> None:
     with json_cluster(tmp_path) as cluster:
-        url, away = cluster.url(MASTER), cluster.url(S2)
+        url, s2_url = cluster.url(MASTER), cluster.url(S2)
         for node in (S1, MASTER):
             cluster.start(node)
             wait_live(cluster, node)
-        said = wait_told(cluster, MASTER, "warning", f"cannot reach {away}: ")
-        assert said.endswith("; retrying")
+        message = wait_logged(cluster, MASTER, "warning", f"cannot reach {s2_url}: ")
+        assert message.endswith("; retrying")
         stories.append(cluster, "one", w=2)
-        wait_told(cluster, MASTER, "warning", f"{away} is unreachable")
+        wait_logged(cluster, MASTER, "warning", f"{s2_url} is unreachable")
         cluster.start(S2)
         stories.append(cluster, "two", w="all")
-        wait_told(cluster, MASTER, "info", f"{away} rejoined from entry 0")
-        wait_told(cluster, MASTER, "warning", f"{away} is reachable again")
-        wait_told(cluster, S2, "info", f"following master {url} in epoch 1")
+        wait_logged(cluster, MASTER, "info", f"{s2_url} rejoined from entry 0")
+        wait_logged(cluster, MASTER, "warning", f"{s2_url} is reachable again")
+        wait_logged(cluster, S2, "info", f"following master {url} in epoch 1")
         cluster.kill(S2)
-        wait_told(cluster, MASTER, "warning", f"the connection to {away} was lost: ")
-        wait_told(cluster, MASTER, "warning", f"{away} may be unreachable")
+        wait_logged(cluster, MASTER, "warning", f"the connection to {s2_url} was lost: ")
+        wait_logged(cluster, MASTER, "warning", f"{s2_url} may be unreachable")
         stories.append(cluster, "three", w=2)
         cluster.start(S2)
-        wait_told(cluster, MASTER, "info", f"{away} rejoined from entry 2")
-        wait_told(cluster, MASTER, "warning", f"{away} is reachable again", times=2)
+        wait_logged(cluster, MASTER, "info", f"{s2_url} rejoined from entry 2")
+        wait_logged(cluster, MASTER, "warning", f"{s2_url} is reachable again", times=2)
         cluster.kill(MASTER)
-        wait_told(cluster, S1, "warning", f"the connection to master {url} was closed: ")
+        wait_logged(cluster, S1, "warning", f"the connection to master {url} was closed: ")
         cluster.start(MASTER)
-        wait_told(cluster, S1, "info", f"following master {url} in epoch 2")
-        wait_told(cluster, MASTER, "info", "this master started epoch 2")
-        wait_told(cluster, MASTER, "info", "this master is ready to serve; the last entry is 3")
+        wait_logged(cluster, S1, "info", f"following master {url} in epoch 2")
+        wait_logged(cluster, MASTER, "info", "this master started epoch 2")
+        wait_logged(cluster, MASTER, "info", "this master is ready to serve; the last entry is 3")
 
 
 REFUSED = (
@@ -82,26 +82,26 @@ REFUSED = (
 
 
 def refusals(cluster: ProcessCluster, node: str) -> list[tuple[str, str]]:
-    return [line for line in told(cluster, node) if line[1].startswith("append refused")]
+    return [line for line in log_records(cluster, node) if line[1].startswith("append refused")]
 
 
 def test_lost_quorum_refused_appends_and_truncation_are_logged(tmp_path: Path) -> None:
     with json_cluster(tmp_path, "--quorum", "majority", "--message-bytes-max", "5") as cluster:
         cluster.start(MASTER)
         wait_live(cluster, MASTER)
-        said = wait_told(cluster, MASTER, "warning", "read-only: ")
-        assert "1 of 3 nodes are reachable, 2 are required" in said
-        answer = stories.try_append(cluster, "x", w=1)
-        assert answer.status_code == 503, answer.text
-        assert "2 are required" in wait_told(cluster, MASTER, "warning", "append refused: ")
+        message = wait_logged(cluster, MASTER, "warning", "read-only: ")
+        assert "1 of 3 nodes are reachable, 2 are required" in message
+        response = stories.try_append(cluster, "x", w=1)
+        assert response.status_code == 503, response.text
+        assert "2 are required" in wait_logged(cluster, MASTER, "warning", "append refused: ")
         cluster.start(S1)
-        wait_told(cluster, MASTER, "warning", "appends are accepted again")
+        wait_logged(cluster, MASTER, "warning", "appends are accepted again")
         assert stories.append(cluster, "y", w=2) == 1
 
         for node, query, body, status, reason in REFUSED:
             before = len(refusals(cluster, node))
-            answer = call("POST", f"{cluster.url(node)}/logs{query}", body=body)
-            assert answer.status_code == status, answer.text
+            response = call("POST", f"{cluster.url(node)}/logs{query}", body=body)
+            assert response.status_code == status, response.text
             wait_until(
                 lambda: len(refusals(cluster, node)) > before,  # noqa: B023
                 f"the refusal of {body} is said",
@@ -113,16 +113,16 @@ def test_lost_quorum_refused_appends_and_truncation_are_logged(tmp_path: Path) -
             assert stories.messages(cluster, node) == ["y"]
 
         cluster.kill(S1)
-        wait_told(cluster, MASTER, "warning", "read-only: ", times=2)
+        wait_logged(cluster, MASTER, "warning", "read-only: ", times=2)
         cluster.stop(MASTER)
         [segment] = cluster.master.segment_files()
         with segment.open("ab") as stream:
             stream.write(b'{"id":2,"message":"torn')
         cluster.start(MASTER)
         cluster.start(S1)
-        said = wait_told(cluster, MASTER, "warning", "cut off: ")
-        [kept] = (cluster.master.data / "quarantine").iterdir()
-        assert said.endswith(f": {kept}")
-        assert kept.read_bytes() == b'{"id":2,"message":"torn'
+        message = wait_logged(cluster, MASTER, "warning", "cut off: ")
+        [quarantined] = (cluster.master.data / "quarantine").iterdir()
+        assert message.endswith(f": {quarantined}")
+        assert quarantined.read_bytes() == b'{"id":2,"message":"torn'
         wait_until(lambda: stories.is_ready(cluster, MASTER), "ready", explain=cluster.explain)
         assert stories.append(cluster, "two", w=2) == 2

@@ -29,9 +29,9 @@ def save(directory: Path, urls: Sequence[str]) -> None:
     """Save each program of the page in a directory of its own, with other ports."""
     for language, (name, _) in PROGRAMS.items():
         assert f"`{name}`" in TEXT
-        found = re.search(rf"^```{language}\n(.*?)^```$", TEXT, re.DOTALL | re.MULTILINE)
-        assert found is not None
-        code = found[1]
+        match = re.search(rf"^```{language}\n(.*?)^```$", TEXT, re.DOTALL | re.MULTILINE)
+        assert match is not None
+        code = match[1]
         for number, url in enumerate(urls):
             code = code.replace(f"http://127.0.0.1:{8000 + number}", url)
         (directory / language).mkdir()
@@ -43,10 +43,10 @@ def save(directory: Path, urls: Sequence[str]) -> None:
 @contextmanager
 def running(directory: Path, run: str) -> Iterator[dict[str, Path]]:
     """Run all programs, and kill them at the end; yield the files with what they say."""
-    said = {language: directory / language / run for language in PROGRAMS}
+    outputs = {language: directory / language / run for language in PROGRAMS}
     with ExitStack() as programs:
         for language, (_, command) in PROGRAMS.items():
-            output = programs.enter_context(said[language].open("wb"))
+            output = programs.enter_context(outputs[language].open("wb"))
             process = subprocess.Popen(
                 command,
                 cwd=directory / language,
@@ -56,15 +56,15 @@ def running(directory: Path, run: str) -> Iterator[dict[str, Path]]:
             )
             programs.callback(process.wait)
             programs.callback(process.kill)
-        yield said
+        yield outputs
 
 
-def wait_for_places(directory: Path, next_id: int, said: dict[str, Path]) -> None:
-    places = [directory / language / "place" for language in PROGRAMS]
+def wait_for_cursors(directory: Path, next_id: int, outputs: dict[str, Path]) -> None:
+    cursor_files = [directory / language / "place" for language in PROGRAMS]
     wait_until(
-        lambda: all(one.exists() and one.read_text().startswith(f"{next_id}-") for one in places),
+        lambda: all(one.exists() and one.read_text().startswith(f"{next_id}-") for one in cursor_files),
         f"each goes on with entry {next_id}",
-        explain=lambda: "\n".join(one.read_text() for one in said.values()),
+        explain=lambda: "\n".join(one.read_text() for one in outputs.values()),
     )
 
 
@@ -75,17 +75,17 @@ def test_each_program_appends_once_survives_a_failover_and_resumes(
 ) -> None:
     with ProcessCluster(tmp_path, failover=True) as cluster:
         save(tmp_path, cluster.start_all().urls)
-        with Client(cluster.urls) as client, running(tmp_path, "first") as said:
-            wait_for_places(tmp_path, 2, said)
+        with Client(cluster.urls) as client, running(tmp_path, "first") as outputs:
+            wait_for_cursors(tmp_path, 2, outputs)
             cluster.kill(MASTER)
             client.append("order 17 shipped")
-            wait_for_places(tmp_path, 3, said)
-        with Client(cluster.urls) as client, running(tmp_path, "second") as said_then:
+            wait_for_cursors(tmp_path, 3, outputs)
+        with Client(cluster.urls) as client, running(tmp_path, "second") as later_outputs:
             client.append("order 18 paid")
-            wait_for_places(tmp_path, 4, said_then)
+            wait_for_cursors(tmp_path, 4, later_outputs)
             stored = [entry.message for entry in client.read()]
         assert stored == ["order 17 paid", "order 17 shipped", "order 18 paid"]
         for language in PROGRAMS:
-            first, second = (run[language].read_text().splitlines() for run in (said, said_then))
+            first, second = (run[language].read_text().splitlines() for run in (outputs, later_outputs))
             assert [stored[0] in first[0], stored[1] in first[1], len(first)] == [True, True, 2]
             assert [stored[2] in second[0], len(second)] == [True, 1]

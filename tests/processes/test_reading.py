@@ -19,28 +19,28 @@ BATCHES: Final = 6
 ENTRIES: Final = 90
 """Entries per batch. One batch fills a segment."""
 
-PARTS: Final = (
+RANGES: Final = (
     "/logs/1", "/logs/170", f"/logs/{BATCHES * ENTRIES}", "/logs?limit=5",
     "/logs?from=85&limit=20", "/logs?from=350&limit=60", "/logs?from=70&limit=1",
 )  # fmt: skip
 """Ranges that never change: within a batch, across batches and across segments."""
 
 
-def filled(cluster: ProcessCluster) -> list[str]:
+def start_and_fill(cluster: ProcessCluster) -> list[str]:
     """Fill a cluster with batches; return a time before each of them."""
     for node in cluster.node.values():
         patch(node, "small_segments")
     url = cluster.start_all().url(MASTER)
-    moments = []
+    timestamps = []
     for number in range(BATCHES):
-        moments.append(datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z"))
+        timestamps.append(datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z"))
         time.sleep(0.005)  # times of batches are milliseconds apart
-        body = [{"message": f"{number}-{place} " + "lorem " * 300} for place in range(ENTRIES)]
-        answer = call("POST", f"{url}/logs?w=all", body=json.dumps(body))
-        assert answer.status_code == 200, answer.text
+        body = [{"message": f"{number}-{index} " + "lorem " * 300} for index in range(ENTRIES)]
+        response = call("POST", f"{url}/logs?w=all", body=json.dumps(body))
+        assert response.status_code == 200, response.text
         time.sleep(0.005)
     assert len(cluster.master.segment_files()) > 1
-    return moments
+    return timestamps
 
 
 def get(url: str, headers: dict[str, str]) -> httpx2.Response:
@@ -48,7 +48,7 @@ def get(url: str, headers: dict[str, str]) -> httpx2.Response:
         return client.get(url, headers=headers)
 
 
-def tags(
+def etags(
     cluster: ProcessCluster,
     node: str,
     accept: str,
@@ -56,22 +56,22 @@ def tags(
     contents: dict[tuple[str, str], str],
 ) -> dict[str, str]:
     """Return the ETag of each range. Check its content against `contents`, or record it."""
-    found = {}
+    by_range = {}
     headers = {"Accept": accept, "Accept-Encoding": encoding}
-    for part in PARTS:
-        answer = get(cluster.url(node) + part, headers)
-        assert answer.status_code == 200, answer.text
-        text = answer.text
-        entries = list(map(json.loads, text.splitlines())) if "jsonl" in accept else answer.json()
+    for path in RANGES:
+        response = get(cluster.url(node) + path, headers)
+        assert response.status_code == 200, response.text
+        text = response.text
+        entries = list(map(json.loads, text.splitlines())) if "jsonl" in accept else response.json()
         assert entries
-        found[part] = answer.headers["etag"]
-        assert contents.setdefault((part, accept), text) == text
-        again = get(cluster.url(node) + part, {**headers, "If-None-Match": found[part]})
-        assert (again.status_code, again.content) == (304, b"")
-    return found
+        by_range[path] = response.headers["etag"]
+        assert contents.setdefault((path, accept), text) == text
+        conditional = get(cluster.url(node) + path, {**headers, "If-None-Match": by_range[path]})
+        assert (conditional.status_code, conditional.content) == (304, b"")
+    return by_range
 
 
-def rot_breaks_a_read_off_and_is_repaired(cluster: ProcessCluster) -> None:
+def check_corruption_aborts_a_read_and_is_repaired(cluster: ProcessCluster) -> None:
     """Check that corruption found while streaming aborts the response instead of shortening it."""
     for node in cluster.nodes:
         cluster.stop(node)  # leaves no peer to repair from
@@ -83,17 +83,17 @@ def rot_breaks_a_read_off_and_is_repaired(cluster: ProcessCluster) -> None:
     path.write_bytes(content)
     with pytest.raises(httpx2.RemoteProtocolError):
         get(f"{cluster.url(S1)}/logs", {"Accept-Encoding": "gzip"})
-    said = cluster.node[S1].said
-    wait_until(lambda: path.name in said(), "the segment is named", explain=said)
+    output = cluster.node[S1].said
+    wait_until(lambda: path.name in output(), "the segment is named", explain=output)
     cluster.start(MASTER)
 
-    def is_whole() -> bool:
+    def is_repaired() -> bool:
         try:
             return len(call("GET", f"{cluster.url(S1)}/logs").json()) == BATCHES * ENTRIES
         except httpx2.RemoteProtocolError:
             return False
 
-    wait_until(is_whole, "it is repaired", explain=said)
+    wait_until(is_repaired, "it is repaired", explain=output)
 
 
 @pytest.mark.slow
@@ -101,21 +101,21 @@ def test_ranges_match_across_nodes_and_restarts_and_corruption_aborts_a_read(
     tmp_path: Path,
 ) -> None:
     with ProcessCluster(tmp_path) as cluster:
-        moments = filled(cluster)
+        timestamps = start_and_fill(cluster)
         contents: dict[tuple[str, str], str] = {}
         for accept, encoding in (("application/json", "identity"), ("application/jsonl", "gzip")):
-            one = tags(cluster, MASTER, accept, encoding, contents)
-            assert len(set(one.values())) == len(one)
+            expected = etags(cluster, MASTER, accept, encoding, contents)
+            assert len(set(expected.values())) == len(expected)
             for node in cluster.nodes[1:]:
-                assert tags(cluster, node, accept, encoding, contents) == one, node
-        one = tags(cluster, S1, "application/json", "identity", contents)
+                assert etags(cluster, node, accept, encoding, contents) == expected, node
+        expected = etags(cluster, S1, "application/json", "identity", contents)
         cluster.stop(S1)
         cluster.start(S1)
         wait_live(cluster, S1)
         # Nothing is verified or cached after the restart. The slow path gives the same result.
-        assert tags(cluster, S1, "application/json", "identity", contents) == one
+        assert etags(cluster, S1, "application/json", "identity", contents) == expected
         for node in cluster.nodes:
-            for number, moment in enumerate(moments):
-                found = call("GET", f"{cluster.url(node)}/logs?since={moment}&limit=1").json()
-                assert found[0]["id"] == number * ENTRIES + 1, (node, moment)
-        rot_breaks_a_read_off_and_is_repaired(cluster)
+            for number, timestamp in enumerate(timestamps):
+                entries = call("GET", f"{cluster.url(node)}/logs?since={timestamp}&limit=1").json()
+                assert entries[0]["id"] == number * ENTRIES + 1, (node, timestamp)
+        check_corruption_aborts_a_read_and_is_repaired(cluster)

@@ -13,18 +13,18 @@ from tests.support.cluster import MASTER, S1, S2, ProcessCluster, call, replog
 from tests.support.load import Load
 from tests.support.waiting import wait_until
 
-GROWN_MAX = 32 << 20
+GROWTH_BYTES_MAX = 32 << 20
 """Less than the data appended, which the master must not keep in memory."""
 
 
 def test_cluster_passes_acceptance_disk_loss_and_shutdown_scenarios(tmp_path: Path) -> None:
     with ProcessCluster(tmp_path) as cluster:
         stories.acceptance(cluster)
-        an_emptied_secondary_does_not_count_before_it_has_proven_its_log(cluster)
-        a_stop_ends_every_node_and_answers_who_waits(cluster)
+        check_emptied_secondary_does_not_acknowledge(cluster)
+        check_shutdown_responds_to_waiting_appends(cluster)
 
 
-def an_emptied_secondary_does_not_count_before_it_has_proven_its_log(
+def check_emptied_secondary_does_not_acknowledge(
     cluster: ProcessCluster,
 ) -> None:
     """With a long delay, the emptied secondary connects at once but has no entries (R6)."""
@@ -36,16 +36,16 @@ def an_emptied_secondary_does_not_count_before_it_has_proven_its_log(
         return call("GET", f"{cluster.url(MASTER)}/health").json()["secondaries"][1]["delay_s"]
 
     wait_until(lambda: delay_of_s2() == 600, "the master heard it", explain=cluster.explain)
-    answer = stories.try_append(cluster, "on two", w=3, timeout=2)
-    assert answer.status_code == 202, answer.text
-    assert answer.json()["acks"] == [cluster.url(MASTER), cluster.url(S1)]
+    response = stories.try_append(cluster, "on two", w=3, timeout=2)
+    assert response.status_code == 202, response.text
+    assert response.json()["acks"] == [cluster.url(MASTER), cluster.url(S1)]
     assert stories.append(cluster, "two suffice", w=2) == 6
     cluster.stop(S2)
     cluster.start(S2)
     stories.check_history(cluster, {1: "Msg1", 5: "on two", 6: "two suffice"})
 
 
-def a_stop_ends_every_node_and_answers_who_waits(cluster: ProcessCluster) -> None:
+def check_shutdown_responds_to_waiting_appends(cluster: ProcessCluster) -> None:
     cluster.stop(S2)
     with stories.WaitingAppend(cluster, "waits for S2", w="all") as waiting:
         wait_until(lambda: stories.last_id(cluster, S1) == 7, "the append is stored")
@@ -74,7 +74,7 @@ def test_paused_secondary_catches_up_on_40_mb_while_appends_continue(
         before = cluster.memory_bytes(MASTER)
         cluster.node[S2].send(signal.SIGSTOP)
         append(4_000)
-        grown_away = cluster.memory_bytes(MASTER) - before
+        growth_while_paused = cluster.memory_bytes(MASTER) - before
         with Load(url, prefix="on", clients=2, query="?w=1") as load:
             cluster.node[S2].send(signal.SIGCONT)
             wait_until(
@@ -86,8 +86,8 @@ def test_paused_secondary_catches_up_on_40_mb_while_appends_continue(
             reached = load.count
             wait_until(lambda: load.count > reached, "appends go on", explain=cluster.explain)
         stories.wait_equal(cluster)
-        grown = max(grown_away, cluster.memory_bytes(MASTER) - before)
-        assert grown < GROWN_MAX, f"the master grew by {grown / 1e6:.1f} MB"
+        growth = max(growth_while_paused, cluster.memory_bytes(MASTER) - before)
+        assert growth < GROWTH_BYTES_MAX, f"the master grew by {growth / 1e6:.1f} MB"
         assert stories.last_id(cluster, MASTER) >= 4_500 + load.count
         # Entries whose clients gave up may still be on their way.
         wait_until(

@@ -18,7 +18,7 @@ from tests.support.launching import launch
 from tests.support.waiting import DEADLINE_S, wait_until
 
 REPLOG = f"exec {sys.executable} -m replog"
-PAUSE, GO_ON = b"\x13", b"\x11"
+PAUSE, RESUME = b"\x13", b"\x11"
 
 
 def test_node_keeps_serving_with_closed_streams_under_nohup(tmp_path: Path) -> None:
@@ -42,8 +42,8 @@ class Terminal:
     """The user's side of a command on a terminal. `close` ends it."""
 
     def __init__(self, command: str, directory: Path, **settings: str) -> None:
-        self._ours, theirs = os.openpty()
-        self._shown = b""
+        self._controller, theirs = os.openpty()
+        self._output = b""
         self.process = subprocess.Popen(
             ["/bin/sh", "-c", command],
             cwd=directory, stdin=subprocess.DEVNULL, stdout=theirs, stderr=theirs,
@@ -53,28 +53,28 @@ class Terminal:
 
     @property
     def shown(self) -> str:
-        return self._shown.decode(errors="replace").replace("\r\n", "\n")
+        return self._output.decode(errors="replace").replace("\r\n", "\n")
 
     def type(self, keys: bytes) -> None:
-        os.write(self._ours, keys)
+        os.write(self._controller, keys)
 
     def read_until(self, is_enough: Callable[[str], bool], *, within_s: float = DEADLINE_S) -> None:
         """Read until `is_enough` accepts the output or the terminal closes."""
         while not is_enough(self.shown):
-            assert select.select([self._ours], [], [], within_s)[0], self.shown
+            assert select.select([self._controller], [], [], within_s)[0], self.shown
             try:
-                data = os.read(self._ours, 65536)
+                data = os.read(self._controller, 65536)
             except OSError:  # Linux: EIO at the end
                 data = b""
             if not data:
                 return
-            self._shown += data
+            self._output += data
 
     def hang_up(self) -> None:
         """Close the window, unless it is closed."""
-        if self._ours >= 0:
-            os.close(self._ours)
-            self._ours = -1
+        if self._controller >= 0:
+            os.close(self._controller)
+            self._controller = -1
 
     def close(self) -> None:
         with suppress(ProcessLookupError):
@@ -83,7 +83,7 @@ class Terminal:
         self.hang_up()
 
 
-def on_a_full_disk(directory: Path, *words: str, given: str = "") -> tuple[int, str]:
+def run_with_full_stdout(directory: Path, *words: str, given: str = "") -> tuple[int, str]:
     """Run a command whose stdout is a full disk, and return its exit status and stderr."""
     lines, errors = directory / "lines", directory / "errors"
     lines.write_text(given)
@@ -102,13 +102,13 @@ def test_paused_terminal_full_disk_and_other_encoding_do_not_block_the_node(
         terminal.read_until(lambda shown: "ready to serve; " in shown)
         terminal.type(PAUSE)  # each following step writes to the terminal
         assert call("POST", f"{url}/logs", body='{"message":"ö😀"}').status_code == 200
-        status, said = on_a_full_disk(tmp_path, "get", "--url", url)
-        assert (status, said.count("\n")) == (1, 1), said
-        assert "cannot write the output" in said
-        _, said = on_a_full_disk(tmp_path, "append", "x", "--url", url)
-        assert "entry 2 is stored" in said
-        _, said = on_a_full_disk(tmp_path, "append", "-", "--url", url, given="a\nb\n")
-        assert "the last stored line is 2, with id 4" in said
+        status, stderr = run_with_full_stdout(tmp_path, "get", "--url", url)
+        assert (status, stderr.count("\n")) == (1, 1), stderr
+        assert "cannot write the output" in stderr
+        _, stderr = run_with_full_stdout(tmp_path, "append", "x", "--url", url)
+        assert "entry 2 is stored" in stderr
+        _, stderr = run_with_full_stdout(tmp_path, "append", "-", "--url", url, given="a\nb\n")
+        assert "the last stored line is 2, with id 4" in stderr
         ascii_only = {"PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0", "LC_ALL": "C"}
         shown = subprocess.run(
             [sys.executable, "-m", "replog", "get", "--url", url],
@@ -116,7 +116,7 @@ def test_paused_terminal_full_disk_and_other_encoding_do_not_block_the_node(
         )  # fmt: skip
         assert "ö😀" in shown.stdout
         assert shown.stderr == ""
-        terminal.type(GO_ON)
+        terminal.type(RESUME)
         terminal.read_until(lambda shown: "entry 4: answered" in shown)
         terminal.type(PAUSE)
         assert call("POST", f"{url}/logs", body='{"message":"m"}').status_code == 200
@@ -129,15 +129,15 @@ def test_cluster_under_nohup_survives_a_paused_and_then_closed_terminal(
 ) -> None:
     [port] = free_ports(1)
     url = f"http://127.0.0.1:{port}"
-    many = json.dumps(1000 * [{"message": "m"}])  # logs more than a pipe buffer holds
+    large_batch = json.dumps(1000 * [{"message": "m"}])  # logs more than a pipe buffer holds
     up = f"trap '' HUP; {REPLOG} up --secondaries 0 --port {port} --log-level debug"
     with closing(Terminal(up, tmp_path)) as terminal:
         terminal.read_until(lambda shown: "ready in" in shown)
         terminal.type(PAUSE)
-        assert call("POST", f"{url}/logs", body=many).json()["last"] == 1000
+        assert call("POST", f"{url}/logs", body=large_batch).json()["last"] == 1000
         terminal.hang_up()
         terminal.process.send_signal(signal.SIGHUP)
-        assert call("POST", f"{url}/logs", body=many).json()["last"] == 2000
+        assert call("POST", f"{url}/logs", body=large_batch).json()["last"] == 2000
         terminal.process.send_signal(signal.SIGTERM)
         assert terminal.process.wait(DEADLINE_S) == 0
     assert not answers(f"{url}/livez")

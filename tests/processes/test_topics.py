@@ -21,17 +21,17 @@ from tests.support.patched import patch
 from tests.support.waiting import wait_until
 
 TOPICS = ("order-1", "order-2")
-FILLING = json.dumps([{"message": "x" * 2_500, "topic": f"bulk-{n % 2}"} for n in range(8)])
+FILLER_BATCH = json.dumps([{"message": "x" * 2_500, "topic": f"bulk-{n % 2}"} for n in range(8)])
 
 
 @pytest.fixture(scope="module")
-def electing(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProcessCluster]:
+def failover_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProcessCluster]:
     with ProcessCluster(tmp_path_factory.mktemp("nodes"), failover=True) as cluster:
         for node in cluster.node.values():
             patch(node, "small_segments")
         cluster.start_all().wait_voting()
         for _ in range(10):
-            assert call("POST", f"{cluster.url(MASTER)}/logs", body=FILLING).status_code == 200
+            assert call("POST", f"{cluster.url(MASTER)}/logs", body=FILLER_BATCH).status_code == 200
         yield cluster
 
 
@@ -45,46 +45,46 @@ class Writer(threading.Thread):
         super().__init__()
         self._urls, self._target = urls, f"/logs?topic={topic}"
         self._random = Random(seed)
-        self.is_over = threading.Event()
+        self.stop_requested = threading.Event()
         self.won: dict[int, int] = {}
         """The expected id of each successful append, by entry id."""
         self.lost = 0
 
     def run(self) -> None:
         expect = 0
-        while not self.is_over.is_set():
+        while not self.stop_requested.is_set():
             url = self._random.choice(self._urls)
             with suppress(httpx2.HTTPError):  # that node is down
                 target = f"{url}{self._target}&expect={expect}&timeout=5"
-                answer = call("POST", target, body=json.dumps({"message": f"{expect}"}))
-                told = answer.json()
-                if answer.status_code == 200:
-                    self.won[told["log"]["id"]] = expect
-                    expect = told["log"]["id"]
-                elif answer.status_code == 412:
+                response = call("POST", target, body=json.dumps({"message": f"{expect}"}))
+                body = response.json()
+                if response.status_code == 200:
+                    self.won[body["log"]["id"]] = expect
+                    expect = body["log"]["id"]
+                elif response.status_code == 412:
                     self.lost += 1
-                    expect = told["last_id"]
+                    expect = body["last_id"]
 
 
 def entries(url: str, query: str) -> list[dict[str, object]]:
-    answer = call("GET", f"{url}/logs?{query}")
-    assert answer.status_code == 200, answer.text
-    found = answer.json()
-    assert isinstance(found, list)
-    return found
+    response = call("GET", f"{url}/logs?{query}")
+    assert response.status_code == 200, response.text
+    stored = response.json()
+    assert isinstance(stored, list)
+    return stored
 
 
-def all_tell_the_same(cluster: ProcessCluster) -> bool:
+def all_nodes_agree(cluster: ProcessCluster) -> bool:
     """Whether each node answers every question about topics like the others."""
-    questions = ["topics", *(f"logs?topic={topic}" for topic in TOPICS), "logs?topic=bulk-1&last=1"]
-    for question in questions:
-        answers = [call("GET", f"{url}/{question}") for url in cluster.urls]
-        if {one.status_code for one in answers} != {200} or len({one.text for one in answers}) > 1:
+    paths = ["topics", *(f"logs?topic={topic}" for topic in TOPICS), "logs?topic=bulk-1&last=1"]
+    for path in paths:
+        responses = [call("GET", f"{url}/{path}") for url in cluster.urls]
+        if {one.status_code for one in responses} != {200} or len({one.text for one in responses}) > 1:
             return False
     return True
 
 
-def spoil(path: Path, number: int) -> None:
+def damage_index(path: Path, number: int) -> None:
     """Delete, corrupt or truncate the index."""
     data = path.read_bytes()
     path.unlink()
@@ -93,9 +93,9 @@ def spoil(path: Path, number: int) -> None:
 
 
 def test_one_of_competing_conditional_appends_wins_across_failovers(
-    electing: ProcessCluster,
+    failover_cluster: ProcessCluster,
 ) -> None:
-    writers = [Writer(electing.urls, topic, seed) for seed, topic in enumerate(TOPICS * 2)]
+    writers = [Writer(failover_cluster.urls, topic, seed) for seed, topic in enumerate(TOPICS * 2)]
     for writer in writers:
         writer.start()
     try:
@@ -104,48 +104,48 @@ def test_one_of_competing_conditional_appends_wins_across_failovers(
             wait_until(
                 lambda before=before: sum(len(one.won) for one in writers) > before + 10,
                 "appends go on",
-                explain=electing.explain,
+                explain=failover_cluster.explain,
             )
-            [fallen] = [
+            [old_master] = [
                 node
-                for node in electing.nodes
-                if call("GET", f"{electing.url(node)}/health").json()["role"] == "master"
+                for node in failover_cluster.nodes
+                if call("GET", f"{failover_cluster.url(node)}/health").json()["role"] == "master"
             ]
-            electing.kill(fallen)
-            spoil(electing.node[fallen].data / INDEX_FILE_NAME, number)
-            electing.start(fallen)
-            wait_live(electing, fallen)
-            electing.wait_voting()
-            told = "failover is enabled: write_concern=majority\n"
-            assert told in electing.node[fallen].said(), "before it hears of any other node"
+            failover_cluster.kill(old_master)
+            damage_index(failover_cluster.node[old_master].data / INDEX_FILE_NAME, number)
+            failover_cluster.start(old_master)
+            wait_live(failover_cluster, old_master)
+            failover_cluster.wait_voting()
+            startup_line = "failover is enabled: write_concern=majority\n"
+            assert startup_line in failover_cluster.node[old_master].said(), "before it hears of any other node"
     finally:
         for writer in writers:
-            writer.is_over.set()
+            writer.stop_requested.set()
         for writer in writers:
             writer.join()
     assert sum(writer.lost for writer in writers) > 0
-    wait_until(lambda: all_tell_the_same(electing), "all tell the same", explain=electing.explain)
+    wait_until(lambda: all_nodes_agree(failover_cluster), "all tell the same", explain=failover_cluster.explain)
     for topic in TOPICS:
         last_id = 0
-        found = entries(electing.url(MASTER), f"topic={topic}")
-        for entry in found:
+        stored = entries(failover_cluster.url(MASTER), f"topic={topic}")
+        for entry in stored:
             assert last_id <= int(str(entry["message"])) < int(str(entry["id"])), entry
             last_id = int(str(entry["id"]))
         won = {entry_id for one in writers for entry_id in one.won if topic in one._target}
-        assert won <= {entry["id"] for entry in found}
+        assert won <= {entry["id"] for entry in stored}
 
 
-def test_topic_condition_from_before_a_trim_is_refused(electing: ProcessCluster) -> None:
-    url = electing.url(MASTER)
+def test_topic_condition_from_before_a_trim_is_refused(failover_cluster: ProcessCluster) -> None:
+    url = failover_cluster.url(MASTER)
     first = call("POST", f"{url}/trim", body='{"to":80}').json()["first"]
     assert first > 1
-    answer = call("POST", f"{url}/logs?topic=bulk-0&expect={first - 1}", body='{"message":"x"}')
-    assert (answer.status_code, answer.json()["type"]) == (410, "/problems/trimmed")
-    assert answer.json()["first"] == first
+    response = call("POST", f"{url}/logs?topic=bulk-0&expect={first - 1}", body='{"message":"x"}')
+    assert (response.status_code, response.json()["type"]) == (410, "/problems/trimmed")
+    assert response.json()["first"] == first
     stored = call("POST", f"{url}/logs?topic=new&expect=0", body='{"message":"x"}')
     assert stored.status_code == 200
-    wait_until(lambda: all_tell_the_same(electing), "all tell the same", explain=electing.explain)
+    wait_until(lambda: all_nodes_agree(failover_cluster), "all tell the same", explain=failover_cluster.explain)
     count = len(entries(url, "topic=bulk-0"))
     assert 0 < count < 40
-    told = call("GET", f"{url}/topics?prefix=bulk-0").json()
-    assert [(one["topic"], one["count"]) for one in told] == [("bulk-0", count)]
+    body = call("GET", f"{url}/topics?prefix=bulk-0").json()
+    assert [(one["topic"], one["count"]) for one in body] == [("bulk-0", count)]

@@ -19,16 +19,16 @@ LARGE = "x" * 500_000
 
 def trim_at_a_terminal(*arguments: str, answer: str) -> tuple[int, str]:
     """Run `replog trim` and answer its question; return its status and what it said."""
-    person, terminal = pty.openpty()
+    controller, terminal = pty.openpty()
     command = [sys.executable, "-m", "replog", "trim", *arguments]
     with subprocess.Popen(
         command, stdin=terminal, stderr=subprocess.PIPE, env=clean_environment(), text=True
     ) as process:
-        os.write(person, answer.encode())
-        _, said = process.communicate()
-    for end in (person, terminal):
+        os.write(controller, answer.encode())
+        _, stderr = process.communicate()
+    for end in (controller, terminal):
         os.close(end)
-    return process.returncode, said
+    return process.returncode, stderr
 
 
 def test_manual_trim_previews_ends_affected_streams_and_expires_keys(
@@ -45,23 +45,23 @@ def test_manual_trim_previews_ends_affected_streams_and_expires_keys(
 
             done = trim_at_a_terminal("--to", "2", "--url", cluster.master.url, answer="")
             assert "the oldest has entries 1 to 2\n" in done[1]
-            wish = ("--to", "3", "--url", cluster.master.url)
-            status, said = trim_at_a_terminal(*wish, answer="n\n")
-            assert (status, "entries 1 to 2 will be deleted (" in said) == (1, True), said
+            arguments = ("--to", "3", "--url", cluster.master.url)
+            status, stderr = trim_at_a_terminal(*arguments, answer="n\n")
+            assert (status, "entries 1 to 2 will be deleted (" in stderr) == (1, True), stderr
             assert client.get(1).message == "paid", "nothing is deleted before the answer"
-            status, said = trim_at_a_terminal(*wish, answer="y\n")
-            assert (status, "the log begins with entry 3" in said) == (0, True), said
+            status, stderr = trim_at_a_terminal(*arguments, answer="y\n")
+            assert (status, "the log begins with entry 3" in stderr) == (0, True), stderr
 
             reader.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
             reader.connect(("127.0.0.1", cluster.master.port))
             reader.sendall(b"GET /logs/stream?from=3 HTTP/1.1\r\nHost: here\r\n\r\n")
-            begins = reader.recv(4096)
-            assert b" 200 " in begins
+            head = reader.recv(4096)
+            assert b" 200 " in head
             assert call("POST", f"{cluster.master.url}/trim", body='{"to": 40}').json() == {
                 "first": 40
             }
-            told = begins + b"".join(iter(lambda: reader.recv(1 << 20), b""))
-            assert b'"reason":"trimmed","next":40' in told.rpartition(b"event: bye")[2], told[-300:]
+            response = head + b"".join(iter(lambda: reader.recv(1 << 20), b""))
+            assert b'"reason":"trimmed","next":40' in response.rpartition(b"event: bye")[2], response[-300:]
 
             again = client.append("paid", key="order 17")
             assert (again.id, again.is_replayed) == (42, False), "it is as new as its entry"

@@ -17,7 +17,7 @@ BATCH = 50
 PADDING = "x" * 1000
 
 
-class Appends:
+class Appender:
     """Appends batch after batch until it is stopped, whoever is the master."""
 
     def __init__(self, *urls: str) -> None:
@@ -29,8 +29,8 @@ class Appends:
     def _run(self) -> None:
         with client_of_replog.Client(self._urls, retry_for=60) as client:
             while not self._stopping.wait(0.02):  # leaves CPU time for the nodes
-                at = len(self.stored)
-                messages = [f"{number} {PADDING}" for number in range(at, at + BATCH)]
+                start = len(self.stored)
+                messages = [f"{number} {PADDING}" for number in range(start, start + BATCH)]
                 first = client.append_many(messages).first
                 self.stored |= dict(enumerate(messages, first))
 
@@ -50,14 +50,14 @@ def first_file(cluster: ProcessCluster, node: str) -> str:
 def trim_and_kill(cluster: ProcessCluster, victim: str, other: str) -> None:
     """Trim half of the log, and kill a node while it deletes the files."""
     files = [path.name for path in cluster.node[victim].segment_files()]
-    to = int(files[len(files) // 2].partition(".")[0])
-    trim = ("trim", "--to", str(to), "--yes", "--url", cluster.url(other))
+    first_kept_id = int(files[len(files) // 2].partition(".")[0])
+    trim = ("trim", "--to", str(first_kept_id), "--yes", "--url", cluster.url(other))
     wait_until(lambda: replog(*trim).returncode == 0, "a master takes it", explain=cluster.explain)
     wait_until(lambda: first_file(cluster, victim) != files[0], "it deletes files")
     cluster.kill(victim)
     cluster.start(victim)
     wait_live(cluster, victim)
-    wait_until(lambda: int(first_file(cluster, victim)[:20]) == to, "a start goes on with that")
+    wait_until(lambda: int(first_file(cluster, victim)[:20]) == first_kept_id, "a start goes on with that")
 
 
 @pytest.mark.slow
@@ -66,8 +66,8 @@ def test_nodes_have_identical_files_after_trims_with_kills_and_downtime(tmp_path
         for node in cluster.node.values():
             patch(node, "small_segments", "slow_removal")
         cluster.start_all().wait_voting()
-        with Appends(*cluster.urls) as appends:
-            wait_until(lambda: len(appends.stored) >= 1000, "the log has many files")
+        with Appender(*cluster.urls) as appender:
+            wait_until(lambda: len(appender.stored) >= 1000, "the log has many files")
             cluster.stop(S2)
             for victim, other in ((S1, MASTER), (MASTER, S1)):
                 wait_until(
@@ -77,9 +77,9 @@ def test_nodes_have_identical_files_after_trims_with_kills_and_downtime(tmp_path
                 trim_and_kill(cluster, victim, other)
         cluster.start(S2)
         wait_live(cluster, S2)
-        heads = [f"{url}/health" for url in cluster.urls]
+        health_urls = [f"{url}/health" for url in cluster.urls]
         wait_until(
-            lambda: len({call("GET", url).json()["head"] for url in heads}) == 1,
+            lambda: len({call("GET", url).json()["head"] for url in health_urls}) == 1,
             "all nodes are level",
             explain=cluster.explain,
         )
@@ -90,7 +90,7 @@ def test_nodes_have_identical_files_after_trims_with_kills_and_downtime(tmp_path
             explain=cluster.explain,
         )
         with client_of_replog.Client(cluster.urls) as client:
-            held = {entry.id: entry.message for entry in client.read()}
+            retained = {entry.id: entry.message for entry in client.read()}
         verify(cluster)
-    assert held == {at: text for at, text in appends.stored.items() if at >= first_id}
+    assert retained == {entry_id: text for entry_id, text in appender.stored.items() if entry_id >= first_id}
     assert first_id > 1

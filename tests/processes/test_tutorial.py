@@ -34,13 +34,13 @@ TEACHING = (ROOT / "docs/guides/teaching.md").read_text()
 CELL = re.compile(
     r"^```(sh|python)\n(.*?)^```\n(?:```text\n(.*?)^```\n)?", re.DOTALL | re.MULTILINE
 )
-SPAN = re.DOTALL | re.MULTILINE
+MULTILINE_FLAGS = re.DOTALL | re.MULTILINE
 PRINTED = re.compile(r"print\(.*\) +# (.*)$", re.MULTILINE)
-SERVES = re.compile(r"^\.venv/bin/(replog serve .*)$", re.MULTILINE)
-RUNS_ON = re.compile(r"curl -N|replog up")
+SERVE_COMMAND = re.compile(r"^\.venv/bin/(replog serve .*)$", re.MULTILINE)
+ENDLESS_COMMAND = re.compile(r"curl -N|replog up")
 WAITING = re.compile(r"^… .*\n", re.MULTILINE)
 """The notice that a command prints after waiting a second on a slow machine."""
-CELL_WITHIN_S = 90
+CELL_TIMEOUT_S = 90
 
 
 @dataclass(frozen=True)
@@ -63,10 +63,10 @@ class Notebook:
         self._directory = directory
         self._explain = explain
         second = f"http://127.0.0.1:{three_ports_in_a_row()}"
-        shown = [f"http://127.0.0.1:{port}" for port in (8000, 8001, 8002, 9000)]
+        documented = [f"http://127.0.0.1:{port}" for port in (8000, 8001, 8002, 9000)]
         self._ports = {
             one.rpartition(":")[2]: other.rpartition(":")[2]
-            for one, other in zip(shown, (*urls, second), strict=True)
+            for one, other in zip(documented, (*urls, second), strict=True)
         }
         self._terminals: list[Terminal] = []
         command = directory / ".venv" / "bin" / "replog"
@@ -77,42 +77,42 @@ class Notebook:
     def run(self, cell: Cell) -> str:
         """Run a cell of the shell and return what a terminal shows of it."""
         assert cell.language == "sh"
-        command = f'export PATH="$PWD/.venv/bin:$PATH"\n{self.here(cell.code)}'
+        command = f'export PATH="$PWD/.venv/bin:$PATH"\n{self.to_actual_ports(cell.code)}'
         terminal = Terminal(command, self._directory, REPLOG_URL=self._urls[0])
         self._terminals.append(terminal)
-        if SERVES.search(cell.code):
+        if SERVE_COMMAND.search(cell.code):
             return ""
-        is_endless = RUNS_ON.search(cell.code) is not None
+        is_endless = ENDLESS_COMMAND.search(cell.code) is not None
         terminal.read_until(
-            lambda shown: is_endless and is_as_shown(self.there(shown), cell.output),
-            within_s=CELL_WITHIN_S,
+            lambda documented: is_endless and is_as_shown(self.to_documented_ports(documented), cell.output),
+            within_s=CELL_TIMEOUT_S,
         )
         if not is_endless:
-            status = terminal.process.wait(CELL_WITHIN_S)
+            status = terminal.process.wait(CELL_TIMEOUT_S)
             assert status == 0, f"{cell.code}{terminal.shown}{self._explain()}"
         terminal.close()
-        return WAITING.sub("", self.there(terminal.shown))
+        return WAITING.sub("", self.to_documented_ports(terminal.shown))
 
     def run_program(self, code: str) -> str:
         """Run Python and return what it printed."""
         done = subprocess.run(
-            [sys.executable, "-c", self.here(code)],
+            [sys.executable, "-c", self.to_actual_ports(code)],
             capture_output=True,
             text=True,
             env=clean_environment(),
-            timeout=CELL_WITHIN_S,
+            timeout=CELL_TIMEOUT_S,
             check=False,
         )
         assert done.returncode == 0, done.stderr
         return done.stdout
 
-    def here(self, text: str) -> str:
+    def to_actual_ports(self, text: str) -> str:
         """Replace the documented ports with this cluster's ports and free ones."""
         return re.sub(r"\b(800[012]|9000)\b", lambda port: self._ports[port[1]], text)
 
-    def there(self, text: str) -> str:
-        for shown, port in self._ports.items():
-            text = text.replace(f":{port}", f":{shown}")
+    def to_documented_ports(self, text: str) -> str:
+        for documented, port in self._ports.items():
+            text = text.replace(f":{port}", f":{documented}")
         return text.replace(" --url http://127.0.0.1:8000", "")  # commands leave out the default
 
     def close(self) -> None:
@@ -120,13 +120,13 @@ class Notebook:
             terminal.close()
 
 
-def assert_prints_what_is_shown(terminal: Notebook, shown: list[Cell]) -> None:
+def assert_prints_documented_output(terminal: Notebook, documented: list[Cell]) -> None:
     """Run the cells of the shell in their order, and then those of Python as one program."""
-    for cell in shown:
+    for cell in documented:
         if cell.language == "sh":
-            said = terminal.run(cell)
-            assert is_as_shown(said, cell.output), (cell, said)
-    program = "\n".join(cell.code for cell in shown if cell.language == "python")
+            output = terminal.run(cell)
+            assert is_as_shown(output, cell.output), (cell, output)
+    program = "\n".join(cell.code for cell in documented if cell.language == "python")
     assert terminal.run_program(program).splitlines() == PRINTED.findall(program)
 
 
@@ -138,14 +138,14 @@ def test_tutorial_cells_print_the_documented_output(tmp_path: Path) -> None:
     with up(tmp_path, "--failover", "new") as running:
         url, *others = running.urls
         with closing(Notebook(running.urls, tmp_path, running.said)) as terminal:
-            assert is_as_shown(terminal.there("\n".join(running.lines)), first.output)
-            assert_prints_what_is_shown(terminal, rest)
-            [again] = (line for cell in rest for line in SERVES.findall(cell.code))
-            assert f"with:\n    {terminal.here(again)}\n" in running.said()
-            started, by_hand = others
-            is_told = call("GET", f"{started}/health").json()["role"] == "master"
-            assert is_told or call("GET", f"{by_hand}/health").json()["role"] == "master"
-            assert (f"✓ {started} is the master now\n" in running.said()) is is_told
+            assert is_as_shown(terminal.to_documented_ports("\n".join(running.lines)), first.output)
+            assert_prints_documented_output(terminal, rest)
+            [restart_command] = (line for cell in rest for line in SERVE_COMMAND.findall(cell.code))
+            assert f"with:\n    {terminal.to_actual_ports(restart_command)}\n" in running.said()
+            started_by_up, started_manually = others
+            is_announced = call("GET", f"{started_by_up}/health").json()["role"] == "master"
+            assert is_announced or call("GET", f"{started_manually}/health").json()["role"] == "master"
+            assert (f"✓ {started_by_up} is the master now\n" in running.said()) is is_announced
             assert f"✗ {url} was ended by SIGKILL, and is started again in 5 s" in running.said()
             back = f"✓ {url} is back, as a secondary\n"
             wait_until(lambda: back in running.said(), back, explain=running.said)
@@ -162,14 +162,14 @@ def test_the_readme_examples_print_what_is_shown(tmp_path: Path) -> None:
         up(tmp_path, "--failover", "new") as running,
         closing(Notebook(running.urls, tmp_path, running.said)) as terminal,
     ):
-        assert_prints_what_is_shown(terminal, [append, read])
+        assert_prints_documented_output(terminal, [append, read])
         output = terminal.run(delay)
         assert is_as_shown(output, delay.output.replace("took 2.0…", "took …")), output
         assert float(re.findall(r"took (\S+) s", output)[0]) >= 1.9
-        assert_prints_what_is_shown(terminal, [kill])
+        assert_prints_documented_output(terminal, [kill])
         rejoined = f"{running.urls[1]}/logs/3/acks?w=all&wait=60"
         assert call("GET", rejoined).json()["met"], running.said()
-        assert_prints_what_is_shown(terminal, rest)
+        assert_prints_documented_output(terminal, rest)
 
 
 @pytest.mark.slow
@@ -178,7 +178,7 @@ def test_topics_guide_cells_print_the_documented_output(tmp_path: Path) -> None:
     with ProcessCluster(tmp_path, failover=True) as cluster:
         cluster.start_all()
         with closing(Notebook(cluster.urls, tmp_path, cluster.explain)) as terminal:
-            assert_prints_what_is_shown(terminal, cells(TOPICS))
+            assert_prints_documented_output(terminal, cells(TOPICS))
 
 
 @pytest.mark.slow
@@ -188,7 +188,7 @@ def test_consumer_guide_prints_what_it_shows(tmp_path: Path, monkeypatch) -> Non
     with ProcessCluster(tmp_path, failover=True) as cluster:
         cluster.start_all()
         with closing(Notebook(cluster.urls, tmp_path, cluster.explain)) as terminal:
-            assert_prints_what_is_shown(terminal, cells(CONSUMERS))
+            assert_prints_documented_output(terminal, cells(CONSUMERS))
 
 
 def test_every_code_fence_is_a_cell_and_python_cells_come_last() -> None:
@@ -209,7 +209,7 @@ def test_tutorial_and_operations_guide_use_the_same_kill_command() -> None:
 
 
 def test_output_comparison_ignores_only_variable_parts() -> None:
-    for said, shown, is_equal in (
+    for output, documented, is_equal in (
         ('{"id":1}\n', '{"id":1}', True),
         ('{"id":12}', '{"id":1}', False),
         ('{"id":1}x', '{"id":1}', False),
@@ -220,7 +220,7 @@ def test_output_comparison_ignores_only_variable_parts() -> None:
         ("2026-11-23T01:02:03.456Z", "2025-01-01T00:00:00Z", True),
         ("yesterday", "2025-01-01T00:00:00Z", False),
     ):
-        assert is_as_shown(said, shown) is is_equal, (said, shown)
+        assert is_as_shown(output, documented) is is_equal, (output, documented)
 
 
 @pytest.mark.slow
@@ -231,24 +231,24 @@ def test_exercises_print_the_documented_output_and_store_no_duplicates(
     *exercises, client = cells(TEACHING)
     with up(tmp_path, "--failover", "new", "--data-dir", "exercises") as running:
         with closing(Notebook(running.urls, tmp_path, running.said)) as terminal:
-            assert_prints_what_is_shown(terminal, exercises)
+            assert_prints_documented_output(terminal, exercises)
             before = last_id(running.urls)
-            program = [sys.executable, "-c", terminal.here(client.code)]
+            program = [sys.executable, "-c", terminal.to_actual_ports(client.code)]
             with subprocess.Popen(program, env=clean_environment()) as appending:
                 wait_until(lambda: last_id(running.urls) > before + 100, "it appends")
                 os.kill(running.node_pids()["master"], signal.SIGKILL)
-                assert appending.wait(CELL_WITHIN_S) == 0
-        told = call(
+                assert appending.wait(CELL_TIMEOUT_S) == 0
+        entries = call(
             "GET", f"{running.urls[2]}/logs?from={before + 1}&min_id={before + 1000}"
         ).json()
-        assert [entry["message"] for entry in told] == [str(number + 1) for number in range(1000)]
+        assert [entry["message"] for entry in entries] == [str(number + 1) for number in range(1000)]
 
 
 @needs("curl")
 def test_data_loss_exercise_loses_an_acknowledged_entry(tmp_path: Path) -> None:
-    [(code, output)] = re.findall(r"^```bash\n(.*?)^```\n```text\n(.*?)^```", TEACHING, SPAN)
-    for shown, port in zip(("9001", "9002"), free_ports(2), strict=True):
-        code = code.replace(shown, str(port))
+    [(code, output)] = re.findall(r"^```bash\n(.*?)^```\n```text\n(.*?)^```", TEACHING, MULTILINE_FLAGS)
+    for documented, port in zip(("9001", "9002"), free_ports(2), strict=True):
+        code = code.replace(documented, str(port))
     script = f'replog() {{ exec {sys.executable} -m replog "$@"; }}\n{code}'
     done = subprocess.run(
         ["bash", "-c", script],
@@ -256,7 +256,7 @@ def test_data_loss_exercise_loses_an_acknowledged_entry(tmp_path: Path) -> None:
         capture_output=True,
         text=True,
         env=clean_environment(),
-        timeout=CELL_WITHIN_S,
+        timeout=CELL_TIMEOUT_S,
         check=True,
     )
     assert done.stdout == output.replace("\n", "")  # responses have no final newline

@@ -25,7 +25,7 @@ ROLES = {
 }
 
 
-class Audited:
+class AuditedCluster:
     def __init__(self, directory: Path) -> None:
         file = str(directory / "tokens")
         self.tokens = {name: add_token(file, name, roles) for name, roles in ROLES.items()}
@@ -37,33 +37,33 @@ class Audited:
             secondary_options=dict.fromkeys((S1, S2), options),
         )
 
-    def ask(
+    def request(
         self, node: int, name: str, path: str, body: object = None, **headers: str
     ) -> httpx2.Response:
-        shown = {"Authorization": f"Bearer {self.tokens[name]}", **headers}
+        all_headers = {"Authorization": f"Bearer {self.tokens[name]}", **headers}
         method = "GET" if body is None else "POST"
         url = f"{self.cluster.urls[node]}{path}"
-        return httpx2.request(method, url, json=body, headers=shown, timeout=DEADLINE_S)
+        return httpx2.request(method, url, json=body, headers=all_headers, timeout=DEADLINE_S)
 
     def is_voting(self, node: int) -> bool:
-        return bool(self.ask(node, "n", "/health").json()["voting"])
+        return bool(self.request(node, "n", "/health").json()["voting"])
 
     def append(self, node: int, name: str, body: object, query: str = "", **headers: str) -> int:
-        answer = self.ask(node, name, f"/logs{query}", body, **headers)
-        assert answer.status_code == 200, answer.text
-        told = answer.json()
-        return int(told["log"]["id"] if "log" in told else told["last"])
+        response = self.request(node, name, f"/logs{query}", body, **headers)
+        assert response.status_code == 200, response.text
+        result = response.json()
+        return int(result["log"]["id"] if "log" in result else result["last"])
 
     def read(self, query):
         """Return what the last node shows."""
-        answer = self.ask(2, "orders", f"/logs{query}")
-        assert answer.status_code == 200, answer.text
-        return answer.json()
+        response = self.request(2, "orders", f"/logs{query}")
+        assert response.status_code == 200, response.text
+        return response.json()
 
 
 @pytest.fixture(scope="module")
-def audited(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Audited]:
-    audited = Audited(tmp_path_factory.mktemp("audited"))
+def audited(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AuditedCluster]:
+    audited = AuditedCluster(tmp_path_factory.mktemp("audited"))
     with audited.cluster:
         audited.cluster.start_all()
         for node in range(3):
@@ -72,45 +72,45 @@ def audited(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Audited]:
 
 
 @pytest.mark.parametrize("node", [0, 1])
-def test_entry_records_its_author_even_when_forwarded(audited: Audited, node: int) -> None:
+def test_entry_records_its_author_even_when_forwarded(audited: AuditedCluster, node: int) -> None:
     """Only a node token may attribute an entry to another author."""
     forged = {"Replog-By": "orders", "Replog-Passed-On": "1"} if node == 0 else {}
     last = audited.append(node, "web", {"message": "paid"}, "?topic=t", **forged)
-    shown = audited.read(f"/{last}?with=all&min_id={last}")
-    assert list(shown) == ["id", "message", "topic", "time", "by"]
-    assert (shown["topic"], shown["by"]) == ("t", "web")
-    assert abs(datetime.fromisoformat(shown["time"]) - datetime.now().astimezone()) < timedelta(
+    entry = audited.read(f"/{last}?with=all&min_id={last}")
+    assert list(entry) == ["id", "message", "topic", "time", "by"]
+    assert (entry["topic"], entry["by"]) == ("t", "web")
+    assert abs(datetime.fromisoformat(entry["time"]) - datetime.now().astimezone()) < timedelta(
         minutes=1
     )
     assert list(audited.read(f"/{last}")) == ["id", "message"]
 
 
-def test_forwarded_append_without_an_author_records_none(audited: Audited) -> None:
+def test_forwarded_append_without_an_author_records_none(audited: AuditedCluster) -> None:
     """Older nodes forward appends without an author."""
     for more, by in (({}, {}), ({"Replog-By": "a%20b"}, {"by": "a b"})):
         last = audited.append(0, "n", {"message": "x"}, **{"Replog-Passed-On": "1", **more})
-        shown = audited.read(f"/{last}?with=by&min_id={last}")
-        assert shown == {"id": last, "message": "x", **by}
+        entry = audited.read(f"/{last}?with=by&min_id={last}")
+        assert entry == {"id": last, "message": "x", **by}
 
 
-def test_reads_return_the_requested_fields_in_a_fixed_order(audited: Audited) -> None:
+def test_reads_return_the_requested_fields_in_a_fixed_order(audited: AuditedCluster) -> None:
     first = audited.append(0, "orders", {"message": {"order": 17, "at": [1.50]}}, "?topic=order-17")
     last = audited.append(0, "orders", [{"message": "a"}, {"message": "b", "topic": "order-17"}])
-    some = f"?from={first}&min_id={last}"
-    kept = '{"order":17,"at":[1.5]}'
-    one, two, three = audited.read(f"{some}&with=by,json")
+    query = f"?from={first}&min_id={last}"
+    canonical_json = '{"order":17,"at":[1.5]}'
+    one, two, three = audited.read(f"{query}&with=by,json")
     assert one == {"id": first, "message": {"order": 17, "at": [1.5]}, "by": "orders"}
     assert (list(two), list(three)) == (["id", "message", "by"],) * 2
-    of_topic = audited.read(f"{some}&topic=order-17&with=time")
+    of_topic = audited.read(f"{query}&topic=order-17&with=time")
     assert [list(entry) for entry in of_topic] == [["id", "message", "topic", "time"]] * 2
-    assert of_topic[0]["message"] == kept
-    assert audited.read(some)[0] == {"id": first, "message": kept}
-    for leaf in audited.read(f"{some}&with=leaf"):
+    assert of_topic[0]["message"] == canonical_json
+    assert audited.read(query)[0] == {"id": first, "message": canonical_json}
+    for leaf in audited.read(f"{query}&with=leaf"):
         assert [*leaf][-3:] == ["time", "by", "salt"]
         assert len(leaf["salt"]) == 32
 
 
-def test_a_topic_limited_token_reads_and_follows_its_own_prefix_only(audited: Audited) -> None:
+def test_a_topic_limited_token_reads_and_follows_its_own_prefix_only(audited: AuditedCluster) -> None:
     batch = [{"message": "x", "topic": topic} for topic in ("order-a", "other", "order-b")]
     last = audited.append(0, "orders", batch)
     with Client(audited.cluster.urls, token=audited.tokens["shop"]) as client:
@@ -122,7 +122,7 @@ def test_a_topic_limited_token_reads_and_follows_its_own_prefix_only(audited: Au
                 list(client.read(topic=too_wide))
 
 
-def test_a_search_combines_with_topics_metadata_and_paging(audited: Audited) -> None:
+def test_a_search_combines_with_topics_metadata_and_paging(audited: AuditedCluster) -> None:
     batch = [
         {"message": f'say "hit" {n}' if n % 2 else "miss", "topic": f"s-{n % 3}"} for n in range(9)
     ]
@@ -150,10 +150,10 @@ def test_a_search_combines_with_topics_metadata_and_paging(audited: Audited) -> 
     odd = audited.read(f"?contains=dense&topic=d-1-*&min_id={last}")
     assert [one["message"] for one in odd] == [f"dense {n}" for n in range(1, 60, 2)]
     for query in ("contains=", "by=", "contains=x&wait=1"):
-        assert audited.ask(0, "orders", f"/logs?{query}").status_code == 400
+        assert audited.request(0, "orders", f"/logs?{query}").status_code == 400
 
 
-def test_until_excludes_entries_at_or_after_the_time(audited: Audited) -> None:
+def test_until_excludes_entries_at_or_after_the_time(audited: AuditedCluster) -> None:
     last = audited.append(0, "orders", {"message": "the last one before"})
     entry = audited.read(f"/{last}?with=time&min_id={last}")
     after = audited.append(0, "orders", {"message": "later"})
@@ -165,7 +165,7 @@ def test_until_excludes_entries_at_or_after_the_time(audited: Audited) -> None:
     assert audited.read(f"?since=2020-01-01&until=2100-01-01&min_id={after}")[-1]["id"] == after
 
 
-def test_topic_limited_token_is_refused_outside_its_topics(audited: Audited) -> None:
+def test_topic_limited_token_is_refused_outside_its_topics(audited: AuditedCluster) -> None:
     url, token = audited.cluster.urls[1], audited.tokens["shop"]
     with Client(url, token=token) as client:
         stored = client.append("ours", topic="order-1")
@@ -187,7 +187,7 @@ def test_topic_limited_token_is_refused_outside_its_topics(audited: Audited) -> 
         assert next(client.follow(1, topic="order-1")).id == stored.id
 
 
-def test_a_client_gets_details_if_it_asks_for_them(audited: Audited) -> None:
+def test_a_client_gets_details_if_it_asks_for_them(audited: AuditedCluster) -> None:
     with Client(audited.cluster.urls, token=audited.tokens["orders"]) as client:
         stored = client.append({"order": 17, "paid": True}, topic="json")
         entry = client.get(stored.id, details=True)
@@ -201,7 +201,7 @@ def test_a_client_gets_details_if_it_asks_for_them(audited: Audited) -> None:
         assert stored.id not in [one.id for one in client.read(until=until)]
 
 
-def test_each_batch_has_a_different_salt(audited: Audited) -> None:
+def test_each_batch_has_a_different_salt(audited: AuditedCluster) -> None:
     audited.append(0, "orders", {"message": "x"})
     audited.append(0, "orders", {"message": "y"})
     [path] = audited.cluster.node[MASTER].data.glob("segments/*")

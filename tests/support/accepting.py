@@ -13,14 +13,14 @@ Upgrade = Callable[[asyncio.Transport, Headers, bytes], bool]
 async def accept_links(upgrade: Upgrade, port: int = 0) -> asyncio.Server:
     """Pass the head of each request at `port` to `upgrade`, which takes the connection over."""
     loop = asyncio.get_running_loop()
-    return await loop.create_server(lambda: _Head(upgrade), "127.0.0.1", port)
+    return await loop.create_server(lambda: _RequestHeadProtocol(upgrade), "127.0.0.1", port)
 
 
 def port_of(server: asyncio.Server) -> int:
     return server.sockets[0].getsockname()[1]
 
 
-class _Head(asyncio.Protocol):
+class _RequestHeadProtocol(asyncio.Protocol):
     def __init__(self, upgrade: Upgrade) -> None:
         self._upgrade = upgrade
         self._data = b""

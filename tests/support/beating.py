@@ -20,9 +20,9 @@ def wait_beats(cluster: Cluster, node: str) -> None:
 
     def are_fresh() -> bool:
         """A drop in the time since the last contact shows that a new heartbeat arrived."""
-        for place, contact in enumerate(contacts()):
-            fresh[place] |= contact < longest[place]
-            longest[place] = max(longest[place], contact)
+        for index, contact in enumerate(contacts()):
+            fresh[index] |= contact < longest[index]
+            longest[index] = max(longest[index], contact)
         return all(fresh)
 
     wait_until(are_fresh, "heartbeats go on both ways", explain=cluster.explain)

@@ -24,19 +24,19 @@ class Authority:
         self.directory = directory
         self.file = directory / "ca.pem"
         subject = ["-subj", "/CN=our nodes", "-days", "30"]
-        use = ["-addext", "keyUsage=critical,keyCertSign,cRLSign"]
-        self._openssl("req", "-x509", *EC, *subject, *use, "-keyout", "ca.key", "-out", "ca.pem")
+        key_usage = ["-addext", "keyUsage=critical,keyCertSign,cRLSign"]
+        self._openssl("req", "-x509", *EC, *subject, *key_usage, "-keyout", "ca.key", "-out", "ca.pem")
 
-    def _openssl(self, *words: str) -> None:
-        command = ["openssl", *words]
+    def _openssl(self, *arguments: str) -> None:
+        command = ["openssl", *arguments]
         subprocess.run(command, cwd=self.directory, check=True, capture_output=True)
 
     def certify(self, name: str, *, days: int = 30) -> None:
         """Create `cert.pem` and `key.pem` for `name`. A validity of -1 days is already expired."""
         names = ["-subj", "/CN=node", "-addext", f"subjectAltName={name}"]
         self._openssl("req", *EC, *names, "-keyout", "key.pem", "-out", "node.csr")
-        by = ["-CA", "ca.pem", "-CAkey", "ca.key", "-days", str(days), "-copy_extensions", "copy"]
-        self._openssl("x509", "-req", "-in", "node.csr", *by, "-out", "cert.pem")
+        signing = ["-CA", "ca.pem", "-CAkey", "ca.key", "-days", str(days), "-copy_extensions", "copy"]
+        self._openssl("x509", "-req", "-in", "node.csr", *signing, "-out", "cert.pem")
 
     @property
     def options(self) -> list[str]:

@@ -12,8 +12,8 @@ LIBRARIES = ("/usr/lib/*/faketime/libfaketime.so.1", "/usr/lib/faketime/libfaket
 
 def library() -> Path | None:
     """Return where libfaketime is installed, None where it is not."""
-    found = (path for pattern in LIBRARIES for path in sorted(Path("/").glob(pattern[1:])))
-    return next(found, None)
+    paths = (path for pattern in LIBRARIES for path in sorted(Path("/").glob(pattern[1:])))
+    return next(paths, None)
 
 
 class NodeClock:

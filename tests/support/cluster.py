@@ -73,9 +73,9 @@ def replog(
     """Run one `replog` command to its end, started as `launch` does it."""
     words = list(map(str, arguments))
     with TemporaryDirectory() as directory:
-        given, output, errors = (Path(directory) / name for name in ("given", "output", "errors"))
-        given.write_text(stdin)
-        process = launch(words, clean_environment(settings), output, errors=errors, given=given)
+        stdin_path, output, errors = (Path(directory) / name for name in ("given", "output", "errors"))
+        stdin_path.write_text(stdin)
+        process = launch(words, clean_environment(settings), output, errors=errors, given=stdin_path)
         try:
             status = process.wait(timeout_s)
         finally:
@@ -85,8 +85,8 @@ def replog(
 
 def clean_environment(settings: Mapping[str, str] | None = None) -> dict[str, str]:
     """Return this process's environment without any setting of a node, plus `settings`."""
-    kept = {name: value for name, value in os.environ.items() if not name.startswith("REPLOG_")}
-    return {**kept, "PYTHONPATH": str(SOURCE), "PYTHONUNBUFFERED": "1", **(settings or {})}
+    inherited = {name: value for name, value in os.environ.items() if not name.startswith("REPLOG_")}
+    return {**inherited, "PYTHONPATH": str(SOURCE), "PYTHONUNBUFFERED": "1", **(settings or {})}
 
 
 class Node:
@@ -124,11 +124,11 @@ class Node:
     def url(self) -> str:
         return f"http://{self.host}:{self.port}"
 
-    def start(self, *more: str) -> None:
+    def start(self, *extra_options: str) -> None:
         assert self.process is None or self.process.poll() is not None, f"{self.name} runs"
         arguments = ["serve", "--role", self.role]
         arguments += ["--host", self.host, "--port", str(self.port), "--data-dir", str(self.data)]
-        arguments += [*self.options, *more]
+        arguments += [*self.options, *extra_options]
         self.process = launch(
             arguments,
             clean_environment(self.settings),
@@ -201,29 +201,29 @@ class ProcessCluster:
     ) -> None:
         ports = free_ports(secondaries + 1)
         options = secondary_options or {}
-        of_all = ["--failover", "new", "--write-concern", "majority"] if failover else []
+        common_options = ["--failover", "new", "--write-concern", "majority"] if failover else []
         names = [f"secondary-{number}" for number in range(1, secondaries + 1)]
-        followers = [
+        secondary_nodes = [
             Node(
                 name,
                 directory,
                 port,
                 role="secondary",
-                options=[*options.get(name, ()), *of_all],
+                options=[*options.get(name, ()), *common_options],
                 imports=imports,
             )
             for name, port in zip(names, ports[1:], strict=True)
         ]
-        known = [word for node in followers for word in ("--secondary", node.url)]
+        secondary_flags = [word for node in secondary_nodes for word in ("--secondary", node.url)]
         master = Node(
             MASTER,
             directory,
             ports[0],
             role="master",
-            options=[*known, *master_options, *of_all],
+            options=[*secondary_flags, *master_options, *common_options],
             imports=imports,
         )
-        self.node = {node.name: node for node in (master, *followers)}
+        self.node = {node.name: node for node in (master, *secondary_nodes)}
         self.nodes = tuple(self.node)
 
     @property

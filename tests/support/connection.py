@@ -15,7 +15,7 @@ from typing import cast
 NextRequest = Callable[[], tuple[bytes, str] | None]
 """Returns the bytes of a request and a label for its response, or None to stop."""
 
-Answered = Callable[[str, int, bytes, float], None]
+ResponseCallback = Callable[[str, int, bytes, float], None]
 """Called with the label, status, body and latency in seconds of each response."""
 
 
@@ -43,9 +43,9 @@ class Connection(asyncio.Protocol):
     `ended` becomes True when there was nothing more to send, False when the connection broke.
     """
 
-    def __init__(self, next_request: NextRequest, answered: Answered) -> None:
+    def __init__(self, next_request: NextRequest, on_response: ResponseCallback) -> None:
         self._next_request = next_request
-        self._answered = answered
+        self._on_response = on_response
         self._buffer = b""
         self._label = ""
         self._sent_at = 0.0
@@ -66,27 +66,27 @@ class Connection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         buffer = self._buffer + data if self._buffer else data
-        head_stop = buffer.find(b"\r\n\r\n")
-        if head_stop < 0:
+        head_end = buffer.find(b"\r\n\r\n")
+        if head_end < 0:
             self._buffer = buffer
             return
-        stop = head_stop + 4 + content_length(buffer[:head_stop])
+        stop = head_end + 4 + content_length(buffer[:head_end])
         if len(buffer) < stop:
             self._buffer = buffer
             return
         self._buffer = buffer[stop:]
         latency_s = time.perf_counter() - self._sent_at
-        self._answered(self._label, int(buffer[9:12]), buffer[head_stop + 4 : stop], latency_s)
+        self._on_response(self._label, int(buffer[9:12]), buffer[head_end + 4 : stop], latency_s)
         self._send()
 
     def _send(self) -> None:
-        following = self._next_request()
+        upcoming = self._next_request()
         assert self._transport is not None
-        if following is None:
+        if upcoming is None:
             self.ended.set_result(True)
             self._transport.close()
             return
-        request, self._label = following
+        request, self._label = upcoming
         self._sent_at = time.perf_counter()
         self._transport.write(request)
 

@@ -30,7 +30,7 @@ PORTS = {MASTER: "MASTER_PORT", S1: "SECONDARY_1_PORT", S2: "SECONDARY_2_PORT"}
 BUILD_TIMEOUT_S = 600
 
 
-def _answers(*command: str) -> bool:
+def _succeeds(*command: str) -> bool:
     try:
         return subprocess.run(command, capture_output=True, check=False).returncode == 0
     except FileNotFoundError:
@@ -40,14 +40,14 @@ def _answers(*command: str) -> bool:
 @cache
 def compose_commands() -> tuple[tuple[str, ...], ...]:
     """Return every Compose that is here: v2's `docker compose`, then 1.29's `docker-compose`."""
-    known = (("docker", "compose"), ("docker-compose",))
-    return tuple(command for command in known if _answers(*command, "version"))
+    candidates = (("docker", "compose"), ("docker-compose",))
+    return tuple(command for command in candidates if _succeeds(*command, "version"))
 
 
 @cache
 def why_not() -> str | None:
     """Return why containers cannot be started here, or None if they can."""
-    if not _answers("docker", "info"):
+    if not _succeeds("docker", "info"):
         return "no Docker engine answers `docker info`"
     if not compose_commands():
         return "neither `docker compose` nor `docker-compose` is here"

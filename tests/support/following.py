@@ -126,9 +126,9 @@ class Stream:
             if event.kind == "message":
                 assert event.id is not None
                 ids.append(event.id)
-        said = json.loads(event.data)
-        assert isinstance(said, dict)
-        return ids, said
+        payload = json.loads(event.data)
+        assert isinstance(payload, dict)
+        return ids, payload
 
     def bye(self) -> dict[str, object]:
         """Return what the last event says, after heartbeats, and that the stream ended."""
@@ -136,10 +136,10 @@ class Stream:
         while event.kind in (":", "retry"):
             event = self.event()
         assert event.kind == "bye", event
-        said = json.loads(event.data)
-        assert isinstance(said, dict)
+        payload = json.loads(event.data)
+        assert isinstance(payload, dict)
         assert self.rest() == b""
-        return said
+        return payload
 
     # --- lines and bytes ----------------------------------------------------------------
 
@@ -151,37 +151,37 @@ class Stream:
         """Return what comes until the end of the answer, or of the connection."""
         try:
             while True:
-                self._more_body()
+                self._receive_body()
         except (EOFError, ConnectionResetError):
             return self._body
 
-    def _body_until(self, mark: bytes) -> bytes:
-        while mark not in self._body:
-            self._more_body()
-        found, _, self._body = self._body.partition(mark)
-        return found + mark
+    def _body_until(self, delimiter: bytes) -> bytes:
+        while delimiter not in self._body:
+            self._receive_body()
+        before, _, self._body = self._body.partition(delimiter)
+        return before + delimiter
 
-    def _more_body(self) -> None:
+    def _receive_body(self) -> None:
         if self.is_whole:
             raise EOFError("the stream ended")
         if self.headers.get("transfer-encoding") != "chunked":
-            self._more_raw()
+            self._receive_raw()
             self._body, self._raw = self._body + self._raw, b""
             return
         size = int(self._raw_until(b"\r\n"), 16)
         while len(self._raw) < size + 2:
-            self._more_raw()
+            self._receive_raw()
         self._body += self._raw[:size]
         self._raw = self._raw[size + 2 :]
         self.is_whole = size == 0
 
-    def _raw_until(self, mark: bytes) -> bytes:
-        while mark not in self._raw:
-            self._more_raw()
-        found, _, self._raw = self._raw.partition(mark)
-        return found + mark
+    def _raw_until(self, delimiter: bytes) -> bytes:
+        while delimiter not in self._raw:
+            self._receive_raw()
+        before, _, self._raw = self._raw.partition(delimiter)
+        return before + delimiter
 
-    def _more_raw(self) -> None:
+    def _receive_raw(self) -> None:
         data = self.socket.recv(1 << 16)
         if not data:
             raise EOFError("the connection ended")
@@ -261,8 +261,8 @@ class Following:
                         entry = json.loads(event.data)
                         self.entries.append((entry["id"], entry["message"]))
                     elif event.kind == "bye":
-                        said = json.loads(event.data)
-                        assert said["next"] == self.last_id + 1, said
-                        self.byes.append(said["reason"])
+                        payload = json.loads(event.data)
+                        assert payload["next"] == self.last_id + 1, payload
+                        self.byes.append(payload["reason"])
         except EOFError:
             return

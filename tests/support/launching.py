@@ -44,7 +44,7 @@ class Process(Protocol):
 
 
 REPLOG = "replog.__main__"
-FROM_START = (
+STARTUP_VARIABLES = (
     "LD_PRELOAD",
     "FAKETIME_NO_CACHE",
     "FAKETIME_DONT_FAKE_MONOTONIC",
@@ -72,8 +72,8 @@ def launch(
         program: A module whose `main` runs in place of `replog`.
     """
     if CAN_FORK and not imports:
-        from_start = {name: environment[name] for name in FROM_START if name in environment}
-        launcher = _launcher(tuple(from_start.items()))
+        startup_variables = {name: environment[name] for name in STARTUP_VARIABLES if name in environment}
+        launcher = _launcher(tuple(startup_variables.items()))
         return launcher.start(
             program, arguments, environment, output=output, errors=errors or output, given=given
         )
@@ -92,32 +92,32 @@ def launch(
 
 
 @cache
-def _launcher(environment: tuple[tuple[str, str], ...]) -> _Launcher:
+def _launcher(environment: tuple[tuple[str, str], ...]) -> _LauncherClient:
     """Return this process's launcher for `environment`. It exits with this process."""
-    launcher = _Launcher(dict(environment))
+    launcher = _LauncherClient(dict(environment))
     atexit.register(launcher.close)
     return launcher
 
 
-class _Launcher:
+class _LauncherClient:
     """The client side of `tests.support.launcher`."""
 
     def __init__(self, environment: Mapping[str, str]) -> None:
-        self._socket, theirs = socket.socketpair()
-        self._news = self._socket.makefile("rb", 0)
+        self._socket, launcher_end = socket.socketpair()
+        self._messages = self._socket.makefile("rb", 0)
         self._statuses: dict[int, int] = {}
-        command = [sys.executable, "-u", "-m", "tests.support.launcher", str(theirs.fileno())]
-        with theirs:
+        command = [sys.executable, "-u", "-m", "tests.support.launcher", str(launcher_end.fileno())]
+        with launcher_end:
             self._process = subprocess.Popen(
                 command,
                 stdin=subprocess.DEVNULL,
                 env={**os.environ, "PYTHONPATH": f"{ROOT / 'src'}:{ROOT}", **environment},
-                pass_fds=[theirs.fileno()],
+                pass_fds=[launcher_end.fileno()],
             )
 
     def close(self) -> None:
         """End the launcher, and with it the nodes that a test forgot."""
-        self._news.close()
+        self._messages.close()
         self._socket.close()
         self._process.wait()
 
@@ -131,7 +131,7 @@ class _Launcher:
         errors: Path,
         given: Path,
     ) -> Process:
-        wish = {
+        request = {
             "program": program,
             "arguments": list(arguments),
             "environment": dict(environment),
@@ -139,37 +139,37 @@ class _Launcher:
             "errors": str(errors.absolute()),
             "given": str(given.absolute()),
         }
-        self._socket.sendall(json.dumps(wish).encode() + b"\n")
-        while (pid := self._hear()) is None:
+        self._socket.sendall(json.dumps(request).encode() + b"\n")
+        while (pid := self._receive()) is None:
             pass
         self._statuses.pop(pid, None)  # the kernel may have reused the pid
-        return _Forked(pid, self)
+        return _ForkedProcess(pid, self)
 
     def status(self, pid: int, *, timeout_s: float | None) -> int | None:
         """Return a node's exit status, or None if it is still running after `timeout_s`."""
         end = None if timeout_s is None else time.monotonic() + timeout_s
         while pid not in self._statuses:
-            left = None if end is None else max(0.0, end - time.monotonic())
-            if not select.select([self._news], [], [], left)[0]:
+            remaining_s = None if end is None else max(0.0, end - time.monotonic())
+            if not select.select([self._messages], [], [], remaining_s)[0]:
                 return None
-            self._hear()
+            self._receive()
         return self._statuses[pid]
 
-    def _hear(self) -> int | None:
+    def _receive(self) -> int | None:
         """Handle one message from the launcher, and return the process if one was started."""
-        line = self._news.readline()
+        line = self._messages.readline()
         assert line, "the launcher of nodes has died; what it printed stands above"
-        news: dict[str, int] = json.loads(line)
-        if "started" in news:
-            return news["started"]
-        self._statuses[news["ended"]] = news["status"]
+        message: dict[str, int] = json.loads(line)
+        if "started" in message:
+            return message["started"]
+        self._statuses[message["ended"]] = message["status"]
         return None
 
 
-class _Forked:
+class _ForkedProcess:
     """A process that the launcher forked, in the shape of a `subprocess.Popen`."""
 
-    def __init__(self, pid: int, launcher: _Launcher) -> None:
+    def __init__(self, pid: int, launcher: _LauncherClient) -> None:
         self.pid = pid
         self._launcher = launcher
 

@@ -113,7 +113,7 @@ class Load:
             connection.close()
 
     def _connection(self) -> Connection:
-        return Connection(self._next, self._answered)
+        return Connection(self._next, self._handle_response)
 
     def _next(self) -> tuple[bytes, str] | None:
         if self._stopping.is_set() or self._sent == self._total:
@@ -125,18 +125,18 @@ class Load:
             return append_request(messages[0], query=self._query), messages[0]
         return batch_request(messages, query=self._query), "\n".join(messages)
 
-    def _answered(self, label: str, status: int, body: bytes, latency_s: float) -> None:
-        told = self.acknowledged
-        told.statuses[status] = told.statuses.get(status, 0) + 1
+    def _handle_response(self, label: str, status: int, body: bytes, latency_s: float) -> None:
+        acknowledged = self.acknowledged
+        acknowledged.statuses[status] = acknowledged.statuses.get(status, 0) + 1
         if status != 200:
             return
-        answer = msgspec.json.decode(body)
+        response = msgspec.json.decode(body)
         if self._batch == 1:
-            assert answer["log"]["message"] == label, body
-            first, messages = answer["log"]["id"], [label]
+            assert response["log"]["message"] == label, body
+            first, messages = response["log"]["id"], [label]
         else:
-            first, messages = answer["first"], label.split("\n")
-            assert answer["count"] == len(messages), body
+            first, messages = response["first"], label.split("\n")
+            assert response["count"] == len(messages), body
         for id_, message in enumerate(messages, first):
-            if told.messages.setdefault(id_, message) != message:
-                told.doubles.append(id_)
+            if acknowledged.messages.setdefault(id_, message) != message:
+                acknowledged.doubles.append(id_)

@@ -14,7 +14,7 @@ REQUIRE_FAULTS = bool(os.environ.get("REPLOG_REQUIRE_FAULTS"))
 
 def need(*needs: Need) -> None:
     """Skip the test that calls this where one of `needs` is not met."""
-    lacks = lacking(needs)
-    if lacks is not None:
-        assert not REQUIRE_FAULTS, lacks
-        pytest.skip(lacks)
+    reason = lacking(needs)
+    if reason is not None:
+        assert not REQUIRE_FAULTS, reason
+        pytest.skip(reason)

@@ -63,8 +63,8 @@ class Passage:
     def flush(self) -> None:
         """Forward the bytes that may pass. The first byte opens the connection to the listener."""
         onward = self.onward
-        may_dial = not onward.is_held and not onward.way.is_held and not onward.is_dead
-        if onward.sink is None and self._dialling is None and may_dial:
+        can_dial = not onward.is_held and not onward.way.is_held and not onward.is_dead
+        if onward.sink is None and self._dialling is None and can_dial:
             self._dialling = asyncio.ensure_future(self._dial())
         onward.flush()
         self.back.flush()
@@ -184,38 +184,38 @@ class Proxy:
         self._server = await loop.create_server(lambda: _Dialler(self), "127.0.0.1", 0)
         self.url = f"http://127.0.0.1:{self._server.sockets[0].getsockname()[1]}"
 
-    def do(self, act: Callable[[], T]) -> T:
+    def do(self, action: Callable[[], T]) -> T:
         """Return what `act` returns on the loop of the network."""
-        return self._network.do(act)
+        return self._network.do(action)
 
     def change(self, change: Callable[[Proxy], object]) -> None:
         """Apply `change` atomically to the proxy's settings."""
 
-        def act() -> None:
+        def action() -> None:
             change(self)
             self._flush()
 
-        self.do(act)
+        self.do(action)
 
     def pass_all(self) -> None:
         """End every fault. A connection that lost bytes stays dead until an end gives it up."""
 
-        def act() -> None:
+        def action() -> None:
             self.refuses_new = False
             for way in (self.onward, self.back):
                 way.pass_all()
             self._flush()
 
-        self.do(act)
+        self.do(action)
 
     def hold(self, *, onward: bool = True, back: bool = True) -> None:
         """Hold all traffic without losing it, like a partition with TCP retransmission."""
 
-        def act() -> None:
+        def action() -> None:
             self.onward.is_held, self.back.is_held = onward, back
             self._flush()
 
-        self.do(act)
+        self.do(action)
 
     def lose(self, *, onward: bool = True, back: bool = True, new: bool = True) -> None:
         """Drop all bytes but keep the connections open and permanently dead (a black hole).
@@ -224,13 +224,13 @@ class Proxy:
             new: Also drop the traffic of new connections. Otherwise they work normally.
         """
 
-        def act() -> None:
+        def action() -> None:
             for passage in self.passages_open:
                 passage.onward.is_dead |= onward
                 passage.back.is_dead |= back
             self.onward.is_lost, self.back.is_lost = onward and new, back and new
 
-        self.do(act)
+        self.do(action)
 
     def cut(self) -> None:
         """Reset every connection. New ones are accepted unless `refuse` was called."""
@@ -239,11 +239,11 @@ class Proxy:
     def refuse(self) -> None:
         """Reset every connection, and new ones, until `pass_all`."""
 
-        def act() -> None:
+        def action() -> None:
             self.refuses_new = True
             self._cut()
 
-        self.do(act)
+        self.do(action)
 
     def _cut(self) -> None:
         for passage in list(self.passages_open):
@@ -299,10 +299,10 @@ class Network:
         self.proxies.append(proxy)
         return proxy
 
-    def do(self, act: Callable[[], T]) -> T:
+    def do(self, action: Callable[[], T]) -> T:
         """Return what `act` returns on the loop of this network."""
 
         async def run() -> T:
-            return act()
+            return action()
 
         return asyncio.run_coroutine_threadsafe(run(), self._loop).result()

@@ -90,11 +90,11 @@ class RunningNode:
 
     def segments(self) -> dict[str, bytes]:
         """Return what each file holds; one that goes meanwhile (a repair renames) is left out."""
-        held: dict[str, bytes] = {}
+        contents: dict[str, bytes] = {}
         for path in (self.directory / "segments").iterdir():
             with contextlib.suppress(FileNotFoundError):
-                held[path.name] = path.read_bytes()
-        return held
+                contents[path.name] = path.read_bytes()
+        return contents
 
     def link_states(self) -> list[str]:
         return [secondary.link for secondary in self.node.health().secondaries]

@@ -39,8 +39,8 @@ SYNC_FILE_RANGE_ALL = 1 | 2 | 4
 PAGE_BYTES = 4096
 DEVICE_BYTES = 16 << 20
 PLATTER_BYTES = DEVICE_BYTES + (2 << 20)
-MAKING = ("-q", "-F", "-b", str(PAGE_BYTES), "-E", "nodiscard,lazy_itable_init=0")
-MOUNTING = "loop,data=ordered"
+MKFS_OPTIONS = ("-q", "-F", "-b", str(PAGE_BYTES), "-E", "nodiscard,lazy_itable_init=0")
+MOUNT_OPTIONS = "loop,data=ordered"
 
 
 class PowerDisk:
@@ -62,15 +62,15 @@ class PowerDisk:
             each.mkdir(parents=True)
         with disk._platter.open("xb") as file:
             file.truncate(PLATTER_BYTES)
-        _run("mkfs.ext4", *MAKING, "-O", "^has_journal", disk._platter)
+        _run("mkfs.ext4", *MKFS_OPTIONS, "-O", "^has_journal", disk._platter)
         try:
             _mount("loop", disk._platter, disk._cells)
             with disk._device.open("xb") as file:
                 file.write(bytes(DEVICE_BYTES))  # all its blocks are given now, and never moved
-            _run("mkfs.ext4", *MAKING, "-J", "size=4", disk._device)
+            _run("mkfs.ext4", *MKFS_OPTIONS, "-J", "size=4", disk._device)
             with disk._device.open("rb") as file:
                 os.fsync(file.fileno())
-            _mount(MOUNTING, disk._device, directory)
+            _mount(MOUNT_OPTIONS, disk._device, directory)
             yield disk
         finally:
             for mount in (directory, disk._cells):
@@ -112,7 +112,7 @@ class PowerDisk:
         # for a moment. A mount at that time would get the one that is shut down.
         wait_until(lambda: not _run("losetup", "-j", self._platter), "the loop device is free")
         _mount("loop", self._platter, self._cells)
-        _mount(MOUNTING, self._device, self.directory)
+        _mount(MOUNT_OPTIONS, self._device, self.directory)
 
 
 @contextmanager
@@ -149,11 +149,11 @@ def freeze(pid: int) -> None:
 
 
 def _states(pid: int) -> set[str]:
-    found = set()
+    states = set()
     for path in Path(f"/proc/{pid}/task").glob("*/stat"):
         with suppress(FileNotFoundError, ProcessLookupError):
-            found.add(path.read_text().rpartition(")")[2].split()[0])
-    return found
+            states.add(path.read_text().rpartition(")")[2].split()[0])
+    return states
 
 
 # --- the kernel ------------------------------------------------------------------------------

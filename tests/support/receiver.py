@@ -19,13 +19,13 @@ AFTER = Head(Epoch(5), EntryId(9), b"\x11" * 32)
 PATHS = pytest.mark.parametrize("unknown", ["", ',"x":1'], ids=["plain", "unusual"])
 
 
-def scan_run(payload: bytes, *, after: Head, last_time: bytes, **given: object) -> VerifiedRun:
+def scan_run(payload: bytes, *, after: Head, last_time: bytes, **options: object) -> VerifiedRun:
     """Walk to the end or the first bad place; `given` is what `Walk` takes."""
-    return BatchWalker(payload, BatchBoundary(0, after, last_time), **given).verify_all()
+    return BatchWalker(payload, BatchBoundary(0, after, last_time), **options).verify_all()
 
 
-def verify_run(payload: bytes, **given: object) -> VerifiedRun:
-    return scan_run(payload, **given).require_valid()
+def verify_run(payload: bytes, **options: object) -> VerifiedRun:
+    return scan_run(payload, **options).require_valid()
 
 
 def verify(
@@ -53,7 +53,7 @@ def batch(
     rest: str = "",
 ) -> bytes:
     """Return a batch of entries 10 and 11 that follows `AFTER`, with the given overrides."""
-    made = format1.batch(
+    encoded = format1.batch(
         format1.entries(10, "a", "b") if lines is None else lines,
         first=first,
         last=last,
@@ -63,7 +63,7 @@ def batch(
         time=time,
         rest=rest,
     )
-    return made.payload
+    return encoded.payload
 
 
 def refused(payload: bytes, reason: str, *, strict: bool = False) -> None:
@@ -76,5 +76,5 @@ def opening(header: bytes, *, after: Head = AFTER, unknown: str = "") -> bytes:
     first = after.last_id + 1
     lines = header + format1.entries(first, "a")
     epoch = after.epoch or 1
-    made = format1.batch(lines, first=first, last=first, epoch=epoch, prev=after.hash, rest=unknown)
-    return made.payload
+    encoded = format1.batch(lines, first=first, last=first, epoch=epoch, prev=after.hash, rest=unknown)
+    return encoded.payload

@@ -25,17 +25,17 @@ ROUTES = "TEST_ROUTES"
 
 def route(cluster: ProcessCluster, network: Network) -> Mapping[str, list[Proxy]]:
     """Lead all that passes between nodes through proxies; return those around each node."""
-    around: dict[str, list[Proxy]] = {name: [] for name in cluster.nodes}
+    proxies_by_node: dict[str, list[Proxy]] = {name: [] for name in cluster.nodes}
     for name, node in cluster.node.items():
         routes = {}
         for other_name, other in cluster.node.items():
             if other is not node:
                 proxy = network.proxy(other.port)
                 routes[other.port] = urlsplit(proxy.url).port
-                around[name].append(proxy)
-                around[other_name].append(proxy)
+                proxies_by_node[name].append(proxy)
+                proxies_by_node[other_name].append(proxy)
         node.program, node.settings = __name__, {ROUTES: json.dumps(routes)}
-    return around
+    return proxies_by_node
 
 
 def main() -> None:

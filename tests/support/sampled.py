@@ -6,9 +6,9 @@ from collections.abc import Sequence
 from random import Random
 
 
-def some(places: Sequence[int], count: int) -> list[int]:
+def some(positions: Sequence[int], count: int) -> list[int]:
     """Return `count` of `places`: the first, the last, and others that a fixed seed draws."""
-    if len(places) <= count:
-        return list(places)
-    inner = Random(count).sample(range(1, len(places) - 1), count - 2)
-    return [places[at] for at in (0, *sorted(inner), len(places) - 1)]
+    if len(positions) <= count:
+        return list(positions)
+    inner = Random(count).sample(range(1, len(positions) - 1), count - 2)
+    return [positions[index] for index in (0, *sorted(inner), len(positions) - 1)]

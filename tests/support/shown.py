@@ -13,16 +13,16 @@ _VARYING = (
 """Patterns for times, hashes, node ids, omitted text and line breaks."""
 
 
-def is_as_shown(said: str, shown: str) -> bool:
+def is_as_shown(actual: str, documented: str) -> bool:
     """Return whether `said` matches `shown`, ignoring variable parts and whitespace."""
     pattern = ""
-    place = 0
-    text = shown.strip()
-    form = re.compile("|".join(f"({varying})" for varying, _ in _VARYING))
-    for found in form.finditer(text):
-        assert found.lastindex is not None
-        pattern += re.escape(text[place : found.start()])
-        pattern += _VARYING[found.lastindex - 1][1]
-        place = found.end()
-    pattern += re.escape(text[place:])
-    return re.fullmatch(pattern, said.strip(), re.DOTALL) is not None
+    position = 0
+    text = documented.strip()
+    varying_pattern = re.compile("|".join(f"({varying})" for varying, _ in _VARYING))
+    for match in varying_pattern.finditer(text):
+        assert match.lastindex is not None
+        pattern += re.escape(text[position : match.start()])
+        pattern += _VARYING[match.lastindex - 1][1]
+        position = match.end()
+    pattern += re.escape(text[position:])
+    return re.fullmatch(pattern, actual.strip(), re.DOTALL) is not None

@@ -26,11 +26,11 @@ class SlowDisk:
 
     def take(self, seconds: float, *, part: float = 1.0) -> None:
         """Slow down a random fraction `part` of the syncs to this duration."""
-        self._put("plan", f"{seconds} {part}")
+        self._write_control_file("plan", f"{seconds} {part}")
 
     def hold(self) -> None:
         """Let no sync that begins from now on end before `release`."""
-        self._put("hold", "")
+        self._write_control_file("hold", "")
 
     def release(self) -> None:
         (self._directory / "hold").unlink()
@@ -38,24 +38,24 @@ class SlowDisk:
     @property
     def is_inside(self) -> bool:
         """Whether a slowed sync is in progress."""
-        noted = self._noted()
-        return noted.count("begins") > noted.count("ends")
+        events = self._events()
+        return events.count("begins") > events.count("ends")
 
     @property
     def begun(self) -> int:
         """The number of slowed syncs that have started."""
-        return self._noted().count("begins")
+        return self._events().count("begins")
 
     @property
     def slowed(self) -> int:
         """How many syncs were slow so far."""
-        return self._noted().count("ends")
+        return self._events().count("ends")
 
-    def _noted(self) -> list[str]:
+    def _events(self) -> list[str]:
         log = self._directory / "log"
         return log.read_text().split() if log.exists() else []
 
-    def _put(self, name: str, text: str) -> None:
+    def _write_control_file(self, name: str, text: str) -> None:
         new = self._directory / f"{name}.new"
         new.write_text(text)
         new.rename(self._directory / name)

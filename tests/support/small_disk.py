@@ -14,7 +14,7 @@ from pathlib import Path
 
 
 @contextmanager
-def taking_all() -> Iterator[None]:
+def ignoring_enospc() -> Iterator[None]:
     """Ignore the error when no space is left."""
     try:
         yield
@@ -33,24 +33,24 @@ class SmallDisk:
 
     @property
     def free_bytes(self) -> int:
-        state = os.statvfs(self._directory)
-        return state.f_bavail * state.f_frsize
+        stats = os.statvfs(self._directory)
+        return stats.f_bavail * stats.f_frsize
 
     @property
     def size_bytes(self) -> int:
-        state = os.statvfs(self._directory)
-        return state.f_blocks * state.f_frsize
+        stats = os.statvfs(self._directory)
+        return stats.f_blocks * stats.f_frsize
 
     def fill(self, *, leave: int) -> None:
         """Take all space but `leave` bytes; a node that writes meanwhile may take those."""
-        with taking_all(), self._ballast.open("ab", buffering=0) as file:
+        with ignoring_enospc(), self._ballast.open("ab", buffering=0) as file:
             file.write(bytes(max(0, self.free_bytes - leave)))
 
     def fill_names(self, *, leave: int) -> None:
         """Let no more than `leave` new files be made; those that are there may grow."""
         self._names.mkdir(exist_ok=True)
         number = 0
-        with taking_all():
+        with ignoring_enospc():
             while os.statvfs(self._directory).f_favail > leave:
                 (self._names / str(number)).touch()
                 number += 1

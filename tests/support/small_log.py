@@ -40,8 +40,8 @@ def make(appends: list[Append], *, seal: bool = False) -> tuple[bytes, list[Head
         time_ms += append.later_ms
         keys = {EntryId(after.last_id + 1 + n): key for n, key in (append.keys or {}).items()}
         topics = {
-            topic: tuple(EntryId(after.last_id + 1 + n) for n in places)
-            for topic, places in (append.topics or {}).items()
+            topic: tuple(EntryId(after.last_id + 1 + n) for n in indexes)
+            for topic, indexes in (append.topics or {}).items()
         }
         encoded = encode_batch(
             after=after,

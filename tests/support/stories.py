@@ -22,9 +22,9 @@ LONG_S = 120.0
 
 def append(cluster: Cluster, message: str, *, w: int | str | None = None) -> int:
     """Append at the master, assert that it is answered 200, and return the id."""
-    answer = try_append(cluster, message, w=w)
-    assert answer.status_code == 200, f"{answer.text}\n{cluster.explain()}"
-    log = answer.json()["log"]
+    response = try_append(cluster, message, w=w)
+    assert response.status_code == 200, f"{response.text}\n{cluster.explain()}"
+    log = response.json()["log"]
     assert log["message"] == message
     return int(log["id"])
 
@@ -90,9 +90,9 @@ class WaitingAppend:
 
 def messages(cluster: Cluster, node: str) -> list[str]:
     """Return what `GET /logs` shows; its ids must be 1, 2, 3 …"""
-    answer = call("GET", f"{cluster.url(node)}/logs", timeout_s=LONG_S)
-    assert answer.status_code == 200, answer.text
-    log = msgspec.json.decode(answer.content)
+    response = call("GET", f"{cluster.url(node)}/logs", timeout_s=LONG_S)
+    assert response.status_code == 200, response.text
+    log = msgspec.json.decode(response.content)
     assert [entry["id"] for entry in log] == list(range(1, len(log) + 1)), f"not dense on {node}"
     return [entry["message"] for entry in log]
 
@@ -100,18 +100,18 @@ def messages(cluster: Cluster, node: str) -> list[str]:
 def last_id(cluster: Cluster, node: str) -> int:
     """Return the last id that the node shows, -1 where it does not answer."""
     try:
-        answer = call("GET", f"{cluster.url(node)}/health", timeout_s=5)
+        response = call("GET", f"{cluster.url(node)}/health", timeout_s=5)
     except httpx2.TransportError:
         return -1
-    return int(answer.json()["committed_id"]) if answer.status_code == 200 else -1
+    return int(response.json()["committed_id"]) if response.status_code == 200 else -1
 
 
 def wait_equal(cluster: Cluster, *, deadline_s: float = DEADLINE_S) -> None:
     """Wait until every node shows as many entries as the master."""
 
     def is_equal() -> bool:
-        shown = [last_id(cluster, node) for node in cluster.nodes]
-        return shown[0] >= 0 and len(set(shown)) == 1
+        last_ids = [last_id(cluster, node) for node in cluster.nodes]
+        return last_ids[0] >= 0 and len(set(last_ids)) == 1
 
     wait_until(is_equal, "all nodes are equal", deadline_s=deadline_s, explain=cluster.explain)
 
@@ -121,26 +121,26 @@ def wait_linked(cluster: Cluster) -> None:
     append(cluster, "is everybody there?", w="all")
 
 
-def check_history(cluster: Cluster, told: dict[int, str]) -> None:
+def check_history(cluster: Cluster, acknowledged: dict[int, str]) -> None:
     """Assert that all nodes hold every acknowledged entry once, in order, in identical files.
 
     Args:
         told: message of each acknowledged id; messages differ from each other.
     """
     wait_equal(cluster, deadline_s=LONG_S)
-    shown = messages(cluster, MASTER)
+    visible = messages(cluster, MASTER)
     for node in cluster.nodes[1:]:
-        assert messages(cluster, node) == shown, f"{node} shows another log than the master"
-    for entry_id, message in told.items():
-        found = shown[entry_id - 1 : entry_id]
-        assert found == [message], f"entry {entry_id} was acknowledged as {message!r}"
-    assert len(set(shown)) == len(shown), "an entry is there twice"
+        assert messages(cluster, node) == visible, f"{node} shows another log than the master"
+    for entry_id, message in acknowledged.items():
+        stored = visible[entry_id - 1 : entry_id]
+        assert stored == [message], f"entry {entry_id} was acknowledged as {message!r}"
+    assert len(set(visible)) == len(visible), "an entry is there twice"
     verify(cluster)
 
 
 def set_delay(cluster: Cluster, node: str, seconds: float) -> None:
-    answer = call("PUT", f"{cluster.url(node)}/delay", body=json.dumps({"seconds": seconds}))
-    assert answer.status_code in {200, 204}, answer.text
+    response = call("PUT", f"{cluster.url(node)}/delay", body=json.dumps({"seconds": seconds}))
+    assert response.status_code in {200, 204}, response.text
 
 
 def is_ready(cluster: Cluster, node: str) -> bool:

@@ -13,7 +13,7 @@ from collections import deque
 
 QUEUED_BYTES_MAX = 4 * 1024 * 1024
 """The buffer per direction while traffic is held, like two kernel socket buffers."""
-PIECE_BYTES = 1024
+CHUNK_BYTES = 1024
 """The chunk size on a bandwidth-limited connection."""
 _RESET = struct.pack("ii", 1, 0)
 
@@ -90,12 +90,12 @@ class Stream:
             return
         data = way.corrupt(data)
         now = asyncio.get_running_loop().time()
-        size = len(data) if way.bytes_per_s is None else PIECE_BYTES
+        size = len(data) if way.bytes_per_s is None else CHUNK_BYTES
         for start in range(0, len(data), size):
-            piece = data[start : start + size]
+            chunk = data[start : start + size]
             due = max(now + way.delay_s, self._free_at)
-            self._free_at = due + (len(piece) / way.bytes_per_s if way.bytes_per_s else 0.0)
-            self._queue.append((due, piece))
+            self._free_at = due + (len(chunk) / way.bytes_per_s if way.bytes_per_s else 0.0)
+            self._queue.append((due, chunk))
         self._queued_bytes += len(data)
         if self._queued_bytes > QUEUED_BYTES_MAX and self.source is not None:
             self.source.pause_reading()
@@ -130,8 +130,8 @@ class Stream:
                 self.sink.write(data)
         if self.source is not None and self._queued_bytes <= QUEUED_BYTES_MAX:
             self.source.resume_reading()
-        is_told = not self.keeps_end and not self.way.keeps_ends and not self.way.is_lost
-        if self.has_ended and not self._queue and is_told and not self.is_over:
+        forwards_close = not self.keeps_end and not self.way.keeps_ends and not self.way.is_lost
+        if self.has_ended and not self._queue and forwards_close and not self.is_over:
             self.is_over = True
             if self.was_reset:
                 reset(self.sink)
@@ -150,8 +150,8 @@ class Stream:
 
 def reset(transport: asyncio.Transport) -> None:
     """End a connection with a reset: what it has not sent is dropped."""
-    known = transport.get_extra_info("socket")
-    if not transport.is_closing() and known is not None:
+    sock = transport.get_extra_info("socket")
+    if not transport.is_closing() and sock is not None:
         with contextlib.suppress(OSError):
-            known.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET)
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET)
     transport.abort()

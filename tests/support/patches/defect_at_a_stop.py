@@ -19,11 +19,11 @@ def _fail(number: int, frame: FrameType | None) -> None:
     exit_process(0)
 
 
-def _open_for_long(*arguments: object, **keywords: object) -> None:
+def _open_slowly(*arguments: object, **keywords: object) -> None:
     del arguments, keywords
     signal.signal(signal.SIGTERM, _fail)
     _log.info("it opens")
     time.sleep(600)
 
 
-setattr(Log, "open", _open_for_long)  # noqa: B010 - of another type
+setattr(Log, "open", _open_slowly)  # noqa: B010 - of another type

@@ -5,9 +5,9 @@ from __future__ import annotations
 from replog.http.routes.append import AppendInProgress
 
 
-def _hung_up(append: AppendInProgress) -> None:
+def _handle_disconnect(append: AppendInProgress) -> None:
     """Treat the disconnect as a response, without releasing the slot."""
     append._request = None
 
 
-AppendInProgress.handle_disconnect = _hung_up  # type: ignore[method-assign]
+AppendInProgress.handle_disconnect = _handle_disconnect  # type: ignore[method-assign]

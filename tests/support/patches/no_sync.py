@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 
 
-def leave_it(descriptor: int) -> None:
+def skip_sync(descriptor: int) -> None:
     """Return at once, as if all were on stable storage."""
 
 
-os.fsync = os.fdatasync = leave_it  # type: ignore[assignment]
+os.fsync = os.fdatasync = skip_sync  # type: ignore[assignment]

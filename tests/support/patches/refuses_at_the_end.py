@@ -6,9 +6,9 @@ from replog.core.append.acks import AckTracker
 from replog.core.effects import AnswerAppend, Effect, RefusalReason, Refused
 
 
-def _refuse_all(answers: AckTracker, out: list[Effect]) -> None:
+def _refuse_all(tracker: AckTracker, out: list[Effect]) -> None:
     refused = Refused(RefusalReason.STOPPING, "the node is stopping")
-    out += [AnswerAppend(one.event.request, refused) for one in answers._waiters.pop_all()]
+    out += [AnswerAppend(waiter.event.request, refused) for waiter in tracker._waiters.pop_all()]
 
 
 AckTracker.respond_pending_to_all = _refuse_all  # type: ignore[method-assign, assignment]

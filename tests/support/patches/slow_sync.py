@@ -13,7 +13,7 @@ from collections.abc import Callable
 from pathlib import Path
 from random import Random
 
-LOOKS_EVERY_S = 0.005
+POLL_INTERVAL_S = 0.005
 
 _directory = Path(os.environ["SLOW_DISK"])
 _random = Random(_directory.name)
@@ -24,14 +24,14 @@ def slowed(sync: Callable[[int], None]) -> Callable[[int], None]:
 
     def sync_slowly(descriptor: int) -> None:
         seconds = _seconds()
-        held = (_directory / "hold").exists()
-        if seconds or held:
-            _note("begins")
+        is_held = (_directory / "hold").exists()
+        if seconds or is_held:
+            _record("begins")
             end = time.monotonic() + seconds
             while time.monotonic() < end or (_directory / "hold").exists():
-                time.sleep(LOOKS_EVERY_S)
+                time.sleep(POLL_INTERVAL_S)
             sync(descriptor)
-            _note("ends")
+            _record("ends")
         else:
             sync(descriptor)
 
@@ -40,15 +40,15 @@ def slowed(sync: Callable[[int], None]) -> Callable[[int], None]:
 
 def _seconds() -> float:
     try:
-        seconds, part = map(float, (_directory / "plan").read_text().split())
+        seconds, fraction = map(float, (_directory / "plan").read_text().split())
     except FileNotFoundError:
         return 0.0
-    return seconds if _random.random() < part else 0.0
+    return seconds if _random.random() < fraction else 0.0
 
 
-def _note(what: str) -> None:
+def _record(event: str) -> None:
     with (_directory / "log").open("a") as file:
-        file.write(f"{what}\n")
+        file.write(f"{event}\n")
 
 
 os.fsync = slowed(os.fsync)  # type: ignore[assignment]
