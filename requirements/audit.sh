@@ -1,7 +1,8 @@
 #!/bin/sh
-# audit.sh [OPTIONS]   looks the pinned packages of a node up among known vulnerabilities (osv.dev)
+# audit.sh [OPTIONS]   checks the pinned runtime packages for known vulnerabilities (osv.dev)
 #
-# It warns and never fails: what was found today was there yesterday. OPTIONS are pip-audit's.
+# Findings are only warnings, because a new advisory must not block an unrelated change.
+# OPTIONS are passed to pip-audit.
 cd "$(dirname "$0")/.." || exit 0
 venv=.venv-audit
 [ -x $venv/bin/pip-audit ] || {

@@ -1,15 +1,15 @@
 #!/bin/sh
-# setup.sh VENV             makes VENV with what running needs, and VENV/bin/replog
-# setup.sh VENV dev         the same, with what tests and linters need too
-# setup.sh --find 3.12      prints the path of that Python, if it can make a venv
+# setup.sh VENV             creates VENV with the runtime dependencies and VENV/bin/replog
+# setup.sh VENV dev         also installs the development dependencies
+# setup.sh --find 3.12      prints the path of that Python, if it can create a venv
 #
-# PYTHON chooses the interpreter; otherwise python3 is taken if it is supported, else the newest
-# one found that is. A VENV that is there is kept and brought up to date. Installing the project
-# itself needs no network and no build: its src/ is put on the path.
+# PYTHON selects the interpreter. The default is python3 if it is supported, and otherwise the
+# newest supported version installed. An existing VENV is updated in place. The project itself is
+# not built: a .pth file adds src/ to the import path.
 set -eu
 cd "$(dirname "$0")/.."
 
-usable() { # Python 3.11 or newer, with venv and the pip that it installs
+usable() { # Python 3.11 or newer, with the venv and ensurepip modules
   "$1" -c 'import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1
 }
 
@@ -53,7 +53,7 @@ if [ "$1" = --find ]; then
 fi
 
 venv=$1 what=${2:-runtime} python=
-# One that is missing, was interrupted while it was made, or lost its Python, is made anew.
+# Recreate the venv if it is missing, incomplete or has lost its interpreter.
 if ! "$venv/bin/python" -c 'import pip, sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; then
   python=$(find_any) || explain
 fi
@@ -65,13 +65,13 @@ esac
 "$venv/bin/python" -m pip install --quiet --disable-pip-version-check --require-hashes \
   -r "requirements/$what.txt"
 
-# So that the first start is as fast as the others.
+# Precompile the source, so that the first start is as fast as later ones.
 "$venv/bin/python" -m compileall -q src
 
 site=$("$venv/bin/python" -c 'import sysconfig; print(sysconfig.get_path("purelib"))')
 (cd src && pwd) >"$site/replog.pth"
-# Python by its whole path, which may hold blanks: a first line of Python's own cannot name that.
-# It is the path of this file that the command line tells people to type.
+# The script starts Python through sh, because a shebang cannot hold a path with spaces.
+# The CLI uses this script's path in the commands that it suggests.
 bin=$(cd "$venv/bin" && pwd)
 cat >"$venv/bin/replog" <<SCRIPT
 #!/bin/sh

@@ -1,8 +1,8 @@
-"""Three Debian machines for a test: files, names, processes and a network of their own.
+"""Simulated Debian machines, each with its own files, host name, processes and network.
 
-Linux, as root. Each has a /etc, /home, /opt, /usr/local and /var/lib that nobody else sees,
-and ends with all that runs on it. Programs that would need the internet, or an init, have
-stand-ins: see `stand_in.py`.
+This needs root on Linux. Each machine has a private /etc, /opt, /usr/local, /var/lib and home
+directory, and its processes are killed when it stops. Programs that would need the internet or an
+init system are replaced by the fakes in `fake_programs.py`.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ exec sleep infinity
 
 
 class Machines:
-    """Runs scripts as root on machines of these names, which reach each other by them."""
+    """Runs scripts as root on the named machines, which can reach each other by name."""
 
     def __init__(self, directory: Path, *names: str) -> None:
         self._directory = directory
@@ -68,7 +68,7 @@ class Machines:
         self._cleanup.close()
 
     def files(self, name: str) -> Path:
-        """Return where the machine's own folders are, seen from outside."""
+        """Return the host directory that holds the machine's private directories."""
         return self._directory / name
 
     def address(self, name: str) -> str:
@@ -86,14 +86,14 @@ class Machines:
         text = SETUP_SCRIPT.format(name=name, files=files)
         machine = subprocess.Popen([*command, text], stdout=subprocess.PIPE, text=True)
         stack.enter_context(machine)
-        stack.callback(machine.kill)  # and with it every process of the machine
+        stack.callback(machine.kill)  # this also kills every process on the machine
         assert machine.stdout is not None
         self._pids[name] = int(machine.stdout.readline())
 
     def run(self, name: str, script: str) -> str:
-        """Run `script` where the last one ended, and return what it prints.
+        """Run `script` in the directory where the previous script ended, and return its output.
 
-        A command of it that fails is an error.
+        The test fails if any command in the script fails.
         """
         script = f'cd "$(cat ~/.cwd 2>/dev/null)"\n{script}\npwd >~/.cwd'
         environment = {
@@ -110,7 +110,7 @@ class Machines:
             capture_output=True,
             text=True,
             check=False,
-            timeout=4 * DEADLINE_S,  # on a busy machine a script of many commands takes its time
+            timeout=4 * DEADLINE_S,  # a long script is slow on a busy host
         )
         assert done.returncode == 0, f"{name}: {script}\n{done.stdout}{done.stderr}"
         return done.stdout

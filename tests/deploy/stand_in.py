@@ -1,7 +1,8 @@
-"""What stands in for programs on the machines of `machines.py`: `stand_in.py NAME ARGUMENTS`.
+"""Fake programs for the machines of `machines.py`. Usage: `fake_programs.py NAME ARGUMENTS`.
 
-apt-get: what it would install is here. git: a clone is this checkout, with what was
-installed for it. scp: copies between the machines' files. systemctl: starts what a unit says.
+`apt-get` does nothing, because the packages are already installed. `git clone` links to this
+checkout and its virtual environment. `scp` copies between the machines' directories. `systemctl`
+starts and stops the command of a unit file.
 """
 
 from __future__ import annotations
@@ -49,7 +50,7 @@ def systemctl(command: str, *arguments: str) -> None:
         if command != "stop":
             start(arguments[0])
     else:
-        raise SystemExit(f"no stand-in for systemctl {command}")
+        raise SystemExit(f"the fake systemctl does not support {command}")
 
 
 def settings_of(unit: str) -> dict[str, list[str]]:

@@ -1,5 +1,5 @@
-# For the tests: build where package indexes are reached over the host's network only, and
-# once for all clusters.
+# Overrides for the tests. All clusters share one image. The build uses the host's network,
+# because the package index may be reachable only from there.
 x-node: &node
   image: ${TEST_IMAGE}
   build: {network: host}

@@ -74,7 +74,7 @@ def is_pure(path):
 
 
 def imports_of(path):
-    """Yield the modules that a module imports when it runs: not those for types alone."""
+    """Yield the modules that a module imports at run time, skipping TYPE_CHECKING blocks."""
     pending = [tree_of(path)]
     while pending:
         node = pending.pop()

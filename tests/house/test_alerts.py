@@ -18,7 +18,7 @@ def test_alert_rules_pass_their_promtool_tests():
 
 @needs("promtool")
 def test_dashboard_filters_by_cluster_even_when_all_nodes_are_down(tmp_path):
-    """Targets have labels of their own, such as a pod."""
+    """The queries must tolerate extra target labels, such as `pod`."""
     panels = json.loads((ROOT / "deploy" / "dashboard.json").read_text())["panels"]
     queries = {panel["title"]: panel["targets"][0]["expr"] for panel in panels}
     metrics = {"up": 1, "replog_is_master": 1, "replog_committed_id": 7}

@@ -54,7 +54,7 @@ def test_documented_commands_and_options_match_the_cli():
             for spelling in parameter.opts
             if spelling.startswith("--")
         }
-        if name == "serve":  # its settings stand in docs/reference/configuration.md
+        if name == "serve":  # its settings are listed in docs/reference/configuration.md
             options = {"--config"}
         assert (
             options - common

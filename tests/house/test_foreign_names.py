@@ -31,7 +31,7 @@ DOCUMENTED_MODULES = {
     "typer.core": "Typer, commands, the `cls` argument",
     "typer.main": "Typer, using Click",
 }
-"""Modules inside of libraries that the source may name, and the page that shows them."""
+"""The library submodules that the source may use, with the page that documents each one."""
 
 DOCUMENTED_PRIVATE = {"os._exit"}
 
@@ -40,7 +40,9 @@ RELEVANT_NODES = ast.Import | ast.ImportFrom | ast.Attribute | ast.Call
 
 def test_source_uses_no_private_or_undocumented_names_of_dependencies():
     violations = {
-        name_of(path): names for path in source_modules() if (names := [*undocumented_names(tree_of(path))])
+        name_of(path): names
+        for path in source_modules()
+        if (names := [*undocumented_names(tree_of(path))])
     }
     assert violations == {}
 
@@ -62,7 +64,7 @@ def test_check_detects_a_planted_undocumented_name(planted, name):
 
 
 def undocumented_names(tree):
-    """Yield the private and undocumented names that a module takes from others."""
+    """Yield the private and undocumented names of dependencies that a module uses."""
     imported = {}
     nodes = [node for node in walk(tree) if isinstance(node, RELEVANT_NODES)]
     for node in nodes:
@@ -93,7 +95,7 @@ def _name(node):
 
 
 def _undocumented(name):
-    """Yield `name` where it is of another package, and private or in a module not listed."""
+    """Yield `name` if it belongs to a dependency and is private or in an unlisted submodule."""
     package, *inner = name.split(".")
     if package == "replog" or name in DOCUMENTED_PRIVATE:
         return
@@ -128,7 +130,7 @@ def _dotted(node, imported):
 
 @cache
 def _our_private_names():
-    """Return what the source defines itself: functions, fields, and attributes that it sets."""
+    """Return the names of the functions, variables and attributes that the source defines."""
     names = set()
     for path in source_modules():
         for node in walk(tree_of(path)):

@@ -69,7 +69,7 @@ AUDIT_FINDING = "Found 1 known vulnerability in 1 package\nName Version ID\nh11 
 
 
 @pytest.mark.parametrize(
-    ("status", "told", "said"),
+    ("status", "audit_output", "expected"),
     [
         (0, "No known vulnerabilities found", "no known vulnerability in requirements/runtime.txt"),
         (1, AUDIT_FINDING, f"warning: {AUDIT_FINDING}"),
@@ -99,7 +99,7 @@ BOUNDED = re.compile(r"[a-z0-9-]+>=[0-9.]+")
 def test_every_library_has_a_lower_bound(name):
     lines = (ROOT / "requirements" / name).read_text().splitlines()
     for line in [line for line in lines if not line.startswith("#")]:
-        assert BOUNDED.fullmatch(line), f"{line}: which is the oldest that the tests pass with?"
+        assert BOUNDED.fullmatch(line), f"{line}: add the oldest version that passes the tests"
 
 
 def test_the_command_of_the_image_is_the_one_that_pip_installs():
@@ -109,7 +109,7 @@ def test_the_command_of_the_image_is_the_one_that_pip_installs():
     assert f"'from {module} import {function}'" in (ROOT / "Dockerfile").read_text()
 
 
-@pytest.mark.parametrize("given", [None, "", "9000", "tcp://10.96.0.10:8000"])
+@pytest.mark.parametrize("port_variable", [None, "", "9000", "tcp://10.96.0.10:8000"])
 def test_health_check_uses_the_configured_port(monkeypatch, port_variable):
     environment = {"REPLOG_ROLE": "secondary", "REPLOG_DATA_DIR": "data"}
     monkeypatch.delenv("REPLOG_PORT", raising=False)

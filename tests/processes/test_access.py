@@ -1,4 +1,4 @@
-"""Who may do what on real nodes that share a file of tokens."""
+"""Authorization on real nodes that share a token file."""
 
 from __future__ import annotations
 
@@ -121,7 +121,9 @@ def test_console_reveals_no_other_node_without_a_token(secured: AuthenticatedClu
     assert other not in f"{page.headers}{page.text}"
 
 
-def test_cluster_view_includes_messages_only_with_the_read_right(secured: AuthenticatedCluster) -> None:
+def test_cluster_view_includes_messages_only_with_the_read_right(
+    secured: AuthenticatedCluster,
+) -> None:
     url = secured.cluster.urls[0]
     with Client(url, token=secured.tokens["append"]) as client:
         client.append("a secret", w="all")
@@ -132,17 +134,23 @@ def test_cluster_view_includes_messages_only_with_the_read_right(secured: Authen
 
 
 @pytest.mark.parametrize("role", ["monitor", "append"])
-def test_no_response_leaks_entry_data_without_the_read_right(secured: AuthenticatedCluster, role: str) -> None:
+def test_no_response_leaks_entry_data_without_the_read_right(
+    secured: AuthenticatedCluster, role: str
+) -> None:
     with Client(secured.cluster.urls, token=secured.tokens["append"]) as client:
         stored = client.append(
             "what nobody is to see", topic="a topic that nobody is to see", w="all"
         )
     headers = {"Authorization": f"Bearer {secured.tokens['append']}"}
     failed = {"handled_id": stored.id, "failed": {stored.id: "KeyError: 'what nobody is to see'"}}
-    response = httpx2.put(f"{secured.cluster.urls[0]}/consumers/damaged", json=failed, headers=headers)
+    response = httpx2.put(
+        f"{secured.cluster.urls[0]}/consumers/damaged", json=failed, headers=headers
+    )
     assert response.status_code == 200, response.text
 
-    paths = [one.split()[1] for one, roles in ALLOWED_ROLES.items() if one[:3] == "GET" and role in roles]
+    paths = [
+        one.split()[1] for one, roles in ALLOWED_ROLES.items() if one[:3] == "GET" and role in roles
+    ]
     paths += ["/cluster?self=1", "/cluster?from=1&last=100", "/cluster?last=100&cut=1000"]
     for url, path in product(secured.cluster.urls, paths):
         response = call("GET", url.replace("//", f"//:{secured.tokens[role]}@") + path)
@@ -155,10 +163,14 @@ def test_every_route_is_covered_by_the_role_table(secured: AuthenticatedCluster)
     for path, methods in paths.items():
         concrete_path = path.replace("{id}", "1").replace("{name}", "damaged").replace("{file}", "")
         concrete_path = concrete_path.replace("{topic}", "damaged")
-        assert {f"{method.upper()} {concrete_path}" for method in methods if method != "head"} <= covered
+        assert {
+            f"{method.upper()} {concrete_path}" for method in methods if method != "head"
+        } <= covered
 
 
-def test_token_works_as_a_basic_password_and_invalid_tokens_are_refused(secured: AuthenticatedCluster) -> None:
+def test_token_works_as_a_basic_password_and_invalid_tokens_are_refused(
+    secured: AuthenticatedCluster,
+) -> None:
     url, token = secured.cluster.urls[0], secured.tokens["read"]
     basic = b64encode(f"me:{token}".encode()).decode()
     assert status_of(url, "GET /logs", f"Basic {basic}") == 200
@@ -166,7 +178,9 @@ def test_token_works_as_a_basic_password_and_invalid_tokens_are_refused(secured:
         assert status_of(url, "GET /logs", wrong) == 401, wrong
 
 
-def test_cross_site_request_cannot_write_with_browser_credentials(secured: AuthenticatedCluster) -> None:
+def test_cross_site_request_cannot_write_with_browser_credentials(
+    secured: AuthenticatedCluster,
+) -> None:
     basic = b64encode(b":" + secured.tokens["admin"].encode()).decode()
     cross_site_headers = {"Content-Type": "text/plain", "Origin": "http://other.example"}
     for route in ALLOWED_ROLES:
@@ -175,7 +189,9 @@ def test_cross_site_request_cannot_write_with_browser_credentials(secured: Authe
             assert status_of(url, route, f"Basic {basic}", cross_site_headers) == 415, route
 
 
-def test_a_refused_token_is_logged_once_a_minute_for_each_address(secured: AuthenticatedCluster) -> None:
+def test_a_refused_token_is_logged_once_a_minute_for_each_address(
+    secured: AuthenticatedCluster,
+) -> None:
     wrong, node = "a-token-that-is-none", secured.cluster.node[S1]
     for address in ("127.0.0.2", "127.0.0.2", "127.0.0.3"):
         connection = HTTPConnection("127.0.0.1", node.port, source_address=(address, 0))
@@ -183,13 +199,13 @@ def test_a_refused_token_is_logged_once_a_minute_for_each_address(secured: Authe
         assert connection.getresponse().status == 401
         connection.close()
     last = "refused a token from 127.0.0.3: it is unknown"
-    wait_until(lambda: last in node.said(), "all of it is written")
+    wait_until(lambda: last in node.said(), "the last refusal is logged")
     assert node.said().count("refused a token from 127.0.0.2: it is unknown") == 1
     assert node.said().count(last) == 1
     assert wrong not in node.said()
 
 
-@pytest.mark.parametrize("is_guarded", [False, True])
+@pytest.mark.parametrize("has_tokens", [False, True])
 def test_doctor_says_which_nodes_are_open_to_a_network(tmp_path: Path, has_tokens: bool) -> None:
     token = add_token(str(tmp_path / "tokens"), "me", "monitor")
     options = ["--advertise-url", "http://a.example:8000"]
@@ -234,11 +250,11 @@ def appending(*urls: str, token: str, **options: str) -> Iterator[Callable[[], N
     def append() -> None:
         with Client(urls, token=token) as client:
             while not stop.wait(PAUSE_S):
-                appended.append(client.append("goes on", **options).id)
+                appended.append(client.append("background entry", **options).id)
 
     def wait_for_appends() -> None:
         before = len(appended)
-        wait_until(lambda: len(appended) > before + 5, "appends go on")
+        wait_until(lambda: len(appended) > before + 5, "appends continue")
 
     thread = threading.Thread(target=append)
     thread.start()
@@ -255,7 +271,10 @@ def test_tokens_are_rotated_without_interrupting_appends(secured: AuthenticatedC
     url, secondary_url = secured.cluster.urls
     old = add_token(str(secured.file), "old", "read")
     secured.reload()
-    wait_until(lambda: status_of(secondary_url, "GET /logs", f"Bearer {old}") == 200, "it counts")
+    wait_until(
+        lambda: status_of(secondary_url, "GET /logs", f"Bearer {old}") == 200,
+        "the added token is accepted",
+    )
     headers = {"Authorization": f"Bearer {old}"}
     with (
         opened(lambda: Stream(secured.cluster.node[S1].port, headers=headers)) as subscriber,
@@ -293,5 +312,8 @@ def test_tokens_are_enabled_node_by_node_without_interrupting_appends(tmp_path: 
             assert status_of(cluster.urls[1], "GET /logs", None) == 200
             file.write_text(token_lines)
             for url in cluster.urls:
-                wait_until(lambda url=url: status_of(url, "GET /logs", None) == 401, "it is closed")  # type: ignore[misc]
+                wait_until(
+                    lambda url=url: status_of(url, "GET /logs", None) == 401,
+                    "the node requires a token",
+                )  # type: ignore[misc]
             wait_for_appends()

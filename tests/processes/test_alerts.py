@@ -1,6 +1,6 @@
-"""A real Prometheus sees each alert fire and clear, and the dashboard has something to show.
+"""A real Prometheus sees each alert fire and clear, and every dashboard query returns data.
 
-The rules are those of deploy/alerts.yaml, with seconds in place of their minutes and hours.
+The rules come from deploy/alerts.yaml, with their durations shortened to seconds.
 """
 
 from __future__ import annotations
@@ -85,7 +85,9 @@ class Prometheus:
             return False
 
     def _get(self, path: str, **query: str) -> dict[str, list[dict[str, object]]]:
-        with urllib.request.urlopen(f"{self._api}/{path}?{urllib.parse.urlencode(query)}") as response:
+        with urllib.request.urlopen(
+            f"{self._api}/{path}?{urllib.parse.urlencode(query)}"
+        ) as response:
             return json.load(response)["data"]
 
     def has_results(self, query: str) -> bool:
@@ -95,7 +97,7 @@ class Prometheus:
         """Return whether an alert is firing.
 
         Args:
-            of: The `instance` or `peer` label, or None for a cluster-wide alert.
+            target: The `instance` or `peer` label, or None for a cluster-wide alert.
         """
         return any(
             labels["alertname"] == alert and target in {labels.get("instance"), labels.get("peer")}
@@ -114,7 +116,9 @@ class MonitoredNodes:
         self._token = add_token(str(self.tokens), "test", "append")
         token_options = ["--tokens", str(self.tokens)]
         self.cluster = ProcessCluster(
-            directory, master_options=token_options, secondary_options={S1: token_options, S2: token_options}
+            directory,
+            master_options=token_options,
+            secondary_options={S1: token_options, S2: token_options},
         )
         self.slow_disk = SlowDisk(self.cluster.node[S1], directory / "slow")
         self.authority = Authority(directory)
@@ -134,7 +138,7 @@ class MonitoredNodes:
             client.append("x", w=1)
 
     def jobs(self, directory: Path) -> dict[str, object]:
-        """Return what docs/operations/monitoring.md tells Prometheus, for these nodes."""
+        """Return the Prometheus configuration from monitoring.md, adapted to these nodes."""
         [snippet] = re.findall(
             r"^    rule_files:.*\n(?:    .*\n)+", OPERATIONS.read_text(), re.MULTILINE
         )
@@ -168,7 +172,9 @@ def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MonitoredNodes]:
 
 
 @pytest.fixture(scope="module")
-def prometheus(nodes: MonitoredNodes, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Prometheus]:
+def prometheus(
+    nodes: MonitoredNodes, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[Prometheus]:
     directory = tmp_path_factory.mktemp("watching")
     with Prometheus(directory / "prometheus", nodes.jobs(directory)) as prometheus:
         yield prometheus
@@ -233,7 +239,7 @@ def a_certificate_expires_soon(nodes: MonitoredNodes) -> Iterator[tuple[str, str
 
 
 @pytest.mark.parametrize(
-    "trouble",
+    "fault",
     [
         a_certificate_expires_soon,
         a_node_is_down,
@@ -244,7 +250,9 @@ def a_certificate_expires_soon(nodes: MonitoredNodes) -> Iterator[tuple[str, str
         a_disk_is_slow,
     ],
 )
-def test_an_alert_fires_and_clears(nodes: MonitoredNodes, prometheus: Prometheus, fault: Fault) -> None:
+def test_an_alert_fires_and_clears(
+    nodes: MonitoredNodes, prometheus: Prometheus, fault: Fault
+) -> None:
     nodes.append()
     expected_alerts, fired = fault(nodes), []
 
@@ -267,7 +275,9 @@ def test_an_alert_fires_and_clears(nodes: MonitoredNodes, prometheus: Prometheus
     )
 
 
-def test_every_query_of_the_dashboard_returns_data(nodes: MonitoredNodes, prometheus: Prometheus) -> None:
+def test_every_query_of_the_dashboard_returns_data(
+    nodes: MonitoredNodes, prometheus: Prometheus
+) -> None:
     queries = [
         target["expr"]
         .replace("$job", "replog")

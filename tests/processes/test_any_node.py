@@ -15,7 +15,7 @@ from tests.support.commands import running
 from tests.support.waiting import DEADLINE_S, wait_until
 
 APPENDS_PER_PHASE = 10
-"""Appends of each client after the kill."""
+"""The number of appends that each client makes before the kill, and again after it."""
 
 PAUSE_S = 0.01
 """The pause between appends, which keeps the load low."""
@@ -88,7 +88,7 @@ def test_appends_through_any_single_url_survive_failover_and_are_stored_once(
             stdout, stderr = process.communicate("after\n", timeout=DEADLINE_S)
             assert process.returncode == 0, stderr
         acknowledged = {"before": ids[0], "after": int(stdout)}
-        for node in set(cluster.nodes) - {old_master}:  # without the library
+        for node in set(cluster.nodes) - {old_master}:  # plain HTTP, without the client library
             response = call("POST", f"{cluster.url(node)}/logs", body=f'{{"message":"{node}"}}')
             acknowledged[node] = response.json()["log"]["id"]
             receipt = f"{cluster.url(node)}/logs/{acknowledged[node]}/acks?w=majority&wait=20"
@@ -105,7 +105,7 @@ def test_appends_through_any_single_url_survive_failover_and_are_stored_once(
             client.wait_for(max(acknowledged.values()), w="all", timeout=30)
             entries = list(client.read())
         assert Counter(entry.message for entry in entries) == Counter(acknowledged.keys()), (
-            "lost or doubled"
+            "an entry was lost or duplicated"
         )
         assert all(acknowledged[entry.message] == entry.id for entry in entries)
         new_master = master_of(cluster)  # stop it last, or an election would add a batch

@@ -1,4 +1,4 @@
-"""Retries under their keys, and receipts, on real nodes (P2, P6)."""
+"""Idempotent retries and acknowledgement receipts on real nodes (P2, P6)."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from tests.support.waiting import DEADLINE_S, wait_until
 
 
 def post(cluster: ProcessCluster, body: str, key: str, *, query: str = "") -> httpx2.Response:
-    """Append on a connection of its own."""
+    """Append over a new connection, with `key` as the idempotency key."""
     return httpx2.post(
         f"{cluster.url(MASTER)}/logs{query}",
         content=body,
@@ -40,7 +40,7 @@ def post(cluster: ProcessCluster, body: str, key: str, *, query: str = "") -> ht
 def test_retried_batches_are_stored_once_and_atomically_under_kill_9(
     tmp_path: Path,
 ) -> None:
-    """Clients send their batches again and again, while the master dies and returns."""
+    """Clients retry their batches while the master is killed and restarted."""
     with ProcessCluster(tmp_path, secondaries=1) as cluster:
         cluster.start_all()
         first_ids: dict[str, int] = {}
@@ -88,7 +88,9 @@ def test_retried_batches_are_stored_once_and_atomically_under_kill_9(
             expected = [f"{key} {index}" for index in range(100)]
             assert messages[first - 1 : first + 99] == expected
         # A request that failed to connect cannot have been stored.
-        assert not all(isinstance(error, httpx2.ConnectError) for error in transport_errors), "no answer lost"
+        assert not all(isinstance(error, httpx2.ConnectError) for error in transport_errors), (
+            "no response was lost"
+        )
 
 
 def test_receipt_waits_for_a_stopped_secondary_to_return(

@@ -39,7 +39,7 @@ def test_backup_restores_to_an_entry_after_all_nodes_are_lost(
         with Load(cluster.url(MASTER), prefix="order", clients=2, batch=5) as load:
             backup_ids = [0]
             for node in (S1, MASTER, S2):
-                wait_until(lambda: load.count > backup_ids[-1] + 50, "appends go on")
+                wait_until(lambda: load.count > backup_ids[-1] + 50, "appends continue")
                 backup_ids.append(back_up(folder, cluster.url(node)))
         assert backup_ids == sorted(set(backup_ids))
         before = entries(cluster, MASTER)

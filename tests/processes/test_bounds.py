@@ -66,8 +66,13 @@ def test_the_largest_messages_and_batches_reach_every_node_and_memory_stays_boun
             trust_env=False,
             verify=UNUSED_TLS,
         )
-        assert (response.json()["first"], response.json()["count"]) == (len(acknowledged) + 1, 10_000)
-        acknowledged |= dict(enumerate((entry["message"] for entry in batch), len(acknowledged) + 1))
+        assert (response.json()["first"], response.json()["count"]) == (
+            len(acknowledged) + 1,
+            10_000,
+        )
+        acknowledged |= dict(
+            enumerate((entry["message"] for entry in batch), len(acknowledged) + 1)
+        )
     assert stories.messages(cluster, S1) == list(acknowledged.values())
     assert invoke("verify", cluster.node[S2].data).exit_code == 0
 
@@ -114,7 +119,7 @@ def test_disconnected_waiting_clients_release_their_resources(tmp_path: Path) ->
             client.sendall(append_request(f"gone {number}", query="?w=3"))
         wait_until(
             lambda: len(stories.messages(cluster, MASTER)) == count,
-            "all of them are stored",
+            "all appends are stored",
             explain=cluster.explain,
         )
         refused = stories.try_append(cluster, "one too many", w=3)
@@ -124,7 +129,7 @@ def test_disconnected_waiting_clients_release_their_resources(tmp_path: Path) ->
             client.close()
         fds = Path(f"/proc/{cluster.master.pid}/fd")
         if fds.exists():
-            wait_until(lambda: len(list(fds.iterdir())) < 100, "their connections are closed")
+            wait_until(lambda: len(list(fds.iterdir())) < 100, "the node closes the connections")
         assert stories.append(cluster, "next", w=2) == count + 1
         cluster.start(S2)
         messages = stories.messages(cluster, MASTER)

@@ -1,4 +1,4 @@
-"""`GET /cluster` of three real nodes: the same from each of them, whatever happens to one."""
+"""Three real nodes give the same response to `GET /cluster`, even when one is slow or down."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def cluster_view(cluster: ProcessCluster, node: str, query: str = "") -> dict[st
 
 
 def row(cluster: ProcessCluster, node: str, via: str = MASTER) -> Row:
-    """Return the row for `node`."""
+    """Return the row for `node` in the cluster view of the node `via`."""
     index = cluster.nodes.index(node)
     return cluster_view(cluster, via)["nodes"][index]
 
@@ -48,7 +48,7 @@ def assert_views_agree(cluster: ProcessCluster, *nodes: str) -> None:
         first, *others = [stable_fields(cluster, node) for node in nodes]
         return all(other == first for other in others)
 
-    wait_until(is_same, "all nodes tell the same", explain=cluster.explain)
+    wait_until(is_same, "all nodes report the same view", explain=cluster.explain)
 
 
 def test_every_node_reports_slow_secondaries_and_killed_nodes_alike(
@@ -56,10 +56,10 @@ def test_every_node_reports_slow_secondaries_and_killed_nodes_alike(
 ) -> None:
     stories.wait_linked(cluster)
     stories.set_delay(cluster, S1, 600)
-    wait_until(lambda: "delay" in events(cluster, S1), "the delay is told")
+    wait_until(lambda: "delay" in events(cluster, S1), "the delay is reported")
     for number in range(2, 5):
         assert stories.append(cluster, f"entry {number}", w=2) == number
-    wait_until(lambda: "behind" in events(cluster, S1), "it is behind", explain=cluster.explain)
+    wait_until(lambda: "behind" in events(cluster, S1), "S1 is behind", explain=cluster.explain)
     slow = row(cluster, S1, via=S2)
     assert (slow["lag"], slow["last_id"], slow["delay_s"]) == (3, 1, 600)
     assert isinstance(slow["late_ms"], int)
@@ -67,7 +67,9 @@ def test_every_node_reports_slow_secondaries_and_killed_nodes_alike(
     assert row(cluster, S2)["late_ms"] == row(cluster, S2)["lag"] == 0
     assert_views_agree(cluster, *cluster.nodes)
     stories.set_delay(cluster, S1, 0)
-    wait_until(lambda: "caught-up" in events(cluster, S1), "it caught up", explain=cluster.explain)
+    wait_until(
+        lambda: "caught-up" in events(cluster, S1), "S1 has caught up", explain=cluster.explain
+    )
     [caught_up] = [one for one in cluster_view(cluster, S1)["events"] if one["kind"] == "caught-up"]
     assert caught_up["entries"] == 3
     assert events(cluster, S2) == ["link-up"]
@@ -87,7 +89,7 @@ def _kill_and_start(cluster: ProcessCluster) -> None:
     """Check that every node reports a killed node as down."""
     last_id = stories.last_id(cluster, MASTER)
     cluster.kill(S2)
-    wait_until(lambda: "link-lost" in events(cluster, S2), "its end is told")
+    wait_until(lambda: "link-lost" in events(cluster, S2), "the lost link is reported")
     for via in (MASTER, S1):
         lost = row(cluster, S2, via)
         assert (lost["is_up"], lost["role"], lost["last_id"]) == (False, "secondary", last_id)
@@ -96,12 +98,12 @@ def _kill_and_start(cluster: ProcessCluster) -> None:
     cluster.kill(MASTER)
     lost = row(cluster, MASTER, via=S1)
     assert (lost["is_up"], lost["role"]) == (False, "master")
-    wait_until(lambda: "link-lost" in events(cluster, MASTER, via=S1), "S1 tells it itself")
+    wait_until(lambda: "link-lost" in events(cluster, MASTER, via=S1), "S1 reports the loss")
     cluster.start(S2)
     cluster.start(MASTER)
     for node in (S2, MASTER):
         wait_live(cluster, node)
-    wait_until(lambda: "link-up" in events(cluster, S2, via=S2), "all is as before")
+    wait_until(lambda: "link-up" in events(cluster, S2, via=S2), "S2 has reconnected")
     assert_views_agree(cluster, *cluster.nodes)
 
 
@@ -123,8 +125,8 @@ def _append_and_delay_through(cluster: ProcessCluster, node: str) -> None:
     assert len(request("GET", f"/logs/{entry_id}/acks").json()["acks"]) == 3
     response = request("PUT", f"/delay?node={cluster.url(S2)}", '{"seconds":600,"for":0.5}')
     assert response.json() == {"seconds": 600}
-    stories.append(cluster, "held no longer than that", w="all")
-    wait_until(lambda: events(cluster, S2) == ["link-up", "delay", "delay"], "both are told")
+    stories.append(cluster, "after the delay expires", w="all")
+    wait_until(lambda: events(cluster, S2) == ["link-up", "delay", "delay"], "two delay events")
     assert row(cluster, S2)["delay_s"] == 0
 
 

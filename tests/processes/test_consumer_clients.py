@@ -130,11 +130,15 @@ def test_failed_entries_are_retried_and_dismissed_while_the_consumer_runs(client
             raise BaseException("\ud83d")  # noqa: TRY002 - not even an Exception, nor UTF-8
 
     with running(client, name, handle, tries=1):
-        wait_until(lambda: len(getattr(consumer_state(client, name), "failed", ())) == 3, "all have failed")
+        wait_until(
+            lambda: len(getattr(consumer_state(client, name), "failed", ())) == 3, "three failures"
+        )
         first, second, third = consumer_state(client, name).failed
         client.dismiss_failed(name, first)
         client.retry_failed(name, second)
-        wait_until(lambda: consumer_state(client, name).failed.keys() == {third}, "the retry succeeds")
+        wait_until(
+            lambda: consumer_state(client, name).failed.keys() == {third}, "the retry succeeds"
+        )
     assert seen == list("abcb")
     client.set_consumer(name, "start")
     client.consume(name, handle, topic=name, until_now=True)
@@ -144,7 +148,7 @@ def test_failed_entries_are_retried_and_dismissed_while_the_consumer_runs(client
 def test_deleting_the_consumer_stops_it(client, name):
     seen = []
     with running(client, name, seen.append) as call:
-        wait_until(lambda: len(seen) == 3, "it has processed the entries")
+        wait_until(lambda: len(seen) == 3, "the consumer has processed the entries")
         client.delete_consumer(name)
         with pytest.raises(RequestError, match="was deleted"):
             call.result(DEADLINE_S)
@@ -154,14 +158,21 @@ def test_deleting_the_consumer_stops_it(client, name):
 def test_closing_the_client_commits_the_running_entry_and_releases(cluster, client, name):
     own_client, seen = Client(cluster.urls, token=cluster.tokens["admin"]), []
     with pytest.raises(ClosedError):
-        own_client.consume(name, lambda entry: (seen.append(entry.id), own_client.close()), topic=name)
-    assert ([consumer_state(client, name).handled_id], consumer_state(client, name).holder) == (seen, None)
+        own_client.consume(
+            name, lambda entry: (seen.append(entry.id), own_client.close()), topic=name
+        )
+    assert ([consumer_state(client, name).handled_id], consumer_state(client, name).holder) == (
+        seen,
+        None,
+    )
 
 
 def test_offset_is_committed_while_a_handler_blocks_the_event_loop(cluster, client, name):
     async def handle(entry):
         if entry.message == "b":
-            wait_until(lambda: consumer_state(client, name).handled_id == entry.id - 1, "a is committed")
+            wait_until(
+                lambda: consumer_state(client, name).handled_id == entry.id - 1, "a is committed"
+            )
             stop.set()
 
     async def main():
@@ -189,7 +200,9 @@ def test_cancelled_consumer_keeps_the_lease_during_cleanup_and_then_releases(
                 holders.append(consumer_state(client, name).holder)
 
         async with AsyncClient(cluster.urls, token=cluster.tokens["admin"]) as own_client:
-            task = asyncio.create_task(own_client.consume(name, handle, topic=name, workers=workers))
+            task = asyncio.create_task(
+                own_client.consume(name, handle, topic=name, workers=workers)
+            )
             await started.wait()
             task.cancel()
             await asyncio.wait([task])

@@ -40,7 +40,7 @@ def reload_certificate(node: Node) -> None:
     """Make a node reload its certificate, and wait until it presents the new one."""
     before = certificate_of(node)
     node.send(signal.SIGHUP)
-    wait_until(lambda: certificate_of(node) != before, "the new one is shown", explain=node.said)
+    wait_until(lambda: certificate_of(node) != before, "the certificate changes", explain=node.said)
 
 
 def assert_not_trusted(url: str, ca: Path | None, fault: str = "") -> None:
@@ -57,7 +57,7 @@ def test_clients_verify_the_certificate_and_rotation_keeps_streams_open(
     with ProcessCluster(tmp_path, secondaries=0, master_options=authority.options) as cluster:
         node = cluster.master
         node.start()
-        wait_until(lambda: certificate_of(node) is not None, "it listens", explain=node.said)
+        wait_until(lambda: certificate_of(node) is not None, "the node listens", explain=node.said)
         url = node.url.replace("http:", "https:")
         assert_not_trusted(url, None)
         assert_not_trusted(url, Authority(tmp_path / "other").file)
@@ -115,6 +115,6 @@ def test_failover_cluster_reconnects_after_enabling_tls(
         others = [node for name, node in cluster.node.items() if name != S2]
         wait_until(
             lambda: any("its certificate is not trusted" in node.said() for node in others),
-            "nobody links to a node of another name, and it is said why",
+            "a peer rejects the certificate for another host name and logs the reason",
             explain=cluster.explain,
         )

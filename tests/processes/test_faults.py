@@ -27,7 +27,7 @@ from tests.support.waiting import wait_until
 
 @contextmanager
 def failing_fdatasync(pid: int, directory: Path) -> Iterator[None]:
-    """Let every fdatasync of a running process, on any of its threads, fail with EIO."""
+    """Make every fdatasync of a running process fail with EIO, on all of its threads."""
     need(STRACE)
     trace = directory / f"strace-{pid}.txt"
     command = ["strace", "-f", "-p", str(pid), "-o", str(trace), "-e", "trace=fdatasync"]
@@ -44,7 +44,7 @@ def failing_fdatasync(pid: int, directory: Path) -> Iterator[None]:
 
 
 def log_lines_since(cluster: ProcessCluster, node: str, *, before: int) -> list[str]:
-    """Return the lines that the node wrote since it had written `before` characters."""
+    """Return the node's log lines after the first `before` characters."""
     return cluster.node[node].said()[before:].splitlines()
 
 
@@ -100,11 +100,11 @@ def wait_logged_in_order(cluster: ProcessCluster, node: str, first: str, last: s
         output = cluster.node[node].said()
         return 0 <= output.find(first) < output.rfind(first) + 1 <= output.rfind(last)
 
-    wait_until(is_logged, f"{node} says {first!r}, then {last!r}", explain=cluster.explain)
+    wait_until(is_logged, f"{node} logs {first!r}, then {last!r}", explain=cluster.explain)
 
 
 def append_beyond_capacity(cluster: ProcessCluster, prefix: str) -> Acknowledged:
-    """Append more than there is space for on a full disk."""
+    """Append more data than a nearly full disk can hold."""
     url, padding = cluster.url(MASTER), " " + 4000 * "x"
     with Load(url, prefix=prefix, clients=8, query="?w=1", total=320, padding=padding) as load:
         load.wait()
@@ -126,7 +126,7 @@ def test_full_disk_refuses_appends_and_recovers_automatically(tmp_path: Path) ->
         acknowledged = append_beyond_capacity(cluster, "fill")
         assert acknowledged.statuses.keys() - {200} in ({503}, {507}), acknowledged.statuses
         expected |= acknowledged.messages
-        assert len(stories.messages(cluster, MASTER)) == len(expected), "something refused is stored"
+        assert len(stories.messages(cluster, MASTER)) == len(expected), "a refused entry is stored"
         wait_beats(cluster, MASTER)
         master_disk.free()
         wait_until(
@@ -149,7 +149,7 @@ def check_full_secondary_disk(cluster: ProcessCluster, disk: SmallDisk) -> dict[
     assert len(visible) < 320
     assert visible == stories.messages(cluster, MASTER)[: len(visible)]
     with stories.WaitingAppend(cluster, "on all three", w=3) as waiting:
-        wait_until(lambda: len(stories.messages(cluster, S2)) == 321, "S2 shows it")
+        wait_until(lambda: len(stories.messages(cluster, S2)) == 321, "S2 has entry 321")
         assert not waiting.is_answered
         disk.free()
     assert waiting.status == 200
@@ -179,11 +179,13 @@ def test_slow_sync_blocks_only_appends_that_need_that_node(
 
 
 @contextmanager
-def blocked_sync(cluster: ProcessCluster, disk: SlowDisk, message: str, *, w: int) -> Iterator[None]:
+def blocked_sync(
+    cluster: ProcessCluster, disk: SlowDisk, message: str, *, w: int
+) -> Iterator[None]:
     """Block a sync during the `with` block while heartbeats continue. `message` waits for it."""
     disk.hold()
     with stories.WaitingAppend(cluster, message, w=w) as waiting:
-        wait_until(lambda: disk.is_inside, "it is inside a sync", explain=cluster.explain)
+        wait_until(lambda: disk.is_inside, "a sync is blocked", explain=cluster.explain)
         yield
         wait_beats(cluster, MASTER)
         assert disk.is_inside

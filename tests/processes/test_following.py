@@ -1,4 +1,4 @@
-"""Following real nodes, through restarts and through a master's death."""
+"""Subscribers of real nodes, across restarts and crashes of the master and a secondary."""
 
 from __future__ import annotations
 
@@ -23,7 +23,6 @@ from tests.support.load import Load
 from tests.support.waiting import DEADLINE_S, wait_until
 
 SUBSCRIBERS_PER_NODE = 4
-"""Subscribers per node."""
 
 
 def test_subscribers_get_each_entry_once_and_reconnect_only_for_their_own_node(
@@ -32,7 +31,10 @@ def test_subscribers_get_each_entry_once_and_reconnect_only_for_their_own_node(
     with ProcessCluster(tmp_path, secondaries=1) as cluster, ExitStack() as stack:
         cluster.start_all()
         by_node = {
-            node: [stack.enter_context(Following(cluster.node[node].port)) for _ in range(SUBSCRIBERS_PER_NODE)]
+            node: [
+                stack.enter_context(Following(cluster.node[node].port))
+                for _ in range(SUBSCRIBERS_PER_NODE)
+            ]
             for node in cluster.nodes
         }
         subscribers = [one for of_node in by_node.values() for one in of_node]
@@ -44,7 +46,7 @@ def test_subscribers_get_each_entry_once_and_reconnect_only_for_their_own_node(
             with Load(url, prefix=f"round {round_}", clients=4, query="?w=1") as load:
                 wait_until(
                     lambda before=before: min(one.last_id for one in subscribers) > before + 20,  # type: ignore[misc]
-                    "all follow",
+                    "every subscriber receives new entries",
                     explain=cluster.explain,
                 )
                 cluster.node[node].end(stop_signal)
@@ -55,7 +57,7 @@ def test_subscribers_get_each_entry_once_and_reconnect_only_for_their_own_node(
         for one in subscribers:
             wait_until(
                 lambda one=one: one.failure is not None or one.last_id >= max(acknowledged),  # type: ignore[misc]
-                "it has all",
+                "the subscriber has every entry",
                 explain=cluster.explain,
             )
             assert one.failure is None, one.failure
@@ -76,7 +78,7 @@ def test_stop_sends_bye_to_more_subscribers_than_the_soft_file_limit(tmp_path: P
         env=clean_environment(),
     )
     try:
-        wait_until(lambda: answers(f"http://127.0.0.1:{port}/readyz"), "it is ready")
+        wait_until(lambda: answers(f"http://127.0.0.1:{port}/readyz"), "the node is ready")
         with ExitStack() as stack:
             streams = [
                 stack.enter_context(opened(lambda: Stream(port, "?from=1"))) for _ in range(200)

@@ -10,11 +10,11 @@ from replog.testing import LANE_PORTS, free_ports
 _FORKING = """
 import os, random, sys
 from replog.testing import free_ports
-random.seed(1)  # each program would begin at the same place
+random.seed(1)  # each program would start at the same port
 free_ports(1)
 child = os.fork()
 os.write(1, b"%b\\n" % " ".join(map(str, free_ports(40))).encode())
-sys.stdin.read()  # both run until the test has read what both have
+sys.stdin.read()  # both stay alive until the test has read their ports
 if child:
     os.waitpid(child, 0)
 """

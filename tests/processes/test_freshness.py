@@ -50,12 +50,14 @@ def test_linearizable_read_sees_every_earlier_acknowledged_append(
 
 def test_linearizable_read_fails_without_a_master(cluster: ProcessCluster) -> None:
     wait_until(
-        lambda: "log-lag" in read(cluster, S1, "").headers, "it was level", explain=cluster.explain
+        lambda: "log-lag" in read(cluster, S1, "").headers,
+        "S1 is caught up",
+        explain=cluster.explain,
     )
     cluster.kill(MASTER)
     wait_until(
         lambda: read(cluster, S1, "level=master&timeout=1").status_code == 503,
-        "it has no master",
+        "S1 has lost its master",
         explain=cluster.explain,
     )
     refused = read(cluster, S1, "level=master").json()
@@ -72,7 +74,7 @@ def test_linearizable_read_fails_without_a_master(cluster: ProcessCluster) -> No
     wait_live(cluster, MASTER)
     wait_until(
         lambda: read(cluster, S1, "level=master&timeout=1").status_code == 200,
-        "it has one again",
+        "S1 has a master again",
         explain=cluster.explain,
     )
 
@@ -87,7 +89,7 @@ def test_read_lag_grows_while_the_master_is_paused(
     try:
         wait_until(
             lambda: float(read(cluster, S1, "timeout=1").headers.get("log-lag", "0")) > 1.5,
-            "nobody has said for a while that this is all",
+            "the reported lag exceeds 1.5 s",
             explain=cluster.explain,
         )
         assert read(cluster, S1, "max_lag_ms=1000").status_code == 503
@@ -95,24 +97,24 @@ def test_read_lag_grows_while_the_master_is_paused(
         master.send_signal(signal.SIGCONT)
     wait_until(
         lambda: read(cluster, S1, "max_lag_ms=1000").status_code == 200,
-        "it is level again",
+        "S1 is caught up again",
         explain=cluster.explain,
     )
 
 
 def test_delayed_secondary_exceeds_max_lag_while_it_lacks_an_entry(cluster: ProcessCluster) -> None:
-    assert read(cluster, S1, "max_lag_ms=300").status_code == 200, "the master is asked"
+    assert read(cluster, S1, "max_lag_ms=300").status_code == 200, "S1 asks the master"
     stories.set_delay(cluster, S1, 5.0)
     stories.append(cluster, "on its way for a while", w=1)
     wait_until(
         lambda: read(cluster, S1, "max_lag_ms=300").status_code == 503,
-        "it lacks an entry that the master has",
+        "S1 lacks an entry that the master has",
         explain=cluster.explain,
     )
     assert read(cluster, MASTER, "max_lag_ms=0").status_code == 200
     stories.set_delay(cluster, S1, 0.0)
     wait_until(
         lambda: read(cluster, S1, "max_lag_ms=300").status_code == 200,
-        "it has it now",
+        "S1 has received the entry",
         explain=cluster.explain,
     )

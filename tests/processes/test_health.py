@@ -39,18 +39,18 @@ def test_health_fields_are_accurate_for_both_roles_lag_and_lost_quorum(
         wait_until(lambda: stories.is_ready(cluster, MASTER), "ready", explain=cluster.explain)
         for number in range(1, 4):
             assert stories.append(cluster, f"entry {number}", w=2) == number
-        wait_until(lambda: stories.last_id(cluster, S1) == 3, "S1 shows all")
+        wait_until(lambda: stories.last_id(cluster, S1) == 3, "S1 has all entries")
         wait_until(lambda: health(cluster)["secondaries"][1]["health"] == "UNHEALTHY", "no S2")
         check_every_health_field(cluster)
 
         stories.set_delay(cluster, S1, 600)
-        wait_until(lambda: health(cluster)["secondaries"][0]["delay_s"] == 600, "it is told")
+        wait_until(lambda: health(cluster)["secondaries"][0]["delay_s"] == 600, "S1 is delayed")
         assert stories.append(cluster, "entry 4", w=1) == 4
         row = health(cluster)["secondaries"][0]
         assert (row["last_id"], row["lag"]) == (3, 1)
         assert call("GET", f"{cluster.url(MASTER)}/readyz").status_code == 200
         cluster.kill(S1)
-        wait_until(lambda: health(cluster)["status"] == "no-quorum", "the quorum is missed")
+        wait_until(lambda: health(cluster)["status"] == "no-quorum", "the quorum is lost")
         assert health(cluster)["quorum"] == {"required": 2, "reachable": 1}
         response = call("GET", f"{cluster.url(MASTER)}/readyz")
         assert response.status_code == 503

@@ -99,7 +99,9 @@ def test_syslog_ng_ships_every_line(urls, tmp_path):
     files = [f"--{name}={tmp_path}/{name}" for name in ("persist-file", "pidfile", "control")]
     command = ["syslog-ng", "-F", "-e", "--no-caps", "-f", tmp_path / "conf", *files]
     with running(tmp_path, *command) as output:
-        assert [record["MESSAGE"] for record in wait_for_records(urls, "syslog", 200, output)] == lines
+        assert [
+            record["MESSAGE"] for record in wait_for_records(urls, "syslog", 200, output)
+        ] == lines
 
 
 @needs("prometheus-alertmanager")

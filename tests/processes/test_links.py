@@ -1,6 +1,6 @@
-"""Links whose bytes come late, and that open late (R1, R2).
+"""Replication links that deliver bytes late or open late (R1, R2).
 
-A proxy stands between the master and one secondary.
+A proxy sits between the master and one secondary.
 """
 
 from __future__ import annotations
@@ -35,7 +35,9 @@ def test_late_bytes_are_ignored_and_a_late_link_does_not_delay_shutdown(
         assert proxy.passages[-1] is not old
         acknowledged[stories.append(cluster, "on the new link", w="all")] = "on the new link"
         old.release()  # the secondary has already stored these batches
-        acknowledged[stories.append(cluster, "after the late bytes", w="all")] = "after the late bytes"
+        acknowledged[stories.append(cluster, "after the late bytes", w="all")] = (
+            "after the late bytes"
+        )
         stories.check_history(cluster, acknowledged)
 
         proxy.holds_new = True

@@ -1,7 +1,6 @@
-"""What an operator types when a master is gone: a restore, a take-over, an accepted loss (R8, R9).
+"""Manual recovery from the loss of a master: restore, take-over and accepted loss (R8, R9).
 
-The stories of masters that come back stand in tests/node: they need whole nodes, real links
-and real directories, and no processes.
+Scenarios in which a master returns are in tests/node, because they need no separate processes.
 """
 
 from __future__ import annotations

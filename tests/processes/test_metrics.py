@@ -1,4 +1,4 @@
-"""What a real cluster tells Prometheus."""
+"""The Prometheus metrics of a real cluster."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def scrape(url: str) -> dict[tuple[str, tuple[str, ...]], float]:
 
 def test_metrics_reflect_appends_refusals_and_replication(cluster: ProcessCluster) -> None:
     master, secondary = cluster.urls
-    for number in range(10):  # each waits as long as its disks take
+    for number in range(10):  # no timeout, so a slow disk cannot fail the test
         body = f'{{"message":"{number}"}}'
         assert call("POST", f"{master}/logs?w=all", body=body).status_code == 200
     with Client(master) as client:
@@ -43,7 +43,7 @@ def test_metrics_reflect_appends_refusals_and_replication(cluster: ProcessCluste
         except ProblemError as error:
             refused = error.problem.name
     count_key = "append_duration_seconds_count", ()
-    wait_until(lambda: scrape(master)[count_key] == 10, "the second is over")
+    wait_until(lambda: scrape(master)[count_key] == 10, "all appends are counted")
     of_master = scrape(master)
     assert of_master["is_master", ()] == of_master["has_master", ()] == of_master["ready", ()] == 1
     assert of_master["last_id", ()] == of_master["committed_id", ()] == 10

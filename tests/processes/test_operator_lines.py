@@ -15,19 +15,25 @@ JSON_LINES = ("--log-format", "json")
 
 
 def log_records(cluster: ProcessCluster, node: str) -> list[tuple[str, str]]:
-    """Return what the node said, over all its starts, as (level, text)."""
+    """Return the level and text of each log line of the node, across all of its runs."""
     lines = [json.loads(line) for line in cluster.node[node].said().splitlines()]
     return [(line["level"], line["message"]) for line in lines]
 
 
-def wait_logged(cluster: ProcessCluster, node: str, level: str, prefix: str, *, times: int = 1) -> str:
+def wait_logged(
+    cluster: ProcessCluster, node: str, level: str, prefix: str, *, times: int = 1
+) -> str:
     """Wait for `times` log lines with this level and prefix, and return the last."""
 
     def matching() -> list[str]:
         lines = log_records(cluster, node)
-        return [text for record_level, text in lines if record_level == level and text.startswith(prefix)]
+        return [
+            text
+            for record_level, text in lines
+            if record_level == level and text.startswith(prefix)
+        ]
 
-    wait_until(lambda: len(matching()) >= times, f"{node} says {prefix!r}", explain=cluster.explain)
+    wait_until(lambda: len(matching()) >= times, f"{node} logs {prefix!r}", explain=cluster.explain)
     return matching()[-1]
 
 
@@ -104,11 +110,11 @@ def test_lost_quorum_refused_appends_and_truncation_are_logged(tmp_path: Path) -
             assert response.status_code == status, response.text
             wait_until(
                 lambda: len(refusals(cluster, node)) > before,  # noqa: B023
-                f"the refusal of {body} is said",
+                f"the refusal of {body} is logged",
                 explain=cluster.explain,
             )
             [(level, text)] = refusals(cluster, node)[before:]
-            assert level == "info", "it is the client's to mend"
+            assert level == "info", "a client's mistake needs no action from the operator"
             assert reason in text
             assert stories.messages(cluster, node) == ["y"]
 

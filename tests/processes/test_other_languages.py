@@ -22,11 +22,11 @@ PROGRAMS = {
     "go": ("orders.go", ["./orders"]),
     "java": ("Orders.java", ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "Orders.java"]),
 }
-"""The name under which the page saves each program, and what runs it."""
+"""The file name and the command of each program on the page, by language."""
 
 
 def save(directory: Path, urls: Sequence[str]) -> None:
-    """Save each program of the page in a directory of its own, with other ports."""
+    """Save each program of the page in a separate directory, with `urls` as its node URLs."""
     for language, (name, _) in PROGRAMS.items():
         assert f"`{name}`" in TEXT
         match = re.search(rf"^```{language}\n(.*?)^```$", TEXT, re.DOTALL | re.MULTILINE)
@@ -42,7 +42,7 @@ def save(directory: Path, urls: Sequence[str]) -> None:
 
 @contextmanager
 def running(directory: Path, run: str) -> Iterator[dict[str, Path]]:
-    """Run all programs, and kill them at the end; yield the files with what they say."""
+    """Run all programs until the block ends, and yield their output files by language."""
     outputs = {language: directory / language / run for language in PROGRAMS}
     with ExitStack() as programs:
         for language, (_, command) in PROGRAMS.items():
@@ -62,8 +62,10 @@ def running(directory: Path, run: str) -> Iterator[dict[str, Path]]:
 def wait_for_cursors(directory: Path, next_id: int, outputs: dict[str, Path]) -> None:
     cursor_files = [directory / language / "place" for language in PROGRAMS]
     wait_until(
-        lambda: all(one.exists() and one.read_text().startswith(f"{next_id}-") for one in cursor_files),
-        f"each goes on with entry {next_id}",
+        lambda: all(
+            one.exists() and one.read_text().startswith(f"{next_id}-") for one in cursor_files
+        ),
+        f"every saved cursor points to entry {next_id}",
         explain=lambda: "\n".join(one.read_text() for one in outputs.values()),
     )
 
@@ -86,6 +88,8 @@ def test_each_program_appends_once_survives_a_failover_and_resumes(
             stored = [entry.message for entry in client.read()]
         assert stored == ["order 17 paid", "order 17 shipped", "order 18 paid"]
         for language in PROGRAMS:
-            first, second = (run[language].read_text().splitlines() for run in (outputs, later_outputs))
+            first, second = (
+                run[language].read_text().splitlines() for run in (outputs, later_outputs)
+            )
             assert [stored[0] in first[0], stored[1] in first[1], len(first)] == [True, True, 2]
             assert [stored[2] in second[0], len(second)] == [True, 1]

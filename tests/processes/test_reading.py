@@ -27,14 +27,16 @@ RANGES: Final = (
 
 
 def start_and_fill(cluster: ProcessCluster) -> list[str]:
-    """Fill a cluster with batches; return a time before each of them."""
+    """Start the cluster and append the batches. Return a timestamp from just before each batch."""
     for node in cluster.node.values():
         patch(node, "small_segments")
     url = cluster.start_all().url(MASTER)
     timestamps = []
     for number in range(BATCHES):
-        timestamps.append(datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z"))
-        time.sleep(0.005)  # times of batches are milliseconds apart
+        timestamps.append(
+            datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+        )
+        time.sleep(0.005)  # batch times have a resolution of one millisecond
         body = [{"message": f"{number}-{index} " + "lorem " * 300} for index in range(ENTRIES)]
         response = call("POST", f"{url}/logs?w=all", body=json.dumps(body))
         assert response.status_code == 200, response.text
@@ -93,7 +95,7 @@ def check_corruption_aborts_a_read_and_is_repaired(cluster: ProcessCluster) -> N
         except httpx2.RemoteProtocolError:
             return False
 
-    wait_until(is_repaired, "it is repaired", explain=output)
+    wait_until(is_repaired, "the segment is repaired", explain=output)
 
 
 @pytest.mark.slow

@@ -35,7 +35,7 @@ def check_emptied_secondary_does_not_acknowledge(
     def delay_of_s2() -> object:
         return call("GET", f"{cluster.url(MASTER)}/health").json()["secondaries"][1]["delay_s"]
 
-    wait_until(lambda: delay_of_s2() == 600, "the master heard it", explain=cluster.explain)
+    wait_until(lambda: delay_of_s2() == 600, "S2 reports its delay", explain=cluster.explain)
     response = stories.try_append(cluster, "on two", w=3, timeout=2)
     assert response.status_code == 202, response.text
     assert response.json()["acks"] == [cluster.url(MASTER), cluster.url(S1)]
@@ -84,12 +84,12 @@ def test_paused_secondary_catches_up_on_40_mb_while_appends_continue(
                 explain=cluster.explain,
             )
             reached = load.count
-            wait_until(lambda: load.count > reached, "appends go on", explain=cluster.explain)
+            wait_until(lambda: load.count > reached, "appends continue", explain=cluster.explain)
         stories.wait_equal(cluster)
         growth = max(growth_while_paused, cluster.memory_bytes(MASTER) - before)
         assert growth < GROWTH_BYTES_MAX, f"the master grew by {growth / 1e6:.1f} MB"
         assert stories.last_id(cluster, MASTER) >= 4_500 + load.count
-        # Entries whose clients gave up may still be on their way.
+        # Appends that their clients abandoned may still be replicating.
         wait_until(
             lambda: (
                 len({call("GET", f"{node}/health").json()["head"] for node in cluster.urls}) == 1

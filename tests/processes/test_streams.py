@@ -27,7 +27,7 @@ def test_node_keeps_serving_with_closed_streams_under_nohup(tmp_path: Path) -> N
     command = f"trap '' HUP; {REPLOG} {serve} <&- >&- 2>&-"
     process = subprocess.Popen(["/bin/sh", "-c", command], env=clean_environment())
     try:
-        wait_until(lambda: answers(f"http://127.0.0.1:{port}/readyz"), "it is ready")
+        wait_until(lambda: answers(f"http://127.0.0.1:{port}/readyz"), "the node is ready")
         process.send_signal(signal.SIGHUP)
         process.send_signal(signal.SIGHUP)
         assert answers(f"http://127.0.0.1:{port}/livez")
@@ -39,7 +39,7 @@ def test_node_keeps_serving_with_closed_streams_under_nohup(tmp_path: Path) -> N
 
 
 class Terminal:
-    """The user's side of a command on a terminal. `close` ends it."""
+    """Runs a shell command on a pseudo-terminal. `close` kills the command."""
 
     def __init__(self, command: str, directory: Path, **settings: str) -> None:
         self._controller, theirs = os.openpty()
@@ -71,7 +71,7 @@ class Terminal:
             self._output += data
 
     def hang_up(self) -> None:
-        """Close the window, unless it is closed."""
+        """Close the terminal, as when a user closes its window. A second call does nothing."""
         if self._controller >= 0:
             os.close(self._controller)
             self._controller = -1

@@ -75,11 +75,13 @@ def entries(url: str, query: str) -> list[dict[str, object]]:
 
 
 def all_nodes_agree(cluster: ProcessCluster) -> bool:
-    """Whether each node answers every question about topics like the others."""
+    """Return whether all nodes give identical responses to the topic queries."""
     paths = ["topics", *(f"logs?topic={topic}" for topic in TOPICS), "logs?topic=bulk-1&last=1"]
     for path in paths:
         responses = [call("GET", f"{url}/{path}") for url in cluster.urls]
-        if {one.status_code for one in responses} != {200} or len({one.text for one in responses}) > 1:
+        if {one.status_code for one in responses} != {200} or len(
+            {one.text for one in responses}
+        ) > 1:
             return False
     return True
 
@@ -103,7 +105,7 @@ def test_one_of_competing_conditional_appends_wins_across_failovers(
             before = sum(len(writer.won) for writer in writers)
             wait_until(
                 lambda before=before: sum(len(one.won) for one in writers) > before + 10,
-                "appends go on",
+                "appends continue",
                 explain=failover_cluster.explain,
             )
             [old_master] = [
@@ -117,14 +119,20 @@ def test_one_of_competing_conditional_appends_wins_across_failovers(
             wait_live(failover_cluster, old_master)
             failover_cluster.wait_voting()
             startup_line = "failover is enabled: write_concern=majority\n"
-            assert startup_line in failover_cluster.node[old_master].said(), "before it hears of any other node"
+            assert startup_line in failover_cluster.node[old_master].said(), (
+                "logged before any peer connects"
+            )
     finally:
         for writer in writers:
             writer.stop_requested.set()
         for writer in writers:
             writer.join()
     assert sum(writer.lost for writer in writers) > 0
-    wait_until(lambda: all_nodes_agree(failover_cluster), "all tell the same", explain=failover_cluster.explain)
+    wait_until(
+        lambda: all_nodes_agree(failover_cluster),
+        "all nodes agree",
+        explain=failover_cluster.explain,
+    )
     for topic in TOPICS:
         last_id = 0
         stored = entries(failover_cluster.url(MASTER), f"topic={topic}")
@@ -144,7 +152,11 @@ def test_topic_condition_from_before_a_trim_is_refused(failover_cluster: Process
     assert response.json()["first"] == first
     stored = call("POST", f"{url}/logs?topic=new&expect=0", body='{"message":"x"}')
     assert stored.status_code == 200
-    wait_until(lambda: all_nodes_agree(failover_cluster), "all tell the same", explain=failover_cluster.explain)
+    wait_until(
+        lambda: all_nodes_agree(failover_cluster),
+        "all nodes agree",
+        explain=failover_cluster.explain,
+    )
     count = len(entries(url, "topic=bulk-0"))
     assert 0 < count < 40
     body = call("GET", f"{url}/topics?prefix=bulk-0").json()

@@ -18,7 +18,7 @@ LARGE = "x" * 500_000
 
 
 def trim_at_a_terminal(*arguments: str, answer: str) -> tuple[int, str]:
-    """Run `replog trim` and answer its question; return its status and what it said."""
+    """Run `replog trim`, type `answer` at its prompt, and return its exit status and stderr."""
     controller, terminal = pty.openpty()
     command = [sys.executable, "-m", "replog", "trim", *arguments]
     with subprocess.Popen(
@@ -61,7 +61,11 @@ def test_manual_trim_previews_ends_affected_streams_and_expires_keys(
                 "first": 40
             }
             response = head + b"".join(iter(lambda: reader.recv(1 << 20), b""))
-            assert b'"reason":"trimmed","next":40' in response.rpartition(b"event: bye")[2], response[-300:]
+            assert b'"reason":"trimmed","next":40' in response.rpartition(b"event: bye")[2], (
+                response[-300:]
+            )
 
             again = client.append("paid", key="order 17")
-            assert (again.id, again.is_replayed) == (42, False), "it is as new as its entry"
+            assert (again.id, again.is_replayed) == (42, False), (
+                "the key was trimmed with its entry"
+            )

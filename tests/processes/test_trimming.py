@@ -1,4 +1,4 @@
-"""A log that is trimmed while clients append, nodes are killed and one of them is away."""
+"""Trimming while clients append, nodes are killed and one node is down."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Self
 
 import pytest
 
-import replog as client_of_replog
+from replog import Client
 from tests.support.cluster import MASTER, S1, S2, ProcessCluster, call, replog, verify, wait_live
 from tests.support.patched import patch
 from tests.support.waiting import wait_until
@@ -18,7 +18,7 @@ PADDING = "x" * 1000
 
 
 class Appender:
-    """Appends batch after batch until it is stopped, whoever is the master."""
+    """Appends batches until the block ends, and continues across failovers."""
 
     def __init__(self, *urls: str) -> None:
         self._urls = urls
@@ -27,7 +27,7 @@ class Appender:
         self.stored: dict[int, str] = {}
 
     def _run(self) -> None:
-        with client_of_replog.Client(self._urls, retry_for=60) as client:
+        with Client(self._urls, retry_for=60) as client:
             while not self._stopping.wait(0.02):  # leaves CPU time for the nodes
                 start = len(self.stored)
                 messages = [f"{number} {PADDING}" for number in range(start, start + BATCH)]
@@ -52,12 +52,12 @@ def trim_and_kill(cluster: ProcessCluster, victim: str, other: str) -> None:
     files = [path.name for path in cluster.node[victim].segment_files()]
     first_kept_id = int(files[len(files) // 2].partition(".")[0])
     trim = ("trim", "--to", str(first_kept_id), "--yes", "--url", cluster.url(other))
-    wait_until(lambda: replog(*trim).returncode == 0, "a master takes it", explain=cluster.explain)
-    wait_until(lambda: first_file(cluster, victim) != files[0], "it deletes files")
+    wait_until(lambda: replog(*trim).returncode == 0, "the trim succeeds", explain=cluster.explain)
+    wait_until(lambda: first_file(cluster, victim) != files[0], "deletion has started")
     cluster.kill(victim)
     cluster.start(victim)
     wait_live(cluster, victim)
-    wait_until(lambda: int(first_file(cluster, victim)[:20]) == first_kept_id, "a start goes on with that")
+    wait_until(lambda: int(first_file(cluster, victim)[:20]) == first_kept_id, "the trim resumes")
 
 
 @pytest.mark.slow
@@ -80,7 +80,7 @@ def test_nodes_have_identical_files_after_trims_with_kills_and_downtime(tmp_path
         health_urls = [f"{url}/health" for url in cluster.urls]
         wait_until(
             lambda: len({call("GET", url).json()["head"] for url in health_urls}) == 1,
-            "all nodes are level",
+            "all nodes have the same head",
             explain=cluster.explain,
         )
         first_id = int(first_file(cluster, MASTER)[:20])
@@ -89,8 +89,10 @@ def test_nodes_have_identical_files_after_trims_with_kills_and_downtime(tmp_path
             "all logs begin with the same entry",
             explain=cluster.explain,
         )
-        with client_of_replog.Client(cluster.urls) as client:
+        with Client(cluster.urls) as client:
             retained = {entry.id: entry.message for entry in client.read()}
         verify(cluster)
-    assert retained == {entry_id: text for entry_id, text in appender.stored.items() if entry_id >= first_id}
+    assert retained == {
+        entry_id: text for entry_id, text in appender.stored.items() if entry_id >= first_id
+    }
     assert first_id > 1

@@ -1,6 +1,7 @@
-"""Every cell of the tutorial, of topics and of the exercises prints what stands below it.
+"""Runs the code cells of the README, the tutorial and the guides, and compares their output.
 
-The tutorial's `make up` is a real one, on other ports; the cells run in its directory.
+The tutorial's `make up` runs as a real `replog up` on other ports, and the cells run in its
+directory.
 """
 
 from __future__ import annotations
@@ -48,7 +49,7 @@ class Cell:
     language: str
     code: str
     output: str
-    """What is shown below it; "" where nothing is."""
+    """The documented output, or "" if the page shows none."""
 
 
 def cells(text: str) -> list[Cell]:
@@ -75,7 +76,7 @@ class Notebook:
         command.chmod(0o755)
 
     def run(self, cell: Cell) -> str:
-        """Run a cell of the shell and return what a terminal shows of it."""
+        """Run a shell cell, and return its terminal output."""
         assert cell.language == "sh"
         command = f'export PATH="$PWD/.venv/bin:$PATH"\n{self.to_actual_ports(cell.code)}'
         terminal = Terminal(command, self._directory, REPLOG_URL=self._urls[0])
@@ -84,7 +85,9 @@ class Notebook:
             return ""
         is_endless = ENDLESS_COMMAND.search(cell.code) is not None
         terminal.read_until(
-            lambda documented: is_endless and is_as_shown(self.to_documented_ports(documented), cell.output),
+            lambda output: (
+                is_endless and is_as_shown(self.to_documented_ports(output), cell.output)
+            ),
             within_s=CELL_TIMEOUT_S,
         )
         if not is_endless:
@@ -121,7 +124,7 @@ class Notebook:
 
 
 def assert_prints_documented_output(terminal: Notebook, documented: list[Cell]) -> None:
-    """Run the cells of the shell in their order, and then those of Python as one program."""
+    """Run the shell cells in order, and then the Python cells as one program."""
     for cell in documented:
         if cell.language == "sh":
             output = terminal.run(cell)
@@ -144,12 +147,14 @@ def test_tutorial_cells_print_the_documented_output(tmp_path: Path) -> None:
             assert f"with:\n    {terminal.to_actual_ports(restart_command)}\n" in running.said()
             started_by_up, started_manually = others
             is_announced = call("GET", f"{started_by_up}/health").json()["role"] == "master"
-            assert is_announced or call("GET", f"{started_manually}/health").json()["role"] == "master"
+            assert (
+                is_announced or call("GET", f"{started_manually}/health").json()["role"] == "master"
+            )
             assert (f"✓ {started_by_up} is the master now\n" in running.said()) is is_announced
             assert f"✗ {url} was ended by SIGKILL, and is started again in 5 s" in running.said()
             back = f"✓ {url} is back, as a secondary\n"
             wait_until(lambda: back in running.said(), back, explain=running.said)
-            assert call("GET", f"{url}/health").json()["role"] == "secondary", "it is back"
+            assert call("GET", f"{url}/health").json()["role"] == "secondary", "as a secondary"
             assert end(running, signal.SIGINT) == "stopped · data is in replog-data\n"
             assert "by hand, and still running: secondary-2. Stop with: kill" in running.said()
 
@@ -202,7 +207,7 @@ def test_every_code_fence_is_a_cell_and_python_cells_come_last() -> None:
 
 
 def test_tutorial_and_operations_guide_use_the_same_kill_command() -> None:
-    """The cells above run it."""
+    """The tutorial test runs this command, so it covers the operations guide too."""
     operations = (ROOT / "docs/operations/failover.md").read_text()
     assert "kill $(lsof -t replog-data/secondary-2/lock)\n" in TUTORIAL
     assert "`kill $(lsof -t replog-data/secondary-2/lock)`" in operations
@@ -235,18 +240,22 @@ def test_exercises_print_the_documented_output_and_store_no_duplicates(
             before = last_id(running.urls)
             program = [sys.executable, "-c", terminal.to_actual_ports(client.code)]
             with subprocess.Popen(program, env=clean_environment()) as appending:
-                wait_until(lambda: last_id(running.urls) > before + 100, "it appends")
+                wait_until(lambda: last_id(running.urls) > before + 100, "the client appends")
                 os.kill(running.node_pids()["master"], signal.SIGKILL)
                 assert appending.wait(CELL_TIMEOUT_S) == 0
         entries = call(
             "GET", f"{running.urls[2]}/logs?from={before + 1}&min_id={before + 1000}"
         ).json()
-        assert [entry["message"] for entry in entries] == [str(number + 1) for number in range(1000)]
+        assert [entry["message"] for entry in entries] == [
+            str(number + 1) for number in range(1000)
+        ]
 
 
 @needs("curl")
 def test_data_loss_exercise_loses_an_acknowledged_entry(tmp_path: Path) -> None:
-    [(code, output)] = re.findall(r"^```bash\n(.*?)^```\n```text\n(.*?)^```", TEACHING, MULTILINE_FLAGS)
+    [(code, output)] = re.findall(
+        r"^```bash\n(.*?)^```\n```text\n(.*?)^```", TEACHING, MULTILINE_FLAGS
+    )
     for documented, port in zip(("9001", "9002"), free_ports(2), strict=True):
         code = code.replace(documented, str(port))
     script = f'replog() {{ exec {sys.executable} -m replog "$@"; }}\n{code}'

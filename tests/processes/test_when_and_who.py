@@ -55,7 +55,7 @@ class AuditedCluster:
         return int(result["log"]["id"] if "log" in result else result["last"])
 
     def read(self, query):
-        """Return what the last node shows."""
+        """Return the decoded response of the third node to `GET /logs` with this query."""
         response = self.request(2, "orders", f"/logs{query}")
         assert response.status_code == 200, response.text
         return response.json()
@@ -110,7 +110,9 @@ def test_reads_return_the_requested_fields_in_a_fixed_order(audited: AuditedClus
         assert len(leaf["salt"]) == 32
 
 
-def test_a_topic_limited_token_reads_and_follows_its_own_prefix_only(audited: AuditedCluster) -> None:
+def test_a_topic_limited_token_reads_and_follows_its_own_prefix_only(
+    audited: AuditedCluster,
+) -> None:
     batch = [{"message": "x", "topic": topic} for topic in ("order-a", "other", "order-b")]
     last = audited.append(0, "orders", batch)
     with Client(audited.cluster.urls, token=audited.tokens["shop"]) as client:

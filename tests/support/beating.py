@@ -25,4 +25,4 @@ def wait_beats(cluster: Cluster, node: str) -> None:
             longest[index] = max(longest[index], contact)
         return all(fresh)
 
-    wait_until(are_fresh, "heartbeats go on both ways", explain=cluster.explain)
+    wait_until(are_fresh, "heartbeats arrive in both directions", explain=cluster.explain)

@@ -1,7 +1,4 @@
-"""Certificates for nodes in tests, made as docs/operations/deploy.md does.
-
-It needs openssl.
-"""
+"""TLS certificates for test nodes, created with openssl as in docs/operations/deploy.md."""
 
 from __future__ import annotations
 
@@ -25,7 +22,9 @@ class Authority:
         self.file = directory / "ca.pem"
         subject = ["-subj", "/CN=our nodes", "-days", "30"]
         key_usage = ["-addext", "keyUsage=critical,keyCertSign,cRLSign"]
-        self._openssl("req", "-x509", *EC, *subject, *key_usage, "-keyout", "ca.key", "-out", "ca.pem")
+        self._openssl(
+            "req", "-x509", *EC, *subject, *key_usage, "-keyout", "ca.key", "-out", "ca.pem"
+        )
 
     def _openssl(self, *arguments: str) -> None:
         command = ["openssl", *arguments]
@@ -35,7 +34,16 @@ class Authority:
         """Create `cert.pem` and `key.pem` for `name`. A validity of -1 days is already expired."""
         names = ["-subj", "/CN=node", "-addext", f"subjectAltName={name}"]
         self._openssl("req", *EC, *names, "-keyout", "key.pem", "-out", "node.csr")
-        signing = ["-CA", "ca.pem", "-CAkey", "ca.key", "-days", str(days), "-copy_extensions", "copy"]
+        signing = [
+            "-CA",
+            "ca.pem",
+            "-CAkey",
+            "ca.key",
+            "-days",
+            str(days),
+            "-copy_extensions",
+            "copy",
+        ]
         self._openssl("x509", "-req", "-in", "node.csr", *signing, "-out", "cert.pem")
 
     @property
@@ -45,7 +53,7 @@ class Authority:
 
 
 class EncryptedCluster(LocalCluster):
-    """The nodes of `LocalCluster`, at https."""
+    """A `LocalCluster` whose nodes use HTTPS."""
 
     def __init__(self, authority: Authority, secondaries: int = 1) -> None:
         options = authority.options

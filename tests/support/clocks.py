@@ -11,13 +11,13 @@ LIBRARIES = ("/usr/lib/*/faketime/libfaketime.so.1", "/usr/lib/faketime/libfaket
 
 
 def library() -> Path | None:
-    """Return where libfaketime is installed, None where it is not."""
+    """Return the path of libfaketime, or None if it is not installed."""
     paths = (path for pattern in LIBRARIES for path in sorted(Path("/").glob(pattern[1:])))
     return next(paths, None)
 
 
 class NodeClock:
-    """The clock of one node, from its next start on."""
+    """Controls the clock of one node. It takes effect when the node next starts."""
 
     def __init__(self, node: Node) -> None:
         preloaded = library()
@@ -41,7 +41,7 @@ class NodeClock:
         os.replace(new, self._path)
 
     def run_at(self, rate: float) -> None:
-        """Let all clocks of the next start, the monotonic one as well, go `rate` times as fast."""
+        """Make all clocks, including the monotonic one, run at `rate` from the next start."""
         self.set(0, rate=rate)
         fakes_all = rate != 1.0
         self._node.settings.pop("FAKETIME_DONT_FAKE_MONOTONIC", None)

@@ -1,6 +1,6 @@
 """A master and its secondaries as real `replog serve` processes on free loopback ports.
 
-Tests own what they start: everything is ended, with `kill -9` if need be, by `close`.
+`ProcessCluster.close` kills every node that is still running.
 """
 
 from __future__ import annotations
@@ -38,21 +38,21 @@ class Cluster(Protocol):
     """The interface that scenarios need from a cluster of processes or containers."""
 
     nodes: tuple[str, ...]
-    """The master first."""
+    """The names of the nodes, with the master first."""
 
     def url(self, node: str) -> str: ...
 
     def start(self, node: str) -> None:
-        """Start a node that does not run, without waiting for it."""
+        """Start a stopped node, without waiting for it to become ready."""
 
     def stop(self, node: str) -> None:
-        """End a node by SIGTERM and wait for its end."""
+        """Send SIGTERM to a node and wait for it to exit."""
 
     def kill(self, node: str) -> None:
-        """End a node by SIGKILL and wait for its end."""
+        """Send SIGKILL to a node and wait for it to exit."""
 
     def directories(self) -> AbstractContextManager[Mapping[str, Path]]:
-        """Give each node's data directory, or a copy of it."""
+        """Yield each node's data directory, or a copy of it."""
 
     def explain(self) -> str:
         """Return the last log lines of each node, for the message of a failed wait."""
@@ -70,12 +70,16 @@ def replog(
     settings: Mapping[str, str] | None = None,
     timeout_s: float = 60,
 ) -> subprocess.CompletedProcess[str]:
-    """Run one `replog` command to its end, started as `launch` does it."""
+    """Run one `replog` command through `launch`, and wait for it to exit."""
     words = list(map(str, arguments))
     with TemporaryDirectory() as directory:
-        stdin_path, output, errors = (Path(directory) / name for name in ("given", "output", "errors"))
+        stdin_path, output, errors = (
+            Path(directory) / name for name in ("given", "output", "errors")
+        )
         stdin_path.write_text(stdin)
-        process = launch(words, clean_environment(settings), output, errors=errors, given=stdin_path)
+        process = launch(
+            words, clean_environment(settings), output, errors=errors, given=stdin_path
+        )
         try:
             status = process.wait(timeout_s)
         finally:
@@ -84,8 +88,10 @@ def replog(
 
 
 def clean_environment(settings: Mapping[str, str] | None = None) -> dict[str, str]:
-    """Return this process's environment without any setting of a node, plus `settings`."""
-    inherited = {name: value for name, value in os.environ.items() if not name.startswith("REPLOG_")}
+    """Return this process's environment without the REPLOG_* variables, plus `settings`."""
+    inherited = {
+        name: value for name, value in os.environ.items() if not name.startswith("REPLOG_")
+    }
     return {**inherited, "PYTHONPATH": str(SOURCE), "PYTHONUNBUFFERED": "1", **(settings or {})}
 
 
@@ -93,9 +99,9 @@ class Node:
     """One `replog serve`, which may be started many times on one port and data directory.
 
     Attributes:
-        host: the address that it listens on.
-        program: what is run in place of `replog`: see `launch`.
-        settings: variables of the environment that it is started with.
+        host: The address that the node listens on.
+        program: The module that runs instead of `replog`. See `launch`.
+        settings: Extra environment variables for the process.
     """
 
     def __init__(
@@ -125,7 +131,7 @@ class Node:
         return f"http://{self.host}:{self.port}"
 
     def start(self, *extra_options: str) -> None:
-        assert self.process is None or self.process.poll() is not None, f"{self.name} runs"
+        assert self.process is None or self.process.poll() is not None, f"{self.name} is running"
         arguments = ["serve", "--role", self.role]
         arguments += ["--host", self.host, "--port", str(self.port), "--data-dir", str(self.data)]
         arguments += [*self.options, *extra_options]
@@ -151,23 +157,23 @@ class Node:
         self.process.send_signal(number)
 
     def wait_ended(self, deadline_s: float = DEADLINE_S) -> int:
-        """Return the exit status once the process ended."""
+        """Wait for the process to exit, and return its exit status."""
         assert self.process is not None
         try:
             return self.process.wait(deadline_s)
         except subprocess.TimeoutExpired:
-            raise AssertionError(f"{self.name} did not end\n{self.said()[-4000:]}") from None
+            raise AssertionError(f"{self.name} did not exit\n{self.said()[-4000:]}") from None
 
     def end(self, number: signal.Signals) -> int:
         self.send(number)
         return self.wait_ended()
 
     def said(self) -> str:
-        """Return everything that the node wrote, over all its starts."""
+        """Return the node's stdout and stderr, across all of its runs."""
         return self.log_path.read_text(errors="replace") if self.log_path.exists() else ""
 
     def memory_bytes(self) -> int:
-        """Return the resident memory. Linux may lack `ps`, but macOS has it."""
+        """Return the resident memory. Uses /proc if it exists, because Linux may have no `ps`."""
         status = Path(f"/proc/{self.pid}/status")
         if status.exists():
             return resident_bytes(status.read_text())
@@ -184,9 +190,9 @@ class ProcessCluster:
     """A `Cluster` of processes. Nothing runs until it is started.
 
     Args:
-        failover: its nodes elect their master, and `w` is a majority by default: appends go on
-            without one of them. `master` is the first one alone.
-        imports: as in `launch`: for measurements of starts and of memory.
+        failover: The nodes elect their master, and the default write concern is a majority.
+            `master` then refers to the initial master, not the current one.
+        imports: Start new interpreters instead of forking, to measure startup time or memory.
     """
 
     def __init__(
@@ -232,7 +238,7 @@ class ProcessCluster:
 
     @property
     def urls(self) -> tuple[str, ...]:
-        """Return the URLs of all nodes, the master's first: what a `Client` takes."""
+        """The URLs of all nodes, with the master first, as `Client` accepts them."""
         return tuple(map(self.url, self.nodes))
 
     def __enter__(self) -> Self:
@@ -315,7 +321,7 @@ class ProcessCluster:
 def call(
     method: str, url: str, *, body: str | bytes | None = None, timeout_s: float = DEADLINE_S
 ) -> httpx2.Response:
-    """Make one request on a connection of its own; its answer comes uncompressed."""
+    """Make one request over a new connection, without response compression."""
     headers = {"accept-encoding": "identity"}
     if body is not None:
         headers["content-type"] = "application/json"
@@ -324,7 +330,7 @@ def call(
 
 
 def answers(url: str, *, status: int = 200) -> bool:
-    """Return whether `url` answers with `status` now."""
+    """Return whether a GET request to `url` gets a response with `status`."""
     try:
         return call("GET", url, timeout_s=5).status_code == status
     except httpx2.TransportError:
@@ -332,7 +338,7 @@ def answers(url: str, *, status: int = 200) -> bool:
 
 
 def verify(cluster: Cluster) -> None:
-    """Assert that all logs are the same files, and that `replog verify` passes (P7)."""
+    """Assert that all nodes have identical segment files, and that `replog verify` passes (P7)."""
     with cluster.directories() as directories:
         logs = {node: _hashes(directory) for node, directory in directories.items()}
         for node, log in logs.items():

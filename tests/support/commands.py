@@ -1,4 +1,4 @@
-"""Commands of `replog` that go on while a test does something else."""
+"""Runs `replog` commands in the background while a test continues."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def interruptible(*arguments: str) -> list[str]:
 
 @contextmanager
 def running(*arguments: str) -> Iterator[subprocess.Popen[str]]:
-    """A command under way, with pipes; it is ended with the test."""
+    """Start a command with pipes for its standard streams, and kill it when the block ends."""
     pipe = subprocess.PIPE
     with subprocess.Popen(
         interruptible(*arguments),

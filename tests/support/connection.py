@@ -1,7 +1,7 @@
 """An HTTP client that is cheap enough to share two cores with three nodes.
 
-Raw asyncio protocols with ready-made HTTP/1.1 requests and just enough parsing of the
-answers: one request at a time on each kept-alive connection.
+It sends prebuilt HTTP/1.1 requests over raw asyncio protocols and parses responses only as far
+as needed. Each keep-alive connection has one request in flight.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ def _post(content: object, query: str) -> bytes:
 
 
 class Connection(asyncio.Protocol):
-    """One client: sends, waits for the whole answer, sends the next.
+    """One connection that sends each request after the previous response is complete.
 
     `ended` becomes True when there was nothing more to send, False when the connection broke.
     """
@@ -92,7 +92,7 @@ class Connection(asyncio.Protocol):
 
 
 def content_length(head: bytes) -> int:
-    """Return the body's length; the answers of a node to an append always carry it."""
+    """Return the Content-Length header, which every response to an append has."""
     lower = head.lower()
     start = lower.index(b"\r\ncontent-length:") + 17
     stop = lower.find(b"\r\n", start)

@@ -1,6 +1,6 @@
-"""A `Cluster` of containers: compose.yaml as it stands, under a project name of its own.
+"""A `Cluster` of containers, started from the unchanged compose.yaml.
 
-Ports are free ones, volumes are the project's own, and `close` removes all of it.
+Each cluster has a unique project name, free ports and its own volumes.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ def _succeeds(*command: str) -> bool:
 
 @cache
 def compose_commands() -> tuple[tuple[str, ...], ...]:
-    """Return every Compose that is here: v2's `docker compose`, then 1.29's `docker-compose`."""
+    """Return the installed Compose commands: `docker compose` (v2), then `docker-compose` (v1)."""
     candidates = (("docker", "compose"), ("docker-compose",))
     return tuple(command for command in candidates if _succeeds(*command, "version"))
 
@@ -50,12 +50,12 @@ def why_not() -> str | None:
     if not _succeeds("docker", "info"):
         return "no Docker engine answers `docker info`"
     if not compose_commands():
-        return "neither `docker compose` nor `docker-compose` is here"
+        return "neither `docker compose` nor `docker-compose` is installed"
     return None
 
 
 def docker(*arguments: str) -> str:
-    """Run one command of the engine's own client and return what it printed."""
+    """Run a `docker` command and return its output."""
     done = subprocess.run(["docker", *arguments], capture_output=True, text=True, check=False)
     assert done.returncode == 0, f"docker {' '.join(arguments)}\n{done.stdout}{done.stderr}"
     return done.stdout.strip()
@@ -63,7 +63,7 @@ def docker(*arguments: str) -> str:
 
 @contextmanager
 def built_image(directory: Path) -> Iterator[str]:
-    """Build the image once, as Compose does it, and take it away at the end."""
+    """Build the image with Compose, yield its name, and remove it afterwards."""
     cluster = ComposeCluster(directory, image=f"replog-test:{secrets.token_hex(4)}")
     cluster.compose("build", MASTER, timeout_s=BUILD_TIMEOUT_S)
     try:
@@ -71,14 +71,13 @@ def built_image(directory: Path) -> Iterator[str]:
     finally:
         with suppress(AssertionError):  # the engine may have dropped the image ID already
             docker("rmi", "--force", cluster.image)
-        assert not docker("images", "--quiet", cluster.image), "the image is taken away"
+        assert not docker("images", "--quiet", cluster.image), "the image was not removed"
 
 
 class ComposeCluster:
-    """compose.yaml, started node by node; `close` takes its containers and volumes away.
+    """Starts the nodes of compose.yaml, and removes their containers and volumes on exit.
 
-    Compose makes containers; what happens to one that is there is the engine's, which
-    answers in a tenth of the time.
+    Compose only creates the containers. Later operations use `docker`, which is ten times faster.
     """
 
     nodes: tuple[str, ...] = (MASTER, S1, S2)
@@ -91,7 +90,7 @@ class ComposeCluster:
         self.ports = dict(zip(self.nodes, free_ports(3), strict=True))
         self._directory = directory
         ports = {PORTS[node]: str(port) for node, port in self.ports.items()}
-        fixed = {"FAILOVER": "off", "TEST_IMAGE": image}  # the stories have one master
+        fixed = {"FAILOVER": "off", "TEST_IMAGE": image}  # the scenarios need a fixed master
         self._environment = clean_environment({**ports, **fixed, **(settings or {})})
 
     def __enter__(self) -> Self:
@@ -106,7 +105,7 @@ class ComposeCluster:
         self.compose("down", "--volumes", "--remove-orphans", "--timeout", "5")
 
     def compose(self, *arguments: str, timeout_s: float = 120) -> str:
-        """Run one Compose command over the project and return what it printed."""
+        """Run a Compose command for this project and return its output."""
         files = [word for name in FILES for word in ("-f", str(ROOT / name))]
         command = [*compose_commands()[0], "-p", self.project, *files, *arguments]
         done = subprocess.run(
@@ -122,7 +121,7 @@ class ComposeCluster:
         return done.stdout
 
     def container(self, node: str) -> str:
-        """Return the container's id, empty where there is none."""
+        """Return the id of the node's container, or "" if it does not exist."""
         labels = {"project": self.project, "service": node}
         filters = [f"--filter=label=com.docker.compose.{k}={v}" for k, v in labels.items()]
         return docker("ps", "--all", "--quiet", *filters)
@@ -148,7 +147,7 @@ class ComposeCluster:
 
     @contextmanager
     def directories(self) -> Iterator[Mapping[str, Path]]:
-        """Give fresh copies of the nodes' data directories, as the containers see them."""
+        """Yield fresh copies of the data directories in the containers."""
         with TemporaryDirectory(dir=self._directory) as directory:
             copies = {node: Path(directory) / node for node in self.nodes}
             for node, copy in copies.items():
@@ -170,10 +169,10 @@ class ComposeCluster:
         return self
 
     def cut_off(self, node: str) -> None:
-        """Take the node's network away; the node runs on."""
+        """Disconnect the node from the network, and leave it running."""
         docker("network", "disconnect", f"{self.project}_default", self.container(node))
 
     def reconnect(self, node: str) -> None:
-        """Give a node that was cut off its network again."""
+        """Reconnect a disconnected node to the network."""
         network = f"{self.project}_default"
         docker("network", "connect", "--alias", node, network, self.container(node))

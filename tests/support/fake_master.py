@@ -42,7 +42,7 @@ def batch(
     seal: bool = False,
     time_ms: int = TIME_MS,
 ) -> Batches:
-    """Make a good batch that follows on `after`; the first of a log opens a segment."""
+    """Return a valid batch that follows `after`. The first batch of a log opens a segment."""
     opens = after == GENESIS if opens is None else opens
     encoded = encode_batch(
         after=after,
@@ -60,8 +60,8 @@ class FakeMaster:
     """One connection to a secondary.
 
     Attributes:
-        hello: what the secondary said first.
-        report: its last report.
+        hello: The secondary's first message.
+        report: The secondary's latest log report.
     """
 
     def __init__(self, connection: Connection, codec: wire.Codec, hello: Hello) -> None:

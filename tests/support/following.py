@@ -25,7 +25,7 @@ class Event:
 
 
 class Stream:
-    """One `GET /logs/stream`, read at the test's own pace."""
+    """One `GET /logs/stream` response, which is read only when the test asks for more."""
 
     def __init__(
         self,
@@ -76,7 +76,7 @@ class Stream:
     # --- events -------------------------------------------------------------------------
 
     def event(self) -> Event:
-        """Return the next one. Raises: EOFError."""
+        """Return the next event, or raise EOFError if the stream has ended."""
         kind, entry_id, data = "message", None, []
         for line in self._body_until(b"\n\n").decode().splitlines():
             name, _, value = line.partition(":")
@@ -95,7 +95,7 @@ class Stream:
         return Event(kind, entry_id, "\n".join(data))
 
     def message(self) -> tuple[int, str]:
-        """Return id and message of the next event that is an entry, checked against itself."""
+        """Return the id and message of the next entry, and check that the event id matches."""
         while True:
             event = self.event()
             if event.kind == "message":
@@ -108,7 +108,7 @@ class Stream:
         return [self.message()[0] for _ in range(count)]
 
     def ids_to_the_end(self) -> list[int]:
-        """Return the ids of all entries until the stream ends or breaks, whatever follows."""
+        """Return the ids of all entries until the stream ends or the connection breaks."""
         ids: list[int] = []
         try:
             while True:
@@ -120,7 +120,7 @@ class Stream:
             return ids
 
     def ids_to_the_bye(self) -> tuple[list[int], dict[str, object]]:
-        """Return the ids of all entries until the node says bye, and what it says."""
+        """Return the ids of all entries before the bye event, and that event's payload."""
         ids: list[int] = []
         while (event := self.event()).kind != "bye":
             if event.kind == "message":
@@ -131,7 +131,7 @@ class Stream:
         return ids, payload
 
     def bye(self) -> dict[str, object]:
-        """Return what the last event says, after heartbeats, and that the stream ended."""
+        """Skip heartbeats, return the payload of the bye event, and check that nothing follows."""
         event = self.event()
         while event.kind in (":", "retry"):
             event = self.event()
@@ -144,11 +144,11 @@ class Stream:
     # --- lines and bytes ----------------------------------------------------------------
 
     def line(self) -> bytes:
-        """Return the next line of NDJSON, empty where it is a heartbeat. Raises: EOFError."""
+        """Return the next NDJSON line, which is empty for a heartbeat, or raise EOFError."""
         return self._body_until(b"\n")[:-1]
 
     def rest(self) -> bytes:
-        """Return what comes until the end of the answer, or of the connection."""
+        """Return the rest of the body, up to the end of the response or of the connection."""
         try:
             while True:
                 self._receive_body()
@@ -231,7 +231,7 @@ class Following:
         if stream is not None:
             stream.hang_up()
         self._thread.join(DEADLINE_S)
-        assert not self._thread.is_alive(), "it still follows"
+        assert not self._thread.is_alive(), "the subscriber thread did not stop"
         if self.failure is not None:
             raise self.failure
 
@@ -244,7 +244,7 @@ class Following:
             while not self._is_stopping:
                 try:
                     self._follow_once()
-                except OSError:  # nobody listens yet, or the connection broke
+                except OSError:  # the node is not listening yet, or the connection broke
                     time.sleep(0.02)
         except BaseException as error:
             self.failure = error

@@ -29,7 +29,7 @@ def header(
     format: int = 1,
     rest: str = "",
 ) -> bytes:
-    """Return a segment's first line; `rest` is what stands between `first` and `prev`."""
+    """Return a segment's header line. `rest` is inserted between `first` and `prev`."""
     return (
         f'{{"segment":{{"format":{format},"log_id":"{log_id}","first":{first}{rest}'
         f',"prev":"{prev.hex()}"}}}}\n'
@@ -55,12 +55,12 @@ def batch(
     said_prev: bytes | None = None,
     said_hash: bytes | None = None,
 ) -> Made:
-    """Return a batch of `lines`, header line included, with a trailer that says so.
+    """Return `lines`, which may start with a header line, followed by a batch trailer.
 
     Args:
-        rest: what stands between `time` and `prev`, with its leading comma.
-        said_prev: says another previous hash than the one that is hashed.
-        said_hash: says another hash than the right one.
+        rest: Text to insert between `time` and `prev`, with its leading comma.
+        said_prev: A wrong previous hash to write in the trailer instead of `prev`.
+        said_hash: A wrong hash to write in the trailer instead of the computed one.
     """
     hashed = (
         lines

@@ -1,6 +1,6 @@
-"""`replog` in the network namespace that the environment names.
+"""Runs `replog` in the network namespace named by an environment variable.
 
-Run in place of `replog` by `tests.support.namespaces`; Linux, as root.
+`tests.support.namespaces` starts this module instead of `replog`. It needs root on Linux.
 """
 
 from __future__ import annotations

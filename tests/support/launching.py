@@ -1,7 +1,7 @@
-"""Starts nodes as processes: forked from one that has imported everything, where that works.
+"""Starts `replog` processes quickly, by forking them from a fork server where that is safe.
 
-`launch` is `subprocess.Popen` of `replog ARGUMENTS`, as far as tests use one. Where a test
-is about the start itself, it starts `replog` by `subprocess`.
+`launch` offers the part of `subprocess.Popen` that tests use. Tests of startup itself use
+`subprocess` directly.
 """
 
 from __future__ import annotations
@@ -23,20 +23,20 @@ from typing import Protocol
 
 ROOT = Path(__file__).parents[2]
 CAN_FORK = sys.platform == "linux"
-"""Elsewhere what is imported may not survive a fork (macOS: anything that met Objective-C)."""
+"""On other systems, imported libraries may not survive a fork (Objective-C on macOS)."""
 
 
 class Process(Protocol):
-    """What tests use of a process."""
+    """The part of `subprocess.Popen` that tests use."""
 
     @property
     def pid(self) -> int: ...
 
     def poll(self) -> int | None:
-        """Return the exit status as `subprocess.Popen.poll` does, None while it runs."""
+        """Return the exit status, or None if the process is still running."""
 
     def wait(self, timeout: float | None = None) -> int:
-        """Return the exit status at the end. Raises: subprocess.TimeoutExpired."""
+        """Wait for the exit status, or raise `subprocess.TimeoutExpired`."""
 
     def send_signal(self, number: int, /) -> None: ...
 
@@ -50,7 +50,7 @@ STARTUP_VARIABLES = (
     "FAKETIME_DONT_FAKE_MONOTONIC",
     "FAKETIME_FORCE_MONOTONIC_FIX",
 )
-"""Variables that a process must have from its start: a fork has those of its parent."""
+"""Variables that are read only when a process starts, so the fork server itself needs them."""
 
 
 def launch(
@@ -72,7 +72,9 @@ def launch(
         program: A module whose `main` runs in place of `replog`.
     """
     if CAN_FORK and not imports:
-        startup_variables = {name: environment[name] for name in STARTUP_VARIABLES if name in environment}
+        startup_variables = {
+            name: environment[name] for name in STARTUP_VARIABLES if name in environment
+        }
         launcher = _launcher(tuple(startup_variables.items()))
         return launcher.start(
             program, arguments, environment, output=output, errors=errors or output, given=given
@@ -116,7 +118,7 @@ class _LauncherClient:
             )
 
     def close(self) -> None:
-        """End the launcher, and with it the nodes that a test forgot."""
+        """Stop the launcher, which kills any nodes that a test left running."""
         self._messages.close()
         self._socket.close()
         self._process.wait()
@@ -156,9 +158,9 @@ class _LauncherClient:
         return self._statuses[pid]
 
     def _receive(self) -> int | None:
-        """Handle one message from the launcher, and return the process if one was started."""
+        """Handle one message from the launcher. Return the pid if it reports a started process."""
         line = self._messages.readline()
-        assert line, "the launcher of nodes has died; what it printed stands above"
+        assert line, "the launcher has died; see its output above"
         message: dict[str, int] = json.loads(line)
         if "started" in message:
             return message["started"]
@@ -167,7 +169,7 @@ class _LauncherClient:
 
 
 class _ForkedProcess:
-    """A process that the launcher forked, in the shape of a `subprocess.Popen`."""
+    """A process that the launcher forked, with the interface of `subprocess.Popen`."""
 
     def __init__(self, pid: int, launcher: _LauncherClient) -> None:
         self.pid = pid
@@ -185,7 +187,7 @@ class _ForkedProcess:
 
     def send_signal(self, number: int, /) -> None:
         if self.poll() is None:
-            with suppress(ProcessLookupError):  # it ended this moment
+            with suppress(ProcessLookupError):  # the process has just exited
                 os.kill(self.pid, number)
 
     def kill(self) -> None:

@@ -19,12 +19,12 @@ from tests.support.connection import Connection, append_request, batch_request
 
 @dataclass(slots=True)
 class Acknowledged:
-    """What clients were answered: `message` of each id; `statuses` counts every answer."""
+    """The acknowledged message for each id, and the number of responses with each status."""
 
     messages: dict[int, str] = field(default_factory=dict)
     statuses: dict[int, int] = field(default_factory=dict)
     doubles: list[int] = field(default_factory=list)
-    """Ids that were given to two different appends: must stay empty."""
+    """Ids that were assigned to two different appends. This list must stay empty."""
 
 
 class Load:
@@ -80,16 +80,16 @@ class Load:
 
     @property
     def count(self) -> int:
-        """How many messages were answered 200 so far."""
+        """The number of messages acknowledged with status 200 so far."""
         return len(self.acknowledged.messages)
 
     def stop(self) -> None:
-        """Send nothing more, give up what is still unanswered, and wait for the end."""
+        """Stop sending, abandon the requests in flight, and wait for the thread to exit."""
         self._stopping.set()
         self._thread.join()
 
     def wait(self) -> None:
-        """Wait until everything was answered, or every connection broke."""
+        """Wait until every request has a response, or every connection is broken."""
         self._thread.join()
 
     def _run(self) -> None:

@@ -9,11 +9,11 @@ import pytest
 from tests.support.needs import Need, lacking
 
 REQUIRE_FAULTS = bool(os.environ.get("REPLOG_REQUIRE_FAULTS"))
-"""Set (as .ci/run does), a fault that cannot be made here is a failure, not a skip."""
+"""If set, as in .ci/run, a test whose fault cannot be injected fails instead of being skipped."""
 
 
 def need(*needs: Need) -> None:
-    """Skip the test that calls this where one of `needs` is not met."""
+    """Skip the calling test if a prerequisite is not met."""
     reason = lacking(needs)
     if reason is not None:
         assert not REQUIRE_FAULTS, reason

@@ -38,7 +38,7 @@ def _lacks_proc() -> str | None:
 
 
 def program(name: str, package: str) -> Need:
-    """Return the need of a program that Debian has in `package`."""
+    """Return the prerequisite that a program from the Debian package `package` is installed."""
     reason = f"needs {name} (apt-get install {package})"
     return Need(name, lambda: None if shutil.which(name) else reason)
 
@@ -49,9 +49,9 @@ def _lacks_namespaces() -> str | None:
         lacks = "needs ip and bridge (apt-get install iproute2)"
     if lacks is not None:
         return lacks
-    # A container's root may lack the right to make one.
+    # In a container, even root may not be permitted to create a namespace.
     done = subprocess.run(["unshare", "--net", "true"], capture_output=True, check=False)
-    return None if done.returncode == 0 else "needs the right to make network namespaces"
+    return None if done.returncode == 0 else "needs permission to create network namespaces"
 
 
 def _lacks_faketime() -> str | None:

@@ -21,8 +21,8 @@ class Passage:
     """One connection through a proxy.
 
     Attributes:
-        onward: what the dialler sends.
-        back: what it is answered.
+        onward: The bytes from the dialler to the listener.
+        back: The bytes from the listener to the dialler.
     """
 
     def __init__(self, proxy: Proxy) -> None:
@@ -40,7 +40,7 @@ class Passage:
         self._proxy.do(lambda: setattr(self.onward, "is_held", True))
 
     def release(self) -> None:
-        """Hand over all that was held, in order."""
+        """Forward all buffered bytes, in order."""
 
         def release() -> None:
             self.onward.is_held = False
@@ -49,7 +49,7 @@ class Passage:
         self._proxy.do(release)
 
     def hang_up_dialler(self) -> None:
-        """Break the dialler's end only: the listener does not learn of it."""
+        """Reset only the dialler's end, so that the listener does not notice."""
 
         def hang_up() -> None:
             self.onward.keeps_end = True
@@ -92,14 +92,14 @@ class Passage:
         self._proxy.passages_open.discard(self)
 
     def left(self) -> None:
-        """One end is gone: forget the connection once both are."""
+        """Record that one end has closed, and forget the connection once both have."""
         self._open -= 1
         if self._open == 0 and self.back.source is not None:
             self._proxy.passages_open.discard(self)
 
 
 class _End(asyncio.Protocol):
-    """One end of a passage: what it sends goes into `stream`, what it is sent comes of `other`."""
+    """One end of a proxied connection. It feeds `stream` and receives from `other`."""
 
     def __init__(self, passage: Passage, stream: Stream, other: Stream) -> None:
         self._passage = passage
@@ -155,15 +155,15 @@ class _Listener(_End):
 
 
 class Proxy:
-    """Listens on a port of its own and passes every connection on to `target`.
+    """Listens on a free port and forwards every connection to the port `target`.
 
     Attributes:
-        url: under which the node is reached through it.
-        onward, back: what happens in each direction; see `change`.
-        refuses_new: new connections are reset.
-        holds_new: new connections keep what their dialler sends until `Passage.release`.
-        passages: every connection so far, in order.
-        connections: how many dials there were, refused ones included.
+        url: The URL that reaches the node through this proxy.
+        onward, back: The faults in each direction. Modify them through `change`.
+        refuses_new: New connections are reset.
+        holds_new: New connections buffer the dialler's bytes until `Passage.release`.
+        passages: Every connection so far, in order.
+        connections: The number of connection attempts, including refused ones.
     """
 
     def __init__(self, network: Network, target: int) -> None:
@@ -185,7 +185,7 @@ class Proxy:
         self.url = f"http://127.0.0.1:{self._server.sockets[0].getsockname()[1]}"
 
     def do(self, action: Callable[[], T]) -> T:
-        """Return what `act` returns on the loop of the network."""
+        """Run `action` on the network's event loop and return its result."""
         return self._network.do(action)
 
     def change(self, change: Callable[[Proxy], object]) -> None:
@@ -198,7 +198,7 @@ class Proxy:
         self.do(action)
 
     def pass_all(self) -> None:
-        """End every fault. A connection that lost bytes stays dead until an end gives it up."""
+        """Clear all faults. A connection that lost bytes stays dead until one end closes it."""
 
         def action() -> None:
             self.refuses_new = False
@@ -261,7 +261,7 @@ class Proxy:
 
 
 class Network:
-    """The thread that all its proxies live on."""
+    """Owns the thread and the event loop that run the proxies."""
 
     def __init__(self) -> None:
         self._loop = asyncio.new_event_loop()
@@ -300,7 +300,7 @@ class Network:
         return proxy
 
     def do(self, action: Callable[[], T]) -> T:
-        """Return what `act` returns on the loop of this network."""
+        """Run `action` on this network's event loop and return its result."""
 
         async def run() -> T:
             return action()

@@ -1,6 +1,6 @@
-"""Whole nodes in one process, over real links on loopback and real directories.
+"""Complete nodes in one process, with real loopback links and real directories.
 
-`Nodes` starts them on the running event loop and ends them with the test.
+`Nodes` starts them on the running event loop, and stops them when its context exits.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ async def until(
 
 
 class RunningNode:
-    """A node and the server that takes its links."""
+    """A node and the server that accepts its replication links."""
 
     def __init__(self, settings: Settings, node: Node) -> None:
         self.settings = settings
@@ -56,7 +56,7 @@ class RunningNode:
             self._server.close()
             self._server = None
 
-    # --- what tests ask -----------------------------------------------------------------
+    # --- helpers for tests --------------------------------------------------------------
 
     async def append(
         self, *texts: str, w: WriteConcern | None = None, timeout_s: float | None = None
@@ -79,7 +79,7 @@ class RunningNode:
         return outcome
 
     async def read(self) -> bytes:
-        """Return the lines of everything that a read shows now."""
+        """Return the lines of all entries that are currently visible to readers."""
         point = await asyncio.wait_for(self.node.read_point(), DEADLINE_S)
         chunks = [chunk async for chunk in self.node.entries(EntryId(1), point.committed_id)]
         return b"".join(chunks)
@@ -89,7 +89,7 @@ class RunningNode:
         return [int(line.split(b":", 1)[1].split(b",", 1)[0]) for line in lines]
 
     def segments(self) -> dict[str, bytes]:
-        """Return what each file holds; one that goes meanwhile (a repair renames) is left out."""
+        """Return the content of each segment file, skipping any that a repair has just renamed."""
         contents: dict[str, bytes] = {}
         for path in (self.directory / "segments").iterdir():
             with contextlib.suppress(FileNotFoundError):
@@ -115,7 +115,7 @@ class RunningNode:
 
 
 class Nodes:
-    """Starts nodes below one directory; leaving the context ends all of them."""
+    """Starts nodes under one directory, and stops them all when the context exits."""
 
     def __init__(self, root: Path) -> None:
         self._root = root
@@ -159,7 +159,7 @@ class Nodes:
         quorum: bool = False,
         filesystem: Filesystem | None = None,
     ) -> RunningNode:
-        """Start a master of these secondaries (`urls` where they are behind proxies)."""
+        """Start a master for these secondaries. Pass `urls` if they are behind proxies."""
         settings = self._settings(
             name,
             role="master",

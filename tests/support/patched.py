@@ -16,10 +16,10 @@ VARIABLE = "PATCHES"
 
 
 def patch(node: Node, *names: str, **settings: str) -> None:
-    """Let `node` import modules of `tests.support.patches` first, from its next start on.
+    """Make `node` import the named modules of `tests.support.patches` whenever it starts.
 
     Args:
-        settings: variables of the environment, which the patches read.
+        settings: Environment variables for the patches to read.
     """
     node.program = PROGRAM
     node.settings |= {VARIABLE: " ".join(names), **settings}

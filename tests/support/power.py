@@ -1,9 +1,9 @@
-"""Disks whose power can be cut: what was not made durable is gone, as in a power failure.
+"""Disks that simulate a power failure by losing all data that was not synced.
 
-Needs root on Linux. SIGKILL never does this: what a process wrote stays in the kernel's
-memory. Here each disk is an ext4 that can be shut down without its journal's last words
-(EXT4_IOC_SHUTDOWN), and the device under it is a file on another ext4, whose memory plays the
-cache that a drive has: it can be lost as well.
+This needs root on Linux. SIGKILL cannot simulate a power failure, because written data stays in
+the page cache. Here each disk is an ext4 filesystem that can be shut down without flushing its
+journal (EXT4_IOC_SHUTDOWN). Its device is a file on a second ext4 filesystem, whose page cache
+acts as the drive's write cache and can be lost too.
 
     directory           ext4, data=ordered, where a node keeps its files
       loop device
@@ -29,7 +29,7 @@ from typing import Literal
 from tests.support.waiting import wait_until
 
 Cut = Literal["host", "drive"]
-"""What loses its memory: the kernel with its filesystem, or the drive with its cache too."""
+"""Which caches are lost: only the host's page cache, or the drive's write cache as well."""
 
 EXT4_IOC_SHUTDOWN = 0x8004587D
 GOING_FLAGS_NOLOGFLUSH = 2
@@ -44,10 +44,10 @@ MOUNT_OPTIONS = "loop,data=ordered"
 
 
 class PowerDisk:
-    """One disk, mounted from `made` on until it is left."""
+    """One disk whose power can be cut. Use `made` to create and mount it."""
 
     def __init__(self, directory: Path, store: Path) -> None:
-        """Let it be mounted on `directory`, and keep its bytes below `store`."""
+        """Use `directory` as the mount point, and keep the backing files under `store`."""
         self.directory = directory
         self._platter = store / "platter"
         self._cells = store / "cells"
@@ -56,7 +56,7 @@ class PowerDisk:
     @classmethod
     @contextmanager
     def made(cls, directory: Path, store: Path) -> Iterator[PowerDisk]:
-        """Make an empty disk and mount it; unmount it in the end."""
+        """Create and mount an empty disk, and unmount it when the block ends."""
         disk = cls(directory, store)
         for each in (directory, disk._cells):
             each.mkdir(parents=True)
@@ -66,7 +66,7 @@ class PowerDisk:
         try:
             _mount("loop", disk._platter, disk._cells)
             with disk._device.open("xb") as file:
-                file.write(bytes(DEVICE_BYTES))  # all its blocks are given now, and never moved
+                file.write(bytes(DEVICE_BYTES))  # allocates every block now, so none moves later
             _run("mkfs.ext4", *MKFS_OPTIONS, "-J", "size=4", disk._device)
             with disk._device.open("rb") as file:
                 os.fsync(file.fileno())
@@ -108,8 +108,8 @@ class PowerDisk:
         """Remount the disk after a cut, once no process has a file open on it."""
         _unmount(self.directory)
         _unmount(self._cells)
-        # A mount namespace that is made meanwhile, as that of a container, keeps the filesystem
-        # for a moment. A mount at that time would get the one that is shut down.
+        # A mount namespace created in the meantime, such as a container's, briefly keeps the old
+        # filesystem alive. Mounting during that time would reuse the shut-down filesystem.
         wait_until(lambda: not _run("losetup", "-j", self._platter), "the loop device is free")
         _mount("loop", self._platter, self._cells)
         _mount(MOUNT_OPTIONS, self._device, self.directory)
@@ -122,7 +122,7 @@ def power_disks(
     """Mount a new disk on `directory / name` for each of `names`.
 
     Args:
-        in_memory: a tmpfs holds their bytes; else they are files below `directory`.
+        in_memory: Keep the backing files on a tmpfs instead of the disk that holds `directory`.
     """
     store = directory / "disks"
     store.mkdir()
@@ -139,11 +139,11 @@ def power_disks(
 # --- processes -------------------------------------------------------------------------------
 
 STOPPED = frozenset("TDZX")
-"""Stopped, in a call that nothing interrupts and that ends in a stop, or gone."""
+"""The /proc states of a thread that cannot run: stopped, uninterruptible, zombie or dead."""
 
 
 def freeze(pid: int) -> None:
-    """Stop a process by SIGSTOP; on return none of its threads runs until SIGCONT."""
+    """Send SIGSTOP, and wait until no thread of the process can run."""
     os.kill(pid, signal.SIGSTOP)
     wait_until(lambda: _states(pid) <= STOPPED, f"process {pid} stops")
 

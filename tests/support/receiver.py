@@ -76,5 +76,7 @@ def opening(header: bytes, *, after: Head = AFTER, unknown: str = "") -> bytes:
     first = after.last_id + 1
     lines = header + format1.entries(first, "a")
     epoch = after.epoch or 1
-    encoded = format1.batch(lines, first=first, last=first, epoch=epoch, prev=after.hash, rest=unknown)
+    encoded = format1.batch(
+        lines, first=first, last=first, epoch=epoch, prev=after.hash, rest=unknown
+    )
     return encoded.payload

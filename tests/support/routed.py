@@ -1,7 +1,7 @@
-"""Nodes that reach each other through proxies of their own, so that one of them can be cut off.
+"""Routes the traffic between nodes through proxies, so that a test can partition a node.
 
-`python -m tests.support.routed` is `replog` whose connections to other nodes' ports lead
-to the proxies that the environment names. Clients reach every node as ever.
+Run as a program, this module is `replog` with its connections to other nodes redirected to the
+proxies in `TEST_ROUTES`. Clients still connect to every node directly.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ ROUTES = "TEST_ROUTES"
 
 
 def route(cluster: ProcessCluster, network: Network) -> Mapping[str, list[Proxy]]:
-    """Lead all that passes between nodes through proxies; return those around each node."""
+    """Route all traffic between nodes through proxies. Return the proxies of each node's links."""
     proxies_by_node: dict[str, list[Proxy]] = {name: [] for name in cluster.nodes}
     for name, node in cluster.node.items():
         routes = {}

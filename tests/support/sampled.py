@@ -7,7 +7,7 @@ from random import Random
 
 
 def some(positions: Sequence[int], count: int) -> list[int]:
-    """Return `count` of `places`: the first, the last, and others that a fixed seed draws."""
+    """Return `count` positions: the first, the last, and a seeded random sample of the rest."""
     if len(positions) <= count:
         return list(positions)
     inner = Random(count).sample(range(1, len(positions) - 1), count - 2)

@@ -1,6 +1,6 @@
-"""What schemathesis has to know of this API that its OpenAPI document cannot say.
+"""Schemathesis hooks for the rules of the API that OpenAPI cannot express.
 
-PURE. schemathesis imports it by the name that tests/processes/test_schemathesis.py gives.
+Schemathesis imports this module through the `hooks` setting in schemathesis.toml.
 """
 
 from __future__ import annotations
@@ -41,5 +41,5 @@ def before_call(context: schemathesis.HookContext, case: Case, kwargs: dict[str,
 
 @schemathesis.serializer("application/x-ndjson", "application/ndjson", "application/jsonl")
 def lines(context: schemathesis.SerializationContext, value: object) -> bytes:
-    """Send text as it was made."""
+    """Send the generated text unchanged."""
     return value if isinstance(value, bytes) else str(value).encode()

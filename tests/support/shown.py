@@ -14,7 +14,7 @@ _VARYING = (
 
 
 def is_as_shown(actual: str, documented: str) -> bool:
-    """Return whether `said` matches `shown`, ignoring variable parts and whitespace."""
+    """Return whether `actual` matches `documented`, ignoring variable parts and whitespace."""
     pattern = ""
     position = 0
     text = documented.strip()

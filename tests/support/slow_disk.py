@@ -1,6 +1,6 @@
-"""A disk whose syncs take seconds, under a node that runs.
+"""Slows down or blocks the syncs of a running node.
 
-The node sleeps before it syncs, on the thread that does: see `patches/slow_sync.py`.
+The node sleeps on the syncing thread before each sync. See `patches/slow_sync.py`.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ class SlowDisk:
         self._write_control_file("plan", f"{seconds} {part}")
 
     def hold(self) -> None:
-        """Let no sync that begins from now on end before `release`."""
+        """Block every sync that starts from now on, until `release` is called."""
         self._write_control_file("hold", "")
 
     def release(self) -> None:
@@ -48,7 +48,7 @@ class SlowDisk:
 
     @property
     def slowed(self) -> int:
-        """How many syncs were slow so far."""
+        """The number of slowed syncs that have finished."""
         return self._events().count("ends")
 
     def _events(self) -> list[str]:

@@ -42,12 +42,12 @@ class SmallDisk:
         return stats.f_blocks * stats.f_frsize
 
     def fill(self, *, leave: int) -> None:
-        """Take all space but `leave` bytes; a node that writes meanwhile may take those."""
+        """Use up all space except `leave` bytes, which a running node may then use."""
         with ignoring_enospc(), self._ballast.open("ab", buffering=0) as file:
             file.write(bytes(max(0, self.free_bytes - leave)))
 
     def fill_names(self, *, leave: int) -> None:
-        """Let no more than `leave` new files be made; those that are there may grow."""
+        """Use up all inodes except `leave`. Existing files can still grow."""
         self._names.mkdir(exist_ok=True)
         number = 0
         with ignoring_enospc():
@@ -62,16 +62,16 @@ class SmallDisk:
             path.unlink()
 
     def resize(self, size: str) -> None:
-        """Let the disk have another size, "16m"."""
+        """Change the size of the disk, for example to "16m"."""
         _run("mount", "-o", f"remount,size={size}", self._directory)
 
 
 @contextmanager
 def small_disk(directory: Path, *, size: str, files: int | None = None) -> Iterator[SmallDisk]:
-    """Mount an empty disk on `directory`, which is made.
+    """Create `directory` and mount an empty disk on it.
 
     Args:
-        files: how many files and directories it can hold; None is very many.
+        files: The number of inodes. None uses the tmpfs default.
     """
     directory.mkdir(parents=True)
     options = f"size={size}" + ("" if files is None else f",nr_inodes={files}")

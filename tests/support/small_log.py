@@ -1,7 +1,4 @@
-"""Small logs of one segment, as the product makes them, and any such log for Hypothesis.
-
-PURE.
-"""
+"""Builds single-segment logs with the real encoder, and has Hypothesis strategies for them."""
 
 from __future__ import annotations
 
@@ -21,7 +18,7 @@ START_MS = 1_795_348_800_000  # 2026-11-22T12:00:00.000Z
 
 @dataclass(frozen=True)
 class Append:
-    """One batch to make; `opens_epoch` raises the epoch, `later_ms` moves the time on."""
+    """One batch to encode. `opens_epoch` increments the epoch, and `later_ms` advances the time."""
 
     texts: tuple[str, ...]
     opens_epoch: bool = False
@@ -31,7 +28,7 @@ class Append:
 
 
 def make(appends: list[Append], *, seal: bool = False) -> tuple[bytes, list[Head]]:
-    """One segment from genesis on: its bytes, and the head before and after each batch."""
+    """Return the bytes of a log's first segment, and its heads: genesis, then one per batch."""
     heads, payload, time_ms = [GENESIS], b"", START_MS
     epoch = Epoch(1)
     for number, append in enumerate(appends):
@@ -70,7 +67,7 @@ def scan(payload: bytes) -> VerifiedRun:
 
 SMALL = [
     Append(("first", "")),
-    Append(("\x00\u2028😀",)),  # the quick path
+    Append(("\x00\u2028😀",)),  # the parser's fast path
     Append(("x",), keys={0: "order-77"}),
     Append((), opens_epoch=True),
     Append(("last",), later_ms=86_400_000),

@@ -1,4 +1,4 @@
-"""Python's own HTTP server, quiet about clients that hang up."""
+"""The standard library's HTTP server, without tracebacks for clients that disconnect."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from http.server import ThreadingHTTPServer
 
 
 class SmallServer(ThreadingHTTPServer):
-    """Its threads may outlive a test, so they must not write to the next test's stderr."""
+    """Ignores connection errors, which its threads could print during a later test."""
 
     def handle_error(self, request: object, client_address: object) -> None:
         if not isinstance(sys.exc_info()[1], ConnectionError):

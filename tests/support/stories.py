@@ -17,11 +17,11 @@ from tests.support.cluster import MASTER, S1, S2, Cluster, answers, call, verify
 from tests.support.waiting import DEADLINE_S, wait_until
 
 LONG_S = 120.0
-"""Deadline of what moves a lot of data."""
+"""The deadline for operations that transfer a lot of data."""
 
 
 def append(cluster: Cluster, message: str, *, w: int | str | None = None) -> int:
-    """Append at the master, assert that it is answered 200, and return the id."""
+    """Append through the master, assert status 200, and return the id."""
     response = try_append(cluster, message, w=w)
     assert response.status_code == 200, f"{response.text}\n{cluster.explain()}"
     log = response.json()["log"]
@@ -55,7 +55,7 @@ def try_append(
 
 
 class WaitingAppend:
-    """One append whose client waits on a thread of its own."""
+    """One append that waits for its response on a separate thread."""
 
     def __init__(self, cluster: Cluster, message: str, *, w: int | str) -> None:
         self._cluster = cluster
@@ -89,16 +89,16 @@ class WaitingAppend:
 
 
 def messages(cluster: Cluster, node: str) -> list[str]:
-    """Return what `GET /logs` shows; its ids must be 1, 2, 3 …"""
+    """Return the messages from `GET /logs`, and assert that their ids are 1, 2, 3 and so on."""
     response = call("GET", f"{cluster.url(node)}/logs", timeout_s=LONG_S)
     assert response.status_code == 200, response.text
     log = msgspec.json.decode(response.content)
-    assert [entry["id"] for entry in log] == list(range(1, len(log) + 1)), f"not dense on {node}"
+    assert [entry["id"] for entry in log] == list(range(1, len(log) + 1)), f"gap in ids on {node}"
     return [entry["message"] for entry in log]
 
 
 def last_id(cluster: Cluster, node: str) -> int:
-    """Return the last id that the node shows, -1 where it does not answer."""
+    """Return the node's commit index, or -1 if the node does not respond with 200."""
     try:
         response = call("GET", f"{cluster.url(node)}/health", timeout_s=5)
     except httpx2.TransportError:
@@ -107,7 +107,7 @@ def last_id(cluster: Cluster, node: str) -> int:
 
 
 def wait_equal(cluster: Cluster, *, deadline_s: float = DEADLINE_S) -> None:
-    """Wait until every node shows as many entries as the master."""
+    """Wait until every node has the same commit index as the master."""
 
     def is_equal() -> bool:
         last_ids = [last_id(cluster, node) for node in cluster.nodes]
@@ -125,16 +125,16 @@ def check_history(cluster: Cluster, acknowledged: dict[int, str]) -> None:
     """Assert that all nodes hold every acknowledged entry once, in order, in identical files.
 
     Args:
-        told: message of each acknowledged id; messages differ from each other.
+        acknowledged: The message of each acknowledged id. The messages must be distinct.
     """
     wait_equal(cluster, deadline_s=LONG_S)
     visible = messages(cluster, MASTER)
     for node in cluster.nodes[1:]:
-        assert messages(cluster, node) == visible, f"{node} shows another log than the master"
+        assert messages(cluster, node) == visible, f"{node} differs from the master"
     for entry_id, message in acknowledged.items():
         stored = visible[entry_id - 1 : entry_id]
         assert stored == [message], f"entry {entry_id} was acknowledged as {message!r}"
-    assert len(set(visible)) == len(visible), "an entry is there twice"
+    assert len(set(visible)) == len(visible), "an entry is stored twice"
     verify(cluster)
 
 
@@ -148,7 +148,7 @@ def is_ready(cluster: Cluster, node: str) -> bool:
 
 
 def acceptance(cluster: Cluster) -> None:
-    """Start only S1; `w=3` waits, blocks nobody, and is answered when S2 comes (P8, P9)."""
+    """Check that a `w=3` append waits for S2 to start, without blocking other appends (P8, P9)."""
     for node in (MASTER, S1):
         cluster.start(node)
         wait_live(cluster, node)

@@ -1,6 +1,6 @@
-"""One direction of a connection through a proxy, and what may happen to its bytes.
+"""One direction of a proxied connection, and the faults that can be applied to its bytes.
 
-All of it happens on the event loop of `tests.support.network`.
+Everything here runs on the event loop of `tests.support.network`.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ class Way:
 
 
 class Stream:
-    """One direction of one connection: takes from one end, gives to the other, in order."""
+    """One direction of one connection. It forwards bytes from `source` to `sink` in order."""
 
     def __init__(self, way: Way) -> None:
         self.way = way
@@ -136,12 +136,12 @@ class Stream:
             if self.was_reset:
                 reset(self.sink)
             elif not self.sink.is_closing():
-                with contextlib.suppress(OSError):  # reset by the other end this moment
+                with contextlib.suppress(OSError):  # the peer has just reset the connection
                     self.sink.write_eof()
             self._close_if_both_are_over()
 
     def _close_if_both_are_over(self) -> None:
-        """Asyncio keeps a connection open that has ended in both directions."""
+        """Close both ends once both directions have ended, because asyncio would keep them open."""
         if self.opposite is not None and self.opposite.is_over:
             for end in (self.source, self.sink):
                 if end is not None:
@@ -149,7 +149,7 @@ class Stream:
 
 
 def reset(transport: asyncio.Transport) -> None:
-    """End a connection with a reset: what it has not sent is dropped."""
+    """Close a connection with a TCP reset, and drop its unsent bytes."""
     sock = transport.get_extra_info("socket")
     if not transport.is_closing() and sock is not None:
         with contextlib.suppress(OSError):

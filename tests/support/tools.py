@@ -1,7 +1,4 @@
-"""Programs beside Python that a few tests use.
-
-PURE.
-"""
+"""Skips tests that need an external program which is not installed."""
 
 from __future__ import annotations
 
@@ -11,11 +8,11 @@ import shutil
 import pytest
 
 REQUIRE_TOOLS = "REPLOG_REQUIRE_TOOLS"
-"""Set (as .ci/run does), a test whose program is missing fails instead of being skipped."""
+"""If this variable is set, as in .ci/run, a missing program fails the test instead."""
 
 
 def needs(*programs: str) -> pytest.MarkDecorator:
-    """Skip a test where one of `programs` is not installed, saying which."""
+    """Return a mark that skips a test if any of `programs` is not installed."""
     missing = [name for name in programs if shutil.which(name) is None]
     is_skipped = bool(missing) and not os.environ.get(REQUIRE_TOOLS)
     return pytest.mark.skipif(is_skipped, reason=f"needs {', '.join(missing)}")

@@ -1,1 +1,1 @@
-"""What a test changes in a node: modules that it imports before it does anything."""
+"""Patches for nodes under test. A node imports them at startup: see `tests.support.patched`."""

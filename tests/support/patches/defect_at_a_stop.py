@@ -26,4 +26,4 @@ def _open_slowly(*arguments: object, **keywords: object) -> None:
     time.sleep(600)
 
 
-setattr(Log, "open", _open_slowly)  # noqa: B010 - of another type
+setattr(Log, "open", _open_slowly)  # noqa: B010 - the signature differs

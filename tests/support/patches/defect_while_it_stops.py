@@ -1,4 +1,4 @@
-"""Planted bug: the core raises an exception when the node is told to stop."""
+"""Planted bug: the core raises an exception when it handles a stop request."""
 
 from __future__ import annotations
 
@@ -11,4 +11,4 @@ def _fail(self: Raft, event: StopRequested, out: object) -> None:
     raise AssertionError("planted")
 
 
-setattr(Raft, "_stop", _fail)  # noqa: B010 - of another type
+setattr(Raft, "_stop", _fail)  # noqa: B010 - the signature differs

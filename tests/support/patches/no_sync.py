@@ -6,7 +6,7 @@ import os
 
 
 def skip_sync(descriptor: int) -> None:
-    """Return at once, as if all were on stable storage."""
+    """Return immediately, as if the data were durable."""
 
 
 os.fsync = os.fdatasync = skip_sync  # type: ignore[assignment]

@@ -1,4 +1,4 @@
-"""Each file takes a moment to be deleted, so that a kill comes in the middle of a trim."""
+"""Slows down the deletion of segments, so that a test can kill a node in the middle of a trim."""
 
 from __future__ import annotations
 

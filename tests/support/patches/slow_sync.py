@@ -1,8 +1,8 @@
-"""A slow disk: syncs that take as long as `tests.support.slow_disk` says, each time anew.
+"""Slows down syncs under the control of `tests.support.slow_disk`.
 
-The file `plan` in the directory `SLOW_DISK` tells the seconds and which part of the
-syncs takes them; while there is a file `hold`, every sync waits. `log` gets a line at the
-beginning and at the end of a sync that is slowed down.
+Each sync reads the control files in the directory `SLOW_DISK`. `plan` holds the delay in seconds
+and the fraction of syncs to delay. While `hold` exists, every sync blocks. A slowed sync appends a
+line to `log` when it starts and when it ends.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ _random = Random(_directory.name)
 
 
 def slowed(sync: Callable[[int], None]) -> Callable[[int], None]:
-    """Return `sync` as a slow disk does it."""
+    """Wrap `sync` so that it obeys the control files."""
 
     def sync_slowly(descriptor: int) -> None:
         seconds = _seconds()

@@ -9,7 +9,7 @@ _fdatasync = os.fdatasync
 
 
 def sync_again(descriptor: int) -> None:
-    """Sync; where that fails, once more."""
+    """Sync, and retry once after a failure before raising the original error."""
     try:
         _fdatasync(descriptor)
     except OSError:
