@@ -23,8 +23,8 @@ import httpx2
 from benchmarks.nodes import benchmark_cluster
 from tests.support.cluster import UNUSED_TLS, Node, ProcessCluster, call, verify
 from tests.support.network import Network, Proxy
-from tests.support.routed import route
-from tests.support.stories import wait_equal
+from tests.support.proxy_routing import route
+from tests.support.scenarios import wait_equal
 from tests.support.waiting import wait_until
 
 PARTITION = "PARTITION"
@@ -112,7 +112,7 @@ def fail_master(
     elif failure == "STOP":
         master.send(signal.SIGCONT)
     else:
-        master.wait_ended()
+        master.wait_for_exit()
         master.start()
     wait_until(lambda: is_healthy(master), "the old master is healthy again")
     return pause

@@ -146,7 +146,7 @@ def start(node: Node, *, until: str) -> float:
     node.start()
     while _get(node, until)[0] != 200:
         if not node.is_running or time.perf_counter() - started > DEADLINE_S:
-            raise SystemExit(f"{node.name} did not start\n{node.said()[-4000:]}")
+            raise SystemExit(f"{node.name} did not start\n{node.output()[-4000:]}")
         time.sleep(0.005)
     return time.perf_counter() - started
 
@@ -173,7 +173,7 @@ def catch_up(node: Node, *, entries: int, poll_interval_s: float = 0.005) -> flo
         time.sleep(poll_interval_s)
         copied, now = last_id(node), time.perf_counter()
         if now > deadline:
-            raise SystemExit(f"{node.name} did not catch up\n{node.said()[-4000:]}")
+            raise SystemExit(f"{node.name} did not catch up\n{node.output()[-4000:]}")
         if copied and not has_begun:
             has_begun = True
             first, started = (copied, now) if copied < entries else (0, before)

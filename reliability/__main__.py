@@ -16,7 +16,7 @@ from reliability.progress import Progress
 from reliability.registry import HARNESS_BY_NAME, HARNESSES
 from reliability.report import format_counts, update_document
 from reliability.runner import remaining_cases, run_case, run_cases
-from tests.support.needs import lacking
+from tests.support.prerequisites import first_unmet_reason
 
 DOCUMENT = ROOT / "docs/internals/testing.md"
 
@@ -104,7 +104,7 @@ def run_harness(
     harness: Harness, journal: Journal, options: argparse.Namespace, deadline: float | None
 ) -> int:
     """Run the remaining cases of one harness and return the number that failed."""
-    missing = lacking(harness.needs)
+    missing = first_unmet_reason(harness.needs)
     if missing is not None:
         print(f"{harness.name}: skipped, {missing}", file=sys.stderr)
         return 0

@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.support.needs import Need
+from tests.support.prerequisites import Prerequisite
 
 Counts = Mapping[str, int]
 """How often each event occurred in a case, such as acknowledged appends or faults."""
@@ -47,5 +47,5 @@ class Harness:
     run: Callable[[int, Path], Counts]
     sample: tuple[int, ...]
     per_case: int = 1
-    needs: tuple[Need, ...] = ()
+    needs: tuple[Prerequisite, ...] = ()
     is_parallel: bool = False

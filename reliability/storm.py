@@ -55,7 +55,7 @@ class Storm:
         for node in nodes:
             self.cluster.node[node].send(signal.SIGKILL)
         for node in nodes:
-            self.cluster.node[node].wait_ended()
+            self.cluster.node[node].wait_for_exit()
             self.counts["nodes killed while paused"] += self.paused.pop(node, None) is not None
             self.counts["nodes killed while starting"] += self._is_starting(node)
             self.counts[f"{'master' if node == MASTER else 'secondary'} killed"] += 1
@@ -69,7 +69,7 @@ class Storm:
 
     def start(self, node: str) -> None:
         """Start a node, without waiting for it."""
-        self._log_offsets[node] = len(self.cluster.node[node].said())
+        self._log_offsets[node] = len(self.cluster.node[node].output())
         self.cluster.start(node)
         self._started_at[node] = time.monotonic()
         self.down.discard(node)
@@ -84,7 +84,7 @@ class Storm:
         """
         self._wait_for_handler(node)
         self.cluster.stop(node)
-        output = self.cluster.node[node].said()[self._log_offsets.get(node, 0) :]
+        output = self.cluster.node[node].output()[self._log_offsets.get(node, 0) :]
         assert "Traceback" not in output, output
         self.down.add(node)
         self.counts["stops"] += 1
@@ -149,7 +149,7 @@ class Storm:
             wait_until(
                 lambda: _catches(signal.SIGTERM, status.read_text()),
                 f"{node} catches SIGTERM",
-                look_every_s=0.001,
+                poll_interval_s=0.001,
             )
         else:  # not Linux
             wait_live(self.cluster, node)

@@ -12,7 +12,7 @@ from reliability.bodies import JSON, LINES, Request, all_requests, is_large, mut
 from reliability.harness import Counts, Harness, Violation
 from reliability.strict_json import NotStrictJson, messages_in, messages_in_lines, parse
 from tests.http.raw import Answer, Connection
-from tests.support import stories
+from tests.support import scenarios
 from tests.support.cluster import MASTER, ProcessCluster, verify, wait_live
 from tests.support.waiting import wait_until
 
@@ -146,7 +146,7 @@ def run(case: int, directory: Path) -> Counts:
     restarts = {random.randrange(len(requests)) for _ in range(RESTARTS - 1)} if case else set()
     with ProcessCluster(directory) as cluster, closing(_LogChecker(cluster)) as log:
         cluster.start_all()
-        stories.wait_linked(cluster)
+        scenarios.wait_linked(cluster)
         log.messages.append("is everybody there?")
         for number, request in enumerate(requests):
             _check_request(log, cluster, request, case=case, number=number)
@@ -197,7 +197,7 @@ def _restart(log: _LogChecker, cluster: ProcessCluster, random: Random) -> None:
     cluster.start_all()
     for node in cluster.nodes:
         wait_live(cluster, node)
-    stories.wait_linked(cluster)
+    scenarios.wait_linked(cluster)
     log.messages.append("is everybody there?")
     log.check("a restart of all nodes")
 

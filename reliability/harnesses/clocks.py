@@ -24,8 +24,8 @@ from reliability.recording import Clients, Recording, RecordingClient
 from replog.history.records import AppendRecord
 from tests.support.clocks import NodeClock
 from tests.support.cluster import MASTER, S1, S2, ProcessCluster, call, wait_live
-from tests.support.needs import FAKETIME
-from tests.support.stories import LONG_S
+from tests.support.prerequisites import FAKETIME
+from tests.support.scenarios import LONG_S
 from tests.support.waiting import wait_until
 
 CASES = 60
@@ -266,7 +266,7 @@ def _secondary_statuses(cluster: ProcessCluster) -> list[dict[str, object]]:
 
 def _changes(cluster: ProcessCluster) -> Counter[str]:
     """Return how many health and link changes each node has logged."""
-    changes = {name: STATE_CHANGE.findall(node.said()) for name, node in cluster.node.items()}
+    changes = {name: STATE_CHANGE.findall(node.output()) for name, node in cluster.node.items()}
     return Counter({name: len(each) for name, each in changes.items()})
 
 

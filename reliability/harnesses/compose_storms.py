@@ -16,7 +16,7 @@ from reliability.harness import Counts, Harness
 from reliability.recording import Clients, Recording
 from tests.support.cluster import wait_live
 from tests.support.containers import ComposeCluster, built_image, docker
-from tests.support.needs import DOCKER
+from tests.support.prerequisites import DOCKER
 from tests.support.waiting import wait_until
 
 FAULTS = 8

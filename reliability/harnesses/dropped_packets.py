@@ -23,19 +23,19 @@ from reliability.harnesses.partitions import (
 from reliability.recording import Clients, Recording
 from tests.support.cluster import MASTER, S1, S2, ProcessCluster
 from tests.support.namespaces import Hosts
-from tests.support.needs import NAMESPACES
+from tests.support.prerequisites import NAMESPACES
 from tests.support.waiting import wait_until
 
 CASES = 24
 """The number of full cases. One more short case skips the timing checks and runs in tests."""
 
 FAULTS: tuple[tuple[str, Callable[[Hosts], None]], ...] = (
-    ("master isolated", lambda hosts: hosts.part(MASTER, S1, S2)),
-    ("one secondary isolated", lambda hosts: hosts.part(MASTER, S1)),
+    ("master isolated", lambda hosts: hosts.partition(MASTER, S1, S2)),
+    ("one secondary isolated", lambda hosts: hosts.partition(MASTER, S1)),
     ("master unplugged", lambda hosts: hosts.unplug(MASTER)),
     ("secondary unplugged", lambda hosts: hosts.unplug(S2)),
-    ("drops from the master", lambda hosts: hosts.misdirect(MASTER, S1)),
-    ("drops to the master", lambda hosts: hosts.misdirect(S1, MASTER)),
+    ("drops from the master", lambda hosts: hosts.drop_one_way(MASTER, S1)),
+    ("drops to the master", lambda hosts: hosts.drop_one_way(S1, MASTER)),
 )
 ISOLATED_SECONDARY = {
     "one secondary isolated": S1,

@@ -19,8 +19,8 @@ from reliability.harness import Counts, Harness, Violation
 from replog import Client
 from tests.support.cluster import MASTER, S1, S2, ProcessCluster, call, replog, verify, wait_live
 from tests.support.namespaces import Hosts
-from tests.support.needs import NAMESPACES
 from tests.support.network import Network, Proxy
+from tests.support.prerequisites import NAMESPACES
 from tests.support.slow_disk import SlowDisk
 from tests.support.small_disk import small_disk
 from tests.support.waiting import wait_until
@@ -117,7 +117,7 @@ def outage_of_a_minute(cluster: ProcessCluster, stack: ExitStack) -> Counts:
     with appending(cluster) as appender:
         appender.wait_for_progress("before")
         master = _master_of(cluster)
-        hosts.part(*cluster.nodes)
+        hosts.partition(*cluster.nodes)
         time.sleep(OUTAGE_S)
         cluster.kill(master)
         hosts.heal()
@@ -158,7 +158,7 @@ def slow_link(cluster: ProcessCluster, stack: ExitStack, *, rate: float) -> Coun
 
 def _highest_logged_epoch(cluster: ProcessCluster) -> int:
     """Return the highest epoch in which a node logged that it is the master."""
-    output = "".join(node.said() for node in cluster.node.values())
+    output = "".join(node.output() for node in cluster.node.values())
     return max(
         [int(rest.split(",")[0].split()[0]) for rest in output.split("the master in epoch ")[1:]],
         default=1,
@@ -194,7 +194,7 @@ def partitioned_voters(cluster: ProcessCluster, stack: ExitStack) -> Counts:
     """Partition the two secondaries from each other, first at startup and then later."""
     hosts = stack.enter_context(Hosts(cluster))
     stack.callback(cluster.close)
-    hosts.part(S1, S2)
+    hosts.partition(S1, S2)
     cluster.start_all()
 
     def names_the_pair() -> bool:
@@ -208,7 +208,7 @@ def partitioned_voters(cluster: ProcessCluster, stack: ExitStack) -> Counts:
             raise Violation("nodes that do not reach each other became voters")
         hosts.heal()
         cluster.wait_voting()
-        hosts.part(S1, S2)
+        hosts.partition(S1, S2)
         wait_until(names_the_pair, "doctor names the pair of voters", explain=cluster.explain)
         hosts.heal()
     return {"partitioned pairs": 2}

@@ -17,10 +17,10 @@ from random import Random
 from reliability.convergence import converge_and_check, snapshot_disks
 from reliability.harness import Counts, Harness, Violation
 from reliability.recording import Clients, Recording, RecordingClient
-from tests.support.beating import wait_beats
 from tests.support.cluster import MASTER, S1, S2, ProcessCluster, call, wait_live
-from tests.support.needs import ROOT
+from tests.support.heartbeats import wait_for_heartbeats
 from tests.support.patched import patch
+from tests.support.prerequisites import ROOT
 from tests.support.small_disk import SmallDisk, small_disk
 from tests.support.waiting import wait_until
 
@@ -70,8 +70,8 @@ def check_first_start_on_a_full_disk(
     """Check that a new node on a full disk reports that it cannot create a log."""
     disks[node].fill(leave=0)
     cluster.start(node)
-    status = cluster.node[node].wait_ended()
-    output = cluster.node[node].said()
+    status = cluster.node[node].wait_for_exit()
+    output = cluster.node[node].output()
     if status == 0 or "Traceback" in output or "free some space" not in output:
         raise Violation(f"{node} started on a full disk, exited with {status} and logged: {output}")
     disks[node].free()
@@ -138,7 +138,7 @@ class FullDisks:
             if method == "files":
                 disk.fill(leave=random.randint(0, 65_536) + (131_072 if is_last else 0))
             elif method == "inodes":
-                disk.fill_names(leave=3 if is_last else 1)
+                disk.fill_inodes(leave=3 if is_last else 1)
             elif is_last and len(self.disks) > 1:
                 disk.resize(f"{(disk.size_bytes >> 20) + 1}m")
 
@@ -167,7 +167,7 @@ class FullDisks:
                 raise Violation(
                     f"{node} failed a read while a disk was full: {self.client.last_response}"
                 )
-        wait_beats(self.cluster, MASTER)
+        wait_for_heartbeats(self.cluster, MASTER)
         if self._is_master_full:
             wait_until(self._is_refused, "an append is refused", explain=self.cluster.explain)
             self.counts["refused for lack of space"] += 1

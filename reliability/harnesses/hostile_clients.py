@@ -17,9 +17,9 @@ from typing import Final
 from reliability.harness import Counts, Harness, Violation
 from reliability.normal_clients import CLIENTS, RECONNECTING_CLIENTS, AppendResults
 from tests.http.raw import Connection
-from tests.support import stories
+from tests.support import scenarios
 from tests.support.cluster import MASTER, ProcessCluster, call, clean_environment, verify
-from tests.support.needs import Need
+from tests.support.prerequisites import Prerequisite
 from tests.support.waiting import wait_until
 
 MIB: Final = 1 << 20
@@ -171,7 +171,7 @@ class Baseline:
         self._cluster = cluster
         self._rss = {node: cluster.memory_bytes(node) for node in cluster.nodes}
         self._files = {node: self._open_files(node) for node in cluster.nodes}
-        self._log_offsets = {node: len(cluster.node[node].said()) for node in cluster.nodes}
+        self._log_offsets = {node: len(cluster.node[node].output()) for node in cluster.nodes}
         self._health = self.links()
         for node in cluster.nodes:  # reset the peak memory counter (VmHWM)
             Path(f"/proc/{cluster.node[node].pid}/clear_refs").write_text("5")
@@ -193,7 +193,7 @@ class Baseline:
         """Count how often a node suspected another, which a busy machine can cause briefly."""
         nodes = self._cluster.nodes
         return sum(
-            self._cluster.node[node].said()[self._log_offsets[node] :].count("may be unreachable")
+            self._cluster.node[node].output()[self._log_offsets[node] :].count("may be unreachable")
             for node in nodes
         )
 
@@ -209,7 +209,7 @@ class Baseline:
                     f"P10: {node} grew by {growth[node] / MIB:.0f} MiB under {description}"
                 )
         for node in self._cluster.nodes:
-            output = self._cluster.node[node].said()[self._log_offsets[node] :].splitlines()
+            output = self._cluster.node[node].output()[self._log_offsets[node] :].splitlines()
             bad = [line for line in output if any(sign in line for sign in DISTURBANCE_MESSAGES)]
             if bad:
                 raise Violation(f"under {description}, {node} logged: {bad[:3]}")
@@ -263,7 +263,7 @@ def _attack_a_cluster(case: int, directory: Path) -> _Outcome:
     directory.mkdir()
     with ProcessCluster(directory) as cluster:
         cluster.start_all()
-        stories.wait_linked(cluster)
+        scenarios.wait_linked(cluster)
         if attack.kind.startswith("stopped-"):
             _fill(cluster)
         victim = MASTER if random.random() < 0.7 else random.choice(cluster.nodes[1:])
@@ -324,7 +324,7 @@ def _attack(
             f"{victim} has closed the connections of {description}",
             deadline_s=120,
             explain=cluster.explain,
-            look_every_s=POLL_INTERVAL_S,
+            poll_interval_s=POLL_INTERVAL_S,
         )
         closed_after_s = time.monotonic() - started_at
         if seed not in SAMPLE:
@@ -356,7 +356,7 @@ def _fill(cluster: ProcessCluster) -> None:
 
 def _check_log(cluster: ProcessCluster, description: str) -> None:
     """Check that the log accepts appends, has no smuggled entries and is equal on all nodes."""
-    stories.wait_linked(cluster)
+    scenarios.wait_linked(cluster)
     body = call("GET", f"{cluster.url(MASTER)}/logs").content
     if b"smuggled" in body:
         raise Violation(f"a smuggled request was executed: {description}")
@@ -385,6 +385,6 @@ HARNESSES = (
         cases=len(SAMPLE) + len(TIMED),
         run=run,
         sample=SAMPLE[:1],
-        needs=(Need("/proc", _lacks_proc),),
+        needs=(Prerequisite("/proc", _lacks_proc),),
     ),
 )

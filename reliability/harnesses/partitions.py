@@ -21,7 +21,7 @@ from reliability.harness import Counts, Harness, Violation
 from reliability.recording import Clients, Recording, RecordingClient
 from tests.support.cluster import MASTER, S1, S2, Node, ProcessCluster, call
 from tests.support.network import Network, Proxy
-from tests.support.stories import LONG_S
+from tests.support.scenarios import LONG_S
 from tests.support.waiting import wait_until
 
 CASES = 250
@@ -232,7 +232,7 @@ def half_open(context: CaseContext) -> None:
     node = context.random.choice([S1, S2])
 
     def hide_close(proxy: Proxy) -> None:
-        proxy.onward.keeps_ends = proxy.back.keeps_ends = True
+        proxy.onward.hides_closes = proxy.back.hides_closes = True
 
     context.cluster.links[node].change(hide_close)
     context.cluster.kill(node)

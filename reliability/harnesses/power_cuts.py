@@ -20,9 +20,9 @@ from reliability.harness import Counts, Harness, Violation
 from reliability.history_check import assert_guarantees_hold
 from reliability.recording import Clients, Recording, RecordingClient
 from tests.support.cluster import MASTER, S1, S2, ProcessCluster, wait_live
-from tests.support.needs import LOOP_MOUNTS
 from tests.support.patched import patch
-from tests.support.power import Cut, PowerDisk, freeze, power_disks
+from tests.support.power import CacheLoss, PowerDisk, freeze, power_disks
+from tests.support.prerequisites import LOOP_MOUNTS
 from tests.support.waiting import wait_until
 
 NODES = (MASTER, S1, S2)
@@ -46,7 +46,7 @@ class Plan:
     """
 
     victims: tuple[str, ...]
-    kind: Cut
+    kind: CacheLoss
     after: int
     delay_s: float
     keeps_running: bool
@@ -177,7 +177,7 @@ class PoweredCluster:
     def _lose_disks(self, plan: Plan, random: Random) -> None:
         """Cut the power while idle, then append so that the nodes detect it and exit."""
         self.failed.update(plan.victims)
-        log_offsets = {node: len(self.cluster.node[node].said()) for node in plan.victims}
+        log_offsets = {node: len(self.cluster.node[node].output()) for node in plan.victims}
         self._cut(plan)
         client = RecordingClient(self.recording, 0)
         client.append([f"{self._case} on dead disks {random.random()}"], w=1, timeout=5)
@@ -193,8 +193,8 @@ class PoweredCluster:
 
     def _await_exit(self, node: str, *, before: int) -> None:
         """Wait until a node exits by itself and reports the disk failure in one line."""
-        status = self.cluster.node[node].wait_ended()
-        output = self.cluster.node[node].said()[before:]
+        status = self.cluster.node[node].wait_for_exit()
+        output = self.cluster.node[node].output()[before:]
         last = [line for line in output.splitlines() if "the node is exiting: " in line]
         if status in {0, -signal.SIGKILL} or len(last) != 1 or "Input/output error" not in last[0]:
             raise Violation(

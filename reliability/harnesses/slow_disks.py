@@ -43,16 +43,18 @@ def _run(case: int, directory: Path, *, slow: str, seconds: float, part: float) 
         with Recording(directory / "run.jsonl", cluster.urls) as recording:
             probe = RecordingClient(recording, 0, timeout_s=60.0)
             append(probe, f"{case} begins", w=3)
-            disk.take(seconds, part=part)
+            disk.set_sync_duration(seconds, part=part)
             with monitor_health(cluster, counts), Clients(recording, seed=case, timeout_s=60.0):
                 for number in range(SYNCS):
-                    before = disk.slowed
+                    before = disk.syncs_finished
                     _check_during_a_sync(cluster, disk, probe, f"{case} {number}", slow=slow)
                     counts["slow syncs checked"] += 1
-                    wait_until(lambda before=before: disk.slowed > before, "the slow sync ends")  # type: ignore[misc]
-                disk.take(0.0)
+                    wait_until(
+                        lambda before=before: disk.syncs_finished > before, "the slow sync ends"
+                    )  # type: ignore[misc]
+                disk.set_sync_duration(0.0)
             probe.close()
-            counts["slow syncs"] = disk.slowed
+            counts["slow syncs"] = disk.syncs_finished
             return {**converge_and_check(cluster, recording), **counts}
 
 
@@ -62,15 +64,15 @@ def _check_during_a_sync(
     """Send requests that must not wait for a sync, and check that it is still running."""
 
     def finishes_during_sync() -> bool:
-        wait_until(lambda: disk.is_inside, "a sync takes long", deadline_s=120.0)
-        begun = disk.begun
+        wait_until(lambda: disk.is_syncing, "a sync takes long", deadline_s=120.0)
+        begun = disk.syncs_started
         for node in cluster.nodes:
             read = probe.read(cluster.url(node))
             if read.outcome != "ok":
                 raise Violation(f"{node} failed a read during a slow sync: {probe.last_response}")
         if slow != MASTER:
             append(probe, f"{name} after {begun}", w=2)
-        return disk.is_inside and disk.begun == begun
+        return disk.is_syncing and disk.syncs_started == begun
 
     wait_until(
         finishes_during_sync, f"all requests finish within one sync of {slow}", deadline_s=120.0

@@ -18,7 +18,7 @@ from reliability.recording import ClientLoop, Clients, Recording, RecordingClien
 from reliability.resource_usage import Usage, UsageSampler, assert_no_growth, first_and_last_median
 from reliability.storm import Storm
 from tests.support.cluster import MASTER, ProcessCluster
-from tests.support.needs import PROC
+from tests.support.prerequisites import PROC
 from tests.support.waiting import wait_until
 
 MINUTES = 10

@@ -15,8 +15,8 @@ from reliability.harnesses.syscalls.after_failure import (
 )
 from reliability.harnesses.syscalls.loop_device import loop_disk
 from reliability.strace_parser import Call, ProcessExit, Trace
-from tests.support.needed import need
-from tests.support.needs import LOOP_MOUNTS
+from tests.support.prerequisites import LOOP_MOUNTS
+from tests.support.skips import require
 
 SEGMENT = "/d/segments/00000000000000000001.ndjson"
 MARKS = "/d/marks"
@@ -141,7 +141,7 @@ def test_refusal_of_a_partly_written_message_is_reported() -> None:
 def test_filling_a_disk_allows_for_space_used_by_write_back(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    need(LOOP_MOUNTS)
+    require(LOOP_MOUNTS)
     real, checks = os.statvfs, 0
 
     def overstate_once(path: Path) -> os.statvfs_result:

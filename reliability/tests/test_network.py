@@ -53,7 +53,7 @@ def open_ends(network: Network) -> int:
     ends = [
         transport
         for proxy in network.proxies
-        for passage in proxy.passages
+        for passage in proxy.history
         for transport in (passage.onward.source, passage.back.source)
     ]
     return sum(transport is not None and not transport.is_closing() for transport in ends)
@@ -181,7 +181,7 @@ def test_close_can_be_hidden_from_the_peer(network: Network, echo: int) -> None:
     proxy = network.proxy(echo)
 
     def keep(proxy: Proxy) -> None:
-        proxy.onward.keeps_ends = proxy.back.keeps_ends = True
+        proxy.onward.hides_closes = proxy.back.hides_closes = True
 
     with closing(connect(proxy)) as connection:
         assert round_trip(connection, b"before") == b"before"
@@ -222,8 +222,8 @@ def test_proxy_buffers_a_bounded_amount_for_a_peer_that_does_not_read(
         connection.settimeout(SILENT_S)
         with pytest.raises(TimeoutError):
             connection.sendall(bytes(64 << 20))
-        wait_until(lambda: proxy.passages[-1].onward.held > 1 << 20, "the proxy buffers data")
-        assert proxy.passages[-1].onward.held < 8 << 20
+        wait_until(lambda: proxy.history[-1].onward.held_bytes > 1 << 20, "the proxy buffers data")
+        assert proxy.history[-1].onward.held_bytes < 8 << 20
 
 
 def test_half_open_connection_is_closed_with_the_network() -> None:
@@ -236,7 +236,7 @@ def test_half_open_connection_is_closed_with_the_network() -> None:
                 assert accepted.recv(1) == b"x"
                 proxy.lose()
                 connection.shutdown(socket.SHUT_WR)
-                (passage,) = proxy.passages
+                (passage,) = proxy.history
                 wait_until(lambda: passage.onward.has_ended, "the client has finished sending")
                 accepted.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
             wait_until(lambda: passage.back.has_ended, "the listener is gone")
@@ -261,5 +261,5 @@ def test_closing_the_network_during_a_connect_leaves_nothing_open() -> None:
             proxy = network.proxy(server.getsockname()[1])
             with closing(connect(proxy)) as connection:
                 connection.sendall(b"x")
-                wait_until(partial(bool, proxy.passages), "the proxy connects")
+                wait_until(partial(bool, proxy.history), "the proxy connects")
         assert open_ends(network) == 0

@@ -15,8 +15,8 @@ from reliability.journal import Journal
 from reliability.registry import HARNESSES
 from reliability.report import BEGIN, END, update_document
 from reliability.runner import remaining_cases, run_case
-from tests.support.needed import need
-from tests.support.needs import LOOP_MOUNTS, NAMESPACES
+from tests.support.prerequisites import LOOP_MOUNTS, NAMESPACES
+from tests.support.skips import require
 
 
 def an_odd_case_fails(case: int, directory: Path) -> Mapping[str, int]:
@@ -143,7 +143,7 @@ def sample() -> list[object]:
 
 @pytest.mark.parametrize(("harness", "case"), sample())
 def test_the_sample_cases_of_each_harness_pass(harness: Harness, case: int, tmp_path: Path) -> None:
-    need(*harness.needs)
+    require(*harness.needs)
     assert harness.run(case, tmp_path)
 
 

@@ -16,10 +16,10 @@ from reliability.resource_usage import (
     assert_no_growth,
     first_and_last_median,
 )
-from tests.support.needs import PROC, lacking
+from tests.support.prerequisites import PROC, first_unmet_reason
 from tests.support.waiting import wait_until
 
-needs_proc = pytest.mark.skipif(lacking((PROC,)) is not None, reason="needs /proc")
+needs_proc = pytest.mark.skipif(first_unmet_reason((PROC,)) is not None, reason="needs /proc")
 
 
 @pytest.mark.processes

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from http.server import BaseHTTPRequestHandler
 from urllib.parse import parse_qs, urlsplit
 
-from tests.support.small_server import SmallServer
+from tests.support.quiet_server import QuietServer
 
 
 @dataclass
@@ -90,7 +90,7 @@ def log_server(log):
         def log_message(self, format, *arguments):
             pass
 
-    with SmallServer(("127.0.0.1", 0), Handler) as server:
+    with QuietServer(("127.0.0.1", 0), Handler) as server:
         log.url = f"http://127.0.0.1:{server.server_address[1]}"
         thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.01})
         thread.start()

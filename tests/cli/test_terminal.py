@@ -23,7 +23,7 @@ def on_a_terminal(node, *arguments, given=Path(os.devnull), **variables):
     words = [*arguments, "--url", node.url]
     terminal = Path(os.ttyname(theirs))
     process = launch(
-        words, clean_environment(variables), terminal, given=given, program=runner.__name__
+        words, clean_environment(variables), terminal, stdin=given, program=runner.__name__
     )
     assert process.wait(DEADLINE_S) == 0
     os.write(theirs, END)
@@ -86,7 +86,7 @@ class Piped:
         )
         self.process = launch(
             [*arguments, "--url", node.url], clean_environment(), output,
-            errors=self.errors, given=given, program=runner.__name__,
+            errors=self.errors, stdin=given, program=runner.__name__,
         )  # fmt: skip
 
     def end(self):

@@ -8,7 +8,7 @@ from http.server import BaseHTTPRequestHandler
 import httpx2
 
 from tests.client.fake_cluster import URLS
-from tests.support.small_server import SmallServer
+from tests.support.quiet_server import QuietServer
 
 PORT = "x-port"
 """A header that each request gets here: the port of the client's connection."""
@@ -47,7 +47,7 @@ def served(cluster, *, certificate=None):
         def do_POST(self):
             self.do_GET()
 
-    with SmallServer(("127.0.0.1", 0), Handler) as server:
+    with QuietServer(("127.0.0.1", 0), Handler) as server:
         server.daemon_threads = True
         scheme = "http"
         if certificate is not None:

@@ -15,7 +15,7 @@ def run(code, *arguments):
     with TemporaryDirectory() as directory:
         given, output = Path(directory, "program.py"), Path(directory, "output")
         given.write_text(code)
-        process = launch(arguments, clean_environment(), output, given=given, program=__name__)
+        process = launch(arguments, clean_environment(), output, stdin=given, program=__name__)
         try:
             process.wait(DEADLINE_S)
         finally:

@@ -27,17 +27,17 @@ from replog.node.status import Happening
 from replog.testing import free_ports
 from replog.tokens import Right, add_token
 from tests.deploy.test_proxies import NGINX_MAIN_CONFIG
-from tests.support import stories
+from tests.support import scenarios
 from tests.support.cluster import (
     MASTER,
     S1,
     S2,
     Node,
     ProcessCluster,
-    answers,
     call,
     clean_environment,
     replog,
+    responds,
     wait_live,
 )
 from tests.support.launching import ROOT
@@ -117,7 +117,7 @@ def browser() -> Iterator[Browser]:
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProcessCluster]:
     with ProcessCluster(tmp_path_factory.mktemp("nodes")) as started:
         started.start_all()
-        stories.wait_linked(started)
+        scenarios.wait_linked(started)
         yield started
 
 
@@ -126,7 +126,7 @@ def own_cluster(tmp_path: Path) -> Iterator[ProcessCluster]:
     """A separate cluster for tests that append many entries."""
     with ProcessCluster(tmp_path) as started:
         started.start_all()
-        stories.wait_linked(started)
+        scenarios.wait_linked(started)
         yield started
 
 
@@ -205,7 +205,7 @@ def test_delay_slider_keeps_its_last_position_if_moved_during_a_request(
 def test_killed_node_is_shown_as_down_and_its_console_switches_to_another_node(
     cluster: ProcessCluster, browser: Browser
 ) -> None:
-    stories.append(cluster, "on every disk", w="all")
+    scenarios.append(cluster, "on every disk", w="all")
     console, own = Console(browser, cluster.url(MASTER)), Console(browser, cluster.url(S2))
     lost = name(cluster, S2)
     console.says("#health", "The cluster is healthy")
@@ -220,7 +220,7 @@ def test_killed_node_is_shown_as_down_and_its_console_switches_to_another_node(
     own.page.wait_for_url(lambda url: not url.startswith(cluster.url(S2)))
     own.says("#health", f"^{lost} is down. w=3 waits until it is back, w=2 does not")
     console.says("#concern", r"all 3\s+waits")
-    stories.append(cluster, "while one is away", w=2)
+    scenarios.append(cluster, "while one is away", w=2)
     console.says(".node.unreachable .state", "down, 1 behind")
     console.page.reload()
     console.says(f".row > :nth-child({place(cluster, S2)})", r"\d+\s*✓")
@@ -396,7 +396,7 @@ def test_log_can_be_paused_and_navigated_by_keyboard(
     cluster: ProcessCluster, browser: Browser
 ) -> None:
     for number in range(40):
-        last = stories.append(cluster, f"line {number}", w=1)
+        last = scenarios.append(cluster, f"line {number}", w=1)
     console = Console(browser, cluster.url(MASTER), viewport=TALL_VIEWPORT)
     page = console.page
     console.says("#log", "line 39")
@@ -404,7 +404,7 @@ def test_log_can_be_paused_and_navigated_by_keyboard(
     page.keyboard.press("ArrowDown")
     console.says("#entry", f"Entry {last}, ")
     console.says("#toolbar", f"^Paused at entry {last}\\s+Follow")
-    stories.append(cluster, "comes meanwhile", w="all")
+    scenarios.append(cluster, "comes meanwhile", w="all")
     console.says("#toolbar", f"^Paused at entry {last}, 1 newer above")
     # How far a page goes depends on the log's height, which changes when the topics appear.
     page.keyboard.press("PageDown")
@@ -420,7 +420,7 @@ def test_log_on_a_scrolling_page_takes_wheel_and_touch_only_while_paused(
     cluster: ProcessCluster, browser: Browser
 ) -> None:
     for number in range(40):
-        last = stories.append(cluster, f"line {number}", w=1)
+        last = scenarios.append(cluster, f"line {number}", w=1)
     console = Console(
         browser, cluster.url(MASTER), viewport={"width": 800, "height": 700}, has_touch=True
     )
@@ -699,7 +699,7 @@ def column(cluster: ProcessCluster, node: str) -> str:
 def test_master_column_moves_after_a_take_over(tmp_path: Path, browser: Browser) -> None:
     with ProcessCluster(tmp_path) as cluster:
         cluster.start_all()
-        stories.wait_linked(cluster)
+        scenarios.wait_linked(cluster)
         console = Console(browser, cluster.url(S2))
         console.says(column(cluster, MASTER), f"^Master\\s+:{cluster.node[MASTER].port}")
         cluster.kill(MASTER)
@@ -856,7 +856,7 @@ def test_event_source_of_the_guide_resumes_after_a_restart_of_the_node(tmp_path,
         with subprocess.Popen(["nginx", "-p", tmp_path, "-c", "nginx.conf"]) as nginx:
             try:
                 client.append("before", topic="audit")
-                wait(lambda: answers(f"http://127.0.0.1:{port}/"), "nginx listens")
+                wait(lambda: responds(f"http://127.0.0.1:{port}/"), "nginx listens")
                 page.goto(f"http://127.0.0.1:{port}/")
                 page.add_script_tag(content=script)
                 wait(lambda: printed, "the first entry is printed")

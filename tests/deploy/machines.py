@@ -51,7 +51,7 @@ class Machines:
             for name in FAKE_PROGRAMS:
                 program = programs / name
                 program.write_text(
-                    f'#!/bin/sh\nexec {sys.executable} -m tests.deploy.stand_in {name} "$@"\n'
+                    f'#!/bin/sh\nexec {sys.executable} -m tests.deploy.fake_programs {name} "$@"\n'
                 )
                 program.chmod(0o755)
             for name in self._names:

@@ -13,7 +13,7 @@ from tests.http.each import each
 from tests.http.fake_node import HEALTH
 from tests.http.routes.test_stream import append
 from tests.http.served import Served
-from tests.support.following import Stream
+from tests.support.subscribers import Stream
 
 OWN = HEALTH.log_id[:8]
 OTHER = "1f3a9c2b"

@@ -198,10 +198,10 @@ async def test_truncation_to_a_damaged_batch_is_refused_without_stopping_the_nod
 
 async def test_truncation_is_refused_while_the_segment_cannot_be_opened(bench):
     """Nothing changed, so the core reports its log and receives the truncation again."""
-    bench.disk.opens_none = True
+    bench.disk.fails_read_opens = True
     bench.writer.submit(TruncateLog(bench.heads[0]))
     await until(lambda: kinds(bench.events) == [DiskWriteDelayed, TruncateRefused], "it is refused")
-    bench.disk.opens_none = False
+    bench.disk.fails_read_opens = False
     bench.writer.submit(TruncateLog(bench.heads[0]))
     await until(lambda: bench.events[-1] == LogTruncated(bench.heads[0]), "it can be read")
 

@@ -9,7 +9,7 @@ import pytest
 
 from replog.testing import free_ports
 from tests.house.source import ROOT
-from tests.support.cluster import answers, clean_environment
+from tests.support.cluster import clean_environment, responds
 from tests.support.waiting import wait_until
 
 SECTION = (ROOT / "docs/guides/audit-log.md").read_text().partition("\n## ")[0]
@@ -36,7 +36,7 @@ def shell(tmp_path):
                     subprocess.Popen(words, stdout=said, stderr=said, cwd=tmp_path, env=settings)
                 )
             if " serve " in line:
-                wait_until(lambda: answers(f"{url}/readyz"), "the node is ready")
+                wait_until(lambda: responds(f"{url}/readyz"), "the node is ready")
                 return ""
             key = re.compile(r"verifier key: (\S+)\n(?:.*\n)*.*signed up to")
             wait_until(lambda: key.search((tmp_path / "said").read_text()), "it has signed")

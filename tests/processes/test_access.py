@@ -17,8 +17,8 @@ import pytest
 from replog import Client, ClientError, NotAllowedError
 from replog.tokens import add_token
 from tests.cli.runner import invoke
-from tests.support.cluster import S1, ProcessCluster, answers, call, wait_live
-from tests.support.following import Stream, opened
+from tests.support.cluster import S1, ProcessCluster, call, responds, wait_live
+from tests.support.subscribers import Stream, open_stream
 from tests.support.waiting import wait_until
 
 ROLES = ("read", "append", "consume", "monitor", "admin", "node")
@@ -199,10 +199,10 @@ def test_a_refused_token_is_logged_once_a_minute_for_each_address(
         assert connection.getresponse().status == 401
         connection.close()
     last = "refused a token from 127.0.0.3: it is unknown"
-    wait_until(lambda: last in node.said(), "the last refusal is logged")
-    assert node.said().count("refused a token from 127.0.0.2: it is unknown") == 1
-    assert node.said().count(last) == 1
-    assert wrong not in node.said()
+    wait_until(lambda: last in node.output(), "the last refusal is logged")
+    assert node.output().count("refused a token from 127.0.0.2: it is unknown") == 1
+    assert node.output().count(last) == 1
+    assert wrong not in node.output()
 
 
 @pytest.mark.parametrize("has_tokens", [False, True])
@@ -212,7 +212,7 @@ def test_doctor_says_which_nodes_are_open_to_a_network(tmp_path: Path, has_token
     options += ["--tokens", str(tmp_path / "tokens")] if has_tokens else []
     with ProcessCluster(tmp_path, secondaries=0, master_options=options) as cluster:
         [url] = cluster.start_all().urls
-        wait_until(lambda: answers(f"{url}/readyz"), "the node is ready", explain=cluster.explain)
+        wait_until(lambda: responds(f"{url}/readyz"), "the node is ready", explain=cluster.explain)
         result = invoke("doctor", "--url", url, env={"REPLOG_TOKEN": token})
     assert result.exit_code == 0, result.output
     assert ("anyone who can reach it has full access" in result.stdout) is not has_tokens
@@ -277,7 +277,7 @@ def test_tokens_are_rotated_without_interrupting_appends(secured: AuthenticatedC
     )
     headers = {"Authorization": f"Bearer {old}"}
     with (
-        opened(lambda: Stream(secured.cluster.node[S1].port, headers=headers)) as subscriber,
+        open_stream(lambda: Stream(secured.cluster.node[S1].port, headers=headers)) as subscriber,
         appending(url, token=secured.tokens["append"], w="all") as wait_for_appends,
     ):
         add_token(str(secured.file), "new-node", "node")

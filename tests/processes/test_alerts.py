@@ -25,8 +25,8 @@ from replog.tokens import add_token
 from tests.house.source import ROOT
 from tests.support.certificates import Authority
 from tests.support.cluster import MASTER, S1, S2, Node, ProcessCluster, wait_live
-from tests.support.needed import need
-from tests.support.needs import ROOT as ROOT_USER
+from tests.support.prerequisites import ROOT as ROOT_USER
+from tests.support.skips import require
 from tests.support.slow_disk import SlowDisk
 from tests.support.small_disk import SmallDisk, small_disk
 from tests.support.tools import needs
@@ -158,7 +158,7 @@ class MonitoredNodes:
 
 @pytest.fixture(scope="module")
 def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MonitoredNodes]:
-    need(ROOT_USER)
+    require(ROOT_USER)
     directory = tmp_path_factory.mktemp("watched")
     with small_disk(directory / S2, size="100g") as disk:
         nodes = MonitoredNodes(directory, disk)
@@ -227,9 +227,9 @@ def a_segment_is_corrupt(nodes: MonitoredNodes) -> Iterator[tuple[str, str | Non
 
 
 def a_disk_is_slow(nodes: MonitoredNodes) -> Iterator[tuple[str, str | None]]:
-    nodes.slow_disk.take(0.7)
+    nodes.slow_disk.set_sync_duration(0.7)
     yield "ReplogSlowSync", nodes.instance(S1)
-    nodes.slow_disk.take(0)
+    nodes.slow_disk.set_sync_duration(0)
 
 
 def a_certificate_expires_soon(nodes: MonitoredNodes) -> Iterator[tuple[str, str | None]]:

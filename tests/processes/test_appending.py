@@ -12,7 +12,7 @@ from pathlib import Path
 import httpx2
 
 from replog.core.types import TICK_S
-from tests.support import stories
+from tests.support import scenarios
 from tests.support.cluster import (
     MASTER,
     S1,
@@ -82,7 +82,7 @@ def test_retried_batches_are_stored_once_and_atomically_under_kill_9(
                 stop.set()
             for one in writers:
                 one.result(DEADLINE_S)
-        messages = stories.messages(cluster, MASTER)
+        messages = scenarios.messages(cluster, MASTER)
         assert len(messages) == 100 * len(first_ids)
         for key, first in first_ids.items():
             expected = [f"{key} {index}" for index in range(100)]
@@ -97,7 +97,7 @@ def test_receipt_waits_for_a_stopped_secondary_to_return(
     cluster: ProcessCluster,
 ) -> None:
     cluster.stop(S2)
-    stories.append_to_some(cluster, "x", nodes=2)
+    scenarios.append_to_some(cluster, "x", nodes=2)
     url = f"{cluster.url(MASTER)}/logs/1/acks"
     unmet = call("GET", f"{url}?w=all&wait=0.05").json()
     assert (unmet["met"], unmet["required"], len(unmet["acks"])) == (False, 3, 2)

@@ -9,7 +9,7 @@ import pytest
 
 from replog import Client, Entry
 from tests.cli.runner import invoke
-from tests.support.cluster import MASTER, S1, S2, ProcessCluster, answers, call, wait_live
+from tests.support.cluster import MASTER, S1, S2, ProcessCluster, call, responds, wait_live
 from tests.support.load import Load
 from tests.support.waiting import wait_until
 
@@ -65,7 +65,7 @@ def test_backup_restores_to_an_entry_after_all_nodes_are_lost(
         cluster.empty(S2)
         cluster.start(S2)
         ready = f"{cluster.url(MASTER)}/readyz"
-        wait_until(lambda: answers(ready), "the master is ready", explain=cluster.explain)
+        wait_until(lambda: responds(ready), "the master is ready", explain=cluster.explain)
         if failover:
             cluster.wait_voting()
         with Client(cluster.url(MASTER)) as client:

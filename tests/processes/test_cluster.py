@@ -7,7 +7,7 @@ from pathlib import Path
 import httpx2
 
 from replog.testing import free_ports
-from tests.support import stories
+from tests.support import scenarios
 from tests.support.cluster import MASTER, S1, S2, UNUSED_TLS, ProcessCluster, call, wait_live
 from tests.support.waiting import DEADLINE_S, wait_until
 
@@ -54,11 +54,11 @@ def assert_views_agree(cluster: ProcessCluster, *nodes: str) -> None:
 def test_every_node_reports_slow_secondaries_and_killed_nodes_alike(
     cluster: ProcessCluster,
 ) -> None:
-    stories.wait_linked(cluster)
-    stories.set_delay(cluster, S1, 600)
+    scenarios.wait_linked(cluster)
+    scenarios.set_delay(cluster, S1, 600)
     wait_until(lambda: "delay" in events(cluster, S1), "the delay is reported")
     for number in range(2, 5):
-        assert stories.append(cluster, f"entry {number}", w=2) == number
+        assert scenarios.append(cluster, f"entry {number}", w=2) == number
     wait_until(lambda: "behind" in events(cluster, S1), "S1 is behind", explain=cluster.explain)
     slow = row(cluster, S1, via=S2)
     assert (slow["lag"], slow["last_id"], slow["delay_s"]) == (3, 1, 600)
@@ -66,7 +66,7 @@ def test_every_node_reports_slow_secondaries_and_killed_nodes_alike(
     assert slow["late_ms"] > 1000
     assert row(cluster, S2)["late_ms"] == row(cluster, S2)["lag"] == 0
     assert_views_agree(cluster, *cluster.nodes)
-    stories.set_delay(cluster, S1, 0)
+    scenarios.set_delay(cluster, S1, 0)
     wait_until(
         lambda: "caught-up" in events(cluster, S1), "S1 has caught up", explain=cluster.explain
     )
@@ -87,7 +87,7 @@ def test_every_node_reports_slow_secondaries_and_killed_nodes_alike(
 
 def _kill_and_start(cluster: ProcessCluster) -> None:
     """Check that every node reports a killed node as down."""
-    last_id = stories.last_id(cluster, MASTER)
+    last_id = scenarios.last_id(cluster, MASTER)
     cluster.kill(S2)
     wait_until(lambda: "link-lost" in events(cluster, S2), "the lost link is reported")
     for via in (MASTER, S1):
@@ -109,7 +109,7 @@ def _kill_and_start(cluster: ProcessCluster) -> None:
 
 def _append_and_delay_through(cluster: ProcessCluster, node: str) -> None:
     """Append and set a delay through one node, as the console does."""
-    entry_id = stories.last_id(cluster, MASTER) + 1
+    entry_id = scenarios.last_id(cluster, MASTER) + 1
 
     def request(method: str, target: str, body: str | None = None) -> httpx2.Response:
         with httpx2.Client(timeout=DEADLINE_S, trust_env=False, verify=UNUSED_TLS) as client:
@@ -125,7 +125,7 @@ def _append_and_delay_through(cluster: ProcessCluster, node: str) -> None:
     assert len(request("GET", f"/logs/{entry_id}/acks").json()["acks"]) == 3
     response = request("PUT", f"/delay?node={cluster.url(S2)}", '{"seconds":600,"for":0.5}')
     assert response.json() == {"seconds": 600}
-    stories.append(cluster, "after the delay expires", w="all")
+    scenarios.append(cluster, "after the delay expires", w="all")
     wait_until(lambda: events(cluster, S2) == ["link-up", "delay", "delay"], "two delay events")
     assert row(cluster, S2)["delay_s"] == 0
 
@@ -137,7 +137,7 @@ def test_nodes_find_each_other_when_advertised_urls_are_unreachable(tmp_path: Pa
         cluster.master.options += ("--advertise-url", for_clients, "--peer-url", cluster.master.url)
         cluster.node[S1].options += ("--advertise-url", unused)
         cluster.start_all()
-        stories.wait_linked(cluster)
+        scenarios.wait_linked(cluster)
         for via in (MASTER, S1, S1):
             nodes = cluster_view(cluster, via)["nodes"]
             assert [one["url"] for one in nodes] == [for_clients, cluster.url(S1)]

@@ -40,7 +40,9 @@ def reload_certificate(node: Node) -> None:
     """Make a node reload its certificate, and wait until it presents the new one."""
     before = certificate_of(node)
     node.send(signal.SIGHUP)
-    wait_until(lambda: certificate_of(node) != before, "the certificate changes", explain=node.said)
+    wait_until(
+        lambda: certificate_of(node) != before, "the certificate changes", explain=node.output
+    )
 
 
 def assert_not_trusted(url: str, ca: Path | None, fault: str = "") -> None:
@@ -57,7 +59,9 @@ def test_clients_verify_the_certificate_and_rotation_keeps_streams_open(
     with ProcessCluster(tmp_path, secondaries=0, master_options=authority.options) as cluster:
         node = cluster.master
         node.start()
-        wait_until(lambda: certificate_of(node) is not None, "the node listens", explain=node.said)
+        wait_until(
+            lambda: certificate_of(node) is not None, "the node listens", explain=node.output
+        )
         url = node.url.replace("http:", "https:")
         assert_not_trusted(url, None)
         assert_not_trusted(url, Authority(tmp_path / "other").file)
@@ -76,7 +80,7 @@ def test_clients_verify_the_certificate_and_rotation_keeps_streams_open(
             reload_certificate(node)
             (authority.directory / "key.pem").write_text("no key")
             node.send(signal.SIGHUP)
-            wait_until(lambda: "remains in use" in node.said(), "the fault is logged")
+            wait_until(lambda: "remains in use" in node.output(), "the fault is logged")
             with Client(url, ca=authority.file) as another:
                 another.append("two")
             assert next(entries).message == "two"
@@ -114,7 +118,7 @@ def test_failover_cluster_reconnects_after_enabling_tls(
         cluster.start(S2)
         others = [node for name, node in cluster.node.items() if name != S2]
         wait_until(
-            lambda: any("its certificate is not trusted" in node.said() for node in others),
+            lambda: any("its certificate is not trusted" in node.output() for node in others),
             "a peer rejects the certificate for another host name and logs the reason",
             explain=cluster.explain,
         )

@@ -14,12 +14,12 @@ from pathlib import Path
 
 import httpx2
 
-from tests.support import stories
-from tests.support.beating import wait_beats
+from tests.support import scenarios
 from tests.support.cluster import MASTER, S1, S2, ProcessCluster, wait_live
+from tests.support.heartbeats import wait_for_heartbeats
 from tests.support.load import Acknowledged, Load
-from tests.support.needed import need
-from tests.support.needs import ROOT, STRACE, Need
+from tests.support.prerequisites import ROOT, STRACE, Prerequisite
+from tests.support.skips import require
 from tests.support.slow_disk import SlowDisk
 from tests.support.small_disk import SmallDisk, small_disk
 from tests.support.waiting import wait_until
@@ -28,7 +28,7 @@ from tests.support.waiting import wait_until
 @contextmanager
 def failing_fdatasync(pid: int, directory: Path) -> Iterator[None]:
     """Make every fdatasync of a running process fail with EIO, on all of its threads."""
-    need(STRACE)
+    require(STRACE)
     trace = directory / f"strace-{pid}.txt"
     command = ["strace", "-f", "-p", str(pid), "-o", str(trace), "-e", "trace=fdatasync"]
     with subprocess.Popen(
@@ -37,7 +37,9 @@ def failing_fdatasync(pid: int, directory: Path) -> Iterator[None]:
         try:
             assert strace.stderr is not None
             line = strace.stderr.readline()
-            need(Need("strace that may attach", lambda: None if "attached" in line else line))
+            require(
+                Prerequisite("strace that may attach", lambda: None if "attached" in line else line)
+            )
             yield
         finally:
             strace.send_signal(signal.SIGINT)
@@ -45,7 +47,7 @@ def failing_fdatasync(pid: int, directory: Path) -> Iterator[None]:
 
 def log_lines_since(cluster: ProcessCluster, node: str, *, before: int) -> list[str]:
     """Return the node's log lines after the first `before` characters."""
-    return cluster.node[node].said()[before:].splitlines()
+    return cluster.node[node].output()[before:].splitlines()
 
 
 def assert_one_line_names_the_sync(lines: list[str]) -> None:
@@ -60,34 +62,34 @@ def assert_one_line_names_the_sync(lines: list[str]) -> None:
 def test_node_exits_without_acknowledging_when_fdatasync_fails(
     cluster: ProcessCluster, tmp_path: Path
 ) -> None:
-    expected = {stories.append(cluster, "before", w="all"): "before"}
-    before = len(cluster.node[S1].said())
+    expected = {scenarios.append(cluster, "before", w="all"): "before"}
+    before = len(cluster.node[S1].output())
     with failing_fdatasync(cluster.node[S1].pid, tmp_path):
-        expected[stories.append(cluster, "two are enough", w=2)] = "two are enough"
-        assert cluster.node[S1].wait_ended() not in {0, -signal.SIGKILL}
-    holders = stories.append_to_some(cluster, "not on three", nodes=2)
+        expected[scenarios.append(cluster, "two are enough", w=2)] = "two are enough"
+        assert cluster.node[S1].wait_for_exit() not in {0, -signal.SIGKILL}
+    holders = scenarios.append_to_some(cluster, "not on three", nodes=2)
     assert holders == [cluster.url(MASTER), cluster.url(S2)]
     assert_one_line_names_the_sync(log_lines_since(cluster, S1, before=before))
     cluster.start(S1)
-    stories.check_history(cluster, expected | {3: "not on three"})
+    scenarios.check_history(cluster, expected | {3: "not on three"})
 
-    before = len(cluster.master.said())
+    before = len(cluster.master.output())
     with failing_fdatasync(cluster.master.pid, tmp_path):
         try:
-            response = stories.try_append(cluster, "on a failing disk", w=1)
+            response = scenarios.try_append(cluster, "on a failing disk", w=1)
         except httpx2.TransportError:
             pass  # the connection broke, so the outcome is unknown
         else:
             assert response.status_code == 500, response.text
             problem = response.json()
             assert (problem["type"], problem["id"]) == ("/problems/outcome-unknown", 4)
-        assert cluster.master.wait_ended() not in {0, -signal.SIGKILL}
+        assert cluster.master.wait_for_exit() not in {0, -signal.SIGKILL}
     assert_one_line_names_the_sync(log_lines_since(cluster, MASTER, before=before))
     cluster.start(MASTER)
     wait_live(cluster, MASTER)
-    next_id = stories.append(cluster, "after", w="all")
+    next_id = scenarios.append(cluster, "after", w="all")
     assert next_id in {4, 5}
-    stories.check_history(cluster, expected | {next_id: "after"})
+    scenarios.check_history(cluster, expected | {next_id: "after"})
 
 
 # --- the disk is full -----------------------------------------------------------------------
@@ -97,7 +99,7 @@ def wait_logged_in_order(cluster: ProcessCluster, node: str, first: str, last: s
     """Wait until the node has logged `first` and, more recently, `last`."""
 
     def is_logged() -> bool:
-        output = cluster.node[node].said()
+        output = cluster.node[node].output()
         return 0 <= output.find(first) < output.rfind(first) + 1 <= output.rfind(last)
 
     wait_until(is_logged, f"{node} logs {first!r}, then {last!r}", explain=cluster.explain)
@@ -112,7 +114,7 @@ def append_beyond_capacity(cluster: ProcessCluster, prefix: str) -> Acknowledged
 
 
 def test_full_disk_refuses_appends_and_recovers_automatically(tmp_path: Path) -> None:
-    need(ROOT)
+    require(ROOT)
     with (
         small_disk(tmp_path / MASTER, size="8m") as master_disk,
         small_disk(tmp_path / S1, size="8m") as disk,
@@ -126,11 +128,13 @@ def test_full_disk_refuses_appends_and_recovers_automatically(tmp_path: Path) ->
         acknowledged = append_beyond_capacity(cluster, "fill")
         assert acknowledged.statuses.keys() - {200} in ({503}, {507}), acknowledged.statuses
         expected |= acknowledged.messages
-        assert len(stories.messages(cluster, MASTER)) == len(expected), "a refused entry is stored"
-        wait_beats(cluster, MASTER)
+        assert len(scenarios.messages(cluster, MASTER)) == len(expected), (
+            "a refused entry is stored"
+        )
+        wait_for_heartbeats(cluster, MASTER)
         master_disk.free()
         wait_until(
-            lambda: stories.try_append(cluster, "there is space", w=3).status_code == 200,
+            lambda: scenarios.try_append(cluster, "there is space", w=3).status_code == 200,
             "appends are accepted again",
             explain=cluster.explain,
         )
@@ -138,18 +142,18 @@ def test_full_disk_refuses_appends_and_recovers_automatically(tmp_path: Path) ->
         assert cluster.master.pid == pid
         assert cluster.master.is_running
         wait_logged_in_order(cluster, MASTER, "read-only: ", "appends are accepted again")
-        stories.check_history(cluster, expected)
+        scenarios.check_history(cluster, expected)
 
 
 def check_full_secondary_disk(cluster: ProcessCluster, disk: SmallDisk) -> dict[int, str]:
     """Fill the disk of S1 and check that appends which do not need S1 continue."""
     expected = append_beyond_capacity(cluster, "others").messages
     assert len(expected) == 320
-    visible = stories.messages(cluster, S1)
+    visible = scenarios.messages(cluster, S1)
     assert len(visible) < 320
-    assert visible == stories.messages(cluster, MASTER)[: len(visible)]
-    with stories.WaitingAppend(cluster, "on all three", w=3) as waiting:
-        wait_until(lambda: len(stories.messages(cluster, S2)) == 321, "S2 has entry 321")
+    assert visible == scenarios.messages(cluster, MASTER)[: len(visible)]
+    with scenarios.WaitingAppend(cluster, "on all three", w=3) as waiting:
+        wait_until(lambda: len(scenarios.messages(cluster, S2)) == 321, "S2 has entry 321")
         assert not waiting.is_answered
         disk.free()
     assert waiting.status == 200
@@ -167,15 +171,15 @@ def test_slow_sync_blocks_only_appends_that_need_that_node(
         disk = SlowDisk(cluster.node[S1], tmp_path / "slow")
         master_disk = SlowDisk(cluster.master, tmp_path / "slow master")
         cluster.start_all()
-        expected = {stories.append(cluster, "before", w="all"): "before"}
+        expected = {scenarios.append(cluster, "before", w="all"): "before"}
         with blocked_sync(cluster, disk, "on all three", w=3):
-            expected[stories.append(cluster, "on two", w=2)] = "on two"
-            assert stories.messages(cluster, S1)[:1] == ["before"]
-        stories.check_history(cluster, expected)
-        visible = stories.messages(cluster, MASTER)
+            expected[scenarios.append(cluster, "on two", w=2)] = "on two"
+            assert scenarios.messages(cluster, S1)[:1] == ["before"]
+        scenarios.check_history(cluster, expected)
+        visible = scenarios.messages(cluster, MASTER)
         with blocked_sync(cluster, master_disk, "on its way", w=1):
-            assert [stories.messages(cluster, node) for node in cluster.nodes] == 3 * [visible]
-        stories.check_history(cluster, expected | {len(visible) + 1: "on its way"})
+            assert [scenarios.messages(cluster, node) for node in cluster.nodes] == 3 * [visible]
+        scenarios.check_history(cluster, expected | {len(visible) + 1: "on its way"})
 
 
 @contextmanager
@@ -184,11 +188,11 @@ def blocked_sync(
 ) -> Iterator[None]:
     """Block a sync during the `with` block while heartbeats continue. `message` waits for it."""
     disk.hold()
-    with stories.WaitingAppend(cluster, message, w=w) as waiting:
-        wait_until(lambda: disk.is_inside, "a sync is blocked", explain=cluster.explain)
+    with scenarios.WaitingAppend(cluster, message, w=w) as waiting:
+        wait_until(lambda: disk.is_syncing, "a sync is blocked", explain=cluster.explain)
         yield
-        wait_beats(cluster, MASTER)
-        assert disk.is_inside
+        wait_for_heartbeats(cluster, MASTER)
+        assert disk.is_syncing
         assert not waiting.is_answered
         disk.release()
     assert waiting.status == 200

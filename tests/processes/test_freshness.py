@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import httpx2
 import pytest
 
-from tests.support import stories
+from tests.support import scenarios
 from tests.support.cluster import MASTER, S1, ProcessCluster, call, wait_live
 from tests.support.waiting import wait_until
 
@@ -22,9 +22,9 @@ def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProcessCluster]
 @pytest.fixture
 def cluster(shared: ProcessCluster) -> Iterator[ProcessCluster]:
     """Both nodes have the same entries when a test begins."""
-    stories.append(shared, "first", w="all")
+    scenarios.append(shared, "first", w="all")
     yield shared
-    stories.set_delay(shared, S1, 0)
+    scenarios.set_delay(shared, S1, 0)
 
 
 def read(cluster: ProcessCluster, node: str, query: str) -> httpx2.Response:
@@ -34,13 +34,13 @@ def read(cluster: ProcessCluster, node: str, query: str) -> httpx2.Response:
 def test_linearizable_read_sees_every_earlier_acknowledged_append(
     cluster: ProcessCluster,
 ) -> None:
-    stories.set_delay(cluster, S1, 600)
-    entry_id = stories.append(cluster, "held", w=1)
+    scenarios.set_delay(cluster, S1, 600)
+    entry_id = scenarios.append(cluster, "held", w=1)
     early = read(cluster, S1, f"min_id={entry_id}&timeout=0")
     assert (early.status_code, early.json()["committed"]) == (504, entry_id - 1)
-    stories.set_delay(cluster, S1, 0.5)
+    scenarios.set_delay(cluster, S1, 0.5)
     for number in range(2):
-        entry_id = stories.append(cluster, f"entry {number}", w=1)
+        entry_id = scenarios.append(cluster, f"entry {number}", w=1)
         response = read(cluster, S1, "level=master&last=1")
         assert response.status_code == 200, response.text
         assert response.json() == [{"id": entry_id, "message": f"entry {number}"}]
@@ -63,7 +63,7 @@ def test_linearizable_read_fails_without_a_master(cluster: ProcessCluster) -> No
     refused = read(cluster, S1, "level=master").json()
     assert refused["type"] == "/problems/no-master"
     last_id = refused["committed"]
-    assert last_id == stories.last_id(cluster, S1)
+    assert last_id == scenarios.last_id(cluster, S1)
     late = read(cluster, S1, "max_lag_ms=1")
     assert (late.status_code, late.json()["type"]) == (503, "/problems/too-far-behind")
     assert late.json()["lag_ms"] > 1
@@ -104,15 +104,15 @@ def test_read_lag_grows_while_the_master_is_paused(
 
 def test_delayed_secondary_exceeds_max_lag_while_it_lacks_an_entry(cluster: ProcessCluster) -> None:
     assert read(cluster, S1, "max_lag_ms=300").status_code == 200, "S1 asks the master"
-    stories.set_delay(cluster, S1, 5.0)
-    stories.append(cluster, "on its way for a while", w=1)
+    scenarios.set_delay(cluster, S1, 5.0)
+    scenarios.append(cluster, "on its way for a while", w=1)
     wait_until(
         lambda: read(cluster, S1, "max_lag_ms=300").status_code == 503,
         "S1 lacks an entry that the master has",
         explain=cluster.explain,
     )
     assert read(cluster, MASTER, "max_lag_ms=0").status_code == 200
-    stories.set_delay(cluster, S1, 0.0)
+    scenarios.set_delay(cluster, S1, 0.0)
     wait_until(
         lambda: read(cluster, S1, "max_lag_ms=300").status_code == 200,
         "S1 has received the entry",

@@ -8,7 +8,7 @@ from pathlib import Path
 from unittest.mock import ANY
 
 from replog import __version__
-from tests.support import stories
+from tests.support import scenarios
 from tests.support.cluster import MASTER, S1, S2, Node, ProcessCluster, call, wait_live
 from tests.support.waiting import wait_until
 
@@ -36,16 +36,16 @@ def test_health_fields_are_accurate_for_both_roles_lag_and_lost_quorum(
         for node in (S1, MASTER):
             cluster.start(node)
             wait_live(cluster, node)
-        wait_until(lambda: stories.is_ready(cluster, MASTER), "ready", explain=cluster.explain)
+        wait_until(lambda: scenarios.is_ready(cluster, MASTER), "ready", explain=cluster.explain)
         for number in range(1, 4):
-            assert stories.append(cluster, f"entry {number}", w=2) == number
-        wait_until(lambda: stories.last_id(cluster, S1) == 3, "S1 has all entries")
+            assert scenarios.append(cluster, f"entry {number}", w=2) == number
+        wait_until(lambda: scenarios.last_id(cluster, S1) == 3, "S1 has all entries")
         wait_until(lambda: health(cluster)["secondaries"][1]["health"] == "UNHEALTHY", "no S2")
         check_every_health_field(cluster)
 
-        stories.set_delay(cluster, S1, 600)
+        scenarios.set_delay(cluster, S1, 600)
         wait_until(lambda: health(cluster)["secondaries"][0]["delay_s"] == 600, "S1 is delayed")
-        assert stories.append(cluster, "entry 4", w=1) == 4
+        assert scenarios.append(cluster, "entry 4", w=1) == 4
         row = health(cluster)["secondaries"][0]
         assert (row["last_id"], row["lag"]) == (3, 1)
         assert call("GET", f"{cluster.url(MASTER)}/readyz").status_code == 200

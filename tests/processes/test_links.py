@@ -8,7 +8,7 @@ from __future__ import annotations
 import signal
 from pathlib import Path
 
-from tests.support import stories
+from tests.support import scenarios
 from tests.support.cluster import S1, S2, ProcessCluster
 from tests.support.network import Network
 from tests.support.waiting import wait_until
@@ -21,31 +21,33 @@ def test_late_bytes_are_ignored_and_a_late_link_does_not_delay_shutdown(
         proxy = network.proxy(cluster.node[S1].port)
         cluster.master.options = ("--secondary", proxy.url, "--secondary", cluster.url(S2))
         cluster.start_all()
-        acknowledged = {stories.append(cluster, "before", w="all"): "before"}
-        old = proxy.passages[-1]
+        acknowledged = {scenarios.append(cluster, "before", w="all"): "before"}
+        old = proxy.history[-1]
         for number in range(5):
             message = f"late {number}"
             if number == 1:
                 old.hold()
-            acknowledged[stories.append(cluster, message, w=1)] = message
+            acknowledged[scenarios.append(cluster, message, w=1)] = message
         # Four batches of more than 300 bytes each.
-        wait_until(lambda: old.onward.held > 1200, "the batches are held back")
+        wait_until(lambda: old.onward.held_bytes > 1200, "the batches are held back")
         old.hang_up_dialler()
-        stories.wait_equal(cluster)
-        assert proxy.passages[-1] is not old
-        acknowledged[stories.append(cluster, "on the new link", w="all")] = "on the new link"
+        scenarios.wait_equal(cluster)
+        assert proxy.history[-1] is not old
+        acknowledged[scenarios.append(cluster, "on the new link", w="all")] = "on the new link"
         old.release()  # the secondary has already stored these batches
-        acknowledged[stories.append(cluster, "after the late bytes", w="all")] = (
+        acknowledged[scenarios.append(cluster, "after the late bytes", w="all")] = (
             "after the late bytes"
         )
-        stories.check_history(cluster, acknowledged)
+        scenarios.check_history(cluster, acknowledged)
 
         proxy.holds_new = True
-        proxy.passages[-1].hang_up_dialler()
+        proxy.history[-1].hang_up_dialler()
         wait_until(
-            lambda: proxy.passages[-1].onward.held > 0, "the master dials", explain=cluster.explain
+            lambda: proxy.history[-1].onward.held_bytes > 0,
+            "the master dials",
+            explain=cluster.explain,
         )
         cluster.node[S2].send(signal.SIGSTOP)  # S1's link opens while S2's is still closing
         cluster.master.send(signal.SIGTERM)
-        proxy.passages[-1].release()
-        assert cluster.master.wait_ended(10) == 0
+        proxy.history[-1].release()
+        assert cluster.master.wait_for_exit(10) == 0

@@ -85,7 +85,7 @@ def check_corruption_aborts_a_read_and_is_repaired(cluster: ProcessCluster) -> N
     path.write_bytes(content)
     with pytest.raises(httpx2.RemoteProtocolError):
         get(f"{cluster.url(S1)}/logs", {"Accept-Encoding": "gzip"})
-    output = cluster.node[S1].said
+    output = cluster.node[S1].output
     wait_until(lambda: path.name in output(), "the segment is named", explain=output)
     cluster.start(MASTER)
 

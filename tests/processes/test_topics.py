@@ -119,7 +119,7 @@ def test_one_of_competing_conditional_appends_wins_across_failovers(
             wait_live(failover_cluster, old_master)
             failover_cluster.wait_voting()
             startup_line = "failover is enabled: write_concern=majority\n"
-            assert startup_line in failover_cluster.node[old_master].said(), (
+            assert startup_line in failover_cluster.node[old_master].output(), (
                 "logged before any peer connects"
             )
     finally:

@@ -20,10 +20,10 @@ import pytest
 
 from replog.testing import free_ports
 from tests.house.source import ROOT
-from tests.processes.test_streams import Terminal
+from tests.processes.test_standard_streams import Terminal
 from tests.processes.test_up import end, three_ports_in_a_row, up
 from tests.support.cluster import ProcessCluster, call, clean_environment
-from tests.support.shown import is_as_shown
+from tests.support.documented_output import matches_documented
 from tests.support.tools import needs
 from tests.support.waiting import wait_until
 
@@ -86,7 +86,7 @@ class Notebook:
         is_endless = ENDLESS_COMMAND.search(cell.code) is not None
         terminal.read_until(
             lambda output: (
-                is_endless and is_as_shown(self.to_documented_ports(output), cell.output)
+                is_endless and matches_documented(self.to_documented_ports(output), cell.output)
             ),
             within_s=CELL_TIMEOUT_S,
         )
@@ -128,7 +128,7 @@ def assert_prints_documented_output(terminal: Notebook, documented: list[Cell]) 
     for cell in documented:
         if cell.language == "sh":
             output = terminal.run(cell)
-            assert is_as_shown(output, cell.output), (cell, output)
+            assert matches_documented(output, cell.output), (cell, output)
     program = "\n".join(cell.code for cell in documented if cell.language == "python")
     assert terminal.run_program(program).splitlines() == PRINTED.findall(program)
 
@@ -140,23 +140,25 @@ def test_tutorial_cells_print_the_documented_output(tmp_path: Path) -> None:
     assert first.code == "make up\n"
     with up(tmp_path, "--failover", "new") as running:
         url, *others = running.urls
-        with closing(Notebook(running.urls, tmp_path, running.said)) as terminal:
-            assert is_as_shown(terminal.to_documented_ports("\n".join(running.lines)), first.output)
+        with closing(Notebook(running.urls, tmp_path, running.output)) as terminal:
+            assert matches_documented(
+                terminal.to_documented_ports("\n".join(running.lines)), first.output
+            )
             assert_prints_documented_output(terminal, rest)
             [restart_command] = (line for cell in rest for line in SERVE_COMMAND.findall(cell.code))
-            assert f"with:\n    {terminal.to_actual_ports(restart_command)}\n" in running.said()
+            assert f"with:\n    {terminal.to_actual_ports(restart_command)}\n" in running.output()
             started_by_up, started_manually = others
             is_announced = call("GET", f"{started_by_up}/health").json()["role"] == "master"
             assert (
                 is_announced or call("GET", f"{started_manually}/health").json()["role"] == "master"
             )
-            assert (f"✓ {started_by_up} is the master now\n" in running.said()) is is_announced
-            assert f"✗ {url} was ended by SIGKILL, and is started again in 5 s" in running.said()
+            assert (f"✓ {started_by_up} is the master now\n" in running.output()) is is_announced
+            assert f"✗ {url} was ended by SIGKILL, and is started again in 5 s" in running.output()
             back = f"✓ {url} is back, as a secondary\n"
-            wait_until(lambda: back in running.said(), back, explain=running.said)
+            wait_until(lambda: back in running.output(), back, explain=running.output)
             assert call("GET", f"{url}/health").json()["role"] == "secondary", "as a secondary"
             assert end(running, signal.SIGINT) == "stopped · data is in replog-data\n"
-            assert "by hand, and still running: secondary-2. Stop with: kill" in running.said()
+            assert "by hand, and still running: secondary-2. Stop with: kill" in running.output()
 
 
 @pytest.mark.slow
@@ -165,15 +167,15 @@ def test_the_readme_examples_print_what_is_shown(tmp_path: Path) -> None:
     append, read, delay, kill, *rest = cells(README)
     with (
         up(tmp_path, "--failover", "new") as running,
-        closing(Notebook(running.urls, tmp_path, running.said)) as terminal,
+        closing(Notebook(running.urls, tmp_path, running.output)) as terminal,
     ):
         assert_prints_documented_output(terminal, [append, read])
         output = terminal.run(delay)
-        assert is_as_shown(output, delay.output.replace("took 2.0…", "took …")), output
+        assert matches_documented(output, delay.output.replace("took 2.0…", "took …")), output
         assert float(re.findall(r"took (\S+) s", output)[0]) >= 1.9
         assert_prints_documented_output(terminal, [kill])
         rejoined = f"{running.urls[1]}/logs/3/acks?w=all&wait=60"
-        assert call("GET", rejoined).json()["met"], running.said()
+        assert call("GET", rejoined).json()["met"], running.output()
         assert_prints_documented_output(terminal, rest)
 
 
@@ -225,7 +227,7 @@ def test_output_comparison_ignores_only_variable_parts() -> None:
         ("2026-11-23T01:02:03.456Z", "2025-01-01T00:00:00Z", True),
         ("yesterday", "2025-01-01T00:00:00Z", False),
     ):
-        assert is_as_shown(output, documented) is is_equal, (output, documented)
+        assert matches_documented(output, documented) is is_equal, (output, documented)
 
 
 @pytest.mark.slow
@@ -235,7 +237,7 @@ def test_exercises_print_the_documented_output_and_store_no_duplicates(
 ) -> None:
     *exercises, client = cells(TEACHING)
     with up(tmp_path, "--failover", "new", "--data-dir", "exercises") as running:
-        with closing(Notebook(running.urls, tmp_path, running.said)) as terminal:
+        with closing(Notebook(running.urls, tmp_path, running.output)) as terminal:
             assert_prints_documented_output(terminal, exercises)
             before = last_id(running.urls)
             program = [sys.executable, "-c", terminal.to_actual_ports(client.code)]

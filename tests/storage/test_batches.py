@@ -38,7 +38,7 @@ from replog.storage.reader import without_trailers
 from replog.storage.recovery import looks_complete
 from tests.support import format1
 from tests.support.receiver import scan_run
-from tests.support.sampled import some
+from tests.support.sampling import sample
 from tests.support.small_log import APPENDS, LOG, SMALL, START_MS, Append, make, scan, verify
 
 # --- round trips --------------------------------------------------------------------------
@@ -207,7 +207,7 @@ def test_timestamps_round_trip_and_sort_as_bytes():
     assert format_time(0) == b"1970-01-01T00:00:00.000Z"
     assert format_time(START_MS + 7) == b"2026-11-22T12:00:00.007Z"
     assert format_time(last) == b"9999-12-31T23:59:59.999Z"
-    times = some(range(last + 1), 300)
+    times = sample(range(last + 1), 300)
     written = [format_time(time_ms) for time_ms in sorted(times)]
     assert written == sorted(written)
     assert [parse_time(text) for text in written] == sorted(times)
@@ -291,7 +291,7 @@ def test_id_of_last_returns_the_id_of_the_final_line():
 def test_any_flipped_bit_is_detected_in_the_batch_that_contains_it():
     payload, _ = make(SMALL, seal=True)
     batches = verify(payload).batches
-    for bit in some(range(8 * len(payload)), 500):
+    for bit in sample(range(8 * len(payload)), 500):
         hit = next(span for span in batches if span.start <= bit // 8 < span.stop)
         corrupt = bytearray(payload)
         corrupt[bit // 8] ^= 1 << bit % 8

@@ -22,7 +22,7 @@ from replog.storage.node_state import (
     load_node_state,
     store_node_state,
 )
-from tests.support.sampled import some
+from tests.support.sampling import sample
 
 DISK = PosixFilesystem()
 
@@ -85,7 +85,7 @@ def test_write_torn_at_any_byte_leaves_the_previous_mark(path, marks, rounds):
         note()
         after, is_now = path.read_bytes(), known(path)
         differing = [i for i in range(len(before)) if before[i] != after[i]]
-        for count in some(range(differing[0], differing[-1] + 2), 40):
+        for count in sample(range(differing[0], differing[-1] + 2), 40):
             torn = after[:count] + before[count:]
             path.write_bytes(torn)
             assert known(path) == (is_now if torn == after else was), count
@@ -136,7 +136,7 @@ def test_flipped_bit_in_a_slot_is_detected(path, marks):
     marks.store_commit_mark(EntryId(5))
     data = path.read_bytes()
     for block, used, left in ((0, 260, (NO_MARK, 5)), (2, 70, (mark(1), 0))):
-        for bit in [*some(range(8 * used), 120), 8 * BLOCK_BYTES - 9, 8 * BLOCK_BYTES - 1]:
+        for bit in [*sample(range(8 * used), 120), 8 * BLOCK_BYTES - 9, 8 * BLOCK_BYTES - 1]:
             corrupt = bytearray(data)
             corrupt[block * BLOCK_BYTES + bit // 8] ^= 1 << bit % 8
             path.write_bytes(corrupt)
@@ -223,7 +223,7 @@ def test_altered_or_shortened_node_state_is_rejected(json_path):
     """With a lowered epoch, this node would follow a deposed master."""
     store_node_state(DISK, str(json_path), STATE)
     data = json_path.read_bytes()
-    for bit in some(range(8 * len(data)), 300):
+    for bit in sample(range(8 * len(data)), 300):
         corrupt = bytearray(data)
         corrupt[bit // 8] ^= 1 << bit % 8
         json_path.write_bytes(corrupt)
@@ -232,7 +232,7 @@ def test_altered_or_shortened_node_state_is_rejected(json_path):
     json_path.write_bytes(data.replace(b'"epoch": 7', b'"epoch": 6'))
     with pytest.raises(StorageError, match="check"):
         load(json_path)
-    damaged = [data[:size] for size in some(range(len(data)), 60)]
+    damaged = [data[:size] for size in sample(range(len(data)), 60)]
     damaged += [
         b"{",
         b"\xff",

@@ -38,7 +38,7 @@ from tests.storage.logs import (
 )
 from tests.storage.small_log import MARKS, MIXED, check, mixed, opened, quarantined, small
 from tests.support import format1
-from tests.support.sampled import some
+from tests.support.sampling import sample
 
 ORIGINAL = small(is_closed=True)
 FIRST, SECOND, LAST = ORIGINAL.segments
@@ -66,7 +66,7 @@ def test_corruption_after_the_durable_mark_is_not_treated_as_a_torn_tail():
     for batch in original.batches:
         content = original.files[batch.path]
         spoiled = []
-        for offset in some(range(batch.span.start, batch.span.stop), 4):
+        for offset in sample(range(batch.span.start, batch.span.stop), 4):
             flipped = bytearray(content)
             flipped[offset] ^= 1 << (offset % 8)
             spoiled.append(bytes(flipped))
@@ -94,7 +94,7 @@ def test_last_batch_torn_at_any_byte_is_truncated(opens_segment, filling):
     batch = after.batches[-1]
     content = after.files[batch.path]
     near_end = batch.span.stop - 5
-    for stop in (*some(range(batch.span.start, near_end), 9), *range(near_end, batch.span.stop)):
+    for stop in (*sample(range(batch.span.start, near_end), 9), *range(near_end, batch.span.stop)):
         torn = content[:stop] + filling * (batch.span.stop - stop)
         disk, log = opened(changed(after.files, batch.path, torn))
         if filling and stop >= batch.span.stop - 4:
@@ -139,7 +139,7 @@ def test_quarantine_copies_the_remaining_bytes_of_a_shortened_file():
 
 
 def test_flipped_bit_in_the_marks_loses_nothing():
-    for offset in (*range(0, 300, 19), *some(range(300, len(NO_MARKS)), 9)):
+    for offset in (*range(0, 300, 19), *sample(range(300, len(NO_MARKS)), 9)):
         marks = bytearray(ORIGINAL.files[MARKS])
         marks[offset] ^= 1 << (offset % 8)
         _, log = opened(changed(ORIGINAL.files, MARKS, bytes(marks)))

@@ -30,7 +30,7 @@ from tests.storage.logs import (
     texts,
 )
 from tests.storage.small_log import MARKS, MIXED, check, mixed, opened
-from tests.support.sampled import some
+from tests.support.sampling import sample
 
 ORIGINAL = mixed(is_closed=True)
 END = ORIGINAL.head
@@ -96,12 +96,12 @@ def spoiled():
 
     for path in paths:
         content = files[path]
-        for offset in some(range(len(content)), 8):
+        for offset in sample(range(len(content)), 8):
             corrupt = bytearray(content)
             corrupt[offset] ^= 1 << (offset % 8)
             add("bit flip", path, bytes(corrupt))
         ends = [batch.span.stop for batch in ORIGINAL.batches if batch.path == path]
-        for stop in sorted({0, *some(range(len(content)), 3), *ends[:-1]}):
+        for stop in sorted({0, *sample(range(len(content)), 3), *ends[:-1]}):
             add("cut off", path, content[:stop])
         add("lost", path, None)
         add("hole", path, content[:100] + bytes(len(content) - 200) + content[-100:])

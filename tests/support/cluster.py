@@ -78,7 +78,7 @@ def replog(
         )
         stdin_path.write_text(stdin)
         process = launch(
-            words, clean_environment(settings), output, errors=errors, given=stdin_path
+            words, clean_environment(settings), output, errors=errors, stdin=stdin_path
         )
         try:
             status = process.wait(timeout_s)
@@ -156,19 +156,19 @@ class Node:
         assert self.process is not None
         self.process.send_signal(number)
 
-    def wait_ended(self, deadline_s: float = DEADLINE_S) -> int:
+    def wait_for_exit(self, deadline_s: float = DEADLINE_S) -> int:
         """Wait for the process to exit, and return its exit status."""
         assert self.process is not None
         try:
             return self.process.wait(deadline_s)
         except subprocess.TimeoutExpired:
-            raise AssertionError(f"{self.name} did not exit\n{self.said()[-4000:]}") from None
+            raise AssertionError(f"{self.name} did not exit\n{self.output()[-4000:]}") from None
 
     def end(self, number: signal.Signals) -> int:
         self.send(number)
-        return self.wait_ended()
+        return self.wait_for_exit()
 
-    def said(self) -> str:
+    def output(self) -> str:
         """Return the node's stdout and stderr, across all of its runs."""
         return self.log_path.read_text(errors="replace") if self.log_path.exists() else ""
 
@@ -270,7 +270,7 @@ class ProcessCluster:
 
     def stop(self, node: str) -> None:
         status = self.node[node].end(signal.SIGTERM)
-        assert status == 0, f"{node} ended with {status}\n{self.node[node].said()[-4000:]}"
+        assert status == 0, f"{node} ended with {status}\n{self.node[node].output()[-4000:]}"
 
     def kill(self, node: str) -> None:
         self.node[node].end(signal.SIGKILL)
@@ -288,7 +288,7 @@ class ProcessCluster:
 
     def explain(self) -> str:
         return "\n".join(
-            f"--- {node.name} ({'runs' if node.is_running else 'ended'})\n{node.said()[-2500:]}"
+            f"--- {node.name} ({'runs' if node.is_running else 'ended'})\n{node.output()[-2500:]}"
             for node in self.node.values()
         )
 
@@ -301,7 +301,7 @@ class ProcessCluster:
         for node in self.nodes:
             ready = f"{self.url(node)}/readyz"
             wait_until(
-                lambda ready=ready: answers(ready),  # type: ignore[misc]
+                lambda ready=ready: responds(ready),  # type: ignore[misc]
                 f"{node} is ready",
                 explain=self.explain,
             )
@@ -329,7 +329,7 @@ def call(
         return client.request(method, url, content=body, headers=headers)
 
 
-def answers(url: str, *, status: int = 200) -> bool:
+def responds(url: str, *, status: int = 200) -> bool:
     """Return whether a GET request to `url` gets a response with `status`."""
     try:
         return call("GET", url, timeout_s=5).status_code == status
@@ -355,5 +355,5 @@ def _hashes(directory: Path) -> dict[str, str]:
 def wait_live(cluster: Cluster, node: str) -> None:
     """Wait until the node responds to `GET /livez`, regardless of the other nodes."""
     wait_until(
-        lambda: answers(f"{cluster.url(node)}/livez"), f"{node} answers", explain=cluster.explain
+        lambda: responds(f"{cluster.url(node)}/livez"), f"{node} answers", explain=cluster.explain
     )

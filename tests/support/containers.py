@@ -45,7 +45,7 @@ def compose_commands() -> tuple[tuple[str, ...], ...]:
 
 
 @cache
-def why_not() -> str | None:
+def unavailable_reason() -> str | None:
     """Return why containers cannot be started here, or None if they can."""
     if not _succeeds("docker", "info"):
         return "no Docker engine answers `docker info`"

@@ -51,7 +51,7 @@ class FaultyFilesystem(PosixFilesystem):
     Attributes:
         refuses: Path fragments of files that cannot be created.
         refusal: The errno of that failure. The default is ENOSPC.
-        opens_none: Opening a segment for reading fails with too many open files.
+        fails_read_opens: Opening a segment for reading fails with too many open files.
         hangs_at: "write", "sync" or "open". Such calls block until this is reset to "".
         is_hanging: A call is currently blocked.
     """
@@ -64,7 +64,7 @@ class FaultyFilesystem(PosixFilesystem):
         self.refuses: Sequence[str] = ()
         self.refusal = errno.ENOSPC
         self.refused = 0
-        self.opens_none = False
+        self.fails_read_opens = False
         self.hangs_at = ""
         self.is_hanging = False
 
@@ -81,7 +81,7 @@ class FaultyFilesystem(PosixFilesystem):
         if create and any(part in path for part in self.refuses):
             self.refused += 1
             raise OSError(self.refusal, os.strerror(self.refusal), path)
-        if self.opens_none and not writable and path.endswith(".ndjson"):
+        if self.fails_read_opens and not writable and path.endswith(".ndjson"):
             self.refused += 1
             raise OSError(errno.EMFILE, os.strerror(errno.EMFILE), path)
         file = super().open(path, writable=writable, create=create)

@@ -14,7 +14,7 @@ NOON = "2026-11-22T12:00:00.000Z"
 
 
 @dataclass(frozen=True, slots=True)
-class Made:
+class RawBatch:
     """The bytes of one batch and their actual hash, regardless of the trailer."""
 
     payload: bytes
@@ -52,22 +52,22 @@ def batch(
     commit: int | str = 0,
     time: str = NOON,
     rest: str = "",
-    said_prev: bytes | None = None,
-    said_hash: bytes | None = None,
-) -> Made:
+    claimed_prev: bytes | None = None,
+    claimed_hash: bytes | None = None,
+) -> RawBatch:
     """Return `lines`, which may start with a header line, followed by a batch trailer.
 
     Args:
         rest: Text to insert between `time` and `prev`, with its leading comma.
-        said_prev: A wrong previous hash to write in the trailer instead of `prev`.
-        said_hash: A wrong hash to write in the trailer instead of the computed one.
+        claimed_prev: A wrong previous hash to write in the trailer instead of `prev`.
+        claimed_hash: A wrong hash to write in the trailer instead of the computed one.
     """
     hashed = (
         lines
         + (
             f'{{"batch":{{"first":{first},"last":{last},"epoch":{epoch},"commit":{commit}'
-            f',"time":"{time}"{rest},"prev":"{(said_prev or prev).hex()}","hash":"'
+            f',"time":"{time}"{rest},"prev":"{(claimed_prev or prev).hex()}","hash":"'
         ).encode()
     )
     digest = sha256(prev + hashed).digest()
-    return Made(hashed + (said_hash or digest).hex().encode() + b'"}}\n', digest)
+    return RawBatch(hashed + (claimed_hash or digest).hex().encode() + b'"}}\n', digest)

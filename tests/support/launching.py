@@ -59,7 +59,7 @@ def launch(
     output: Path,
     *,
     errors: Path | None = None,
-    given: Path = Path(os.devnull),
+    stdin: Path = Path(os.devnull),
     imports: bool = False,
     program: str = REPLOG,
 ) -> Process:
@@ -67,7 +67,7 @@ def launch(
 
     Args:
         errors: A separate file for stderr.
-        given: The file used as stdin.
+        stdin: The file used as stdin.
         imports: Start a new interpreter that does its own imports, instead of forking.
         program: A module whose `main` runs in place of `replog`.
     """
@@ -77,12 +77,12 @@ def launch(
         }
         launcher = _launcher(tuple(startup_variables.items()))
         return launcher.start(
-            program, arguments, environment, output=output, errors=errors or output, given=given
+            program, arguments, environment, output=output, errors=errors or output, stdin=stdin
         )
     with (
         output.open("ab") as stream,
         (errors or output).open("ab") as error_stream,
-        given.open("rb") as input_stream,
+        stdin.open("rb") as input_stream,
     ):
         return subprocess.Popen(
             [sys.executable, "-m", program, *arguments],
@@ -131,7 +131,7 @@ class _LauncherClient:
         *,
         output: Path,
         errors: Path,
-        given: Path,
+        stdin: Path,
     ) -> Process:
         request = {
             "program": program,
@@ -139,7 +139,7 @@ class _LauncherClient:
             "environment": dict(environment),
             "output": str(output.absolute()),
             "errors": str(errors.absolute()),
-            "given": str(given.absolute()),
+            "stdin": str(stdin.absolute()),
         }
         self._socket.sendall(json.dumps(request).encode() + b"\n")
         while (pid := self._receive()) is None:

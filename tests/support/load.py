@@ -23,7 +23,7 @@ class Acknowledged:
 
     messages: dict[int, str] = field(default_factory=dict)
     statuses: dict[int, int] = field(default_factory=dict)
-    doubles: list[int] = field(default_factory=list)
+    duplicate_ids: list[int] = field(default_factory=list)
     """Ids that were assigned to two different appends. This list must stay empty."""
 
 
@@ -139,4 +139,4 @@ class Load:
             assert response["count"] == len(messages), body
         for id_, message in enumerate(messages, first):
             if acknowledged.messages.setdefault(id_, message) != message:
-                acknowledged.doubles.append(id_)
+                acknowledged.duplicate_ids.append(id_)

@@ -12,12 +12,12 @@ from collections.abc import Callable
 from types import TracebackType
 from typing import Self, TypeVar
 
-from tests.support.streams import Stream, Way, reset
+from tests.support.proxy_streams import DirectionFaults, Stream, reset
 
 T = TypeVar("T")
 
 
-class Passage:
+class ProxiedConnection:
     """One connection through a proxy.
 
     Attributes:
@@ -52,7 +52,7 @@ class Passage:
         """Reset only the dialler's end, so that the listener does not notice."""
 
         def hang_up() -> None:
-            self.onward.keeps_end = True
+            self.onward.hides_close = True
             assert self.onward.source is not None
             reset(self.onward.source)
 
@@ -63,7 +63,7 @@ class Passage:
     def flush(self) -> None:
         """Forward the bytes that may pass. The first byte opens the connection to the listener."""
         onward = self.onward
-        can_dial = not onward.is_held and not onward.way.is_held and not onward.is_dead
+        can_dial = not onward.is_held and not onward.faults.is_held and not onward.is_dead
         if onward.sink is None and self._dialling is None and can_dial:
             self._dialling = asyncio.ensure_future(self._dial())
         onward.flush()
@@ -76,7 +76,7 @@ class Passage:
         except OSError:
             self.cut()
 
-    def opened(self, transport: asyncio.Transport) -> bool:
+    def end_opened(self, transport: asyncio.Transport) -> bool:
         """Handle a connected end. Return whether it may stay open, and reset it otherwise."""
         self._open += 1
         if self._is_cut:
@@ -89,20 +89,20 @@ class Passage:
         for end in (self.onward.source, self.back.source):
             if end is not None:
                 reset(end)
-        self._proxy.passages_open.discard(self)
+        self._proxy.open_connections.discard(self)
 
-    def left(self) -> None:
+    def end_closed(self) -> None:
         """Record that one end has closed, and forget the connection once both have."""
         self._open -= 1
         if self._open == 0 and self.back.source is not None:
-            self._proxy.passages_open.discard(self)
+            self._proxy.open_connections.discard(self)
 
 
 class _End(asyncio.Protocol):
     """One end of a proxied connection. It feeds `stream` and receives from `other`."""
 
-    def __init__(self, passage: Passage, stream: Stream, other: Stream) -> None:
-        self._passage = passage
+    def __init__(self, connection: ProxiedConnection, stream: Stream, other: Stream) -> None:
+        self._connection = connection
         self._stream = stream
         self._other = other
 
@@ -110,11 +110,11 @@ class _End(asyncio.Protocol):
         assert isinstance(transport, asyncio.Transport)
         self._stream.source = transport
         self._other.sink = transport
-        if self._passage.opened(transport):
-            self._passage.flush()
+        if self._connection.end_opened(transport):
+            self._connection.flush()
 
     def data_received(self, data: bytes) -> None:
-        self._stream.take(data)
+        self._stream.receive(data)
 
     def eof_received(self) -> bool:
         self._stream.end(is_reset=False)
@@ -122,7 +122,7 @@ class _End(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._stream.end(is_reset=exc is not None)
-        self._passage.left()
+        self._connection.end_closed()
 
     def pause_writing(self) -> None:
         self._other.sink_is_full(True)
@@ -133,25 +133,27 @@ class _End(asyncio.Protocol):
 
 class _Dialler(_End):
     def __init__(self, proxy: Proxy) -> None:
-        passage = Passage(proxy)
+        connection = ProxiedConnection(proxy)
         self._proxy = proxy
-        super().__init__(passage, passage.onward, passage.back)
+        super().__init__(connection, connection.onward, connection.back)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
         self._proxy.connections += 1
         if self._proxy.refuses_new:
-            self._passage.cut()
+            self._connection.cut()
         else:
-            self._passage.onward.is_dead = self._proxy.onward.is_lost  # its first packet was lost
-            self._proxy.passages.append(self._passage)
-            self._proxy.passages_open.add(self._passage)
+            self._connection.onward.is_dead = (
+                self._proxy.onward.is_lost
+            )  # its first packet was lost
+            self._proxy.history.append(self._connection)
+            self._proxy.open_connections.add(self._connection)
         super().connection_made(transport)
 
 
 class _Listener(_End):
-    def __init__(self, passage: Passage) -> None:
-        super().__init__(passage, passage.back, passage.onward)
+    def __init__(self, connection: ProxiedConnection) -> None:
+        super().__init__(connection, connection.back, connection.onward)
 
 
 class Proxy:
@@ -161,21 +163,21 @@ class Proxy:
         url: The URL that reaches the node through this proxy.
         onward, back: The faults in each direction. Modify them through `change`.
         refuses_new: New connections are reset.
-        holds_new: New connections buffer the dialler's bytes until `Passage.release`.
-        passages: Every connection so far, in order.
+        holds_new: New connections buffer the dialler's bytes until `ProxiedConnection.release`.
+        history: Every connection so far, in order.
         connections: The number of connection attempts, including refused ones.
     """
 
     def __init__(self, network: Network, target: int) -> None:
         self._network = network
         self.target = target
-        self.onward = Way()
-        self.back = Way()
+        self.onward = DirectionFaults()
+        self.back = DirectionFaults()
         self.refuses_new = False
         self.holds_new = False
         self.connections = 0
-        self.passages: list[Passage] = []
-        self.passages_open: set[Passage] = set()
+        self.history: list[ProxiedConnection] = []
+        self.open_connections: set[ProxiedConnection] = set()
         self._server: asyncio.Server | None = None
         self.url = ""
 
@@ -202,8 +204,8 @@ class Proxy:
 
         def action() -> None:
             self.refuses_new = False
-            for way in (self.onward, self.back):
-                way.pass_all()
+            for faults in (self.onward, self.back):
+                faults.pass_all()
             self._flush()
 
         self.do(action)
@@ -225,9 +227,9 @@ class Proxy:
         """
 
         def action() -> None:
-            for passage in self.passages_open:
-                passage.onward.is_dead |= onward
-                passage.back.is_dead |= back
+            for connection in self.open_connections:
+                connection.onward.is_dead |= onward
+                connection.back.is_dead |= back
             self.onward.is_lost, self.back.is_lost = onward and new, back and new
 
         self.do(action)
@@ -246,12 +248,12 @@ class Proxy:
         self.do(action)
 
     def _cut(self) -> None:
-        for passage in list(self.passages_open):
-            passage.cut()
+        for connection in list(self.open_connections):
+            connection.cut()
 
     def _flush(self) -> None:
-        for passage in list(self.passages_open):
-            passage.flush()
+        for connection in list(self.open_connections):
+            connection.flush()
 
     async def close(self) -> None:
         assert self._server is not None

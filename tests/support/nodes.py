@@ -20,7 +20,7 @@ from replog.node.node import Node, start_node
 from replog.storage.files import Filesystem
 from replog.storage.format import encode_message
 from replog.testing import free_ports
-from tests.support.accepting import accept_links
+from tests.support.link_server import accept_links
 from tests.support.waiting import DEADLINE_S
 
 

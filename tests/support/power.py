@@ -28,7 +28,7 @@ from typing import Literal
 
 from tests.support.waiting import wait_until
 
-Cut = Literal["host", "drive"]
+CacheLoss = Literal["host", "drive"]
 """Which caches are lost: only the host's page cache, or the drive's write cache as well."""
 
 EXT4_IOC_SHUTDOWN = 0x8004587D
@@ -89,12 +89,12 @@ class PowerDisk:
                     first = random.randrange(max(0, pages - 64), pages)
                     _write_back(file.fileno(), first * PAGE_BYTES, PAGE_BYTES)
 
-    def give(self, path: Path) -> None:
+    def write_to_drive_cache(self, path: Path) -> None:
         """Write a whole file to the drive's cache without flushing it."""
         with path.open("rb") as file:
             _write_back(file.fileno(), 0, 0)
 
-    def cut(self, what: Cut) -> None:
+    def cut(self, what: CacheLoss) -> None:
         """Cut the power, so that every later write and sync fails.
 
         Call `freeze` on the disk's users first. Otherwise a concurrent sync may report success

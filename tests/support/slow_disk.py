@@ -24,7 +24,7 @@ class SlowDisk:
         self._directory = directory
         patch(node, "slow_sync", *patches, SLOW_DISK=str(directory))
 
-    def take(self, seconds: float, *, part: float = 1.0) -> None:
+    def set_sync_duration(self, seconds: float, *, part: float = 1.0) -> None:
         """Slow down a random fraction `part` of the syncs to this duration."""
         self._write_control_file("plan", f"{seconds} {part}")
 
@@ -36,18 +36,18 @@ class SlowDisk:
         (self._directory / "hold").unlink()
 
     @property
-    def is_inside(self) -> bool:
+    def is_syncing(self) -> bool:
         """Whether a slowed sync is in progress."""
         events = self._events()
         return events.count("begins") > events.count("ends")
 
     @property
-    def begun(self) -> int:
+    def syncs_started(self) -> int:
         """The number of slowed syncs that have started."""
         return self._events().count("begins")
 
     @property
-    def slowed(self) -> int:
+    def syncs_finished(self) -> int:
         """The number of slowed syncs that have finished."""
         return self._events().count("ends")
 

@@ -46,7 +46,7 @@ class SmallDisk:
         with ignoring_enospc(), self._ballast.open("ab", buffering=0) as file:
             file.write(bytes(max(0, self.free_bytes - leave)))
 
-    def fill_names(self, *, leave: int) -> None:
+    def fill_inodes(self, *, leave: int) -> None:
         """Use up all inodes except `leave`. Existing files can still grow."""
         self._names.mkdir(exist_ok=True)
         number = 0
@@ -56,7 +56,7 @@ class SmallDisk:
                 number += 1
 
     def free(self) -> None:
-        """Remove the files created by `fill` and `fill_names`."""
+        """Remove the files created by `fill` and `fill_inodes`."""
         self._ballast.unlink(missing_ok=True)
         for path in self._names.glob("*"):
             path.unlink()

@@ -18,18 +18,18 @@ def wait_until(
     *,
     deadline_s: float = DEADLINE_S,
     explain: Callable[[], str] = str,
-    look_every_s: float | None = None,
+    poll_interval_s: float | None = None,
 ) -> None:
     """Wait until `condition` holds, or raise AssertionError with the output of `explain()`.
 
     Args:
-        look_every_s: The polling interval. None backs off, to leave CPU time for the work.
+        poll_interval_s: The polling interval. None backs off, to leave CPU time for the work.
     """
     end = time.monotonic() + deadline_s
-    pause_s = look_every_s or FIRST_PAUSE_S
+    pause_s = poll_interval_s or FIRST_PAUSE_S
     while not condition():
         if time.monotonic() > end:
             raise AssertionError(f"not within {deadline_s:g} s: {what}\n{explain()}")
         time.sleep(pause_s)
-        if look_every_s is None:
+        if poll_interval_s is None:
             pause_s = min(1.2 * pause_s, LAST_PAUSE_S)

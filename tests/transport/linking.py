@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 from replog.core.events import LinkId
 from replog.transport.connection import accept
 from replog.transport.dialer import dial
-from tests.support.accepting import accept_links, port_of
+from tests.support.link_server import accept_links, port_of
 
 
 @asynccontextmanager

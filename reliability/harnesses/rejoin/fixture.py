@@ -19,7 +19,7 @@ from replog.storage.format import encode_message
 from replog.storage.log import Log
 from replog.storage.node_state import load_node_state
 from tests.support.cluster import MASTER, S2, ProcessCluster, call, wait_live
-from tests.support.stories import is_ready, last_id
+from tests.support.scenarios import is_ready, last_id
 from tests.support.waiting import wait_until
 
 PADDING: Final = 900 * "x"

@@ -21,8 +21,8 @@ from typing import Final
 from reliability.harness import Counts, Harness, Violation
 from reliability.harnesses.rejoin.fixture import PADDING
 from tests.support.cluster import MASTER, S1, S2, ProcessCluster, wait_live
-from tests.support.stories import append as append_one
-from tests.support.stories import last_id, wait_equal
+from tests.support.scenarios import append as append_one
+from tests.support.scenarios import last_id, wait_equal
 
 MISSED_ENTRIES: Final = 150_000
 """The number of 1 kB entries to catch up with, which takes a few seconds."""

@@ -14,7 +14,7 @@ from replog.core.types import EntryId
 from replog.history.records import AppendRecord
 from replog.node.status import Role
 from tests.support.cluster import MASTER, S1, S2
-from tests.support.stories import last_id
+from tests.support.scenarios import last_id
 from tests.support.waiting import wait_until
 
 Scenario = Callable[[RejoinFixture], None]

@@ -12,7 +12,7 @@ from reliability.harnesses.syscalls.call_plan import (
     run_killing,
 )
 from reliability.harnesses.syscalls.programs import SCENARIOS
-from tests.support.needs import LOOP_MOUNTS, ROOT, STRACE
+from tests.support.prerequisites import LOOP_MOUNTS, ROOT, STRACE
 
 HARNESSES = (
     Harness(

@@ -188,7 +188,7 @@ def run_case(case: int, directory: Path, *patches: str) -> Counts:
         cluster.start_all()
         with Strace(node.pid, directory / "trace", calls=CALLS, all_threads=True) as strace:
             status = _fail(plan, disk, cluster, recording)
-        counts = Counter(_check_exit(status, node.said().splitlines()))
+        counts = Counter(_check_exit(status, node.output().splitlines()))
         disk.unmount()
         recording.fault("lost-power", node.url)
         disk.release_space()
@@ -226,7 +226,7 @@ def _fail(plan: Plan, disk: LoopDisk, cluster: ProcessCluster, recording: Record
             stack.enter_context(after)
         else:
             disk.exhaust_space(leave=random.randrange(FREE_BYTES_MAX))
-        status = node.wait_ended(120)
+        status = node.wait_for_exit(120)
         recording.fault("disk-failed", node.url)
         if not plan.is_alone:
             _assert_others_serve(recording, cluster, plan.victim)

@@ -22,7 +22,7 @@ from reliability.harnesses.syscalls.setups import Setup
 from reliability.harnesses.syscalls.traced_node import Thread, TracedNode
 from reliability.recording import Recording, RecordingClient
 from reliability.syscall_order import find_order_violations
-from tests.support.cluster import MASTER, S1, S2, ProcessCluster, answers, call, wait_live
+from tests.support.cluster import MASTER, S1, S2, ProcessCluster, call, responds, wait_live
 from tests.support.waiting import wait_until
 
 PROGRAM = "reliability.harnesses.syscalls.small_node"
@@ -119,13 +119,13 @@ def _run(
             _run_workload(cluster, recording, series.setup)
         has_exited = not victim.is_running
         _assert_others_serve(cluster, recording, victim.name)
-        status = victim.wait_ended() if has_exited else victim.end(signal.SIGTERM)
+        status = victim.wait_for_exit() if has_exited else victim.end(signal.SIGTERM)
     violations = find_order_violations(traced.calls, lambda _: None)
     if violations:
         raise Violation(f"{series}, {number}: " + "\n".join(violations))
     if not traced.faulted:
         assert status == 0, (
-            f"{series}, {number}: the node exited with {status}\n{victim.said()[-3000:]}"
+            f"{series}, {number}: the node exited with {status}\n{victim.output()[-3000:]}"
         )
         return {"call numbers not reached": 1}
     if number == series.calls_max:
@@ -145,17 +145,17 @@ def _check_reaction(series: FaultSeries, traced: TracedNode, status: int) -> Cou
     if series.injection == KILL:
         assert status == -signal.SIGKILL, status
         return {f"killed at {where}": 1, "killed": 1}
-    lines = traced.node.said().splitlines()
+    lines = traced.node.output().splitlines()
     assert not any("Traceback" in line for line in lines), "\n".join(lines)
     counts = Counter({f"{series.injection} from {where}": 1, "failed": 1})
     is_sync = series.call in {"fsync", "fdatasync"}
     if not is_sync and status == 0:
         counts["the node kept running"] += 1
         return counts
-    assert status == 1, f"status {status} after a fault\n{traced.node.said()[-3000:]}"
+    assert status == 1, f"status {status} after a fault\n{traced.node.output()[-3000:]}"
     reasons = [line for line in lines if _FAULT_MESSAGE.search(line)]
     assert len(reasons) == 1, (
-        f"expected one log line with the reason: {reasons}\n{traced.node.said()[-3000:]}"
+        f"expected one log line with the reason: {reasons}\n{traced.node.output()[-3000:]}"
     )
     after_s = traced.exit_delay_s(traced.faulted[-1])
     assert after_s is not None, "strace did not see the node exit"
@@ -186,7 +186,7 @@ def _run_workload(cluster: ProcessCluster, recording: Recording, setup: Setup) -
     wait_until(
         lambda: (
             not node.is_running
-            or (answers(f"{url}/readyz") and (not setup.is_corrupt or _are_logs_complete(cluster)))
+            or (responds(f"{url}/readyz") and (not setup.is_corrupt or _are_logs_complete(cluster)))
         ),
         "the master is ready",
         explain=cluster.explain,

@@ -61,9 +61,11 @@ def _cut_short(node: Node, length: int, client: RecordingClient) -> Counts:
     elif len(_segment(node)) > len(before) + length:
         raise Violation(f"P2: {append} with room for {length} bytes on {node.name}")
     _limit(node, resource.RLIM_INFINITY)
-    wait_until(lambda: _accepts_an_append(client), "appends are accepted again", explain=node.said)
+    wait_until(
+        lambda: _accepts_an_append(client), "appends are accepted again", explain=node.output
+    )
     if not node.is_running:
-        raise Violation(f"{node.name} exited after a short write\n{node.said()}")
+        raise Violation(f"{node.name} exited after a short write\n{node.output()}")
     return {"whole writes" if is_complete else f"writes cut short on the {node.role}": 1}
 
 

@@ -13,7 +13,7 @@ from typing import Literal, Self
 from reliability.harnesses.syscalls.small_node import FIFO_VARIABLE, thread_file
 from reliability.strace import Strace, wait_stopped
 from reliability.strace_parser import Call, Trace, merged
-from tests.support.cluster import Node, answers
+from tests.support.cluster import Node, responds
 from tests.support.waiting import wait_until
 
 Thread = Literal["main", "writer"]
@@ -82,12 +82,12 @@ class TracedNode:
         wait_until(
             lambda: condition() or not self.node.is_running,
             f"{self.node.name}: {description}",
-            explain=self.node.said,
+            explain=self.node.output,
         )
 
     def wait_serving(self) -> bool:
         """Wait until the node serves or exits, and return whether it serves."""
-        self._wait(lambda: answers(f"{self.node.url}/livez"), "the node responds")
+        self._wait(lambda: responds(f"{self.node.url}/livez"), "the node responds")
         return self.node.is_running
 
     # --- results ------------------------------------------------------------------------------

@@ -6,7 +6,7 @@ from replog import Client
 from replog.storage.consumers import replay_consumer_changes
 from replog.testing import free_ports
 from tests.cli.runner import invoke
-from tests.support.cluster import ProcessCluster, answers, call, clean_environment
+from tests.support.cluster import ProcessCluster, call, clean_environment, responds
 from tests.support.launching import launch
 from tests.support.waiting import wait_until
 
@@ -58,7 +58,7 @@ def test_backup_keeps_the_owner_of_each_consumer(tmp_path):
     words += ["--tokens", tmp_path / "tokens"]
     process = launch([*map(str, words)], clean_environment(), tmp_path / "node.log")
     try:
-        wait_until(lambda: answers(f"{url}/readyz"), "the node is ready")
+        wait_until(lambda: responds(f"{url}/readyz"), "the node is ready")
         for name in ("early", "late"):
             assert invoke("append", "x", "--url", url, env=node).exit_code == 0
             done = invoke("consume", name, "--until-now", "--url", url, "--", "true", env=shop)

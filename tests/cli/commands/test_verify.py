@@ -15,7 +15,7 @@ from replog.storage.files import PosixFilesystem
 from replog.storage.log import Log
 from replog.storage.node_state import StoredNodeState, store_node_state
 from tests.cli.runner import invoke
-from tests.support.sampled import some
+from tests.support.sampling import sample
 
 SEGMENT = "00000000000000000001.ndjson"
 BATCHES = [[b'"a"', b'"b"'], [b'"c"'], [b'"d"', b'"e"', b'"f"']]
@@ -123,7 +123,7 @@ def test_a_flipped_bit_is_found_at_any_byte_and_its_batch_is_named(master):
     data = segment(master).read_bytes()
     starts = starts_of_batches(data)
     firsts = dict(zip(starts, (1, 3, 4), strict=True))
-    for offset in some(range(len(data)), 60):
+    for offset in sample(range(len(data)), 60):
         flip(segment(master), offset)
         found = verify_directory(str(master))
         segment(master).write_bytes(data)

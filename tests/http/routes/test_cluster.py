@@ -12,7 +12,7 @@ from replog.tokens import Right, TokenIdentity
 from tests.http.each import each
 from tests.http.fake_node import TIME
 from tests.http.schema_check import faults
-from tests.support.small_server import SmallServer
+from tests.support.quiet_server import QuietServer
 
 SCHEMAS = schemas()
 
@@ -78,7 +78,7 @@ def answering(status, headers):
         def log_message(self, *given):
             pass
 
-    with SmallServer(("127.0.0.1", 0), Handler) as server:
+    with QuietServer(("127.0.0.1", 0), Handler) as server:
         thread = threading.Thread(target=server.serve_forever, args=(0.01,))
         thread.start()
         try:

@@ -14,7 +14,7 @@ from replog.storage.format import encode_message, entry_line
 from tests.http.each import each
 from tests.http.raw import request_bytes
 from tests.http.served import Served
-from tests.support.following import Stream, opened
+from tests.support.subscribers import Stream, open_stream
 from tests.support.waiting import wait_until
 
 LINES = {"Accept": "application/x-ndjson"}
@@ -65,7 +65,7 @@ def node(request):
 
 def test_stream_sends_only_new_entries_by_default(node):
     append(node, "before")
-    with opened(lambda: Stream(node.port)) as stream:
+    with open_stream(lambda: Stream(node.port)) as stream:
         assert stream.status == 200
         assert stream.headers["content-type"] == "text/event-stream"
         assert stream.headers["cache-control"] == "no-store"
@@ -134,14 +134,14 @@ def test_stream_does_not_send_uncommitted_entries(node):
 def test_stream_skips_old_entries_that_become_visible_late(master):
     """A node that has just started learns the commit index a moment later."""
     store(master, "a", "b", "c")
-    with opened(lambda: Stream(master.port)) as stream:
+    with open_stream(lambda: Stream(master.port)) as stream:
         show(master)
         append(master, "d")
         assert stream.message() == (4, "d")
 
 
 def test_subscriber_ahead_of_the_log_waits_for_its_entry(master):
-    with opened(lambda: Stream(master.port, "?from=3")) as stream:
+    with open_stream(lambda: Stream(master.port, "?from=3")) as stream:
         for message in "abcd":
             append(master, message)
         assert stream.ids(2) == [3, 4]
@@ -159,7 +159,7 @@ def test_subscribers_wait_while_a_corrupt_tail_is_hidden(master):
 
 @pytest.mark.usefixtures("often")
 def test_idle_stream_sends_heartbeats(node):
-    with opened(lambda: Stream(node.port)) as events, Stream(node.port, "", LINES) as lines:
+    with open_stream(lambda: Stream(node.port)) as events, Stream(node.port, "", LINES) as lines:
         assert [events.event().kind for _ in range(3)] == [":", ":", ":"]
         assert [lines.line() for _ in range(3)] == [b"", b"", b""]
 
@@ -167,7 +167,7 @@ def test_idle_stream_sends_heartbeats(node):
 @pytest.mark.usefixtures("often")
 def test_caught_up_subscriber_is_not_treated_as_slow(master, monkeypatch):
     monkeypatch.setattr(follow, "SEND_TIMEOUT_S", 0.01)
-    with opened(lambda: Stream(master.port)) as stream:
+    with open_stream(lambda: Stream(master.port)) as stream:
         assert {stream.event().kind for _ in range(5)} == {":"}
         append(master, "a")
         assert stream.message() == (1, "a")
@@ -176,7 +176,7 @@ def test_caught_up_subscriber_is_not_treated_as_slow(master, monkeypatch):
 def test_entry_is_read_once_for_all_subscribers(master):
     master.node.chunk_entries = 100
     with ExitStack() as stack:
-        streams = [stack.enter_context(opened(lambda: Stream(master.port))) for _ in range(50)]
+        streams = [stack.enter_context(open_stream(lambda: Stream(master.port))) for _ in range(50)]
         append(master, "a", "b", "c")
         for stream in streams:
             assert stream.ids(3) == [1, 2, 3]
@@ -203,7 +203,7 @@ def test_shutdown_sends_bye_with_the_next_id():
         append(served, "a", "b")
         with (
             Stream(served.port, "?from=1") as behind,
-            opened(lambda: Stream(served.port, "?from=9")) as ahead,
+            open_stream(lambda: Stream(served.port, "?from=9")) as ahead,
             Stream(served.port, "?from=1", LINES) as lines,
         ):
             assert behind.ids(2) == [1, 2]
@@ -212,7 +212,7 @@ def test_shutdown_sends_bye_with_the_next_id():
             assert behind.bye() == {"reason": "stopping", "next": 3}
             assert ahead.bye() == {"reason": "stopping", "next": 9}
             assert lines.rest() == b""
-            assert lines.is_whole
+            assert lines.is_complete
             assert behind.headers["connection"] == "close"
 
 
@@ -231,12 +231,15 @@ def test_corruption_aborts_an_ndjson_stream(node):
     with Stream(node.port, "?from=1", LINES) as stream:
         assert [stream.line()[:7], stream.line()[:7]] == [b'{"id":1', b'{"id":2']
         assert stream.rest() == b""
-        assert not stream.is_whole
+        assert not stream.is_complete
 
 
 def test_disconnected_subscriber_is_released(node):
     """Nothing is appended, so no failed write can reveal the disconnect."""
-    with closing(opened(lambda: Stream(node.port)).socket), opened(lambda: Stream(node.port)):
+    with (
+        closing(open_stream(lambda: Stream(node.port)).socket),
+        open_stream(lambda: Stream(node.port)),
+    ):
         assert node.on_loop(lambda: followers(node).count) == 2
     wait_until(lambda: node.on_loop(lambda: followers(node).count) == 0, "both left")
 
@@ -249,7 +252,7 @@ def stalled(master, monkeypatch):
     """A stream whose client reads none of the 8 MB that are waiting for it."""
     monkeypatch.setattr(follow, "SEND_TIMEOUT_S", 0.2)
     append(master, *(120 * [BIG]))
-    with opened(lambda: Stream(master.port, "?from=1", receive_buffer=4096)) as stream:
+    with open_stream(lambda: Stream(master.port, "?from=1", receive_buffer=4096)) as stream:
         yield stream
 
 
@@ -260,7 +263,7 @@ def test_stalled_subscriber_uses_little_memory_and_is_disconnected(master, stall
     ids = stalled.ids_to_the_end()
     assert ids == list(range(1, len(ids) + 1))
     assert len(ids) < 120
-    assert not stalled.is_whole
+    assert not stalled.is_complete
     with Stream(master.port, headers={"Last-Event-ID": str(len(ids))}) as stream:
         assert stream.ids(120 - len(ids)) == list(range(len(ids) + 1, 121))
 
@@ -279,13 +282,13 @@ def test_slow_subscriber_gets_bye_with_the_reason_slow(stalled, monkeypatch, cap
 
 def test_subscribers_over_the_limit_are_refused_until_one_leaves():
     with Served(limits=Limits(followers_max=2)) as served, served.connect() as connection:
-        with opened(lambda: Stream(served.port)), opened(lambda: Stream(served.port)):
+        with open_stream(lambda: Stream(served.port)), open_stream(lambda: Stream(served.port)):
             for target in ("/logs/stream", "/logs?from=1&wait=10"):
                 answer = connection.request("GET", target)
                 assert (answer.status, answer.headers["retry-after"]) == (503, "1")
                 assert answer.problem()["type"] == "/problems/overloaded"
         wait_until(lambda: served.on_loop(lambda: followers(served).count) == 0, "both left")
-        with opened(lambda: Stream(served.port)):
+        with open_stream(lambda: Stream(served.port)):
             pass
 
 
@@ -293,7 +296,7 @@ def test_refused_browser_gets_a_retry_delay_and_the_next_id():
     """An `EventSource` does not reconnect after any status other than 200."""
     with Served(limits=Limits(followers_max=1)) as served:
         append(served, *"abc")
-        with opened(lambda: Stream(served.port)):
+        with open_stream(lambda: Stream(served.port)):
             browser = {"Accept": "text/event-stream", "Last-Event-ID": "2"}
             with Stream(served.port, headers=browser) as refused:
                 assert refused.status == 200

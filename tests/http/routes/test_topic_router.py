@@ -8,7 +8,7 @@ import pytest
 
 from replog.http.routes import topic_router
 from tests.http.routes.test_topics import next_entry
-from tests.support.following import Stream
+from tests.support.subscribers import Stream
 from tests.support.waiting import wait_until
 
 

@@ -14,7 +14,7 @@ from replog.http.routes.append_body import parse_append
 from replog.node import topics as node_topics
 from replog.tokens import Right, TokenIdentity
 from tests.http.each import each
-from tests.support.following import Stream
+from tests.support.subscribers import Stream
 
 BATCH = b'[{"message":"x","topic":"a"},{"message":"y"%b}]'
 

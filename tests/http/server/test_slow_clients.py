@@ -18,7 +18,7 @@ from replog.storage.format import encode_message, entry_line
 from tests.http.each import each
 from tests.http.raw import request_bytes
 from tests.http.served import Served
-from tests.support.following import Stream, opened
+from tests.support.subscribers import Stream, open_stream
 from tests.support.waiting import DEADLINE_S, wait_until
 
 READ = request_bytes("GET", "/logs")
@@ -232,7 +232,9 @@ def test_shared_stream_chunks_do_not_count_against_the_budget(large):
     large.on_loop(lambda: large.node.commit_watcher.make_visible(EntryId(160)))
     with ExitStack() as stack:
         stuck = [
-            stack.enter_context(opened(lambda: Stream(large.port, "?from=1", receive_buffer=4096)))
+            stack.enter_context(
+                open_stream(lambda: Stream(large.port, "?from=1", receive_buffer=4096))
+            )
             for _ in range(30)
         ]
         with Stream(large.port, "?from=1") as other:

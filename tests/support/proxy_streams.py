@@ -18,7 +18,7 @@ CHUNK_BYTES = 1024
 _RESET = struct.pack("ii", 1, 0)
 
 
-class Way:
+class DirectionFaults:
     """The faults applied to all connections of a proxy in one direction.
 
     Attributes:
@@ -26,7 +26,7 @@ class Way:
         is_lost: Bytes are dropped, along with all later bytes on the same connection.
         delay_s: The latency of each byte.
         bytes_per_s: The bandwidth limit, if any.
-        keeps_ends: A close is not forwarded to the other end.
+        hides_closes: A close is not forwarded to the other end.
         corrupt_after: The number of bytes that pass before one bit is flipped, once.
         bit: The bit to flip within that byte.
         corrupted: The number of bits flipped so far.
@@ -41,7 +41,7 @@ class Way:
         self.is_lost = False
         self.delay_s = 0.0
         self.bytes_per_s: float | None = None
-        self.keeps_ends = False
+        self.hides_closes = False
         self.corrupt_after: int | None = None
         self.bit = 0
 
@@ -61,10 +61,10 @@ class Way:
 class Stream:
     """One direction of one connection. It forwards bytes from `source` to `sink` in order."""
 
-    def __init__(self, way: Way) -> None:
-        self.way = way
+    def __init__(self, faults: DirectionFaults) -> None:
+        self.faults = faults
         self.is_held = False
-        self.keeps_end = False
+        self.hides_close = False
         self.is_dead = False
         self.source: asyncio.Transport | None = None
         self.sink: asyncio.Transport | None = None
@@ -79,22 +79,22 @@ class Stream:
         self._timer: asyncio.TimerHandle | None = None
 
     @property
-    def held(self) -> int:
+    def held_bytes(self) -> int:
         """The number of bytes received but not yet forwarded."""
         return self._queued_bytes
 
-    def take(self, data: bytes) -> None:
-        way = self.way
-        if self.is_dead or way.is_lost:
+    def receive(self, data: bytes) -> None:
+        faults = self.faults
+        if self.is_dead or faults.is_lost:
             self.is_dead = True
             return
-        data = way.corrupt(data)
+        data = faults.corrupt(data)
         now = asyncio.get_running_loop().time()
-        size = len(data) if way.bytes_per_s is None else CHUNK_BYTES
+        size = len(data) if faults.bytes_per_s is None else CHUNK_BYTES
         for start in range(0, len(data), size):
             chunk = data[start : start + size]
-            due = max(now + way.delay_s, self._free_at)
-            self._free_at = due + (len(chunk) / way.bytes_per_s if way.bytes_per_s else 0.0)
+            due = max(now + faults.delay_s, self._free_at)
+            self._free_at = due + (len(chunk) / faults.bytes_per_s if faults.bytes_per_s else 0.0)
             self._queue.append((due, chunk))
         self._queued_bytes += len(data)
         if self._queued_bytes > QUEUED_BYTES_MAX and self.source is not None:
@@ -116,7 +116,7 @@ class Stream:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        if self.sink is None or self.is_held or self.way.is_held or self.is_dead:
+        if self.sink is None or self.is_held or self.faults.is_held or self.is_dead:
             return
         loop = asyncio.get_running_loop()
         while self._queue and not self._is_sink_full:
@@ -130,7 +130,9 @@ class Stream:
                 self.sink.write(data)
         if self.source is not None and self._queued_bytes <= QUEUED_BYTES_MAX:
             self.source.resume_reading()
-        forwards_close = not self.keeps_end and not self.way.keeps_ends and not self.way.is_lost
+        forwards_close = (
+            not self.hides_close and not self.faults.hides_closes and not self.faults.is_lost
+        )
         if self.has_ended and not self._queue and forwards_close and not self.is_over:
             self.is_over = True
             if self.was_reset:

@@ -13,7 +13,7 @@ from typing import Self
 import httpx2
 import msgspec
 
-from tests.support.cluster import MASTER, S1, S2, Cluster, answers, call, verify, wait_live
+from tests.support.cluster import MASTER, S1, S2, Cluster, call, responds, verify, wait_live
 from tests.support.waiting import DEADLINE_S, wait_until
 
 LONG_S = 120.0
@@ -144,7 +144,7 @@ def set_delay(cluster: Cluster, node: str, seconds: float) -> None:
 
 
 def is_ready(cluster: Cluster, node: str) -> bool:
-    return answers(f"{cluster.url(node)}/readyz")
+    return responds(f"{cluster.url(node)}/readyz")
 
 
 def acceptance(cluster: Cluster) -> None:

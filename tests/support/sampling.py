@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from random import Random
 
 
-def some(positions: Sequence[int], count: int) -> list[int]:
+def sample(positions: Sequence[int], count: int) -> list[int]:
     """Return `count` positions: the first, the last, and a seeded random sample of the rest."""
     if len(positions) <= count:
         return list(positions)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests.support import stories
+from tests.support import scenarios
 from tests.support.cluster import MASTER, S1, S2, Node, ProcessCluster, replog, wait_live
 
 
@@ -16,7 +16,7 @@ def test_appends_resume_after_restore_take_over_and_accept_loss(tmp_path: Path) 
         cluster.start_all()
         messages = ["one", "two", "three"]
         for message in messages:
-            stories.append(cluster, message, w="all")
+            scenarios.append(cluster, message, w="all")
         cluster.kill(MASTER)
         cluster.empty(MASTER)
         cluster.stop(S2)
@@ -31,22 +31,22 @@ def test_appends_resume_after_restore_take_over_and_accept_loss(tmp_path: Path) 
         assert (done.returncode, done.stdout) == (0, "3\n"), done.stderr
         cluster.start(MASTER)
         wait_live(cluster, MASTER)
-        assert stories.append(cluster, "after the restore", w="all") == 4
+        assert scenarios.append(cluster, "after the restore", w="all") == 4
 
         cluster.kill(MASTER)
         cluster.stop(S1)
         new_master = Node(S1, tmp_path, cluster.node[S1].port, role="master")
         new_master.options = ("--secondary", cluster.url(S2))
         new_master.start()
-        assert new_master.wait_ended() == 1
-        assert "--take-over" in new_master.said().splitlines()[-1]
-        assert "Traceback" not in new_master.said()
+        assert new_master.wait_for_exit() == 1
+        assert "--take-over" in new_master.output().splitlines()[-1]
+        assert "Traceback" not in new_master.output()
         cluster.node[MASTER] = new_master
         new_master.start("--take-over")
         wait_live(cluster, MASTER)
-        assert stories.append(cluster, "after the take-over", w="all") == 5
+        assert scenarios.append(cluster, "after the take-over", w="all") == 5
         messages += ["after the restore", "after the take-over"]
-        assert stories.messages(cluster, S2) == messages
+        assert scenarios.messages(cluster, S2) == messages
 
         for node in (S2, MASTER):
             cluster.stop(node)
@@ -54,13 +54,13 @@ def test_appends_resume_after_restore_take_over_and_accept_loss(tmp_path: Path) 
         segment.write_bytes(segment.read_bytes().replace(b'"three"', b'"eerht"'))
         new_master.start()
         wait_live(cluster, MASTER)
-        refused = stories.try_append(cluster, "must not be stored", w=1, timeout=1)
+        refused = scenarios.try_append(cluster, "must not be stored", w=1, timeout=1)
         assert refused.status_code == 503
         assert "--accept-loss" in refused.json()["detail"]
         cluster.stop(MASTER)
         new_master.start("--accept-loss")
         wait_live(cluster, MASTER)
-        assert stories.append(cluster, "after the loss", w=1) == 3
-        assert stories.messages(cluster, MASTER) == ["one", "two", "after the loss"]
+        assert scenarios.append(cluster, "after the loss", w=1) == 3
+        assert scenarios.messages(cluster, MASTER) == ["one", "two", "after the loss"]
         [quarantined] = (new_master.data / "quarantine").iterdir()
         assert b'"eerht"' in quarantined.read_bytes()

@@ -1,4 +1,4 @@
-"""`replog` with a hanging read or a Ctrl-C during startup, as selected by `HINDERED`.
+"""`replog` with a hanging read or a Ctrl-C during startup, as selected by `TEST_FAULT`.
 
 `tests.support.launching` starts it in place of `replog`.
 """
@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-FAULT = os.environ["HINDERED"]
+FAULT = os.environ["TEST_FAULT"]
 
 
 def send_sigint() -> None:

@@ -13,7 +13,7 @@ _VARYING = (
 """Patterns for times, hashes, node ids, omitted text and line breaks."""
 
 
-def is_as_shown(actual: str, documented: str) -> bool:
+def matches_documented(actual: str, documented: str) -> bool:
     """Return whether `actual` matches `documented`, ignoring variable parts and whitespace."""
     pattern = ""
     position = 0

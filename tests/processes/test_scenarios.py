@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support import stories
+from tests.support import scenarios
 from tests.support.cluster import MASTER, S1, S2, ProcessCluster, call, replog
 from tests.support.load import Load
 from tests.support.waiting import wait_until
@@ -19,7 +19,7 @@ GROWTH_BYTES_MAX = 32 << 20
 
 def test_cluster_passes_acceptance_disk_loss_and_shutdown_scenarios(tmp_path: Path) -> None:
     with ProcessCluster(tmp_path) as cluster:
-        stories.acceptance(cluster)
+        scenarios.acceptance(cluster)
         check_emptied_secondary_does_not_acknowledge(cluster)
         check_shutdown_responds_to_waiting_appends(cluster)
 
@@ -36,19 +36,19 @@ def check_emptied_secondary_does_not_acknowledge(
         return call("GET", f"{cluster.url(MASTER)}/health").json()["secondaries"][1]["delay_s"]
 
     wait_until(lambda: delay_of_s2() == 600, "S2 reports its delay", explain=cluster.explain)
-    response = stories.try_append(cluster, "on two", w=3, timeout=2)
+    response = scenarios.try_append(cluster, "on two", w=3, timeout=2)
     assert response.status_code == 202, response.text
     assert response.json()["acks"] == [cluster.url(MASTER), cluster.url(S1)]
-    assert stories.append(cluster, "two suffice", w=2) == 6
+    assert scenarios.append(cluster, "two suffice", w=2) == 6
     cluster.stop(S2)
     cluster.start(S2)
-    stories.check_history(cluster, {1: "Msg1", 5: "on two", 6: "two suffice"})
+    scenarios.check_history(cluster, {1: "Msg1", 5: "on two", 6: "two suffice"})
 
 
 def check_shutdown_responds_to_waiting_appends(cluster: ProcessCluster) -> None:
     cluster.stop(S2)
-    with stories.WaitingAppend(cluster, "waits for S2", w="all") as waiting:
-        wait_until(lambda: stories.last_id(cluster, S1) == 7, "the append is stored")
+    with scenarios.WaitingAppend(cluster, "waits for S2", w="all") as waiting:
+        wait_until(lambda: scenarios.last_id(cluster, S1) == 7, "the append is stored")
         for node in (MASTER, S1):
             cluster.stop(node)
     assert waiting.status == 202
@@ -70,7 +70,7 @@ def test_paused_secondary_catches_up_on_40_mb_while_appends_continue(
                 assert call("POST", f"{url}/logs?w=2", body=batch).status_code == 200
 
         append(500)
-        stories.wait_equal(cluster)
+        scenarios.wait_equal(cluster)
         before = cluster.memory_bytes(MASTER)
         cluster.node[S2].send(signal.SIGSTOP)
         append(4_000)
@@ -78,17 +78,17 @@ def test_paused_secondary_catches_up_on_40_mb_while_appends_continue(
         with Load(url, prefix="on", clients=2, query="?w=1") as load:
             cluster.node[S2].send(signal.SIGCONT)
             wait_until(
-                lambda: stories.last_id(cluster, S2) >= 4_500,
+                lambda: scenarios.last_id(cluster, S2) >= 4_500,
                 "S2 catches up",
-                deadline_s=stories.LONG_S,
+                deadline_s=scenarios.LONG_S,
                 explain=cluster.explain,
             )
             reached = load.count
             wait_until(lambda: load.count > reached, "appends continue", explain=cluster.explain)
-        stories.wait_equal(cluster)
+        scenarios.wait_equal(cluster)
         growth = max(growth_while_paused, cluster.memory_bytes(MASTER) - before)
         assert growth < GROWTH_BYTES_MAX, f"the master grew by {growth / 1e6:.1f} MB"
-        assert stories.last_id(cluster, MASTER) >= 4_500 + load.count
+        assert scenarios.last_id(cluster, MASTER) >= 4_500 + load.count
         # Appends that their clients abandoned may still be replicating.
         wait_until(
             lambda: (

@@ -41,7 +41,7 @@ class Stream:
             self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, receive_buffer)
         self._raw = b""
         self._body = b""
-        self.is_whole = False
+        self.is_complete = False
         """Whether the response ended properly."""
         fields = "".join(f"{name}: {value}\r\n" for name, value in (headers or {}).items())
         request = f"GET /logs/stream{query} HTTP/{version}\r\nHost: x\r\n{fields}\r\n"
@@ -162,7 +162,7 @@ class Stream:
         return before + delimiter
 
     def _receive_body(self) -> None:
-        if self.is_whole:
+        if self.is_complete:
             raise EOFError("the stream ended")
         if self.headers.get("transfer-encoding") != "chunked":
             self._receive_raw()
@@ -173,7 +173,7 @@ class Stream:
             self._receive_raw()
         self._body += self._raw[:size]
         self._raw = self._raw[size + 2 :]
-        self.is_whole = size == 0
+        self.is_complete = size == 0
 
     def _raw_until(self, delimiter: bytes) -> bytes:
         while delimiter not in self._raw:
@@ -188,14 +188,14 @@ class Stream:
         self._raw += data
 
 
-def opened(connect: Callable[[], Stream]) -> Stream:
+def open_stream(connect: Callable[[], Stream]) -> Stream:
     """Return a stream after its first bytes have arrived."""
     stream = connect()
     assert stream.event().kind == "retry"
     return stream
 
 
-class Following:
+class Subscriber:
     """Follows a node from the first entry in a thread, as a browser would.
 
     When the stream ends or breaks, it reconnects with the last id that it received.

@@ -14,7 +14,7 @@ import httpx2
 import pytest
 
 from tests.cli.runner import invoke
-from tests.support import stories
+from tests.support import scenarios
 from tests.support.cluster import (
     MASTER,
     S1,
@@ -39,8 +39,8 @@ def test_the_largest_messages_and_batches_reach_every_node_and_memory_stays_boun
     """The second batch consists almost entirely of keys, which maximizes its storage overhead."""
     acknowledged = {}
     for message in ("é" * (MESSAGE_BYTES_MAX // 2), '"\n\0\u2028😀\\', "\0" * MESSAGE_BYTES_MAX):
-        acknowledged[stories.append(cluster, message, w="all")] = message
-    assert stories.try_append(cluster, "x" * (MESSAGE_BYTES_MAX + 1)).status_code == 413
+        acknowledged[scenarios.append(cluster, message, w="all")] = message
+    assert scenarios.try_append(cluster, "x" * (MESSAGE_BYTES_MAX + 1)).status_code == 413
     with Load(
         cluster.url(MASTER), prefix="m", clients=8, query="?w=all", total=24,
         padding=(MESSAGE_BYTES_MAX - 16) * "x",
@@ -62,7 +62,7 @@ def test_the_largest_messages_and_batches_reach_every_node_and_memory_stays_boun
             f"{cluster.url(MASTER)}/logs?w=all",
             content=body,
             headers={"content-type": "application/x-ndjson"},
-            timeout=stories.LONG_S,
+            timeout=scenarios.LONG_S,
             trust_env=False,
             verify=UNUSED_TLS,
         )
@@ -73,7 +73,7 @@ def test_the_largest_messages_and_batches_reach_every_node_and_memory_stays_boun
         acknowledged |= dict(
             enumerate((entry["message"] for entry in batch), len(acknowledged) + 1)
         )
-    assert stories.messages(cluster, S1) == list(acknowledged.values())
+    assert scenarios.messages(cluster, S1) == list(acknowledged.values())
     assert invoke("verify", cluster.node[S2].data).exit_code == 0
 
 
@@ -95,7 +95,7 @@ def test_stalled_readers_use_bounded_memory_and_block_nobody(tmp_path: Path) -> 
                 reader.connect(("127.0.0.1", cluster.master.port))
                 reader.sendall(f"GET {target} HTTP/1.1\r\nhost: x\r\n\r\n".encode())
                 assert reader.recv(12) == b"HTTP/1.1 200"
-            stories.append(cluster, f"beside {target}", w="all")
+            scenarios.append(cluster, f"beside {target}", w="all")
             for _ in range(5):  # gives the node time to read ahead
                 call("GET", f"{url}/logs")
                 growth = cluster.master.memory_bytes() - before
@@ -118,11 +118,11 @@ def test_disconnected_waiting_clients_release_their_resources(tmp_path: Path) ->
         for number, client in enumerate(clients):
             client.sendall(append_request(f"gone {number}", query="?w=3"))
         wait_until(
-            lambda: len(stories.messages(cluster, MASTER)) == count,
+            lambda: len(scenarios.messages(cluster, MASTER)) == count,
             "all appends are stored",
             explain=cluster.explain,
         )
-        refused = stories.try_append(cluster, "one too many", w=3)
+        refused = scenarios.try_append(cluster, "one too many", w=3)
         assert (refused.status_code, refused.json()["retryable"]) == (503, True), refused.text
         assert int(refused.headers["retry-after"]) >= 0
         for client in clients:
@@ -130,7 +130,7 @@ def test_disconnected_waiting_clients_release_their_resources(tmp_path: Path) ->
         fds = Path(f"/proc/{cluster.master.pid}/fd")
         if fds.exists():
             wait_until(lambda: len(list(fds.iterdir())) < 100, "the node closes the connections")
-        assert stories.append(cluster, "next", w=2) == count + 1
+        assert scenarios.append(cluster, "next", w=2) == count + 1
         cluster.start(S2)
-        messages = stories.messages(cluster, MASTER)
-        stories.check_history(cluster, dict(enumerate(messages, 1)))
+        messages = scenarios.messages(cluster, MASTER)
+        scenarios.check_history(cluster, dict(enumerate(messages, 1)))

@@ -6,15 +6,15 @@ import os
 
 import pytest
 
-from tests.support.needs import Need, lacking
+from tests.support.prerequisites import Prerequisite, first_unmet_reason
 
 REQUIRE_FAULTS = bool(os.environ.get("REPLOG_REQUIRE_FAULTS"))
 """If set, as in .ci/run, a test whose fault cannot be injected fails instead of being skipped."""
 
 
-def need(*needs: Need) -> None:
+def require(*needs: Prerequisite) -> None:
     """Skip the calling test if a prerequisite is not met."""
-    reason = lacking(needs)
+    reason = first_unmet_reason(needs)
     if reason is not None:
         assert not REQUIRE_FAULTS, reason
         pytest.skip(reason)

@@ -9,17 +9,17 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 
 from replog.testing import free_ports
-from tests.support import stories
+from tests.support import scenarios
 from tests.support.cluster import (
     MASTER,
     S1,
     ProcessCluster,
-    answers,
     clean_environment,
+    responds,
     wait_live,
 )
-from tests.support.following import Following, Stream, opened
 from tests.support.load import Load
+from tests.support.subscribers import Stream, Subscriber, open_stream
 from tests.support.waiting import DEADLINE_S, wait_until
 
 SUBSCRIBERS_PER_NODE = 4
@@ -32,7 +32,7 @@ def test_subscribers_get_each_entry_once_and_reconnect_only_for_their_own_node(
         cluster.start_all()
         by_node = {
             node: [
-                stack.enter_context(Following(cluster.node[node].port))
+                stack.enter_context(Subscriber(cluster.node[node].port))
                 for _ in range(SUBSCRIBERS_PER_NODE)
             ]
             for node in cluster.nodes
@@ -53,7 +53,7 @@ def test_subscribers_get_each_entry_once_and_reconnect_only_for_their_own_node(
                 cluster.start(node)
                 wait_live(cluster, node)
             acknowledged |= load.acknowledged.messages
-        acknowledged[stories.append(cluster, "the end", w="all")] = "the end"
+        acknowledged[scenarios.append(cluster, "the end", w="all")] = "the end"
         for one in subscribers:
             wait_until(
                 lambda one=one: one.failure is not None or one.last_id >= max(acknowledged),  # type: ignore[misc]
@@ -61,7 +61,7 @@ def test_subscribers_get_each_entry_once_and_reconnect_only_for_their_own_node(
                 explain=cluster.explain,
             )
             assert one.failure is None, one.failure
-        log = list(enumerate(stories.messages(cluster, MASTER), 1))
+        log = list(enumerate(scenarios.messages(cluster, MASTER), 1))
         assert acknowledged.items() <= dict(log).items()
         for one in subscribers:
             assert one.entries == log
@@ -78,16 +78,17 @@ def test_stop_sends_bye_to_more_subscribers_than_the_soft_file_limit(tmp_path: P
         env=clean_environment(),
     )
     try:
-        wait_until(lambda: answers(f"http://127.0.0.1:{port}/readyz"), "the node is ready")
+        wait_until(lambda: responds(f"http://127.0.0.1:{port}/readyz"), "the node is ready")
         with ExitStack() as stack:
             streams = [
-                stack.enter_context(opened(lambda: Stream(port, "?from=1"))) for _ in range(200)
+                stack.enter_context(open_stream(lambda: Stream(port, "?from=1")))
+                for _ in range(200)
             ]
             node.terminate()
             assert node.wait(DEADLINE_S) == 0
             for stream in streams:
                 assert stream.bye() == {"reason": "stopping", "next": 1}
-                assert stream.is_whole
+                assert stream.is_complete
     finally:
         with suppress(ProcessLookupError):
             node.kill()

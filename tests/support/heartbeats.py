@@ -6,7 +6,7 @@ from tests.support.cluster import S1, S2, Cluster, call
 from tests.support.waiting import wait_until
 
 
-def wait_beats(cluster: Cluster, node: str) -> None:
+def wait_for_heartbeats(cluster: Cluster, node: str) -> None:
     """Wait until the master and each secondary have exchanged another heartbeat."""
 
     def contacts() -> list[float]:

@@ -6,7 +6,7 @@ import sys
 from http.server import ThreadingHTTPServer
 
 
-class SmallServer(ThreadingHTTPServer):
+class QuietServer(ThreadingHTTPServer):
     """Ignores connection errors, which its threads could print during a later test."""
 
     def handle_error(self, request: object, client_address: object) -> None:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support import stories
+from tests.support import scenarios
 from tests.support.cluster import MASTER, S1, S2, ProcessCluster, call, wait_live
 from tests.support.waiting import wait_until
 
@@ -16,7 +16,7 @@ JSON_LINES = ("--log-format", "json")
 
 def log_records(cluster: ProcessCluster, node: str) -> list[tuple[str, str]]:
     """Return the level and text of each log line of the node, across all of its runs."""
-    lines = [json.loads(line) for line in cluster.node[node].said().splitlines()]
+    lines = [json.loads(line) for line in cluster.node[node].output().splitlines()]
     return [(line["level"], line["message"]) for line in lines]
 
 
@@ -54,17 +54,17 @@ def test_link_and_health_changes_are_logged_on_both_sides(tmp_path: Path) -> Non
             wait_live(cluster, node)
         message = wait_logged(cluster, MASTER, "warning", f"cannot reach {s2_url}: ")
         assert message.endswith("; retrying")
-        stories.append(cluster, "one", w=2)
+        scenarios.append(cluster, "one", w=2)
         wait_logged(cluster, MASTER, "warning", f"{s2_url} is unreachable")
         cluster.start(S2)
-        stories.append(cluster, "two", w="all")
+        scenarios.append(cluster, "two", w="all")
         wait_logged(cluster, MASTER, "info", f"{s2_url} rejoined from entry 0")
         wait_logged(cluster, MASTER, "warning", f"{s2_url} is reachable again")
         wait_logged(cluster, S2, "info", f"following master {url} in epoch 1")
         cluster.kill(S2)
         wait_logged(cluster, MASTER, "warning", f"the connection to {s2_url} was lost: ")
         wait_logged(cluster, MASTER, "warning", f"{s2_url} may be unreachable")
-        stories.append(cluster, "three", w=2)
+        scenarios.append(cluster, "three", w=2)
         cluster.start(S2)
         wait_logged(cluster, MASTER, "info", f"{s2_url} rejoined from entry 2")
         wait_logged(cluster, MASTER, "warning", f"{s2_url} is reachable again", times=2)
@@ -97,12 +97,12 @@ def test_lost_quorum_refused_appends_and_truncation_are_logged(tmp_path: Path) -
         wait_live(cluster, MASTER)
         message = wait_logged(cluster, MASTER, "warning", "read-only: ")
         assert "1 of 3 nodes are reachable, 2 are required" in message
-        response = stories.try_append(cluster, "x", w=1)
+        response = scenarios.try_append(cluster, "x", w=1)
         assert response.status_code == 503, response.text
         assert "2 are required" in wait_logged(cluster, MASTER, "warning", "append refused: ")
         cluster.start(S1)
         wait_logged(cluster, MASTER, "warning", "appends are accepted again")
-        assert stories.append(cluster, "y", w=2) == 1
+        assert scenarios.append(cluster, "y", w=2) == 1
 
         for node, query, body, status, reason in REFUSED:
             before = len(refusals(cluster, node))
@@ -116,7 +116,7 @@ def test_lost_quorum_refused_appends_and_truncation_are_logged(tmp_path: Path) -
             [(level, text)] = refusals(cluster, node)[before:]
             assert level == "info", "a client's mistake needs no action from the operator"
             assert reason in text
-            assert stories.messages(cluster, node) == ["y"]
+            assert scenarios.messages(cluster, node) == ["y"]
 
         cluster.kill(S1)
         wait_logged(cluster, MASTER, "warning", "read-only: ", times=2)
@@ -130,5 +130,5 @@ def test_lost_quorum_refused_appends_and_truncation_are_logged(tmp_path: Path) -
         [quarantined] = (cluster.master.data / "quarantine").iterdir()
         assert message.endswith(f": {quarantined}")
         assert quarantined.read_bytes() == b'{"id":2,"message":"torn'
-        wait_until(lambda: stories.is_ready(cluster, MASTER), "ready", explain=cluster.explain)
-        assert stories.append(cluster, "two", w=2) == 2
+        wait_until(lambda: scenarios.is_ready(cluster, MASTER), "ready", explain=cluster.explain)
+        assert scenarios.append(cluster, "two", w=2) == 2
