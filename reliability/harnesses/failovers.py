@@ -199,7 +199,7 @@ def partitioned_voters(cluster: ProcessCluster, stack: ExitStack) -> Counts:
 
     def names_the_pair() -> bool:
         output = replog("doctor", "--url", cluster.url(MASTER)).stdout
-        return f"{cluster.url(S1)}: does not reach {cluster.url(S2)}" in output
+        return f"{cluster.url(S1)}: this node cannot reach {cluster.url(S2)}" in output
 
     with appending(cluster) as appender:
         appender.wait_for_progress("two secondaries do not reach each other")

@@ -187,7 +187,9 @@ def parse_roles(roles: str) -> Rights:
     for role in roles.split(","):
         name, colon, prefix = role.partition(":")
         if name not in set(Right):
-            raise ValueError(f"the roles are {', '.join(Right)}; separate them with commas only")
+            raise ValueError(
+                f"the roles are {', '.join(Right)}; separate them with commas and no spaces"
+            )
         if colon and (name not in _TOPIC_SCOPED_RIGHTS or not prefix or "*" in prefix):
             raise ValueError(
                 "only read, append and consume take a topic prefix; write the prefix without *, "

@@ -88,7 +88,7 @@ if not child:
         try:
             call()
         except ClosedError as error:
-            refused += "make another one here" in str(error)
+            refused += "create a new producer" in str(error)
     os._exit(refused)
 print(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
 producer.close()
@@ -109,7 +109,7 @@ def test_async_producer_refuses_all_calls_in_another_process(monkeypatch):
             with monkeypatch.context() as child:
                 child.setattr(os, "getpid", lambda: -1)
                 for call in (producer.append("x"), producer.flush(), producer.close()):
-                    with pytest.raises(ClosedError, match="make another one here"):
+                    with pytest.raises(ClosedError, match="create a new producer"):
                         await call
             await producer.close()
 

@@ -198,7 +198,7 @@ def test_unreachable_error_explains_a_connection_closed_by_a_starting_container(
 @pytest.mark.parametrize(
     ("error", "message"),
     [
-        (unresolved(), "the name does not resolve: Name or service not known"),
+        (unresolved(), "the host name does not resolve: Name or service not known"),
         (httpx2.ConnectTimeout("timed out"), "the connection attempt timed out"),
         (httpx2.ReadTimeout("timed out"), "the request timed out"),
         (httpx2.ReadError("odd"), "ReadError odd"),

@@ -109,7 +109,7 @@ def test_cancelled_producer_fails_its_pending_tickets(capsys):
                 await producer.close()
 
     asyncio.run(scenario())
-    assert "not known to be stored: 3 (no answer within" in capsys.readouterr().err
+    assert "not known to be stored: 3 (no response within" in capsys.readouterr().err
 
 
 def test_producer_stops_immediately_when_cancelled_twice():
@@ -271,7 +271,7 @@ def test_ctrl_c_interrupts_the_final_flush_and_reports_unsent_messages(monkeypat
         producer.append("x")
         monkeypatch.setattr(producer, "_wait", interrupted)
         assert not producer.finish()
-    assert "not known to be stored: 1 (no answer yet from http://a or" in capsys.readouterr().err
+    assert "not known to be stored: 1 (no response yet from http://a or" in capsys.readouterr().err
 
 
 def test_closing_the_client_flushes_its_producers():

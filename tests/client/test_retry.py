@@ -124,12 +124,12 @@ def test_response_from_a_non_node_moves_on_to_another_node(response):
 @pytest.mark.parametrize(
     ("url", "status", "location", "way_out"),
     [
-        (URL, 401, None, "give it in the URL, as https://user:password@host"),
-        (URL, 404, None, "the node may be under a path there"),
-        (URL, 413, None, "raise its limit .nginx: client_max_body_size 17m., or append smaller"),
+        (URL, 401, None, "put the credentials in the URL, as https://user:password@host"),
+        (URL, 404, None, "check the URL's port and path"),
+        (URL, 413, None, "proxy's limit .nginx: client_max_body_size 17m., or append smaller"),
         (URL, 502, None, "cannot reach the node: is the node running"),
         (URL, 504, None, "nginx: proxy_read_timeout"),
-        (URL, 418, None, "is this a node"),
+        (URL, 418, None, "check that the URL points to a replog node"),
         ("http://a", 301, "https://a/logs?last=1", "use the URL https://a, to which"),
         ("http://a/log", 308, "/new/logs/7/acks", "use the URL http://a/new, to which"),
         ("http://a/log/logs", 404, None, "use the URL http://a/log, without /logs"),

@@ -75,7 +75,7 @@ def test_error_explains_an_https_url_for_a_plain_http_server(cluster, make_clien
     with (
         served(cluster) as url,
         make_client(url.replace("http", "https"), retry_for=0) as client,
-        pytest.raises(UnreachableError, match="does it speak https"),
+        pytest.raises(UnreachableError, match="check that the node uses https"),
     ):
         client.append("x")
 

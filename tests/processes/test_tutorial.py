@@ -153,12 +153,16 @@ def test_tutorial_cells_print_the_documented_output(tmp_path: Path) -> None:
                 is_announced or call("GET", f"{started_manually}/health").json()["role"] == "master"
             )
             assert (f"✓ {started_by_up} is the master now\n" in running.output()) is is_announced
-            assert f"✗ {url} was ended by SIGKILL, and is started again in 5 s" in running.output()
+            assert (
+                f"✗ {url} was killed by SIGKILL, and will be restarted in 5 s" in running.output()
+            )
             back = f"✓ {url} is back, as a secondary\n"
             wait_until(lambda: back in running.output(), back, explain=running.output)
             assert call("GET", f"{url}/health").json()["role"] == "secondary", "as a secondary"
             assert end(running, signal.SIGINT) == "stopped · data is in replog-data\n"
-            assert "by hand, and still running: secondary-2. Stop with: kill" in running.output()
+            assert (
+                "by hand, and are still running: secondary-2. Stop with: kill" in running.output()
+            )
 
 
 @pytest.mark.slow

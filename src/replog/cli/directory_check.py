@@ -149,7 +149,7 @@ def _verify_once(path: str) -> VerifiedDirectory:
         return VerifiedDirectory(name, path, None, len(files), GENESIS, damage=(unreadable,))
     if log_id is None or not has_segments:
         lost = _missing_segments_damage(
-            marks, "it is empty" if has_segments else "there is no such directory"
+            marks, "the directory is empty" if has_segments else "the directory is missing"
         )
         return VerifiedDirectory(
             name, path, log_id, 0, GENESIS, damage=lost, is_end_known=is_end_known
@@ -184,7 +184,9 @@ def _find_damage(
     is_unchained = scan.tail is not None and not scan.tail.is_contiguous
     if not (is_short or is_unchained or was_complete_batch(tail, after=end)):
         return damage, len(tail)
-    reason = f"the log ends here, but was durable up to id {durable_up_to}"
+    reason = (
+        f"entries are missing from the end of the log, which was on disk up to id {durable_up_to}"
+    )
     if scan.tail is not None:
         reason = scan.tail.reason
     where = (scan.next_name, scan.next_offset)
@@ -196,7 +198,7 @@ def _missing_segments_damage(marks: MarksFile | None, cause: str) -> tuple[Damag
     if marks is None or marks.durable is None:
         return ()
     durable_up_to = max(marks.durable.head.last_id, marks.commit_mark)
-    reason = f"{cause}, and the log was durable up to id {durable_up_to}"
+    reason = f"{cause}, but the log was on disk up to id {durable_up_to}"
     return (Damage(GENESIS, None, "segments", 0, reason, durable_up_to),) if durable_up_to else ()
 
 
@@ -430,18 +432,18 @@ class DirectoryReport:
             lines.append(self._describe_recorded(self._recorded))
         trimmed = min(self.directory.trimmed_to, self.directory.first_id)
         if trimmed > 1:
-            lines.append(f"1 to {trimmed - 1} trimmed")
+            lines.append(f"entries 1 to {trimmed - 1} were trimmed")
         if self.directory.first_id > max(trimmed, 1):
             missing = f"{max(trimmed, 1)} to {self.directory.first_id - 1}"
             lines.append(f"entries {missing} are missing; the log is valid without them")
         if not self.directory.is_end_known:
             lines.append(
-                "the file marks was lost or cannot be read: how far the log was durable is not "
-                "known, so entries may be missing from its end"
+                "the `marks` file, which records the log's end, is missing or unreadable, so "
+                "entries may be missing from the end of the log"
             )
         if self.directory.torn_tail_bytes:
             size = format_count(self.directory.torn_tail_bytes, "byte")
-            lines.append(f"{size} of an incomplete batch follow the head; this is not damage")
+            lines.append(f"{size} of an incomplete batch follow the last entry; this is not damage")
         return lines
 
     def _describe_recorded(self, recorded: RecordedHead) -> str:

@@ -51,8 +51,8 @@ def _append_batch(
 def _reject_if_forked(pid: int) -> None:
     if pid != os.getpid():
         raise ClosedError(
-            "the producer was created before a fork and sends only in the parent process: make "
-            "another one here"
+            "the producer was created before a fork and sends only in the parent process: create "
+            "a new producer in this process"
         )
 
 
@@ -126,7 +126,7 @@ def _report_unstored(
     _exit_state.unclosed.discard(producer)
     unstored = queue.count_unstored()
     if unstored and sys.stderr is not None:
-        reason: object = queue.failure or f"no answer yet from {' or '.join(urls)}"
+        reason: object = queue.failure or f"no response yet from {' or '.join(urls)}"
         if isinstance(reason, InDoubtError):
             reason = reason.reason
         sys.stderr.write(
@@ -554,7 +554,7 @@ class AsyncProducer:
             except ClientError as error:
                 queue.complete_batch(error)
             except TimeoutError:
-                queue.complete_batch(InDoubtError(f"no answer within {within_s:g} s", batch.key))
+                queue.complete_batch(InDoubtError(f"no response within {within_s:g} s", batch.key))
             self._wake_waiters(batch.appends)
 
     def _wake_waiters(self, completed: list[QueuedAppend]) -> None:

@@ -414,7 +414,9 @@ class AppendUncertainty:
                 "being retried"
             )
             raise InDoubtError(
-                f"{growth}, and may have forgotten the key: check the log first", self.key
+                f"{growth}, so the idempotency key may have expired: check the log first, or a "
+                "retry may store the entry twice",
+                self.key,
             )
 
     def final_error(self, error: ClientError) -> ClientError:

@@ -43,9 +43,10 @@ def test_acks_exits_4_and_shows_how_to_wait_when_nodes_lack_the_entry(node):
     assert result.exit_code == 4
     assert result.stdout == "http://a\t2026-11-22T08:00:00.000Z\t9\tabababababab\n"
     assert result.stderr == (
-        "… 7 is on 1 of 3 nodes required, not yet on http://b (away, 2 entries behind): it "
-        f"will be replicated once the node is reachable (`replog doctor --url {node.url}` says "
-        "what to do)\n"
+        "… entry 7 is on 1 of 3 nodes required, not yet on http://b (unreachable, 2 entries "
+        "behind): it "
+        f"will be replicated once the node is reachable (`replog doctor --url {node.url}` suggests "
+        "a fix)\n"
         f"  wait for it:  replog acks 7 -w all --url {node.url}\n"
     )
 
@@ -62,7 +63,7 @@ def test_acks_stops_waiting_at_the_wait_limit(node):
     node.responses = [acks_response(A, is_met=False)]
     node.health = [ScriptedResponse(b"{}")]
     result = node.run("acks", "7", "-w", "2", "--wait", "0")
-    assert (result.exit_code, result.stderr) == (4, "… 7 is on 1 of 3 nodes required\n")
+    assert (result.exit_code, result.stderr) == (4, "… entry 7 is on 1 of 3 nodes required\n")
     assert node.requests[0] == ("GET /logs/7/acks?w=2&wait=0.0", b"")
 
 

@@ -71,7 +71,7 @@ def test_pending_append_names_the_lagging_nodes(node):
     result = node.run("append", "x", "-w", "all", "--timeout", "0")
     assert (result.exit_code, result.stdout) == (4, "7\n")
     assert result.stderr == (
-        "… 7 is stored on 1 of 3 nodes, not yet on http://b (suspected, 12 entries behind), "
+        "… entry 7 is stored on 1 of 3 nodes, not yet on http://b (suspected, 12 entries behind), "
         "http://c (healthy, 1 entry behind). It will be replicated automatically.\n"
         f"  wait for it:  replog acks 7 -w all --url {node.url}\n"
     )
@@ -83,7 +83,7 @@ def test_pending_append_is_reported_when_health_is_unavailable(node):
     result = node.run("append", "x", "--timeout", "0")
     assert result.exit_code == 4
     assert result.stderr == (
-        "… 7 is stored on 1 node. It will be replicated automatically.\n"
+        "… entry 7 is stored on 1 node. It will be replicated automatically.\n"
         f"  wait for it:  replog acks 7 -w 3 --url {node.url}\n"
     )
 
@@ -104,7 +104,7 @@ def test_broken_connection_reports_an_unknown_outcome(node):
     assert result.exit_code == 5
     assert "was lost" in result.stderr
     assert result.stderr.endswith(
-        "the entry may or may not be stored; the outcome is known once the node is back; check "
+        "the entry may or may not be stored; this can be checked once the node is back; check "
         "before you append "
         f"it again:\n  replog get --last 10 --url {node.url}\n"
     )
@@ -127,8 +127,8 @@ CHECK_ADVICE = (
                 "the proxy cannot reach the node: is the node running?"
             ),
         ),
-        (ScriptedResponse(b"<html>"), ": is this a node?"),
-        (ScriptedResponse(b"{}"), ": is this a node?"),
+        (ScriptedResponse(b"<html>"), ": check that the URL points to a replog node"),
+        (ScriptedResponse(b"{}"), ": check that the URL points to a replog node"),
     ],
 )
 def test_ambiguous_response_is_quoted_and_reported_as_an_unknown_outcome(node, response, message):
@@ -143,7 +143,7 @@ def test_append_exits_5_when_no_node_responds():
     result = node.run("append", "x")
     assert result.exit_code == 5
     refused = "(connection refused: nothing listens there)"
-    assert result.stderr.startswith(f"replog: no node answers at {node.url} {refused}; is it")
+    assert result.stderr.startswith(f"replog: cannot reach a node at {node.url} {refused}. Check")
     assert result.stderr.count("\n") == 1
 
 
@@ -154,7 +154,7 @@ def test_error_names_a_reachable_secondary_when_the_master_is_down(node, monkeyp
     node.default_health = json.dumps(health).encode()
     result = down.run("append", "x")
     assert result.exit_code == 5
-    expected = f", but another node does at {node.url}: `replog doctor --url {node.url}` says what"
+    expected = f", but {node.url} in the same cluster responds: `replog doctor --url {node.url}`"
     assert expected in result.stderr
     assert node.requests == []
 

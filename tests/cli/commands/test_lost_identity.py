@@ -50,7 +50,8 @@ def test_advice_for_a_master_is_to_restore_from_its_secondaries(data):
     assert line.endswith(
         "Move the directory away, restore the log from the secondaries with "
         f"`replog restore --from http://b:1 {data}`, and start this node again. Keep the old "
-        "directory: its segments hold, as text, the only copy of entries that were not yet "
+        "directory: its segment files are readable text, and hold the only copy of any entries "
+        "that were not yet "
         "replicated"
     )
 

@@ -92,4 +92,4 @@ def test_tail_does_not_retry_a_node_that_was_never_reached():
     down = unreachable_node()
     result = down.run("tail", "--from", "1")
     assert (result.exit_code, result.stdout) == (5, "")
-    assert "no node answers" in result.stderr
+    assert "cannot reach a node" in result.stderr

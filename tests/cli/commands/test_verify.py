@@ -182,7 +182,7 @@ def test_missing_committed_entry_is_damage(tmp_path, master):
     segment(copy).write_bytes(before)
     result = verify(copy)
     assert result.exit_code == 7
-    assert "was durable up to id 7" in result.stderr
+    assert "was on disk up to id 7" in result.stderr
 
 
 def test_missing_segment_of_an_existing_log_is_damage(master):
@@ -191,7 +191,7 @@ def test_missing_segment_of_an_existing_log_is_damage(master):
     shutil.rmtree(master / "segments")
     result = verify(master)
     assert result.exit_code == 7
-    assert "there is no such directory, and the log was durable up to id 6" in result.stderr
+    assert "the directory is missing, but the log was on disk up to id 6" in result.stderr
 
 
 def test_directory_with_only_marks_is_damage(master):
@@ -199,7 +199,10 @@ def test_directory_with_only_marks_is_damage(master):
     (master / "node.json").unlink()
     result = verify(master)
     assert result.exit_code == 7
-    assert "segments at byte 0: it is empty, and the log was durable up to id 6" in result.stderr
+    assert (
+        "segments at byte 0: the directory is empty, but the log was on disk up to id 6"
+        in result.stderr
+    )
     (master / "segments").rmdir()
     assert verify(master).exit_code == 7
 
@@ -223,7 +226,7 @@ def test_log_without_marks_does_not_pass(tmp_path, left, marks):
     [notice] = log.warnings
     words = "marks was lost or cannot be read: how far the log was durable is not known"
     assert words in notice
-    assert words in result.stderr
+    assert "`marks` file, which records the log's end, is missing or unreadable" in result.stderr
     assert verify(node).exit_code == 0, "opening the log has recorded its durable end"
 
 
@@ -233,7 +236,7 @@ def test_incomplete_final_batch_is_not_damage(master):
     result = verify(master)
     assert result.exit_code == 0
     assert result.stderr == (
-        "    master: 23 bytes of an incomplete batch follow the head; this is not damage\n"
+        "    master: 23 bytes of an incomplete batch follow the last entry; this is not damage\n"
     )
 
 

@@ -253,7 +253,7 @@ def test_readiness_is_taken_from_the_response_of_the_node(response, reasons):
 
 def test_unreachable_node_is_not_ready():
     node = unreachable_node()
-    assert ready(node) == "away"
+    assert ready(node) == "unreachable"
 
 
 def test_slow_startup_prints_its_reason_once(monkeypatch, capfd):
@@ -301,7 +301,7 @@ def test_death_of_the_master_explains_the_effect_on_appends(capfd):
     cluster = supervisor.Supervisor([node], data_dir="data", is_fresh=False)
     asyncio.run(cluster._wait_before_restart(node, -signal.SIGKILL, 0.1))
     assert capfd.readouterr().err == (
-        f"✗ {node.url} was ended by SIGKILL, and is started again in 0 s; "
+        f"✗ {node.url} was killed by SIGKILL, and will be restarted in 0 s; "
         "until then, appends are rejected after a few seconds and reads continue\n"
     )
 
