@@ -20,9 +20,9 @@ from replog.client.retry import NodePool, Retrier
 from replog.client.wire import (
     HEALTH_REQUEST,
     RESPONSE_TIMEOUT_S,
+    ConsistencyRequirement,
     NodeRequest,
     NodeResponse,
-    ReadConsistency,
     Request,
     decode_status,
     page_request,
@@ -119,7 +119,9 @@ class VerifiedReader:
         return decode_status(await self._request(HEALTH_REQUEST))
 
     async def refresh_last_id(self) -> None:
-        self.last_id = max(self.last_id, await fetch_committed_id(self._retrier, ReadConsistency()))
+        self.last_id = max(
+            self.last_id, await fetch_committed_id(self._retrier, ConsistencyRequirement())
+        )
 
     async def find_current_node(self) -> int | None:
         """Move to a node that the master confirms as up to date, and return its last id.

@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Literal
 
-from replog.cli.output import CheckResult, ExitCode, fail, format_count
+from replog.cli.output import CheckReport, ExitCode, fail, format_count
 from replog.core.errors import DamagedLogError, StorageError
 from replog.core.messages import Damage
 from replog.core.types import GENESIS, NO_ENTRY, EntryId, Head, LogId
@@ -313,7 +313,7 @@ def parse_head(text: str) -> RecordedHead:
 
 def check_directories(
     paths: Sequence[str], *, recorded: RecordedHead | None = None, is_wide: bool = False
-) -> list[CheckResult]:
+) -> list[CheckReport]:
     """Verify data directories, and compare each with the most up-to-date intact one.
 
     Args:
@@ -405,12 +405,12 @@ class DirectoryReport:
     def summary(self) -> str:
         return f"{self.outcome}, {self.relation}" if self.relation else self.outcome
 
-    def result(self) -> CheckResult:
+    def result(self) -> CheckReport:
         directory = self.directory
         digits = directory.head.hash.hex()
         short_hash = digits if self._is_wide else f"{digits[:HASH_DIGITS]}…"
         head = f"head {directory.head.last_id} {short_hash}"
-        return CheckResult(
+        return CheckReport(
             cells=(
                 directory.name,
                 format_count(directory.segments, "segment"),
